@@ -143,6 +143,9 @@ find_missing_packages() {
     if [[ -n "$needs_browser" ]] && ! has chromium && ! has chromium-browser && ! has google-chrome; then
         need "runs the web pages in the tests" chromium fonts-dejavu-core
     fi
+    if [[ -n "$needs_browser" ]] && ! { has node && has npm; }; then
+        need "drives the browser and checks the web pages" nodejs npm
+    fi
 }
 
 # Prints the command that installs the missing packages, and exits with 2.
