@@ -1,8 +1,8 @@
-//! Generates the contracts' code from `tercet/**/*.proto` into `OUT_DIR`, with the descriptor set for reflection.
+//! Generates the contracts' code from `tercet/**/*.proto` into `OUT_DIR`, with the descriptor set
+//! for reflection.
 //!
-//! Why here: the `.proto` files are the contract; code that is generated anew in every build cannot disagree with them.
-//!
-//! Must never: need a program that a bare machine with Rust lacks; the compiler of `.proto` files is a crate.
+//! The code is generated in every build, so it cannot differ from the `.proto` files. The compiler
+//! is the crate `protox`, so the build needs no `protoc`.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -30,15 +30,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(CONTRACTS, ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("tercet.bin"), descriptors.encode_to_vec())?;
-    // Bodies become slices of the receive buffer; headers keep one order everywhere.
+    // Bodies become slices of the receive buffer; maps have a deterministic order.
     let contracts = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
         .codec_path("crate::codec::ExactCodec");
     contracts.compile_fds(descriptors)?;
-    // Another house's contract: reflection does not show it.
-    println!("cargo::rerun-if-changed=opentelemetry");
-    let otlp = protox::compile(["opentelemetry/trace.proto"], ["."])?;
-    tonic_prost_build::configure().bytes(".").compile_fds(otlp)?;
     Ok(())
 }

@@ -36,7 +36,7 @@ pub async fn book(
     });
     reply
         .await
-        .map(|reply| TransferReceipt { journal: reply.journal, is_in_transit: reply.under_way })
+        .map(|reply| TransferReceipt { journal: reply.journal, is_in_transit: reply.in_transit })
 }
 
 /// The results of a batch.

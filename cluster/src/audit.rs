@@ -86,10 +86,10 @@ fn judge(nodes: usize, found: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
             let index = replicas.index;
             broken.push(format!("group {group}: {one} and {other} differ at index {index}"));
         }
-        let missing = replicas.answers.iter();
+        let missing = replicas.replicas.iter();
         let missing = missing.filter(|(_, answer)| matches!(answer, ReplicaHash::Unreachable(_)));
         let missing: Vec<&str> = missing.map(|(node, _)| node.as_str()).collect();
-        let count = replicas.answers.len() - missing.len();
+        let count = replicas.replicas.len() - missing.len();
         if count < majority {
             broken.push(format!("group {group}: only {count} replicas answer"));
         }
@@ -163,7 +163,7 @@ mod tests {
         for (answers, ok, text) in table {
             let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
             let (is_ok, detail) =
-                judge(3, &BTreeMap::from([(1, GroupHashes { index: 5, answers })]));
+                judge(3, &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]));
             assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
         }
         assert!(!judge(3, &BTreeMap::new()).0);

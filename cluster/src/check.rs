@@ -58,7 +58,7 @@ fn record(group: u32, replicas: &GroupHashes) -> Record {
     let hashes = replicas.hashes().map(|(node, hash)| format!("{node}: {}", hex(hash)));
     Record::default()
         .with("group", group)
-        .with("replicas", replicas.answers.len())
+        .with("replicas", replicas.replicas.len())
         .with("result", result)
         .with("index", replicas.index)
         .with("hashes", hashes.collect::<Vec<_>>())
@@ -79,7 +79,7 @@ mod tests {
                 hash => ReplicaHash::Hash(vec![*hash; 32].into()),
             };
             let names = (1..).map(|node: u32| node.to_string());
-            GroupHashes { index: 5, answers: names.zip(hashes.iter().map(answer)).collect() }
+            GroupHashes { index: 5, replicas: names.zip(hashes.iter().map(answer)).collect() }
         };
         let check = |groups: &[&[u8]], expected: Option<bool>, text: &str| {
             let found: BTreeMap<u32, GroupHashes> =

@@ -152,14 +152,14 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
         let audit = reply.audit.unwrap_or_default();
         audit::print(options.output, &audit);
         let is_held = audit::audit_passed(&audit);
-        let groups: Vec<String> = reply.lifted.iter().map(u32::to_string).collect();
+        let groups: Vec<String> = reply.unlocked.iter().map(u32::to_string).collect();
         let text = match (is_held, groups.is_empty()) {
             (true, true) => "no group is read-only".to_owned(),
             (true, false) => format!("groups {} accept commands again", groups.join(", ")),
             (false, _) => "the groups stay read-only".to_owned(),
         };
         let record = Record::default().with("node", node.node.as_str());
-        let record = record.with("unlocked_groups", reply.lifted).with("ok", is_held);
+        let record = record.with("unlocked_groups", reply.unlocked).with("ok", is_held);
         options.output.result(&format!("node {}: {text}", node.node), &record);
         holds = Some(holds.unwrap_or(true) && is_held);
     }

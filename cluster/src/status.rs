@@ -7,7 +7,7 @@ use futures::future::{join, join_all};
 use proto::admin::v1::{GroupKind, GroupStatus, QueueOverview, QueuesRequest, Role, StatusReply};
 use proto::health::HealthReport;
 use proto::partitions::sum_partitions;
-use proto::placement::{GroupMembers, Picture};
+use proto::placement::{GroupMembers, Placement};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -130,8 +130,8 @@ impl ClusterView {
                 .with("behind", behind(&committed, group))
                 .with("snapshot", group.snapshot_index)
                 .with("leader", group.leader.as_str())
-                .with("format", group.format)
-                .with("parked", group.parked.as_str())
+                .with("format", group.feature_level)
+                .with("parked", group.halted.as_str())
                 .with("repairing", group.repairing.as_str())
                 .with("read_only", group.read_only)
         };
@@ -151,7 +151,7 @@ impl ClusterView {
             }
         }
         let record = |((machine, group), leader): (&(&str, u32), &Option<&GroupStatus>)| {
-            let holders = leader.map(GroupMembers::of).unwrap_or_default();
+            let holders = leader.map(GroupMembers::from_status).unwrap_or_default();
             Record::default()
                 .with("group", *group)
                 .with("machine", *machine)
@@ -213,10 +213,10 @@ impl ClusterView {
     }
 
     /// The nodes that hold each queue group.
-    fn placement(&self) -> Picture {
+    fn placement(&self) -> Placement {
         let answers: Vec<_> =
             self.nodes.iter().map(|view| (view.node.as_str(), &view.answer)).collect();
-        Picture::of(&answers)
+        Placement::from_nodes(&answers)
     }
 
     /// The highest committed index that any node knows of each group. Queue and app number their
@@ -258,7 +258,7 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
     record
         .with_duration("uptime_ms", status.uptime_ms)
         .wide()
-        .with("known_format", status.known_format)
+        .with("known_format", status.max_feature_level)
         .wide()
         .with("cluster_epoch", status.cluster_epoch.as_str())
         .wide()
@@ -281,7 +281,7 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
         .wide()
         .with("certificate_renewed", certificate.as_ref().map(|own| own.renewed))
         .wide()
-        .with("certificate_trouble", certificate.map(|own| own.trouble).unwrap_or_default())
+        .with("certificate_trouble", certificate.map(|own| own.reload_error).unwrap_or_default())
         .wide()
 }
 
@@ -291,8 +291,9 @@ fn problems(view: &View) -> Vec<String> {
         Ok(status) => status,
         Err(reason) => return vec![reason.clone()],
     };
-    let certificate = status.certificate.as_ref().map(|certificate| certificate.trouble.clone());
-    let of_groups = status.groups.iter().flat_map(|group| [&group.parked, &group.repairing]);
+    let certificate =
+        status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
+    let of_groups = status.groups.iter().flat_map(|group| [&group.halted, &group.repairing]);
     let drained = status.drained.then(|| "drained".to_owned());
     let problems = std::iter::once(status.quarantined.clone()).chain(certificate).chain(drained);
     problems.chain(of_groups.cloned()).filter(|problem| !problem.is_empty()).collect()

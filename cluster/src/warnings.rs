@@ -41,8 +41,8 @@ pub(crate) fn warnings(views: &[View]) -> Vec<String> {
             found.push(format!("node {node}: only {percent} % of the disk is free"));
         }
         found.extend(status.blocked.iter().cloned());
-        if !status.absence.is_empty() {
-            found.push(status.absence.clone());
+        if !status.node_replacement.is_empty() {
+            found.push(status.node_replacement.clone());
         }
         if status.drained {
             found.push(format!(
@@ -137,7 +137,7 @@ mod tests {
             |status| status.drained = true,
             &["node 3 is drained and leads no group; end it with: tercet node undrain 3"],
         );
-        check(|status| status.absence = "node 4 is gone".to_owned(), &["node 4 is gone"]);
+        check(|status| status.node_replacement = "node 4 is gone".to_owned(), &["node 4 is gone"]);
         let expiring = |status: &mut StatusReply| {
             status.certificate = Some(CertificateStatus {
                 seconds_left: 29 * 86_400,

@@ -52,20 +52,20 @@ pub enum BackupError {
     },
     /// The backup contains other groups than the cluster.
     #[error(
-        "the backup contains {held} of the {kind} server, but this cluster is configured with {wanted}"
+        "the backup contains {found} of the {kind} server, but this cluster is configured with {expected}"
     )]
     Groups {
         /// The groups in the backup.
-        held: String,
+        found: String,
         /// The kind of server.
         kind: ServerKind,
         /// The groups of the cluster.
-        wanted: String,
+        expected: String,
     },
 }
 
 impl BackupError {
-    fn on(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         |source| Self::Io { path: path.to_owned(), source }
     }
 }
@@ -158,22 +158,22 @@ impl Backup {
     /// damaged.
     pub fn open(folder: &Path) -> Result<Self, BackupError> {
         let path = folder.join(MANIFEST);
-        let text = fs::read(&path).map_err(BackupError::on(&path))?;
-        let wrong = |reason: String| BackupError::Manifest { path: path.clone(), reason };
+        let text = fs::read(&path).map_err(BackupError::io(&path))?;
+        let damaged = |reason: String| BackupError::Manifest { path: path.clone(), reason };
         let head: FormatOnly =
-            serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
+            serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         let folder = folder.to_owned();
         if head.format != FORMAT {
             return Err(BackupError::Format(head.format));
         }
-        let page: SignedManifest =
-            serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
-        if sum(&page.backup).map_err(|error| wrong(error.to_string()))? != page.sha256 {
-            return Err(wrong("checksum mismatch".to_owned()));
+        let signed: SignedManifest =
+            serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
+        if checksum(&signed.backup).map_err(|error| damaged(error.to_string()))? != signed.sha256 {
+            return Err(damaged("checksum mismatch".to_owned()));
         }
-        let backup = Self { folder, manifest: page.backup };
+        let backup = Self { folder, manifest: signed.backup };
         let invalid = backup.all().find(|group| from_hex(&group.hash).is_none());
-        invalid.map_or(Ok(()), |group| Err(wrong(format!("{:?} is no hash", group.hash))))?;
+        invalid.map_or(Ok(()), |group| Err(damaged(format!("{:?} is not a hash", group.hash))))?;
         Ok(backup)
     }
 
@@ -182,16 +182,20 @@ impl Backup {
         self.manifest.queue.iter().chain(&self.manifest.app)
     }
 
-    /// The groups of one server, which must be `wanted`. Errors: `Groups`.
-    pub fn groups(&self, kind: ServerKind, wanted: &[u32]) -> Result<&[BackupGroup], BackupError> {
-        let held =
+    /// The groups of one server, which must be `expected`. Errors: `Groups`.
+    pub fn groups(
+        &self,
+        kind: ServerKind,
+        expected: &[u32],
+    ) -> Result<&[BackupGroup], BackupError> {
+        let found =
             if kind == ServerKind::Queue { &self.manifest.queue } else { &self.manifest.app };
-        let mut numbers: Vec<u32> = held.iter().map(|group| group.group).collect();
-        let mut sorted = wanted.to_vec();
+        let mut numbers: Vec<u32> = found.iter().map(|group| group.group).collect();
+        let mut sorted = expected.to_vec();
         numbers.sort_unstable();
         sorted.sort_unstable();
         if numbers == sorted {
-            return Ok(held);
+            return Ok(found);
         }
         let list = |groups: &[u32]| match groups {
             [] => "no group".to_owned(),
@@ -199,7 +203,7 @@ impl Backup {
                 format!("groups {}", some.iter().map(u32::to_string).collect::<Vec<_>>().join(", "))
             }
         };
-        Err(BackupError::Groups { held: list(&numbers), kind, wanted: list(&sorted) })
+        Err(BackupError::Groups { found: list(&numbers), kind, expected: list(&sorted) })
     }
 
     /// Writes the files of `group` to `target` and verifies each chunk.
@@ -207,13 +211,13 @@ impl Backup {
         for file in &group.files {
             let path =
                 target.join(plain_file_name(&file.name).ok_or_else(|| self.invalid(&file.name))?);
-            let mut out = File::create(&path).map_err(BackupError::on(&path))?;
+            let mut out = File::create(&path).map_err(BackupError::io(&path))?;
             for chunk in &file.chunks {
                 read_chunk(&self.folder, chunk, &mut |bytes| {
-                    out.write_all(bytes).map_err(BackupError::on(&path))
+                    out.write_all(bytes).map_err(BackupError::io(&path))
                 })?;
             }
-            out.sync_all().map_err(BackupError::on(&path))?;
+            out.sync_all().map_err(BackupError::io(&path))?;
         }
         Ok(())
     }
@@ -221,7 +225,7 @@ impl Backup {
     fn invalid(&self, name: &str) -> BackupError {
         BackupError::Manifest {
             path: self.folder.join(MANIFEST),
-            reason: format!("it names a file {name:?}"),
+            reason: format!("invalid file name {name:?}"),
         }
     }
 
@@ -248,14 +252,14 @@ pub struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    fn beside(folder: &Path) -> PathBuf {
+    fn temporary_path(folder: &Path) -> PathBuf {
         folder.join(CHUNKS).join("incoming")
     }
 
     /// Starts a chunk of the backup in `folder`; only one at a time. Errors: `Io`.
     pub fn begin(folder: &Path, chunk: Chunk) -> Result<Self, BackupError> {
-        let path = Self::beside(folder);
-        let file = File::create(&path).map_err(BackupError::on(&path))?;
+        let path = Self::temporary_path(folder);
+        let file = File::create(&path).map_err(BackupError::io(&path))?;
         Ok(Self { folder: folder.to_owned(), chunk, file, hash: Sha256::new(), bytes: 0 })
     }
 
@@ -263,42 +267,42 @@ impl ChunkWriter {
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.hash.update(bytes);
         self.bytes += bytes.len() as u64;
-        self.file.write_all(bytes).map_err(BackupError::on(&Self::beside(&self.folder)))
+        self.file.write_all(bytes).map_err(BackupError::io(&Self::temporary_path(&self.folder)))
     }
 
     /// Completes the chunk. Errors: `Io`; `Chunk`, the bytes do not match its SHA-256.
     pub fn finish(self) -> Result<(), BackupError> {
         let Self { folder, chunk, file, hash, bytes } = self;
-        let (beside, path) = (Self::beside(&folder), chunk_path(&folder, &chunk.sha256));
+        let (temporary, path) = (Self::temporary_path(&folder), chunk_path(&folder, &chunk.sha256));
         if bytes != chunk.bytes || to_hex(&hash.finalize()) != chunk.sha256 {
             return Err(BackupError::Chunk { path });
         }
-        file.sync_all().and_then(|()| fs::rename(&beside, &path)).map_err(BackupError::on(&path))
+        file.sync_all().and_then(|()| fs::rename(&temporary, &path)).map_err(BackupError::io(&path))
     }
 }
 
 /// Writes the manifest of the backup in `folder` after all its chunks. Errors: `Io`.
 pub fn write_manifest(folder: &Path, manifest: Manifest) -> Result<(), BackupError> {
     let path = folder.join(MANIFEST);
-    let failed = |error: serde_json::Error| BackupError::on(&path)(error.into());
-    let page = SignedManifest {
+    let failed = |error: serde_json::Error| BackupError::io(&path)(error.into());
+    let signed = SignedManifest {
         format: FORMAT.to_owned(),
-        sha256: sum(&manifest).map_err(failed)?,
+        sha256: checksum(&manifest).map_err(failed)?,
         backup: manifest,
     };
-    let text = serde_json::to_vec_pretty(&page).map_err(failed)?;
+    let text = serde_json::to_vec_pretty(&signed).map_err(failed)?;
     for part in [folder.join(CHUNKS), folder.to_owned()] {
-        File::open(&part).and_then(|part| part.sync_all()).map_err(BackupError::on(&part))?;
+        File::open(&part).and_then(|part| part.sync_all()).map_err(BackupError::io(&part))?;
     }
     // Renaming makes the manifest appear at once.
-    let beside = folder.join("manifest.new");
-    let written = File::create(&beside).and_then(|mut file| {
+    let temporary = folder.join("manifest.new");
+    let written = File::create(&temporary).and_then(|mut file| {
         file.write_all(&text)?;
         file.sync_all()?;
-        fs::rename(&beside, &path)?;
+        fs::rename(&temporary, &path)?;
         File::open(folder)?.sync_all()
     });
-    written.map_err(BackupError::on(&path))
+    written.map_err(BackupError::io(&path))
 }
 
 /// The path of a chunk.
@@ -315,14 +319,14 @@ pub fn to_hex(bytes: &[u8]) -> String {
 
 /// Decodes hex. `None`: invalid.
 #[must_use]
-pub fn from_hex(to_hex: &str) -> Option<Vec<u8>> {
-    let pair = |at: usize| u8::from_str_radix(to_hex.get(at..at + 2)?, 16).ok();
-    let is_even =
-        to_hex.len().is_multiple_of(2) && to_hex.bytes().all(|digit| digit.is_ascii_hexdigit());
-    if is_even { (0..to_hex.len()).step_by(2).map(pair).collect() } else { None }
+pub fn from_hex(hex: &str) -> Option<Vec<u8>> {
+    let pair = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let is_valid =
+        hex.len().is_multiple_of(2) && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if is_valid { (0..hex.len()).step_by(2).map(pair).collect() } else { None }
 }
 
-fn sum(manifest: &Manifest) -> Result<String, serde_json::Error> {
+fn checksum(manifest: &Manifest) -> Result<String, serde_json::Error> {
     Ok(to_hex(&Sha256::digest(serde_json::to_vec(manifest)?)))
 }
 
@@ -335,23 +339,23 @@ fn plain_file_name(name: &str) -> Option<&str> {
 fn read_chunk(
     folder: &Path,
     chunk: &Chunk,
-    take: &mut dyn FnMut(&[u8]) -> Result<(), BackupError>,
+    consume: &mut dyn FnMut(&[u8]) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let path = chunk_path(folder, &chunk.sha256);
     if plain_file_name(&chunk.sha256).is_none() {
         return Err(BackupError::Chunk { path });
     }
-    let mut file = File::open(&path).map_err(BackupError::on(&path))?;
+    let mut file = File::open(&path).map_err(BackupError::io(&path))?;
     let (mut hash, mut buffer, mut read) = (Sha256::new(), vec![0; READ_BYTES], 0);
     loop {
-        let count = file.read(&mut buffer).map_err(BackupError::on(&path))?;
+        let count = file.read(&mut buffer).map_err(BackupError::io(&path))?;
         let bytes = buffer.get(..count).unwrap_or_default();
         if bytes.is_empty() {
             break;
         }
         read += bytes.len() as u64;
         hash.update(bytes);
-        take(bytes)?;
+        consume(bytes)?;
     }
     if read == chunk.bytes && to_hex(&hash.finalize()) == chunk.sha256 {
         Ok(())
@@ -372,7 +376,7 @@ mod tests {
             let chunk = Chunk { sha256: to_hex(&Sha256::digest(bytes)), bytes: bytes.len() as u64 };
             let mut writer = ChunkWriter::begin(folder.path(), chunk.clone()).expect("begun");
             writer.write(bytes).expect("written");
-            writer.finish().expect("they are what the name says");
+            writer.finish().expect("the hash matches");
             chunk
         };
         let chunks = vec![chunk(b"one"), chunk(b"two"), chunk(b"one")];
@@ -385,31 +389,31 @@ mod tests {
             files,
         };
         let manifest = Manifest { queue: vec![group], app: Vec::new() };
-        write_manifest(folder.path(), manifest.clone()).expect("sealed");
+        write_manifest(folder.path(), manifest.clone()).expect("written");
         (folder, manifest)
     }
 
     #[test]
-    fn what_was_sealed_is_read_and_put_together() {
+    fn a_backup_is_read_and_its_files_are_reassembled() {
         let (folder, manifest) = sample();
-        let backup = Backup::open(folder.path()).expect("it is whole");
+        let backup = Backup::open(folder.path()).expect("it is complete");
         assert_eq!((&backup.manifest, backup.chunks().len()), (&manifest, 2));
-        let groups = backup.groups(ServerKind::Queue, &[3]).expect("they are these");
+        let groups = backup.groups(ServerKind::Queue, &[3]).expect("the groups match");
         let target = tempfile::tempdir().expect("a temporary folder");
-        backup.restore_files(&groups[0], target.path()).expect("it is put");
+        backup.restore_files(&groups[0], target.path()).expect("restored");
         assert_eq!(fs::read(target.path().join("1.sst")).expect("read"), b"onetwoone");
-        for (kind, wanted) in
+        for (kind, expected) in
             [(ServerKind::Queue, &[3, 4][..]), (ServerKind::Queue, &[]), (ServerKind::App, &[1])]
         {
             assert!(
-                matches!(backup.groups(kind, wanted), Err(BackupError::Groups { .. })),
-                "{kind} {wanted:?}"
+                matches!(backup.groups(kind, expected), Err(BackupError::Groups { .. })),
+                "{kind} {expected:?}"
             );
         }
     }
 
     #[test]
-    fn any_byte_that_changed_is_found() {
+    fn every_changed_byte_is_detected() {
         let (folder, manifest) = sample();
         let path = folder.path().join(MANIFEST);
         let whole = fs::read(&path).expect("read");
@@ -425,7 +429,7 @@ mod tests {
         let target = tempfile::tempdir().expect("a temporary folder");
         for (bytes, what) in [(&b"twe"[..], "flipped"), (b"tw", "cut off"), (b"twoo", "longer")] {
             fs::write(chunk_path(folder.path(), &chunk.sha256), bytes).expect("written");
-            let backup = Backup::open(folder.path()).expect("the manifest is whole");
+            let backup = Backup::open(folder.path()).expect("the manifest is intact");
             assert!(matches!(backup.check(chunk), Err(BackupError::Chunk { .. })), "{what}");
             assert!(backup.restore_files(&manifest.queue[0], target.path()).is_err(), "{what}");
         }
@@ -450,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_are_pairs() {
+    fn hex_needs_pairs_of_digits() {
         assert_eq!(from_hex("00ff"), Some(vec![0, 255]));
         assert_eq!(from_hex(&to_hex(&[1, 171])), Some(vec![1, 171]));
         for bad in ["0", "0g", "zz", "é", "+1"] {

@@ -27,12 +27,12 @@ pub type Authorized = InterceptedService<Channel, CallCredentials>;
 
 /// An invalid key file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file}: {what}")]
+#[error("{file}: {reason}")]
 pub struct KeyFileError {
     /// Path of the file.
     pub file: String,
     /// Description.
-    pub what: String,
+    pub reason: String,
 }
 
 /// A key pair: id and secret.
@@ -51,7 +51,7 @@ impl Credentials {
 
     /// Reads a file with id and secret, separated by white space. Errors: unreadable or invalid.
     pub fn read(file: &Path) -> Result<Self, KeyFileError> {
-        let failed = |what: String| KeyFileError { file: file.display().to_string(), what };
+        let failed = |reason: String| KeyFileError { file: file.display().to_string(), reason };
         let metadata = std::fs::metadata(file).map_err(|error| failed(error.to_string()))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o007 != 0 {
@@ -62,7 +62,7 @@ impl Credentials {
         let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
         match text.split_whitespace().collect::<Vec<_>>()[..] {
             [id, secret] => Ok(Self::new(id, secret)),
-            _ => Err(failed("a key file holds an id and a secret, parted by a blank".to_owned())),
+            _ => Err(failed("expected a key id and a secret, separated by a space".to_owned())),
         }
     }
 
@@ -124,8 +124,8 @@ impl CallCredentials {
 
 impl Interceptor for CallCredentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(line) = traces::current().and_then(|current| current.line().parse().ok()) {
-            request.metadata_mut().insert(traces::TRACEPARENT, line);
+        if let Some(value) = traces::traceparent().and_then(|value| value.parse().ok()) {
+            request.metadata_mut().insert(traces::TRACEPARENT, value);
         }
         let Some(header) = &self.header else { return Ok(request) };
         if !self.is_private {
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_pair_reads_back_from_its_header_and_nothing_else_does() {
+    fn only_a_valid_header_yields_a_key_pair() {
         for secret in ["very secret", "", "with:colon", "ünicode"] {
             let credentials = Credentials::new("AKIDx", secret);
             assert_eq!(Credentials::from_header(&credentials.header()), Some(credentials));

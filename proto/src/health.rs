@@ -42,8 +42,8 @@ impl HealthReport {
     /// Adds the nodes of one kind of server. `kind` precedes "group" and "node" in the problems:
     /// `"queue "` or empty.
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
-        for (node, answer) in nodes {
-            match answer {
+        for (node, status) in nodes {
+            match status {
                 Err(reason) => self.reasons.push(format!("node {node} is down: {reason}")),
                 Ok(status) if !status.quarantined.is_empty() => {
                     self.reasons
@@ -54,7 +54,7 @@ impl HealthReport {
         }
         let up: Vec<(&str, &StatusReply)> = nodes
             .iter()
-            .filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?)))
+            .filter_map(|(node, status)| Some((*node, status.as_ref().ok()?)))
             .collect();
         let groups: BTreeSet<u32> =
             up.iter().flat_map(|(_, status)| &status.groups).map(|group| group.group).collect();
@@ -63,22 +63,21 @@ impl HealthReport {
             self.reasons.push(format!("no {kind}node has a group"));
         }
         for group in groups {
-            let members_of_group = up
-                .iter()
-                .map(|(node, status)| (*node, status.groups.iter().find(|of| of.group == group)));
-            let members_of_group: Vec<Member> = members_of_group.collect();
-            self.add_group(&format!("{kind}group {group}"), &members_of_group);
+            let replicas = up.iter().map(|(node, status)| {
+                (*node, status.groups.iter().find(|replica| replica.group == group))
+            });
+            let replicas: Vec<Member> = replicas.collect();
+            self.add_group(&format!("{kind}group {group}"), &replicas);
         }
     }
 
-    fn add_group(&mut self, group: &str, members_of_group: &[Member]) {
-        let leaders =
-            members_of_group.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
+    fn add_group(&mut self, group: &str, replicas: &[Member]) {
+        let leaders = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
         let leaders: Vec<(&str, &GroupStatus)> =
             leaders.filter(|(_, replica)| replica.role() == Role::Leader).collect();
         let leader = leader(leaders.iter().copied()).map(|(_, replica)| replica);
         let members: Vec<&Member> =
-            members_of_group.iter().filter(|holder| is_member(holder, leader)).collect();
+            replicas.iter().filter(|member| is_member(member, leader)).collect();
         for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
             self.reasons.push(format!("{group}: node {node} has no replica"));
         }
@@ -97,8 +96,9 @@ impl HealthReport {
         for (node, replica) in
             members.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)))
         {
-            let faults = faults(replica, leader);
-            self.reasons.extend(faults.iter().map(|fault| format!("{group}: node {node} {fault}")));
+            let problems = problems(replica, leader);
+            self.reasons
+                .extend(problems.iter().map(|problem| format!("{group}: node {node} {problem}")));
         }
     }
 }
@@ -124,29 +124,29 @@ fn is_member((node, replica): &Member, leader: Option<&GroupStatus>) -> bool {
 }
 
 /// Problems of a replica.
-fn faults(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> {
-    let mut faults = Vec::new();
-    if !replica.parked.is_empty() {
-        faults.push(format!("has halted: {}", replica.parked));
+fn problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> {
+    let mut problems = Vec::new();
+    if !replica.halted.is_empty() {
+        problems.push(format!("has halted: {}", replica.halted));
     }
     if !replica.repairing.is_empty() {
-        faults.push(format!("is repairing its replica: {}", replica.repairing));
+        problems.push(format!("is repairing its replica: {}", replica.repairing));
     }
     if replica.read_only {
-        faults.push("is read-only after a recovery; run: tercet recover unlock".to_owned());
+        problems.push("is read-only after a recovery; run: tercet recover unlock".to_owned());
     }
     if matches!(replica.role(), Role::Stopped | Role::Unspecified) {
-        faults.push("has stopped".to_owned());
+        problems.push("has stopped".to_owned());
     }
-    let Some(leader) = leader else { return faults };
+    let Some(leader) = leader else { return problems };
     if replica.leader != leader.leader {
-        faults.push("does not follow the leader".to_owned());
+        problems.push("does not follow the leader".to_owned());
     }
     let behind = leader.committed_index.saturating_sub(replica.applied_index);
     if behind > LAG_ENTRIES_MAX {
-        faults.push(format!("is {behind} entries behind"));
+        problems.push(format!("is {behind} entries behind"));
     }
-    faults
+    problems
 }
 
 /// Whether an audit passed. An audit without items does not count.

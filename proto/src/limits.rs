@@ -19,15 +19,6 @@ pub const SESSION_WINDOW: usize = 1024;
 /// are not simultaneous.
 pub const LAG_ENTRIES_MAX: u64 = 256;
 
-/// Spans that wait for export; further ones are dropped.
-pub const SPANS_WAITING_MAX: usize = 8_192;
-/// Spans in one export.
-pub const SPANS_PER_EXPORT_MAX: usize = 512;
-/// Attributes of a span.
-pub const ATTRIBUTES_MAX: usize = 16;
-/// Length of an attribute's value, in bytes.
-pub const ATTRIBUTE_BYTES_MAX: usize = 256;
-
 // Leaves room for headers, receipts and framing.
 const _: () = assert!(BODY_BYTES_PER_CALL_MAX + 2 * 1024 * 1024 <= WIRE_BYTES_MAX);
 const _: () = assert!(MESSAGES_PER_CALL_MAX <= SESSION_WINDOW);

@@ -9,10 +9,10 @@
 //!  tercet-group           the group that holds the queue, if the request named another one
 //! ```
 //!
-//! Callers must know whether a failed call may have been applied. gRPC status codes do not say
-//! this, since proxies, timeouts and broken connections create codes of their own. A status without
-//! `tercet-outcome` is therefore unknown, unless the method does not exist or no connection was
-//! made.
+//! Callers need to know whether a failed call may have been applied. gRPC status codes cannot
+//! express this, since proxies, timeouts and broken connections create codes of their own. A status
+//! without `tercet-outcome` is therefore unknown, unless the method does not exist or no connection
+//! was made.
 
 use std::error::Error as _;
 use std::str::FromStr;
@@ -37,12 +37,12 @@ pub const GROUP: &str = "tercet-group";
 /// Lower numbers are refusals by a state machine. Refusals concerning sessions start here.
 pub const SESSION_REFUSALS: u16 = 10_000;
 /// Refusals by the API layer (limits, names, keys) start here.
-pub const DOOR_REFUSALS: u16 = 20_000;
+pub const API_REFUSALS: u16 = 20_000;
 /// The call exceeds [`crate::limits::WIRE_BYTES_MAX`]. Clients check this themselves, since sending
 /// it would end the stream.
-pub const CALL_TOO_LARGE: u16 = DOOR_REFUSALS + 1;
+pub const CALL_TOO_LARGE: u16 = API_REFUSALS + 1;
 /// No queue or topic has this name.
-pub const NAME_UNKNOWN: u16 = DOOR_REFUSALS + 2;
+pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
 /// The request's session or sequence number is no longer known. This attempt was not applied; an
 /// earlier one may have been.
 pub const REQUEST_TOO_OLD: u16 = SESSION_REFUSALS + 1;
@@ -51,7 +51,7 @@ pub const MOVED: u16 = 80;
 /// Too many messages are leased. Temporary.
 pub const TOO_MANY_LEASED: u16 = 23;
 /// The key pair lacks the permission for this call.
-pub const NO_RIGHT: u16 = DOOR_REFUSALS + 31;
+pub const PERMISSION_DENIED: u16 = API_REFUSALS + 31;
 /// The caller has too many sessions.
 pub const TOO_MANY_SESSIONS: u16 = SESSION_REFUSALS + 2;
 /// The request id was used for another request. This one was not applied.
@@ -74,7 +74,7 @@ pub enum Outcome {
 impl Outcome {
     /// Its name in trailers, JSON and logs.
     #[must_use]
-    pub const fn word(&self) -> &'static str {
+    pub const fn name(&self) -> &'static str {
         match self {
             Self::Refused { .. } => "refused",
             Self::NotApplied(_) => "not-applied",
@@ -116,7 +116,7 @@ pub fn unknown(text: &str, hint: Hint) -> Status {
 #[must_use]
 pub fn with_outcome(code: Code, text: &str, outcome: &Outcome) -> Status {
     let mut trailers = MetadataMap::new();
-    trailers.insert(OUTCOME, MetadataValue::from_static(outcome.word()));
+    trailers.insert(OUTCOME, MetadataValue::from_static(outcome.name()));
     match outcome {
         Outcome::Refused { number } => {
             trailers.insert(REFUSAL, MetadataValue::from(*number));

@@ -28,9 +28,9 @@ fn queue_of(name: &str) -> &str {
 
 /// The partition that issued a receipt; the first one if the receipt names none that exists.
 #[must_use]
-pub fn partition_of_receipt(receipt: u64, parts: u32) -> u32 {
+pub fn partition_of_receipt(receipt: u64, partitions: u32) -> u32 {
     let partition = if receipt >> 63 == 1 { (receipt >> 57 & 0x3f) as u32 } else { 0 };
-    if partition < parts { partition } else { 0 }
+    if partition < partitions { partition } else { 0 }
 }
 
 /// The partition required by a message; `None`: any. Message groups take precedence over
@@ -39,11 +39,11 @@ pub fn partition_of_receipt(receipt: u64, parts: u32) -> u32 {
 /// Uses rendezvous hashing with FNV-1a: when partitions are added, a key keeps its partition or
 /// moves to a new one.
 #[must_use]
-pub fn partition_of_message(message: &NewMessage, parts: u32) -> Option<u32> {
+pub fn partition_of_message(message: &NewMessage, partitions: u32) -> Option<u32> {
     let key = [&message.group, &message.dedup_id].into_iter().find(|key| !key.is_empty())?;
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
     let hash = key.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, step);
-    (0..parts).max_by_key(|partition| {
+    (0..partitions).max_by_key(|partition| {
         mixed(hash.wrapping_add(u64::from(*partition).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     })
 }
@@ -60,49 +60,46 @@ const fn mixed(bits: u64) -> u64 {
 #[must_use]
 pub fn messages_by_partition(
     messages: &[NewMessage],
-    parts: u32,
+    partitions: u32,
     next: u32,
 ) -> BTreeMap<u32, Vec<usize>> {
     let bound: Vec<Option<u32>> =
-        messages.iter().map(|message| partition_of_message(message, parts)).collect();
-    let free = bound.iter().flatten().next().copied().unwrap_or(next % parts.max(1));
+        messages.iter().map(|message| partition_of_message(message, partitions)).collect();
+    let free = bound.iter().flatten().next().copied().unwrap_or(next % partitions.max(1));
     if messages.is_empty() {
         // The server refuses an empty send.
         return BTreeMap::from([(free, Vec::new())]);
     }
-    let mut messages_by_partition: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     for (index, partition) in bound.into_iter().enumerate() {
-        messages_by_partition.entry(partition.unwrap_or(free)).or_default().push(index);
+        indexes.entry(partition.unwrap_or(free)).or_default().push(index);
     }
-    messages_by_partition
+    indexes
 }
 
 /// Indexes of receipts by partition.
 #[must_use]
-pub fn receipts_by_partition(
-    receipts_by_partition: &[u64],
-    parts: u32,
-) -> BTreeMap<u32, Vec<usize>> {
-    if receipts_by_partition.is_empty() {
+pub fn receipts_by_partition(receipts: &[u64], partitions: u32) -> BTreeMap<u32, Vec<usize>> {
+    if receipts.is_empty() {
         return BTreeMap::from([(0, Vec::new())]);
     }
-    let mut messages_by_partition: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    for (index, receipt) in receipts_by_partition.iter().enumerate() {
-        messages_by_partition.entry(partition_of_receipt(*receipt, parts)).or_default().push(index);
+    let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    for (index, receipt) in receipts.iter().enumerate() {
+        indexes.entry(partition_of_receipt(*receipt, partitions)).or_default().push(index);
     }
-    messages_by_partition
+    indexes
 }
 
 /// Adds up the partitions of each queue, in the order of their first appearance.
 #[must_use]
 pub fn sum_partitions(lines: Vec<QueueOverview>) -> Vec<QueueOverview> {
     let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
-    let mut sum_partitions: Vec<QueueOverview> = Vec::new();
+    let mut sums: Vec<QueueOverview> = Vec::new();
     for line in lines {
         let name = queue_of(&line.queue).to_ascii_lowercase();
-        let Some(sum) = indexes.get(&name).and_then(|index| sum_partitions.get_mut(*index)) else {
-            indexes.insert(name, sum_partitions.len());
-            sum_partitions.push(QueueOverview { queue: queue_of(&line.queue).to_owned(), ..line });
+        let Some(sum) = indexes.get(&name).and_then(|index| sums.get_mut(*index)) else {
+            indexes.insert(name, sums.len());
+            sums.push(QueueOverview { queue: queue_of(&line.queue).to_owned(), ..line });
             continue;
         };
         sum.parts = sum.parts.max(1) + 1;
@@ -115,7 +112,7 @@ pub fn sum_partitions(lines: Vec<QueueOverview>) -> Vec<QueueOverview> {
         sum.redelivered += line.redelivered;
         sum.dead_lettered += line.dead_lettered;
     }
-    sum_partitions
+    sums
 }
 
 #[cfg(test)]
@@ -131,43 +128,43 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_of_a_key_is_pinned_and_reaches_every_part() {
+    fn the_hash_of_a_key_is_pinned_and_reaches_every_partition() {
         let table =
             [("a", 3, 2), ("b", 3, 2), ("order-1", 3, 0), ("order-3", 3, 1), ("order-1", 64, 61)];
-        for (key, parts, partition) in table {
+        for (key, partitions, partition) in table {
             assert_eq!(
-                partition_of_message(&message(key, ""), parts),
+                partition_of_message(&message(key, ""), partitions),
                 Some(partition),
-                "{key} of {parts}"
+                "{key} of {partitions}"
             );
             assert_eq!(
-                partition_of_message(&message("", key), parts),
+                partition_of_message(&message("", key), partitions),
                 Some(partition),
-                "{key} of {parts}"
+                "{key} of {partitions}"
             );
             assert_eq!(
-                partition_of_message(&message(key, "other"), parts),
+                partition_of_message(&message(key, "other"), partitions),
                 Some(partition),
                 "the group decides"
             );
         }
         assert_eq!(partition_of_message(&message("", ""), 3), None);
-        for parts in [1, 2, 3, 64] {
-            let mut counts = vec![0_u32; parts as usize];
+        for partitions in [1, 2, 3, 64] {
+            let mut counts = vec![0_u32; partitions as usize];
             for key in 0..6_400 {
-                counts[partition_of_message(&message(&format!("user-{key}"), ""), parts)
+                counts[partition_of_message(&message(&format!("user-{key}"), ""), partitions)
                     .expect("it has a key") as usize] += 1;
             }
-            let (least, most) = (6_400 / parts / 2, 6_400 / parts * 3 / 2);
+            let (least, most) = (6_400 / partitions / 2, 6_400 / partitions * 3 / 2);
             assert!(
                 counts.iter().all(|count| (least..=most).contains(count)),
-                "{parts}: {counts:?}"
+                "{partitions}: {counts:?}"
             );
         }
     }
 
     #[test]
-    fn a_key_stays_where_it_was_or_goes_to_a_new_part() {
+    fn a_key_stays_where_it_was_or_goes_to_a_new_partition() {
         for key in 0..1_000 {
             let message = message(&format!("user-{key}"), "");
             let (before, after) =
@@ -177,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_send_stays_whole_unless_its_messages_belong_to_several_parts() {
+    fn a_send_stays_whole_unless_its_messages_belong_to_several_partitions() {
         let (free, bound, other) = (message("", ""), message("a", ""), message("order-1", ""));
         let table = [
             (vec![free.clone(), free.clone()], BTreeMap::from([(1, vec![0, 1])])),
@@ -191,12 +188,16 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_names_its_part() {
+    fn a_receipt_names_its_partition() {
         let (second, last) = (1 << 63 | 2 << 57 | 99, u64::MAX);
-        for (receipt, parts, partition) in
+        for (receipt, partitions, partition) in
             [(99, 3, 0), (second, 3, 2), (second, 2, 0), (last, 64, 63), (last, 1, 0)]
         {
-            assert_eq!(partition_of_receipt(receipt, parts), partition, "{receipt:x} of {parts}");
+            assert_eq!(
+                partition_of_receipt(receipt, partitions),
+                partition,
+                "{receipt:x} of {partitions}"
+            );
         }
         assert_eq!(
             receipts_by_partition(&[second, 1, second], 3),
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_of_parts_are_added_up() {
+    fn the_counts_of_partitions_are_added_up() {
         let line = |queue: &str, sent, oldest_ms| QueueOverview {
             queue: queue.to_owned(),
             sent,

@@ -1,246 +1,251 @@
-//! Where the copies of queue groups live: three of each, spread over however many nodes there are. Pure.
+//! Plans on which nodes the replicas of the queue groups are placed.
 //!
 //! ```text
-//!  answers of nodes ─> Picture ─┬─ spread ────> steps that give every node its share
-//!                               └─ evacuate ──> steps that take one node's copies elsewhere
+//!  status of the nodes ─> Placement ─┬─ rebalance ─> moves that give all nodes an equal share
+//!                                    └─ evacuate ──> moves that take all replicas off one node
 //! ```
 //!
-//! Why here: the operators' command plans by it, and so does the node that leads the directory, when another one is gone for
-//! too long. A plan is made anew from what is: whoever broke off gives the same order again, and what is done is passed over.
+//! Both the command line and the automatic replacement of nodes use it. A plan depends only on the
+//! current members, so an interrupted operation is resumed by planning again.
 //!
-//! Must never: plan a step after which a group has fewer copies than before, but for those it has too many.
+//! Invariant: a move adds the new replica before it removes the old one.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admin::v1::{GroupKind, GroupStatus, Role};
 use crate::health::NodeState;
 
-/// Copies of a group where nobody asks for more.
+/// The default number of replicas of a group.
 pub const COPIES: usize = 3;
 
-/// The first members of queue group `group`, from 1 on: the groups go round the nodes, so that none has two more than another.
+/// The initial members of a queue group, numbered from 1. Groups are assigned round-robin, so the
+/// numbers of replicas on any two nodes differ by at most one.
 #[must_use]
-pub fn founders(nodes: &BTreeSet<u64>, group: u32, copies: usize) -> BTreeSet<u64> {
-    let before = (group as usize).saturating_sub(1).saturating_mul(copies);
+pub fn initial_members(nodes: &BTreeSet<u64>, group: u32, copies: usize) -> BTreeSet<u64> {
+    let assigned = (group as usize).saturating_sub(1).saturating_mul(copies);
     nodes
         .iter()
         .copied()
         .cycle()
-        .skip(before % nodes.len().max(1))
+        .skip(assigned % nodes.len().max(1))
         .take(copies.min(nodes.len()))
         .collect()
 }
 
-/// One copy of a group comes, then another one goes; or only one of both.
+/// Adds a replica to a group, removes one, or does both in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct ReplicaMove {
     /// The group.
     pub group: u32,
-    /// The node that shall hold it.
-    pub comes: Option<String>,
-    /// The node that shall hold it no more.
-    pub goes: Option<String>,
+    /// The node that gets a replica.
+    pub add: Option<String>,
+    /// The node that loses its replica.
+    pub remove: Option<String>,
 }
 
-/// What is to be asked next of a group's leader.
+/// One request to the leader of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change<'a> {
-    /// To let a node copy the group.
+pub enum MembershipChange<'a> {
+    /// Add this node as a learner.
     Add(&'a str),
-    /// To let it vote, once it has caught up.
+    /// Make this learner a voter, once it has caught up.
     Promote(&'a str),
-    /// To hand over its lead, for it is to go.
-    HandOver,
-    /// To take a node out.
+    /// Transfer the leadership, because the leader is to be removed.
+    TransferLeader,
+    /// Remove this node.
     Remove(&'a str),
 }
 
-impl Step {
-    /// What of this step is not done yet, judged by who holds the group now. `None`: it is done. Whoever gives the same step
-    /// again, after a break or on another node, goes on where it stands.
+impl ReplicaMove {
+    /// The next change for a group with these members. `None`: the move is complete.
     #[must_use]
-    pub fn next(&self, of: &GroupMembers) -> Option<Change<'_>> {
-        match (self.comes.as_deref(), self.goes.as_deref()) {
-            (Some(node), _) if !of.voters.contains(node) && !of.learners.contains(node) => {
-                Some(Change::Add(node))
+    pub fn next_change(&self, members: &GroupMembers) -> Option<MembershipChange<'_>> {
+        match (self.add.as_deref(), self.remove.as_deref()) {
+            (Some(node), _) if !members.contains(node) => Some(MembershipChange::Add(node)),
+            (Some(node), _) if !members.voters.contains(node) => {
+                Some(MembershipChange::Promote(node))
             }
-            (Some(node), _) if !of.voters.contains(node) => Some(Change::Promote(node)),
-            (_, Some(node)) if of.leader == node => Some(Change::HandOver),
-            (_, Some(node)) if of.voters.contains(node) || of.learners.contains(node) => {
-                Some(Change::Remove(node))
-            }
+            (_, Some(node)) if members.leader == node => Some(MembershipChange::TransferLeader),
+            (_, Some(node)) if members.contains(node) => Some(MembershipChange::Remove(node)),
             _ => None,
         }
     }
 }
 
-/// Who holds a group.
+/// The members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupMembers {
-    /// Who leads it.
+    /// The leader.
     pub leader: String,
-    /// The members that vote.
+    /// The voters.
     pub voters: BTreeSet<String>,
-    /// Those that copy: a step that was broken off leaves one.
+    /// The learners. An interrupted move may leave one behind.
     pub learners: BTreeSet<String>,
 }
 
 impl GroupMembers {
-    /// As its leader says.
+    /// The members according to the status of the group's leader.
     #[must_use]
-    pub fn of(leader: &GroupStatus) -> Self {
-        let named = |votes| leader.members.iter().filter(move |member| member.is_voter == votes);
-        let names = |votes| named(votes).map(|member| member.node.clone()).collect();
-        Self { leader: leader.leader.clone(), voters: names(true), learners: names(false) }
+    pub fn from_status(leader: &GroupStatus) -> Self {
+        let nodes = |is_voter| {
+            let members = leader.members.iter().filter(|member| member.is_voter == is_voter);
+            members.map(|member| member.node.clone()).collect()
+        };
+        Self { leader: leader.leader.clone(), voters: nodes(true), learners: nodes(false) }
     }
 
-    /// Copies that the group is to have where nobody says: as many as it has, and an odd number, since an even one outlives no
-    /// more deaths.
-    fn copies(&self) -> usize {
+    fn contains(&self, node: &str) -> bool {
+        self.voters.contains(node) || self.learners.contains(node)
+    }
+
+    /// The number of replicas to keep: the current one, rounded down to an odd number, because an
+    /// even number tolerates no more failures.
+    fn target_copies(&self) -> usize {
         let voters = self.voters.len();
-        if voters.is_multiple_of(2) {
-            voters.saturating_sub(1).max(COPIES)
-        } else {
-            voters.max(COPIES)
-        }
+        let odd = if voters.is_multiple_of(2) { voters.saturating_sub(1) } else { voters };
+        odd.max(COPIES)
     }
 }
 
-/// All queue groups that have a leader, and who holds them.
+/// The members of all queue groups that have a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Picture(pub BTreeMap<u32, GroupMembers>);
+pub struct Placement(pub BTreeMap<u32, GroupMembers>);
 
-impl Picture {
-    /// As the nodes say.
+impl Placement {
+    /// The placement according to the status of the nodes.
     #[must_use]
-    pub fn of(nodes: &[NodeState]) -> Self {
+    pub fn from_nodes(nodes: &[NodeState]) -> Self {
         let mut leaders: BTreeMap<u32, &GroupStatus> = BTreeMap::new();
-        for group in nodes
-            .iter()
-            .filter_map(|(_, answer)| answer.as_ref().ok())
-            .flat_map(|status| &status.groups)
-        {
-            // Of two that lead, the one of the later term does.
-            let is_latest = leaders.get(&group.group).is_none_or(|known| known.term < group.term);
+        let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        for group in statuses.flat_map(|status| &status.groups) {
+            // Of two leaders, the one with the earlier term is deposed.
+            let is_latest = leaders.get(&group.group).is_none_or(|other| other.term < group.term);
             if group.kind() == GroupKind::Queue && group.role() == Role::Leader && is_latest {
                 leaders.insert(group.group, group);
             }
         }
-        Self(leaders.into_iter().map(|(group, leader)| (group, GroupMembers::of(leader))).collect())
+        let members = |(group, leader)| (group, GroupMembers::from_status(leader));
+        Self(leaders.into_iter().map(members).collect())
     }
 
-    /// The nodes that hold a group. Who holds none stands by.
+    /// The nodes that vote in at least one group. All others are spare nodes.
     #[must_use]
-    pub fn holders(&self) -> BTreeSet<String> {
-        self.0.values().flat_map(|of| of.voters.iter().cloned()).collect()
+    pub fn voters(&self) -> BTreeSet<String> {
+        self.0.values().flat_map(|members| members.voters.iter().cloned()).collect()
     }
 
-    /// Copies on a node.
+    /// The number of groups in which a node votes.
     fn load(&self, node: &str) -> usize {
-        self.0.values().filter(|of| of.voters.contains(node)).count()
+        self.0.values().filter(|members| members.voters.contains(node)).count()
     }
 
-    /// Of `nodes` the one with the fewest copies that does not hold the group. One that copies it already goes before all others:
-    /// what was begun is finished.
-    fn taker(&self, of: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
-        let others = nodes.iter().filter(|node| !of.voters.contains(*node));
-        others.min_by_key(|node| (!of.learners.contains(*node), self.load(node))).cloned()
+    /// The best of `nodes` for a new replica: a learner of the group, so that an interrupted move
+    /// is completed, otherwise the one with the lowest load.
+    fn node_to_add(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
+        let others = nodes.iter().filter(|node| !members.voters.contains(*node));
+        others.min_by_key(|node| (!members.learners.contains(*node), self.load(node))).cloned()
     }
 
-    /// Of `nodes` the one with the most copies that holds the group, and rather none that leads it.
-    fn giver(&self, of: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
-        let holders = of.voters.iter().filter(|node| nodes.contains(*node));
-        holders.max_by_key(|node| (self.load(node), **node != of.leader, Reverse(*node))).cloned()
+    /// The voter among `nodes` with the highest load, preferably not the leader.
+    fn node_to_remove(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
+        let voters = members.voters.intersection(nodes);
+        voters
+            .max_by_key(|node| (self.load(node), **node != members.leader, Reverse(*node)))
+            .cloned()
     }
 
-    fn take(&mut self, steps: &mut Vec<Step>, step: Step) {
-        if let Some(of) = self.0.get_mut(&step.group) {
-            if let Some(gone) = &step.goes {
-                of.voters.remove(gone);
-                of.learners.remove(gone);
+    /// Appends a move to the plan, and updates this placement as if it were complete.
+    fn apply(&mut self, plan: &mut Vec<ReplicaMove>, step: ReplicaMove) {
+        if let Some(members) = self.0.get_mut(&step.group) {
+            if let Some(node) = &step.remove {
+                members.voters.remove(node);
+                members.learners.remove(node);
             }
-            if let Some(come) = &step.comes {
-                of.learners.remove(come);
-                of.voters.insert(come.clone());
+            if let Some(node) = &step.add {
+                members.learners.remove(node);
+                members.voters.insert(node.clone());
             }
         }
-        steps.push(step);
+        plan.push(step);
     }
 
-    /// What gives every one of `nodes` its share, and every group `copies`, or about as many as it has. Whoever is not among
-    /// them is left as he is.
+    /// The moves that balance the replicas over `nodes` and give each group `copies` replicas, by
+    /// default as many as it has. Voters on other nodes are not moved.
     #[must_use]
-    pub fn spread(mut self, nodes: &BTreeSet<String>, copies: Option<usize>) -> Vec<Step> {
-        let mut steps = Vec::new();
-        let groups: Vec<u32> = self.0.keys().copied().collect();
-        for group in groups {
-            let wanted =
-                self.0.get(&group).map_or(COPIES, |of| copies.unwrap_or_else(|| of.copies()));
-            // Each step brings the group nearer, so there is an end.
-            while let Some(of) = self.0.get(&group) {
-                let (comes, goes) = if of.voters.len() < wanted {
-                    (self.taker(of, nodes), None)
-                } else if of.voters.len() > wanted {
-                    (None, self.giver(of, nodes))
-                } else {
-                    (None, None)
+    pub fn rebalance(
+        mut self,
+        nodes: &BTreeSet<String>,
+        copies: Option<usize>,
+    ) -> Vec<ReplicaMove> {
+        let mut plan = Vec::new();
+        let target = |members: &GroupMembers| copies.unwrap_or_else(|| members.target_copies());
+        let targets: Vec<(u32, usize)> =
+            self.0.iter().map(|(group, members)| (*group, target(members))).collect();
+        for (group, target) in targets {
+            // This ends, because each move brings the number of voters closer to the target.
+            while let Some(members) = self.0.get(&group) {
+                let (add, remove) = match members.voters.len().cmp(&target) {
+                    Ordering::Less => (self.node_to_add(members, nodes), None),
+                    Ordering::Greater => (None, self.node_to_remove(members, nodes)),
+                    Ordering::Equal => (None, None),
                 };
-                if comes.is_none() && goes.is_none() {
+                if add.is_none() && remove.is_none() {
                     break;
                 }
-                self.take(&mut steps, Step { group, comes, goes });
+                self.apply(&mut plan, ReplicaMove { group, add, remove });
             }
         }
-        while let Some(step) = self.evener(nodes) {
-            self.take(&mut steps, step);
+        while let Some(step) = self.balancing_move(nodes) {
+            self.apply(&mut plan, step);
         }
-        for (group, of) in &self.0 {
-            // What was left behind by a step that nobody wants any more.
-            let left = of.learners.iter().map(|node| Step {
-                group: *group,
-                comes: None,
-                goes: Some(node.clone()),
-            });
-            steps.extend(left);
+        // The remaining learners are left over from moves that are no longer needed.
+        for (group, members) in self.0 {
+            let remove = |node| ReplicaMove { group, add: None, remove: Some(node) };
+            plan.extend(members.learners.into_iter().map(remove));
         }
-        steps
+        plan
     }
 
-    /// A step from a node with many copies to one with at least two fewer. There is one as long as there are such nodes: who
-    /// has more has a group that the other lacks.
-    fn evener(&self, nodes: &BTreeSet<String>) -> Option<Step> {
+    /// A move to the node with the lowest load from one with at least two replicas more. If such a
+    /// node exists, it has a group that the other one lacks.
+    fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
-        let lacking = self.0.iter().filter(|(_, of)| !of.voters.contains(to));
-        let pairs =
-            lacking.flat_map(|(group, of)| of.voters.iter().map(move |from| (*group, of, from)));
-        let better = pairs
+        let candidates = self
+            .0
+            .iter()
+            .filter(|(_, members)| !members.voters.contains(to))
+            .flat_map(|(group, members)| {
+                members.voters.iter().map(move |from| (*group, members, from))
+            })
             .filter(|(_, _, from)| nodes.contains(*from) && self.load(from) >= self.load(to) + 2);
-        // A lead that stays is a moment without a pause; a copy that was begun is finished.
-        let cost = |(group, of, from): &(u32, &GroupMembers, &String)| {
-            (Reverse(self.load(from)), of.leader == **from, !of.learners.contains(to), *group)
+        // Prefers followers, because a change of leader pauses the group, and then existing
+        // learners.
+        let cost = |(group, members, from): &(u32, &GroupMembers, &String)| {
+            let is_leader = members.leader == **from;
+            (Reverse(self.load(from)), is_leader, !members.learners.contains(to), *group)
         };
-        let (group, _, from) = better.min_by_key(cost)?;
-        Some(Step { group, comes: Some(to.clone()), goes: Some(from.clone()) })
+        let (group, _, from) = candidates.min_by_key(cost)?;
+        Some(ReplicaMove { group, add: Some(to.clone()), remove: Some(from.clone()) })
     }
 
-    /// What takes every copy from `node`: each to whichever of `nodes` has the fewest. Where there is none, the copy just goes,
-    /// and the group's leader has to allow it.
+    /// The moves that take all replicas from `node` to the least loaded of `nodes`. Without a
+    /// target the replica is only removed, which the group's leader may refuse.
     #[must_use]
-    pub fn evacuate(mut self, node: &str, nodes: &BTreeSet<String>) -> Vec<Step> {
-        let mut steps = Vec::new();
-        let nodes: BTreeSet<String> =
+    pub fn evacuate(mut self, node: &str, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
+        let mut plan = Vec::new();
+        let targets: BTreeSet<String> =
             nodes.iter().filter(|other| *other != node).cloned().collect();
-        let held =
-            self.0.iter().filter(|(_, of)| of.voters.contains(node) || of.learners.contains(node));
-        let held: Vec<u32> = held.map(|(group, _)| *group).collect();
-        for group in held {
-            let Some(of) = self.0.get(&group) else { continue };
-            let left = of.voters.iter().filter(|voter| *voter != node).count();
-            let comes = if left < of.copies() { self.taker(of, &nodes) } else { None };
-            self.take(&mut steps, Step { group, comes, goes: Some(node.to_owned()) });
+        let groups = self.0.iter().filter(|(_, members)| members.contains(node));
+        let groups: Vec<u32> = groups.map(|(group, _)| *group).collect();
+        for group in groups {
+            let Some(members) = self.0.get(&group) else { continue };
+            let remaining = members.voters.iter().filter(|voter| *voter != node).count();
+            let is_short = remaining < members.target_copies();
+            let add = if is_short { self.node_to_add(members, &targets) } else { None };
+            self.apply(&mut plan, ReplicaMove { group, add, remove: Some(node.to_owned()) });
         }
-        steps
+        plan
     }
 }
 
@@ -253,124 +258,128 @@ mod tests {
     }
 
     /// Groups 1, 2 and so on: `voters | learners`; the first voter leads.
-    fn picture(groups: &[&str]) -> Picture {
-        let holders = |text: &&str| {
+    fn placement(groups: &[&str]) -> Placement {
+        let members = |text: &&str| {
             let (voters, learners) = text.split_once('|').unwrap_or((text, ""));
             let leader = voters.split_whitespace().next().unwrap_or_default().to_owned();
             GroupMembers { leader, voters: names(voters), learners: names(learners) }
         };
-        Picture((1..).zip(groups.iter().map(holders)).collect())
+        Placement((1..).zip(groups.iter().map(members)).collect())
     }
 
-    fn said(steps: &[Step]) -> String {
-        let step = |Step { group, comes, goes }: &Step| {
+    fn describe(steps: &[ReplicaMove]) -> String {
+        let step = |ReplicaMove { group, add, remove }: &ReplicaMove| {
             let sign =
                 |sign, node: &Option<String>| node.as_ref().map(|node| format!(" {sign}{node}"));
             format!(
                 "{group}:{}{}",
-                sign('+', comes).unwrap_or_default(),
-                sign('-', goes).unwrap_or_default()
+                sign('+', add).unwrap_or_default(),
+                sign('-', remove).unwrap_or_default()
             )
         };
         steps.iter().map(step).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
-    fn every_node_gets_its_share() {
+    fn rebalancing_gives_all_nodes_an_equal_share() {
         let table: [(&[&str], &str, Option<usize>, &str); 12] = [
             // A fourth node, a fifth.
             (&["1 2 3", "2 1 3"], "1 2 3 4", None, "1: +4 -2"),
             (&["1 3 4", "2 1 3"], "1 2 3 4 5", None, "1: +5 -3"),
             (&["1 3 4", "2 3 5"], "1 2 3 4 5", None, ""),
-            // One group of three: the fourth node stands by.
+            // One group of three: the fourth node stays a spare.
             (&["1 2 3"], "1 2 3 4", None, ""),
             (&["1 2 3", "1 2 3", "1 2 3"], "1 2 3 4", None, "1: +4 -2, 2: +4 -3"),
-            // As many copies as there were; another number if it is asked for.
+            // The number of replicas is kept unless another one is given.
             (&["1 2 3 4 5"], "1 2 3 4 5", None, ""),
             (&["1 2 3 4 5"], "1 2 3 4 5", Some(3), "1: -2, 1: -3"),
             (&["1 2 3"], "1 2 3 4 5", Some(5), "1: +4, 1: +5"),
             (&["1 2 3"], "1 2 3", Some(5), ""),
-            // Broken off after the newcomer had its vote, and before: the same goes on.
+            // Interrupted after the promotion, and before it.
             (&["1 2 3 4", "2 1 3"], "1 2 3 4", None, "1: -2"),
             (&["1 2 3|4", "2 1 3"], "1 2 3 4", None, "1: +4 -2"),
-            // A learner that nobody needs.
+            // A leftover learner.
             (&["1 2 3|4"], "1 2 3 4", None, "1: -4"),
         ];
         for (groups, nodes, copies, expected) in table {
-            let steps = picture(groups).spread(&names(nodes), copies);
-            assert_eq!(said(&steps), expected, "{groups:?} on {nodes}");
+            let steps = placement(groups).rebalance(&names(nodes), copies);
+            assert_eq!(describe(&steps), expected, "{groups:?} on {nodes}");
         }
     }
 
     #[test]
-    fn a_step_goes_on_where_it_stands() {
-        let step = Step { group: 1, comes: Some("4".to_owned()), goes: Some("1".to_owned()) };
+    fn an_interrupted_move_is_resumed() {
+        let step =
+            ReplicaMove { group: 1, add: Some("4".to_owned()), remove: Some("1".to_owned()) };
         let table = [
-            ("1 2 3", Some(Change::Add("4"))),
-            ("1 2 3|4", Some(Change::Promote("4"))),
-            ("1 2 3 4", Some(Change::HandOver)),
-            ("2 1 3 4", Some(Change::Remove("1"))),
+            ("1 2 3", Some(MembershipChange::Add("4"))),
+            ("1 2 3|4", Some(MembershipChange::Promote("4"))),
+            ("1 2 3 4", Some(MembershipChange::TransferLeader)),
+            ("2 1 3 4", Some(MembershipChange::Remove("1"))),
             ("2 3 4", None),
         ];
-        for (holders, expected) in table {
-            assert_eq!(step.next(&picture(&[holders]).0[&1]), expected, "{holders}");
+        for (members, expected) in table {
+            assert_eq!(step.next_change(&placement(&[members]).0[&1]), expected, "{members}");
         }
-        let goes = Step { group: 1, comes: None, goes: Some("3".to_owned()) };
-        assert_eq!(goes.next(&picture(&["1 2|3"]).0[&1]), Some(Change::Remove("3")));
+        let remove = ReplicaMove { group: 1, add: None, remove: Some("3".to_owned()) };
+        assert_eq!(
+            remove.next_change(&placement(&["1 2|3"]).0[&1]),
+            Some(MembershipChange::Remove("3"))
+        );
     }
 
     #[test]
-    fn a_node_that_goes_gives_its_copies_to_whoever_has_fewest() {
+    fn evacuation_moves_replicas_to_the_least_loaded_nodes() {
         let table: [(&[&str], &str, &str, &str); 7] = [
             (&["1 2 3", "2 1 3"], "3", "1 2 4", "1: +4 -3, 2: +4 -3"),
             (&["1 2 3", "3 4 5"], "3", "1 2 4 5 6", "1: +6 -3, 2: +1 -3"),
             (&["1 2 3"], "4", "1 2 3", ""),
-            // Nobody is there to take it: the leader will refuse.
+            // No target: the leader will refuse.
             (&["1 2 3"], "3", "1 2", "1: -3"),
-            // Broken off before, at either point.
+            // Interrupted after the promotion, and before it.
             (&["1 2 3 4"], "3", "1 2 4 5", "1: -3"),
             (&["1 2 3|4"], "3", "1 2 4 5", "1: +4 -3"),
             (&["1 2 3 4 5"], "3", "1 2 4 5", "1: -3"),
         ];
         for (groups, node, nodes, expected) in table {
-            let steps = picture(groups).evacuate(node, &names(nodes));
-            assert_eq!(said(&steps), expected, "{node} leaves {groups:?}");
+            let steps = placement(groups).evacuate(node, &names(nodes));
+            assert_eq!(describe(&steps), expected, "{node} leaves {groups:?}");
         }
     }
 
     #[test]
-    fn no_node_begins_with_two_copies_more_than_another() {
+    fn initial_members_are_balanced() {
         for count in 1..=9_u64 {
             let nodes: BTreeSet<u64> = (1..=count).collect();
             for groups in 1..=16 {
-                let founders: Vec<_> =
-                    (1..=groups).map(|group| founders(&nodes, group, COPIES)).collect();
+                let members: Vec<_> =
+                    (1..=groups).map(|group| initial_members(&nodes, group, COPIES)).collect();
                 assert!(
-                    founders.iter().all(|of| of.len() == nodes.len().min(COPIES)),
-                    "{founders:?}"
+                    members.iter().all(|nodes| nodes.len() == nodes.len().min(COPIES)),
+                    "{members:?}"
                 );
-                let load = |node: &u64| founders.iter().filter(|of| of.contains(node)).count();
+                let load = |node: &u64| members.iter().filter(|nodes| nodes.contains(node)).count();
                 let (most, least) = (nodes.iter().map(load).max(), nodes.iter().map(load).min());
                 assert!(
                     most <= least.map(|least| least + 1),
-                    "{count} nodes, {groups} groups: {founders:?}"
+                    "{count} nodes, {groups} groups: {members:?}"
                 );
             }
         }
     }
 
     #[test]
-    fn any_picture_is_even_when_its_plan_is_done() {
+    fn rebalancing_ends_balanced_and_never_lowers_the_number_of_replicas() {
         let nodes = names("1 2 3 4 5 6 7");
         for shift in 0..7_usize {
             let all: Vec<&str> =
                 nodes.iter().map(String::as_str).cycle().skip(shift).take(4).collect();
             let groups =
                 [all[..3].join(" "), all[1..4].join(" "), all[..3].join(" "), all[..3].join(" ")];
-            let mut after = picture(&groups.iter().map(String::as_str).collect::<Vec<_>>());
-            for step in after.clone().spread(&nodes, None) {
+            let mut after = placement(&groups.iter().map(String::as_str).collect::<Vec<_>>());
+            for step in after.clone().rebalance(&nodes, None) {
                 let copies = after.0[&step.group].voters.len();
-                after.take(&mut Vec::new(), step.clone());
+                after.apply(&mut Vec::new(), step.clone());
                 assert!(after.0[&step.group].voters.len() >= copies, "{step:?}");
             }
             let loads: BTreeSet<usize> = nodes.iter().map(|node| after.load(node)).collect();

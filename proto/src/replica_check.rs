@@ -35,7 +35,7 @@ const PAUSES_MAX: [Duration; 4] = [
     Duration::from_secs(2),
 ];
 /// Time between attempts, in which clients are served.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// Timeout of a status call.
 const STATUS_MAX: Duration = Duration::from_secs(3);
 
@@ -62,13 +62,13 @@ pub struct GroupHashes {
     /// The log index of all hashes.
     pub index: u64,
     /// By node, for every member of the group.
-    pub answers: BTreeMap<String, ReplicaHash>,
+    pub replicas: BTreeMap<String, ReplicaHash>,
 }
 
 impl GroupHashes {
     /// Nodes that returned a hash.
     pub fn hashes(&self) -> impl Iterator<Item = (&str, &Bytes)> {
-        self.answers.iter().filter_map(|(node, answer)| match answer {
+        self.replicas.iter().filter_map(|(node, outcome)| match outcome {
             ReplicaHash::Hash(hash) => Some((node.as_str(), hash)),
             ReplicaHash::NotCompared(_) | ReplicaHash::Unreachable(_) => None,
         })
@@ -84,20 +84,20 @@ impl GroupHashes {
     /// Why some replicas were not compared; `None`: all were.
     #[must_use]
     pub fn missing(&self) -> Option<String> {
-        let missing = self.answers.iter().find_map(|(node, answer)| match answer {
+        let missing = self.replicas.iter().find_map(|(node, outcome)| match outcome {
             ReplicaHash::Hash(_) => None,
-            ReplicaHash::NotCompared(why) | ReplicaHash::Unreachable(why) => {
-                Some(format!("node {node}: {why}"))
+            ReplicaHash::NotCompared(reason) | ReplicaHash::Unreachable(reason) => {
+                Some(format!("node {node}: {reason}"))
             }
         });
-        missing.or_else(|| self.answers.is_empty().then(|| "its members are unknown".to_owned()))
+        missing.or_else(|| self.replicas.is_empty().then(|| "its members are unknown".to_owned()))
     }
 
     /// Whether every replica on a responding node was compared.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.hashes().next().is_some()
-            && !self.answers.values().any(|answer| matches!(answer, ReplicaHash::NotCompared(_)))
+            && !self.replicas.values().any(|outcome| matches!(outcome, ReplicaHash::NotCompared(_)))
     }
 }
 
@@ -109,28 +109,27 @@ pub async fn compare(
 ) -> Result<BTreeMap<u32, GroupHashes>, String> {
     let until = Instant::now() + within;
     // A found difference is final: a later attempt could miss the replica.
-    let is_done = |hashes_of_group: &GroupHashes| {
-        hashes_of_group.is_complete() || hashes_of_group.difference().is_some()
-    };
+    let is_done = |result: &GroupHashes| result.is_complete() || result.difference().is_some();
     let mut found: BTreeMap<u32, GroupHashes> = BTreeMap::new();
-    for at_most in PAUSES_MAX {
-        let views = read_states(nodes).await;
-        for group in groups(&views)? {
+    for pause_max in PAUSES_MAX {
+        let states = read_states(nodes).await;
+        for group in groups(&states)? {
             if !found.get(&group).is_some_and(is_done) {
-                found.insert(group, ask(nodes, &views, group, (at_most, until)).await?);
+                found
+                    .insert(group, compare_group(nodes, &states, group, (pause_max, until)).await?);
             }
         }
-        if found.values().all(is_done) || Instant::now() + PAUSE > until {
+        if found.values().all(is_done) || Instant::now() + RETRY_PAUSE > until {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     Ok(found)
 }
 
 /// Runs `work` for many nodes concurrently.
-async fn each<T, U, F>(
-    of: impl IntoIterator<Item = (String, T)>,
+async fn for_each_node<T, U, F>(
+    nodes: impl IntoIterator<Item = (String, T)>,
     work: impl Fn(T) -> F,
 ) -> BTreeMap<String, U>
 where
@@ -138,8 +137,8 @@ where
     F: Future<Output = U> + Send + 'static,
 {
     let mut tasks = JoinSet::new();
-    for (node, one) in of {
-        let work = work(one);
+    for (node, input) in nodes {
+        let work = work(input);
         tasks.spawn(async move { (node, work.await) });
     }
     tasks.join_all().await.into_iter().collect()
@@ -148,92 +147,97 @@ where
 /// The status of all nodes. This also connects to them, so that no write pause waits for a
 /// connection.
 async fn read_states(nodes: &Nodes) -> NodeStates {
-    let late = || Err(format!("no answer within {} s", STATUS_MAX.as_secs()));
-    each(nodes.clone(), |node| async move {
-        let asked = async { AdminClient::new(node).status(StatusRequest {}).await };
-        let answer = timeout(STATUS_MAX, asked).await;
-        answer.map_or_else(
-            |_| late(),
-            |answer| answer.map(tonic::Response::into_inner).map_err(|status| text(&status)),
+    let timed_out = || Err(format!("no response within {} s", STATUS_MAX.as_secs()));
+    for_each_node(nodes.clone(), |node| async move {
+        let request = async { AdminClient::new(node).status(StatusRequest {}).await };
+        let outcome = timeout(STATUS_MAX, request).await;
+        outcome.map_or_else(
+            |_| timed_out(),
+            |outcome| {
+                outcome.map(tonic::Response::into_inner).map_err(|status| message_of(&status))
+            },
         )
     })
     .await
 }
 
-fn text(status: &Status) -> String {
+fn message_of(status: &Status) -> String {
     status.message().to_owned()
 }
 
-/// All groups that any node knows. Errors: no node responds.
-fn groups(views: &NodeStates) -> Result<BTreeSet<u32>, String> {
-    let up = || views.values().filter_map(|view| view.as_ref().ok());
+/// The groups of all nodes. Errors: no node responds.
+fn groups(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
+    let up = || states.values().filter_map(|state| state.as_ref().ok());
     if up().next().is_none() {
-        let why = views
+        let reason = states
             .iter()
-            .find_map(|(node, view)| Some(format!("node {node}: {}", view.as_ref().err()?)));
-        return Err(why.unwrap_or_else(|| "no nodes given".to_owned()));
+            .find_map(|(node, state)| Some(format!("node {node}: {}", state.as_ref().err()?)));
+        return Err(reason.unwrap_or_else(|| "no nodes given".to_owned()));
     }
-    let here = up().flat_map(|status| &status.groups).map(|of| of.group);
-    Ok(here.chain(up().flat_map(|status| &status.elsewhere).copied()).collect())
+    let here = up().flat_map(|status| &status.groups).map(|replica| replica.group);
+    Ok(here.chain(up().flat_map(|status| &status.remote_groups).copied()).collect())
 }
 
 /// The replicas of a group.
-fn replicas(views: &NodeStates, group: u32) -> impl Iterator<Item = (&str, &GroupStatus)> {
-    let up = views.iter().filter_map(|(node, view)| Some((node.as_str(), view.as_ref().ok()?)));
+fn replicas(states: &NodeStates, group: u32) -> impl Iterator<Item = (&str, &GroupStatus)> {
+    let up = states.iter().filter_map(|(node, state)| Some((node.as_str(), state.as_ref().ok()?)));
     up.filter_map(move |(node, status)| {
-        Some((node, status.groups.iter().find(|of| of.group == group)?))
+        Some((node, status.groups.iter().find(|replica| replica.group == group)?))
     })
 }
 
 /// Compares the replicas of one group. Errors: permission is denied.
-async fn ask(
+async fn compare_group(
     nodes: &Nodes,
-    views: &NodeStates,
+    states: &NodeStates,
     group: u32,
-    (at_most, until): (Duration, Instant),
+    (pause_max, until): (Duration, Instant),
 ) -> Result<GroupHashes, String> {
-    let leader = health::leader(replicas(views, group));
-    // Without a leader, any replica knows the members.
-    let known = leader.or_else(|| replicas(views, group).next());
-    let (mut hashes_of_group, mut up) = (GroupHashes::default(), Nodes::new());
-    for member in known.iter().flat_map(|(_, of)| &of.members) {
+    let leader = health::leader(replicas(states, group));
+    // Without a leader, any replica has the list of members.
+    let known = leader.or_else(|| replicas(states, group).next());
+    let (mut result, mut up) = (GroupHashes::default(), Nodes::new());
+    for member in known.iter().flat_map(|(_, replica)| &replica.members) {
         let name = member.node.clone();
-        let why = match (nodes.get(&name), views.get(&name)) {
+        let reason = match (nodes.get(&name), states.get(&name)) {
             (Some(node), Some(Ok(_))) => {
                 up.insert(name, node.clone());
                 continue;
             }
-            (_, Some(Err(why))) => why.clone(),
+            (_, Some(Err(reason))) => reason.clone(),
             _ => "not among the given nodes".to_owned(),
         };
-        hashes_of_group.answers.insert(name, ReplicaHash::Unreachable(why));
+        result.replicas.insert(name, ReplicaHash::Unreachable(reason));
     }
     let names: Vec<String> = up.keys().cloned().collect();
-    let why = match leader.and_then(|(node, _)| nodes.get(node)) {
+    let reason = match leader.and_then(|(node, _)| nodes.get(node)) {
         None => "the group has no leader".to_owned(),
         Some(leader) => {
-            match timeout_at(until, hashes(BackupsClient::new(leader.clone()), up, group, at_most))
-                .await
+            match timeout_at(
+                until,
+                hashes(BackupsClient::new(leader.clone()), up, group, pause_max),
+            )
+            .await
             {
-                Ok(Ok((index, answers))) => {
-                    hashes_of_group.index = index;
-                    hashes_of_group.answers.extend(answers);
-                    return Ok(hashes_of_group);
+                Ok(Ok((index, replicas))) => {
+                    result.index = index;
+                    result.replicas.extend(replicas);
+                    return Ok(result);
                 }
                 Ok(Err(status))
                     if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) =>
                 {
-                    return Err(text(&status));
+                    return Err(message_of(&status));
                 }
-                Ok(Err(status)) => text(&status),
+                Ok(Err(status)) => message_of(&status),
                 Err(_) => "no hash in time".to_owned(),
             }
         }
     };
-    hashes_of_group
-        .answers
-        .extend(names.into_iter().map(|name| (name, ReplicaHash::NotCompared(why.clone()))));
-    Ok(hashes_of_group)
+    result
+        .replicas
+        .extend(names.into_iter().map(|name| (name, ReplicaHash::NotCompared(reason.clone()))));
+    Ok(result)
 }
 
 /// The hashes of these members and their index. Errors: writes cannot be paused.
@@ -241,26 +245,27 @@ async fn hashes(
     mut leader: BackupsClient<Authorized>,
     members: Nodes,
     group: u32,
-    at_most: Duration,
+    pause_max: Duration,
 ) -> Result<(u64, BTreeMap<String, ReplicaHash>), Status> {
-    let at_most_ms = u64::try_from(at_most.as_millis()).unwrap_or(u64::MAX);
+    let timeout_ms = u64::try_from(pause_max.as_millis()).unwrap_or(u64::MAX);
     let index =
-        leader.pause_writes(PauseWritesRequest { group, at_most_ms }).await?.into_inner().index;
-    let streams = each(members, |member| async move {
-        let streams = timeout(at_most, start_hash(BackupsClient::new(member), group, index)).await;
+        leader.pause_writes(PauseWritesRequest { group, timeout_ms }).await?.into_inner().index;
+    let streams = for_each_node(members, |member| async move {
+        let streams =
+            timeout(pause_max, start_hash(BackupsClient::new(member), group, index)).await;
         streams.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
     });
     let streams = streams.await;
     // Resumed even after errors. Each member has confirmed its index, so it does not matter whether
     // the pause lasted until now.
     let _ = leader.resume_writes(ResumeWritesRequest { group }).await;
-    let hashes_of_group = each(streams, |parts| async move {
+    let result = for_each_node(streams, |parts| async move {
         match parts {
             Ok(parts) => hash(parts).await.map_or_else(ReplicaHash::NotCompared, ReplicaHash::Hash),
-            Err(why) => ReplicaHash::NotCompared(why),
+            Err(reason) => ReplicaHash::NotCompared(reason),
         }
     });
-    Ok((index, hashes_of_group.await))
+    Ok((index, result.await))
 }
 
 /// Starts hashing at a member. Returns once the member has confirmed the index.
@@ -269,9 +274,10 @@ async fn start_hash(
     group: u32,
     index: u64,
 ) -> Result<Streaming<BackupPart>, String> {
-    let asked = BackupRequest { group, index, known: Vec::new(), hash_only: true };
-    let mut parts = member.backup(asked).await.map_err(|status| text(&status))?.into_inner();
-    let first = parts.message().await.map_err(|status| text(&status))?;
+    let request = BackupRequest { group, index, known: Vec::new(), hash_only: true };
+    let mut parts =
+        member.backup(request).await.map_err(|status| message_of(&status))?.into_inner();
+    let first = parts.message().await.map_err(|status| message_of(&status))?;
     first
         .filter(|first| first.index == index)
         .map(|_| parts)
@@ -280,7 +286,7 @@ async fn start_hash(
 
 /// Waits for the hash.
 async fn hash(mut parts: Streaming<BackupPart>) -> Result<Bytes, String> {
-    while let Some(part) = parts.message().await.map_err(|status| text(&status))? {
+    while let Some(part) = parts.message().await.map_err(|status| message_of(&status))? {
         if !part.hash.is_empty() {
             return Ok(part.hash);
         }
@@ -293,52 +299,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_equal_only_if_all_of_them_told_the_same() {
+    fn differences_and_missing_replicas_are_reported() {
         let hash = |byte: u8| ReplicaHash::Hash(Bytes::from(vec![byte; 32]));
         let missed = || ReplicaHash::NotCompared("late".to_owned());
-        let silent = || ReplicaHash::Unreachable("down".to_owned());
-        // hashes, two nodes that differ, whether a replica is missing, whether the result is
-        // complete
+        let unreachable = || ReplicaHash::Unreachable("down".to_owned());
+        // Columns: hashes, two nodes that differ, a replica is missing, the result is complete.
         let table = [
             (vec![hash(1), hash(1), hash(1)], None, false, true),
             (vec![hash(1), hash(1), hash(2)], Some(("1", "3")), false, true),
-            (vec![hash(1), hash(1), silent()], None, true, true),
-            (vec![hash(1), hash(2), silent()], Some(("1", "2")), true, true),
+            (vec![hash(1), hash(1), unreachable()], None, true, true),
+            (vec![hash(1), hash(2), unreachable()], Some(("1", "2")), true, true),
             (vec![missed(), hash(1), hash(1)], None, true, false),
-            (vec![silent(), silent()], None, true, false),
+            (vec![unreachable(), unreachable()], None, true, false),
             (vec![], None, true, false),
         ];
-        for (answers, difference, has_gap, is_all) in table {
-            let answers = (1..).map(|node: u32| node.to_string()).zip(answers).collect();
-            let hashes_of_group = GroupHashes { index: 7, answers };
-            assert_eq!(hashes_of_group.difference(), difference, "{told:?}");
+        for (replicas, difference, has_gap, is_complete) in table {
+            let replicas = (1..).map(|node: u32| node.to_string()).zip(replicas).collect();
+            let result = GroupHashes { index: 7, replicas };
+            assert_eq!(result.difference(), difference, "{result:?}");
             assert_eq!(
-                (hashes_of_group.missing().is_some(), hashes_of_group.is_complete()),
-                (has_gap, is_all),
-                "{told:?}"
+                (result.missing().is_some(), result.is_complete()),
+                (has_gap, is_complete),
+                "{result:?}"
             );
         }
     }
 
     #[test]
-    fn who_cannot_be_asked_is_told_why() {
-        let down = |why: &str| Err(why.to_owned());
+    fn groups_come_from_the_responding_nodes() {
+        let down = |reason: &str| Err(reason.to_owned());
         let status = |groups: &[u32]| {
             let group = |group: &u32| GroupStatus { group: *group, ..GroupStatus::default() };
             Ok(StatusReply {
                 groups: groups.iter().map(group).collect(),
-                elsewhere: vec![7],
+                remote_groups: vec![7],
                 ..StatusReply::default()
             })
         };
-        let views = |views: Vec<Result<StatusReply, String>>| -> NodeStates {
-            (1..).map(|node: u32| node.to_string()).zip(views).collect()
+        let states = |states: Vec<Result<StatusReply, String>>| -> NodeStates {
+            (1..).map(|node: u32| node.to_string()).zip(states).collect()
         };
         assert_eq!(
-            groups(&views(vec![status(&[0, 2]), down("gone"), status(&[1])])),
+            groups(&states(vec![status(&[0, 2]), down("gone"), status(&[1])])),
             Ok([0, 1, 2, 7].into())
         );
-        assert_eq!(groups(&views(vec![down("gone")])), Err("node 1: gone".to_owned()));
-        assert!(groups(&views(Vec::new())).is_err());
+        assert_eq!(groups(&states(vec![down("gone")])), Err("node 1: gone".to_owned()));
+        assert!(groups(&states(Vec::new())).is_err());
     }
 }

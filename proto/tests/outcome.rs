@@ -1,6 +1,7 @@
-//! Laws of the trailers: what a failure says survives both roads, trailers and stream; what says nothing is unknown.
+//! The outcome of a failure is the same in trailers and on a stream. A status without one is
+//! unknown.
 //!
-//! Must never: be edited to fit new names; clients of the release before read the trailers as they stand here.
+//! The pinned trailers must not change, because clients of earlier releases read them.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ fn outcomes() -> Vec<Outcome> {
 }
 
 #[test]
-fn trailers_say_what_was_meant() {
+fn trailers_round_trip() {
     for meant in outcomes() {
         let status = outcome::with_outcome(Code::FailedPrecondition, "no", &meant);
         assert_eq!(outcome::outcome_of(&status), meant);
@@ -38,7 +39,7 @@ fn trailers_say_what_was_meant() {
 }
 
 #[test]
-fn stream_and_trailers_say_the_same() {
+fn stream_failures_round_trip() {
     for meant in outcomes() {
         let status = outcome::with_outcome(Code::NotFound, "no such queue", &meant);
         let back = outcome::status_of(&outcome::failure_of(&status));
@@ -85,7 +86,7 @@ fn trailers_are_pinned() {
 }
 
 #[test]
-fn what_says_nothing_is_unknown() {
+fn status_without_trailers_is_unknown() {
     let mut refusal_without_number = MetadataMap::new();
     refusal_without_number.insert(outcome::OUTCOME, MetadataValue::from_static("refused"));
     let mut new_word = MetadataMap::new();

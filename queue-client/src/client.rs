@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::limits::WAIT_MS_MAX;
-use proto::outcome::NO_RIGHT;
+use proto::outcome::PERMISSION_DENIED;
 use proto::queue::v1::{
     AckRequest, ExtendRequest, ListQueuesRequest, Message, MessageState, NewMessage, PeekReply,
     PeekRequest, ReceiptResult, ReceiveRequest, ReleaseRequest, RequestId, SendReply, SendRequest,
@@ -82,7 +82,7 @@ impl Client {
             .await
         {
             // Without permission to list, the credentials are valid all the same.
-            Ok(_) | Err(Error::Refused { number: NO_RIGHT, .. }) => Ok(client),
+            Ok(_) | Err(Error::Refused { number: PERMISSION_DENIED, .. }) => Ok(client),
             Err(error) => Err(error),
         }
     }
@@ -116,10 +116,10 @@ impl Client {
         queue: &str,
         mut messages: Vec<NewMessage>,
     ) -> Result<SendReply, Error> {
-        let mut span = traces::child("send", traces::Kind::Producer);
-        span.text("messaging.destination.name", queue);
+        let span =
+            proto::child_span!("send", otel.kind = "producer", messaging.destination.name = queue);
         let sent = async {
-            messages.iter_mut().for_each(|message| traces::mark(&mut message.headers));
+            messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
             let parts = self.parts(queue).await?;
             if parts > 1 {
                 return self.send_spread((queue, parts), messages).await;
@@ -127,7 +127,7 @@ impl Client {
             let call = SendRequest { request: None, queue: queue.to_owned(), messages };
             self.run(call, CallTarget::Queue(queue)).await
         };
-        span.around(sent).await
+        traces::run(span, sent).await
     }
 
     /// Receives messages under leases; none if the wait ended. The call timeout starts when the

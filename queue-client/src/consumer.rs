@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use proto::outcome::TOO_MANY_LEASED;
 use proto::queue::v1::{Message, ReceiptResult};
-use proto::traces::{self, Given, Span};
+use proto::traces;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
+use tracing::{Instrument as _, Span};
 
 use crate::backoff::Backoff;
 use crate::client::{Client, Receive, Release};
@@ -201,14 +202,12 @@ impl Consumer {
         E: Display + Send + 'static,
     {
         let (id, receipt, times_failed) = (message.id, message.receipt, message.times_failed);
-        let mut span = self.span(&message);
-        let trace = span.context();
+        let span = self.span(&message);
         let (lost, lease) = watch::channel(false);
         let mut work = JoinSet::new();
         // In a task of its own, so that a panic ends only the work on this message.
-        work.spawn(traces::under(trace, async move {
-            handler(Delivery { message, lease: Lease(lease) }).await
-        }));
+        let handled = async move { handler(Delivery { message, lease: Lease(lease) }).await };
+        work.spawn(handled.instrument(span.clone()));
         let mut is_over = false;
         let result = tokio::select! {
             result = work.join_next() => result,
@@ -229,14 +228,14 @@ impl Consumer {
             None => Some("the work vanished".to_owned()),
         };
         if failure.is_some() {
-            span.fail();
+            traces::set_failed(&span);
         }
         let answer = match &failure {
-            None => traces::under(trace, self.client.ack(&self.queue, &[receipt])).await,
+            None => self.client.ack(&self.queue, &[receipt]).instrument(span).await,
             Some(reason) => {
                 tracing::warn!(queue = %self.queue, id, receipt, reason, "the work on a message failed");
                 let how = Release { delay: self.retry_pause(times_failed), failed: true };
-                traces::under(trace, self.client.release(&self.queue, &[receipt], how)).await
+                self.client.release(&self.queue, &[receipt], how).instrument(span).await
             }
         };
         match answer.as_deref().map(refusal) {
@@ -252,13 +251,14 @@ impl Consumer {
 
     /// A span in the trace of the message's sender.
     fn span(&self, message: &Message) -> Span {
-        let line = message.headers.get(traces::TRACEPARENT);
-        let given = line.map_or(Given::Nothing, |line| Given::read(line));
-        let mut span = traces::follow(given, "process", traces::Kind::Consumer);
-        span.text("messaging.destination.name", &self.queue);
-        span.number("messaging.message.id", message.id);
-        span.number("tercet.times_received", u64::from(message.times_received));
-        span
+        proto::remote_span!(
+            message.headers.get(traces::TRACEPARENT).map(String::as_str),
+            "process",
+            otel.kind = "consumer",
+            messaging.destination.name = &*self.queue,
+            messaging.message.id = message.id,
+            tercet.times_received = i64::from(message.times_received),
+        )
     }
 
     fn retry_pause(&self, times_failed: u32) -> Duration {

@@ -1,6 +1,6 @@
 //! The error type of the client. Each variant says whether the call may have been applied.
 
-use proto::outcome::{NAME_UNKNOWN, NO_RIGHT, SESSION_REFUSALS};
+use proto::outcome::{NAME_UNKNOWN, PERMISSION_DENIED, SESSION_REFUSALS};
 use proto::queue::v1::RequestId;
 
 /// Why a call failed.
@@ -42,6 +42,6 @@ impl Error {
     #[must_use]
     pub const fn is_no_to_the_call(&self) -> bool {
         let Self::Refused { number, .. } = self else { return false };
-        *number < SESSION_REFUSALS || matches!(*number, NAME_UNKNOWN | NO_RIGHT)
+        *number < SESSION_REFUSALS || matches!(*number, NAME_UNKNOWN | PERMISSION_DENIED)
     }
 }

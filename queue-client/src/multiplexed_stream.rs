@@ -57,8 +57,8 @@ impl MultiplexedStream {
         };
         let _registration = Registration { waiting: &self.waiting, correlation };
         // Messages carry their trace in headers.
-        let traceparent =
-            if matches!(call, Call::Send(_)) { String::new() } else { traces::line() };
+        let traceparent = if matches!(call, Call::Send(_)) { None } else { traces::traceparent() };
+        let traceparent = traceparent.unwrap_or_default();
         let request = ExchangeRequest { correlation, call: Some(call), traceparent };
         match timeout_at(until, self.calls.send(request)).await {
             Ok(Ok(())) => {}

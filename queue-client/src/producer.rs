@@ -95,15 +95,16 @@ impl Producer {
 
     /// Sends a message and waits until it is stored. Errors: as for [`Client::send`].
     pub async fn send(&self, message: NewMessage) -> Result<Sent, Error> {
-        let mut span = traces::child("send", traces::Kind::Producer);
-        span.text("messaging.destination.name", &self.queue);
-        span.around(async { self.submit(message).await?.sent().await }).await
+        let queue = &*self.queue;
+        let span =
+            proto::child_span!("send", otel.kind = "producer", messaging.destination.name = queue);
+        traces::run(span, async { self.submit(message).await?.sent().await }).await
     }
 
     /// Submits a message; waits only while the buffer is full. Cancel-safe. Errors: `NotApplied`,
     /// the producer has ended.
     pub async fn submit(&self, mut message: NewMessage) -> Result<SendResult, Error> {
-        traces::mark(&mut message.headers);
+        traces::inject(&mut message.headers);
         // Larger bodies than the buffer are refused by the queue.
         let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(PRODUCER_BYTES_MAX);
         let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.map_err(|_| ended())?;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use proto::outcome::{
-    DOOR_REFUSALS, Hint, MOVED, Outcome, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
+    API_REFUSALS, Hint, MOVED, Outcome, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
 };
 use proto::queue::v1::{LocateRequest, OpenSessionRequest, RequestId};
 use tokio::sync::watch;
@@ -273,7 +273,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             // directory concern this attempt only. A node of another release may compute another
             // digest of the same request.
             Outcome::Refused { number }
-                if self.in_doubt && (number >= DOOR_REFUSALS || number == REQUEST_ID_REUSED) =>
+                if self.in_doubt && (number >= API_REFUSALS || number == REQUEST_ID_REUSED) =>
             {
                 return Err(self.give_up_error());
             }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use machine::{FeatureLevel, GroupId};
-use proto::placement::{COPIES, founders};
+use proto::placement::{COPIES, initial_members};
+use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
 /// One node of the queue. Every message is stored on three nodes, and acknowledged when a majority
@@ -34,7 +35,7 @@ pub struct Config {
     /// Address for CMQ's TCP protocol.
     #[arg(long)]
     pub tcp: SocketAddr,
-    /// Address of CMQ's TCP protocol for clients that ask for a queue's route. Once per node.
+    /// Address of CMQ's TCP protocol that is advertised to clients. Once per node.
     /// Default: this node's own.
     #[arg(long = "tcp-route")]
     pub tcp_routes: Vec<String>,
@@ -65,53 +66,47 @@ pub struct Config {
     /// more than once.
     #[arg(long, value_enum, requires = "tls")]
     pub tls_open: Vec<OpenListener>,
-    /// File with the operator's key pair, "AKID… SECRET", which may do everything and creates the
-    /// first other ones. The same on every node; readable by its owner alone.
+    /// File with the operator's key pair, "AKID… SECRET", which has all permissions and is used to
+    /// create other key pairs. The same on every node; only its owner may read it.
     #[arg(long)]
     pub operator_key: Option<PathBuf>,
     /// Calls per second that one key pair may make at this node; 0 = unlimited.
     #[arg(long, env = "TERCET_KEY_RATE", default_value_t = 0, value_name = "CALLS")]
     pub key_rate: u32,
-    /// First member of the cluster, this node included: ID=GRPC_ADDRESS. Once per member.
+    /// Initial member of the cluster, this node included: ID=GRPC_ADDRESS. Once per member.
     #[arg(long = "member", value_parser = parse_member, required = true)]
     pub members: Vec<(u64, String)>,
-    /// Free bytes on the disk below which this node accepts no new messages. Receiving and
-    /// acknowledging go on.
+    /// Refuse new messages when the disk has fewer free bytes. Receives and acknowledgements
+    /// continue.
     #[arg(long, env = "TERCET_DISK_FREE_MIN_BYTES", default_value_t = 1 << 30)]
     pub disk_free_min_bytes: u64,
-    /// Folder that `tercet backup create` has written, for the first start of a new cluster. The same on
-    /// every node; a node that has data ignores it. Remove the flag when all nodes have started: a
-    /// node that loses its disk later must not start from the backup.
+    /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
+    /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
+    /// a node that loses its disk later must not start from the backup.
     #[arg(long, env = "TERCET_RESTORE")]
     pub restore: Option<PathBuf>,
-    /// Behave like a release with this feature level, so that nodes can go back to it, or to test
-    /// an upgrade.
+    /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
+    /// tests an upgrade.
     #[arg(long, env = "TERCET_FORMAT", hide = true)]
     pub format: Option<u32>,
-    /// gRPC address of a node of the payment app whose audit the console shows. Once per node.
+    /// gRPC address of a node of the payment app, for the audit in the console. Once per node.
     #[arg(long = "app")]
     pub apps: Vec<String>,
-    /// Collector of traces, OTLP over gRPC: http://HOST:PORT. Without one nothing is traced.
-    #[arg(long, env = "TERCET_OTLP")]
-    pub otlp: Option<String>,
-    /// Share of the calls without a trace for which a new one begins, 0 to 1.
-    #[arg(long, env = "TERCET_OTLP_SHARE", default_value_t = 0.01, requires = "otlp")]
-    pub otlp_share: f64,
-    /// Milliseconds for which a command waits until others share its log entry. 0 gives the lowest
-    /// latency.
+    /// Milliseconds that a command waits for more commands to batch into its log entry. 0 gives the
+    /// lowest latency.
     #[arg(long, env = "TERCET_LINGER_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
-    /// Format of the log on stderr.
-    #[arg(long, env = "TERCET_LOG", value_enum, default_value_t = LogFormat::Text)]
-    pub log: LogFormat,
-    /// Number of groups that hold queues. The same on every node.
+    /// The log and traces.
+    #[command(flatten)]
+    pub telemetry: TelemetryArgs,
+    /// Number of Raft groups for queues. The same on every node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub groups: u32,
-    /// Seconds after which a node that does not respond is replaced, by spare nodes first; 0 =
+    /// Replace a node that is down for this many seconds, preferably by a spare node; 0 =
     /// never. The same on every node.
     #[arg(long, env = "TERCET_REPLACE_AFTER_S", default_value_t = 600, value_name = "SECONDS")]
     pub replace_after_s: u64,
-    /// Replicas of each of these groups in a new cluster: 3 or 5. The same on every node; `tercet
+    /// Replicas of each queue group in a new cluster: 3 or 5. The same on every node; `tercet
     /// group rebalance --copies` changes it later.
     #[arg(long, env = "TERCET_COPIES", default_value_t = COPIES, value_parser = parse_copies)]
     pub copies: usize,
@@ -126,15 +121,6 @@ pub enum OpenListener {
     Http,
     /// CMQ's TCP protocol.
     Tcp,
-}
-
-/// A format of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum LogFormat {
-    /// Lines of text.
-    Text,
-    /// A JSON object per line.
-    Json,
 }
 
 /// Addresses that are not public.
@@ -152,10 +138,13 @@ impl Config {
     pub fn fault(&self) -> Option<String> {
         let members = self.members();
         if !members.contains_key(&self.node) {
-            return Some(format!("no --member names node {} itself: it is one of them", self.node));
+            return Some(format!(
+                "node {0} is not among the members; add --member {0}=ADDRESS",
+                self.node
+            ));
         }
         if members.len() < self.members.len() {
-            return Some("two --member have the same number".to_owned());
+            return Some("two --member flags have the same id; give each node its own".to_owned());
         }
         let listener = |flag, address, allows_plain| tls::Listener { flag, address, allows_plain };
         let listeners = [
@@ -183,11 +172,11 @@ impl Config {
 
     /// The newest feature level of this process.
     #[must_use]
-    pub fn known_format(&self) -> FeatureLevel {
+    pub fn max_feature_level(&self) -> FeatureLevel {
         self.format.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
-    /// The given addresses at which nodes of the cluster and of the app listen.
+    /// All configured addresses of queue nodes and app nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<String> {
         let own = [self.grpc, self.http, self.tcp].map(|address| address.to_string());
@@ -200,12 +189,12 @@ impl Config {
         self.members.iter().cloned().collect()
     }
 
-    /// The first members of a group that does not exist yet. The directory is on all nodes, because
-    /// each of them reads it all the time.
+    /// The members with which a group is created. The directory is on all nodes, because every
+    /// request reads it.
     #[must_use]
-    pub fn founders(&self, group: GroupId) -> BTreeSet<u64> {
+    pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
-        if group == GroupId::META { nodes } else { founders(&nodes, group.0, self.copies) }
+        if group == GroupId::META { nodes } else { initial_members(&nodes, group.0, self.copies) }
     }
 
     /// The addresses of CMQ's TCP protocol for clients.
@@ -229,18 +218,18 @@ fn parse_copies(text: &str) -> Result<usize, String> {
     text.parse()
         .ok()
         .filter(|copies| [3, 5].contains(copies))
-        .ok_or_else(|| "a group has 3 copies, or 5".to_owned())
+        .ok_or_else(|| "expected 3 or 5".to_owned())
 }
 
 fn parse_member(text: &str) -> Result<(u64, String), String> {
-    let (id, address) = text.split_once('=').ok_or("a member is written ID=ADDRESS")?;
+    let (id, address) =
+        text.split_once('=').ok_or("expected ID=ADDRESS, such as 1=127.0.0.1:7101")?;
     let id = id
         .parse::<u64>()
         .ok()
         .filter(|id| *id > 0)
         .ok_or_else(|| format!("{id:?} is not a node id"))?;
-    // Names are resolved for each connection: where machines change their addresses, members keep
-    // their names.
+    // Host names are resolved for each connection, so the IP address of a member may change.
     let is_name = |host: &str| {
         !host.is_empty() && host.bytes().all(|c| c.is_ascii_alphanumeric() || b".-".contains(&c))
     };
@@ -271,7 +260,7 @@ mod tests {
             "--tcp",
             "127.0.0.1:3",
         ];
-        Config::try_parse_from(always.iter().chain(words)).expect("it is well formed")
+        Config::try_parse_from(always.iter().chain(words)).expect("the flags are valid")
     }
 
     #[test]
@@ -314,21 +303,21 @@ mod tests {
     }
 
     #[test]
-    fn grpc_needs_tls_beyond_loopback_and_plain_counts_for_the_others() {
-        for (flags, is_good) in [
+    fn grpc_needs_tls_beyond_loopback_even_with_plain() {
+        for (flags, is_valid) in [
             (&["--grpc", "10.0.0.1:1"][..], false),
             (&["--grpc", "10.0.0.1:1", "--plain"], false),
             (&["--grpc", "10.0.0.1:1", "--tls", "d"], true),
             (&["--grpc", "10.0.0.1:1", "--tls", "d", "--plain"], true),
         ] {
             let words = [flags, &["--member", "1=10.0.0.1:1"]].concat();
-            assert_eq!(config(&words).fault().is_none(), is_good, "{flags:?}");
+            assert_eq!(config(&words).fault().is_none(), is_valid, "{flags:?}");
         }
     }
 
     #[test]
-    fn a_node_is_one_of_the_members_and_each_of_them_is_one() {
-        for (members, is_good) in [
+    fn members_include_the_node_and_have_distinct_ids() {
+        for (members, is_valid) in [
             (&["1=127.0.0.1:1"][..], true),
             (&["2=127.0.0.1:2", "1=127.0.0.1:1"], true),
             (&["2=127.0.0.1:2"], false),
@@ -336,32 +325,7 @@ mod tests {
         ] {
             let members = members.iter().flat_map(|member| ["--member", *member]);
             let words: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
-            assert_eq!(config(&words).fault().is_none(), is_good, "{words:?}");
-        }
-    }
-
-    #[test]
-    fn the_log_has_two_forms_and_no_third() {
-        let always = [
-            "queue-server",
-            "--node",
-            "1",
-            "--data",
-            "d",
-            "--grpc",
-            "127.0.0.1:1",
-            "--member",
-            "1=127.0.0.1:1",
-        ];
-        let doors = ["--http", "127.0.0.1:2", "--tcp", "127.0.0.1:3"];
-        for (words, expected) in [
-            (&["--log", "text"][..], Some(LogFormat::Text)),
-            (&[], Some(LogFormat::Text)),
-            (&["--log", "json"], Some(LogFormat::Json)),
-            (&["--log", "xml"], None),
-        ] {
-            let config = Config::try_parse_from(always.iter().chain(&doors).chain(words));
-            assert_eq!(config.ok().map(|config| config.log), expected, "{words:?}");
+            assert_eq!(config(&words).fault().is_none(), is_valid, "{words:?}");
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct Node {
     directory: OnceLock<Group<DirectoryMachine>>,
     queues: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
     /// Nodes that do not respond, while this node leads the directory.
-    absence: RwLock<String>,
+    replacement_status: RwLock<String>,
 }
 
 impl Node {
@@ -49,7 +49,7 @@ impl Node {
             tls_listeners,
             directory: OnceLock::new(),
             queues: RwLock::default(),
-            absence: RwLock::default(),
+            replacement_status: RwLock::default(),
         }
     }
 
@@ -61,7 +61,7 @@ impl Node {
         for id in (1..=config.groups).map(GroupId) {
             let group = self
                 .replica
-                .add_group_with_members::<QueueMachine>(id, config.founders(id))
+                .add_group_with_members::<QueueMachine>(id, config.initial_members(id))
                 .await?;
             self.queues.write().insert(id, group);
         }
@@ -74,9 +74,9 @@ impl Node {
         while let Some(group) = self.group(id) {
             group.left().await;
             match self.replica.reopen_group(&group).await {
-                Ok(renewed) => drop(self.queues.write().insert(id, renewed)),
+                Ok(reopened) => drop(self.queues.write().insert(id, reopened)),
                 Err(error) => {
-                    tracing::warn!(group = id.0, %error, "a group that this node has left cannot be closed yet");
+                    tracing::warn!(group = id.0, %error, "cannot close a group that this node has left; retrying");
                     sleep(REOPEN_PAUSE).await;
                 }
             }
@@ -96,7 +96,7 @@ impl Node {
         &self.tls_listeners
     }
 
-    /// Errors: the disk has no room for new messages; text.
+    /// Errors: the disk is too full for new messages.
     pub(crate) fn room_to_send(&self) -> Result<(), String> {
         self.disk.check(|| self.replica.disk().0)
     }
@@ -109,14 +109,14 @@ impl Node {
         self.started.elapsed()
     }
 
-    /// Nodes that do not respond, and what is done about it, for operators. Empty: none, or another
-    /// node watches them.
-    pub(crate) fn absence(&self) -> String {
-        self.absence.read().clone()
+    /// The nodes that are down and when they are replaced, as text for operators. Empty unless this
+    /// node leads the directory.
+    pub(crate) fn replacement_status(&self) -> String {
+        self.replacement_status.read().clone()
     }
 
-    pub(crate) fn note_absence(&self, note: String) {
-        *self.absence.write() = note;
+    pub(crate) fn set_replacement_status(&self, status: String) {
+        *self.replacement_status.write() = status;
     }
 
     pub(crate) fn group(&self, id: GroupId) -> Option<Group<QueueMachine>> {
@@ -139,37 +139,37 @@ impl Node {
 
     /// Why this node is not ready: each group needs a leader, and the replicas on this node must
     /// have applied all committed entries.
-    pub(crate) fn not_ready(&self) -> Vec<String> {
+    pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         let groups = self.replica.status();
         if groups.len() <= self.group_count as usize {
             reasons.push(format!("{} of {} groups are open", groups.len(), self.group_count + 1));
         }
-        reasons.extend(groups.iter().filter_map(unserved));
+        reasons.extend(groups.iter().filter_map(not_ready_reason));
         reasons
     }
 
     /// The groups that are halted on this node, with the reasons.
-    pub(crate) fn parked(&self) -> Vec<String> {
-        let parked = self.replica.status().into_iter().filter(is_parked);
-        parked
-            .map(|of| format!("group {} is parked: {}", of.group.0, of.parked.unwrap_or_default()))
+    pub(crate) fn halted_groups(&self) -> Vec<String> {
+        let halted = self.replica.status().into_iter().filter(is_halted);
+        halted
+            .map(|it| format!("group {} has halted: {}", it.group.0, it.parked.unwrap_or_default()))
             .collect()
     }
 }
 
-fn is_parked(group: &GroupStatus) -> bool {
+fn is_halted(group: &GroupStatus) -> bool {
     group.parked.is_some() && group.role != Role::Stopped
 }
 
 /// Why this node is not ready because of a group. A halted group does not count: it may be halted
 /// on every node while the other groups serve.
-fn unserved(group: &GroupStatus) -> Option<String> {
+fn not_ready_reason(group: &GroupStatus) -> Option<String> {
     let id = group.group.0;
-    if is_parked(group) {
+    if is_halted(group) {
         None
     } else if group.is_non_member && group.group == GroupId::META {
-        Some("this node is no member of the cluster".to_owned())
+        Some("this node is not a member of the cluster".to_owned())
     } else if group.role == Role::Stopped || group.leader.is_none() {
         Some(format!("group {id} has no leader"))
     } else if !group.is_non_member && group.applied < group.committed {
@@ -184,31 +184,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_ready_while_a_group_is_mended_or_parked() {
-        let led = || GroupStatus {
+    fn a_node_stays_ready_while_a_group_is_repaired_or_halted() {
+        let serving = || GroupStatus {
             group: GroupId(1),
             leader: Some(1),
             committed: 7,
             applied: 7,
             ..GroupStatus::default()
         };
-        let why = || Some("damage".to_owned());
+        let reason = || Some("damage".to_owned());
         let table = [
-            (led(), None),
-            (GroupStatus { repairing: why(), ..led() }, None),
-            (GroupStatus { parked: why(), applied: 6, ..led() }, None),
-            (GroupStatus { leader: None, ..led() }, Some("group 1 has no leader")),
+            (serving(), None),
+            (GroupStatus { repairing: reason(), ..serving() }, None),
+            (GroupStatus { parked: reason(), applied: 6, ..serving() }, None),
+            (GroupStatus { leader: None, ..serving() }, Some("group 1 has no leader")),
             (
-                GroupStatus { parked: why(), role: Role::Stopped, ..led() },
+                GroupStatus { parked: reason(), role: Role::Stopped, ..serving() },
                 Some("group 1 has no leader"),
             ),
-            (GroupStatus { applied: 6, ..led() }, Some("group 1 has applied 6 of 7")),
-            (GroupStatus { applied: 0, is_non_member: true, ..led() }, None),
+            (GroupStatus { applied: 6, ..serving() }, Some("group 1 has applied 6 of 7")),
+            (GroupStatus { applied: 0, is_non_member: true, ..serving() }, None),
         ];
         for (group, expected) in table {
-            assert_eq!(unserved(&group).as_deref(), expected, "{group:?}");
+            assert_eq!(not_ready_reason(&group).as_deref(), expected, "{group:?}");
         }
-        let outside = GroupStatus { group: GroupId::META, is_non_member: true, ..led() };
-        assert_eq!(unserved(&outside).as_deref(), Some("this node is no member of the cluster"));
+        let outside = GroupStatus { group: GroupId::META, is_non_member: true, ..serving() };
+        assert_eq!(
+            not_ready_reason(&outside).as_deref(),
+            Some("this node is not a member of the cluster")
+        );
     }
 }

@@ -1,204 +1,185 @@
-//! Node replacement: when a node has been gone for too long, others take its place, without an operator.
+//! Replaces a node automatically when it has been down for too long.
 //!
 //! ```text
-//!  leader of the directory ─ asks every node, again and again ─> who is silent, since when?
-//!     silent for too long, and more than half answer ─> placement plans ─> one change of each group at a time
-//!                                                        add ─ promote ─ remove, asked of the group's leader
+//!  leader of the directory ─ polls all nodes ─> down for too long, and a majority is up?
+//!      ─> plan of moves ─> one change per group and poll: add, promote, remove
 //! ```
-//! Nothing is remembered: what is to be done next follows from who holds the groups now. So it may die at any moment, and
-//! two that believe to be it do no harm. Nodes that stand by are taken first, for they hold nothing. A node that comes back
-//! finds itself outside of its groups, and stands by; nothing is moved back.
 //!
-//! Must never: act while half of the nodes are silent. Then it is the net, or this node.
+//! The next change depends only on the current members. The task can therefore stop at any time,
+//! and a deposed leader that still runs it does no harm. Spare nodes are chosen first, because they
+//! have the lowest load. A replaced node that returns becomes a spare; no replica moves back.
+//!
+//! Invariant: nothing is replaced while half of the nodes are down, because then the cause is more
+//! likely a network partition.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use futures::future::join_all;
-use machine::{FeatureLevel, GroupId};
-use proto::placement::{Change, GroupMembers, Picture, Step};
-use queue_core::DirectoryMachine;
-use replica::{Group, Leader, MemberChange};
+use machine::GroupId;
+use proto::placement::{GroupMembers, MembershipChange, Placement, ReplicaMove};
+use replica::{Leader, MemberChange};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::service::{LedGroup, QueueService};
 
-/// Between two looks at the nodes; or a part of the time after which one is replaced, if that is short.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-const LOOKS_MIN: u32 = 4;
-/// A node that does not answer within this is silent.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// The format of the first release whose nodes say what they lead.
-const ERRANDS_SINCE: FeatureLevel = FeatureLevel(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval is shortened so that a node misses this many polls before it is replaced.
+const POLLS_MIN: u32 = 4;
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn holders(led: &LedGroup) -> GroupMembers {
-    let names = |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect();
-    GroupMembers {
-        leader: led.leader.to_string(),
-        voters: names(&led.voters),
-        learners: names(&led.learners),
-    }
-}
+/// The gRPC addresses of the nodes, by id.
+type Addresses = BTreeMap<u64, String>;
+/// The nodes that responded to a poll, with the groups that they lead.
+type PollResponses = BTreeMap<u64, Vec<LedGroup>>;
 
-/// Runs on every node; acts while it leads the directory. `after`: how long a node may be gone; none: for ever.
-pub(crate) async fn run(service: QueueService, after: Option<Duration>) {
-    let Some(after) = after else { return };
-    let node = Arc::clone(service.node());
-    let mut heard: BTreeMap<u64, Instant> = BTreeMap::new();
+/// Runs on every node, and acts while the node leads the directory. `replace_after`: how long a
+/// node may be down; `None`: without limit.
+pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) {
+    let Some(replace_after) = replace_after else { return };
+    let node = service.node();
+    let mut last_response: BTreeMap<u64, Instant> = BTreeMap::new();
     loop {
-        sleep(LOOK_EVERY.min(after / LOOKS_MIN)).await;
-        // An earlier release runs no errands, and would seem silent.
-        let looks = |directory: &&Group<DirectoryMachine>| {
-            directory.is_active_leader() && directory.format() >= ERRANDS_SINCE
-        };
-        let Some(directory) = node.directory().filter(looks) else {
-            // Whoever leads next counts anew.
-            heard.clear();
-            node.note_absence(String::new());
+        sleep(POLL_INTERVAL.min(replace_after / POLLS_MIN)).await;
+        let Some(directory) = node.directory().filter(|directory| directory.is_active_leader())
+        else {
+            // A new leader measures the downtimes from its own first poll.
+            last_response.clear();
+            node.set_replacement_status(String::new());
             continue;
         };
-        let nodes: BTreeMap<u64, String> = directory.members().into_iter().collect();
-        let said = ask(&service, &nodes).await;
+        let nodes: Addresses = directory.members().into_iter().collect();
+        let responses = poll(&service, &nodes).await;
         let now = Instant::now();
-        heard.retain(|node, _| nodes.contains_key(node));
-        for node in nodes.keys() {
-            let at = heard.entry(*node).or_insert(now);
-            if said.contains_key(node) {
-                *at = now;
+        last_response.retain(|id, _| nodes.contains_key(id));
+        let mut downtimes = BTreeMap::new();
+        for id in nodes.keys() {
+            let last = last_response.entry(*id).or_insert(now);
+            if responses.contains_key(id) {
+                *last = now;
+            } else {
+                downtimes.insert(*id, now.duration_since(*last));
             }
         }
-        let silent = heard
-            .iter()
-            .map(|(node, at)| (*node, now.duration_since(*at)))
-            .filter(|(node, _)| !said.contains_key(node));
-        let silent: BTreeMap<u64, Duration> = silent.collect();
-        node.note_absence(note(&silent, after));
-        for gone in gone(&silent, nodes.len(), after) {
-            // One after the other: who is taken for the first may be wanted for the second.
-            if replace(&service, gone, &nodes, &said).await {
+        node.set_replacement_status(describe(&downtimes, replace_after));
+        for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
+            // One node at a time, because two plans could choose the same spare.
+            if replace(&service, failed, &nodes, &responses).await {
                 break;
             }
         }
     }
 }
 
-/// The nodes that others shall replace.
-fn gone(silent: &BTreeMap<u64, Duration>, nodes: usize, after: Duration) -> Vec<u64> {
-    let is_net = silent.len() * 2 >= nodes;
-    silent
+fn nodes_to_replace(
+    downtimes: &BTreeMap<u64, Duration>,
+    node_count: usize,
+    replace_after: Duration,
+) -> Vec<u64> {
+    let is_majority_up = downtimes.len() * 2 < node_count;
+    downtimes
         .iter()
-        .filter(|(_, silence)| **silence >= after && !is_net)
+        .filter(|(_, downtime)| is_majority_up && **downtime >= replace_after)
         .map(|(node, _)| *node)
         .collect()
 }
 
-/// What an operator is told; empty, if everybody is there.
-fn note(silent: &BTreeMap<u64, Duration>, after: Duration) -> String {
-    let after = after.as_secs();
-    let what = |(node, silence): (&u64, &Duration)| {
-        format!(
-            "node {node} has been gone for {} s; others take its place after {after} s",
-            silence.as_secs()
-        )
+/// The text for operators; empty if all nodes are up.
+fn describe(downtimes: &BTreeMap<u64, Duration>, replace_after: Duration) -> String {
+    let describe_node = |(node, downtime): (&u64, &Duration)| {
+        let (downtime, limit) = (downtime.as_secs(), replace_after.as_secs());
+        format!("node {node} has been down for {downtime} s and is replaced after {limit} s")
     };
-    silent.iter().map(what).collect::<Vec<_>>().join("; ")
+    downtimes.iter().map(describe_node).collect::<Vec<_>>().join("; ")
 }
 
-/// What every node leads; of one that is silent, nothing.
-async fn ask(
-    service: &QueueService,
-    nodes: &BTreeMap<u64, String>,
-) -> BTreeMap<u64, Vec<LedGroup>> {
-    let asked = nodes.iter().map(|(id, address)| async move {
-        let to = Leader { node: *id, address: address.clone() };
-        service.groups_led_by(&to, ANSWER_MAX).await.map(|led| (*id, led))
+async fn poll(service: &QueueService, nodes: &Addresses) -> PollResponses {
+    let calls = nodes.iter().map(|(id, address)| async move {
+        let node = Leader { node: *id, address: address.clone() };
+        service.groups_led_by(&node, POLL_TIMEOUT).await.map(|groups| (*id, groups))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// Makes the next change of each group that a node is in still, if another one can take its copy. False: there is none.
+/// The members of each group, according to its leader with the latest term.
+fn current_members(responses: &PollResponses) -> BTreeMap<u32, GroupMembers> {
+    let mut reports: Vec<&LedGroup> = responses.values().flatten().collect();
+    reports.sort_by_key(|report| report.term);
+    let names = |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect();
+    let members = |report: &LedGroup| GroupMembers {
+        leader: report.leader.to_string(),
+        voters: names(&report.voters),
+        learners: names(&report.learners),
+    };
+    reports.into_iter().map(|report| (report.group, members(report))).collect()
+}
+
+/// The moves that take the votes of the failed node to nodes that are up.
+fn plan(
+    groups: &BTreeMap<u32, GroupMembers>,
+    failed: &str,
+    up: &BTreeSet<String>,
+) -> Vec<ReplicaMove> {
+    let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        groups.clone().into_iter().partition(|(group, _)| *group == GroupId::META.0);
+    // The failed node stays a learner of the directory, so that it can return as a spare.
+    directory.retain(|_, members| members.voters.contains(failed));
+    [directory, queues].into_iter().flat_map(|it| Placement(it).evacuate(failed, up)).collect()
+}
+
+/// Makes the next change in each group of the failed node. Returns false if none is possible.
 async fn replace(
     service: &QueueService,
-    gone: u64,
-    nodes: &BTreeMap<u64, String>,
-    said: &BTreeMap<u64, Vec<LedGroup>>,
+    failed: u64,
+    nodes: &Addresses,
+    responses: &PollResponses,
 ) -> bool {
-    let name = gone.to_string();
-    let up: BTreeSet<String> = said.keys().map(u64::to_string).collect();
-    let mut led: BTreeMap<u32, &LedGroup> = BTreeMap::new();
-    for of in said.values().flatten() {
-        if led.get(&of.group).is_none_or(|known| known.term < of.term) {
-            led.insert(of.group, of);
+    let name = failed.to_string();
+    let up = responses.keys().map(u64::to_string).collect();
+    let groups = current_members(responses);
+    let mut is_in_progress = false;
+    for step in plan(&groups, &name, &up) {
+        let group = step.group;
+        let Some(members) = groups.get(&group) else { continue };
+        // An even number of voters means that the successor was promoted. Without a successor the
+        // failed node keeps its vote.
+        let has_successor = step.add.is_some() || members.voters.len().is_multiple_of(2);
+        if !has_successor && members.voters.contains(&name) {
+            continue;
         }
-    }
-    let (directory, groups): (BTreeMap<_, _>, BTreeMap<_, _>) = led
-        .into_iter()
-        .map(|(group, of)| (group, holders(of)))
-        .partition(|(group, _)| *group == GroupId::META.0);
-    // Of the directory everybody keeps a copy, so that who comes back can stand by.
-    let mut steps: Vec<Step> = Vec::new();
-    if directory.values().any(|of| of.voters.contains(&name)) {
-        steps.extend(Picture(directory.clone()).evacuate(&name, &up));
-    }
-    steps.extend(Picture(groups.clone()).evacuate(&name, &up));
-    let mut is_begun = false;
-    for step in steps {
-        let Some(of) = directory.get(&step.group).or_else(|| groups.get(&step.group)) else {
+        let change = step.next_change(members);
+        let Some(change) = change.and_then(|change| to_member_change(group, change, nodes)) else {
             continue;
         };
-        // An even number of votes: the one who takes the copy has his already.
-        let is_taken = of.voters.len().is_multiple_of(2);
-        if step.comes.is_none() && of.voters.contains(&name) && !is_taken {
-            continue;
-        }
-        let Some(order) = step.next(of).and_then(|change| order(change, nodes)) else { continue };
-        is_begun = true;
-        match change(service, GroupId(step.group), order.clone()).await {
-            Ok(()) => tracing::warn!(
-                gone,
-                group = step.group,
-                ?order,
-                "a node is gone for too long, and is replaced"
-            ),
-            // One that has not caught up yet is promoted at a later look.
-            Err(reason) => {
-                tracing::info!(
-                    gone,
-                    group = step.group,
-                    ?order,
-                    reason,
-                    "a node is being replaced"
-                );
+        is_in_progress = true;
+        match service.change_member(GroupId(group), change.clone()).await {
+            Ok(()) => tracing::warn!(failed, group, ?change, "replacing a node that is down"),
+            // For example, a learner that has not caught up yet is promoted at a later poll.
+            Err(error) => {
+                tracing::info!(failed, group, ?change, %error, "replacement will be retried");
             }
         }
     }
-    is_begun
+    is_in_progress
 }
 
-/// The directory is led by this node. There a member without a vote goes on copying.
-async fn change(
-    service: &QueueService,
-    group: GroupId,
-    change: MemberChange,
-) -> Result<(), String> {
-    let change = match change {
-        MemberChange::Remove { node } if group == GroupId::META => MemberChange::Demote { node },
-        change => change,
-    };
-    service.change_member(group, change).await.map_err(|error| error.to_string())
-}
-
-fn order(change: Change<'_>, nodes: &BTreeMap<u64, String>) -> Option<MemberChange> {
+fn to_member_change(
+    group: u32,
+    change: MembershipChange<'_>,
+    nodes: &Addresses,
+) -> Option<MemberChange> {
     let id = |node: &str| node.parse::<u64>().ok();
     match change {
-        Change::Add(node) => {
+        MembershipChange::Add(node) => {
             let node = id(node)?;
             Some(MemberChange::Add { node, address: nodes.get(&node)?.clone() })
         }
-        Change::Promote(node) => Some(MemberChange::Promote { node: id(node)? }),
-        Change::Remove(node) => Some(MemberChange::Remove { node: id(node)? }),
-        // Who is gone leads nothing.
-        Change::HandOver => None,
+        MembershipChange::Promote(node) => Some(MemberChange::Promote { node: id(node)? }),
+        MembershipChange::Remove(node) if group == GroupId::META.0 => {
+            Some(MemberChange::Demote { node: id(node)? })
+        }
+        MembershipChange::Remove(node) => Some(MemberChange::Remove { node: id(node)? }),
+        // A node that is down leads no group.
+        MembershipChange::TransferLeader => None,
     }
 }
 
@@ -206,30 +187,30 @@ fn order(change: Change<'_>, nodes: &BTreeMap<u64, String>) -> Option<MemberChan
 mod tests {
     use super::*;
 
-    /// Who is silent for how many seconds, of how many nodes, and who is to be replaced.
+    /// The downtimes of nodes in seconds, the number of nodes, and the nodes to replace.
     type Row = (&'static [(u64, u64)], usize, &'static [u64]);
 
     #[test]
-    fn a_node_is_replaced_that_is_gone_for_too_long_while_most_are_there() {
+    fn a_node_is_replaced_after_the_limit_if_a_majority_is_up() {
         let table: [Row; 7] = [
             (&[], 4, &[]),
             (&[(2, 599)], 4, &[]),
             (&[(2, 600)], 4, &[2]),
             (&[(2, 700), (3, 900)], 5, &[2, 3]),
             (&[(2, 700), (3, 1)], 5, &[2]),
-            // Half of them: that is the net.
+            // Half of the nodes are down.
             (&[(2, 700), (3, 1)], 4, &[]),
             (&[(2, 700)], 2, &[]),
         ];
-        for (silent, nodes, expected) in table {
-            let silent = silent
+        for (downtimes, nodes, expected) in table {
+            let downtimes = downtimes
                 .iter()
                 .map(|(node, seconds)| (*node, Duration::from_secs(*seconds)))
                 .collect();
             assert_eq!(
-                gone(&silent, nodes, Duration::from_secs(600)),
+                nodes_to_replace(&downtimes, nodes, Duration::from_secs(600)),
                 expected,
-                "{silent:?} of {nodes}"
+                "{downtimes:?} of {nodes}"
             );
         }
     }

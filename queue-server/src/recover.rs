@@ -20,38 +20,38 @@ pub struct Recover {
     /// Folder of the node's data. The node must be stopped.
     #[arg(long)]
     pub data: PathBuf,
-    /// Do it. Data that only the lost nodes had is given up.
+    /// Recover. Writes that only the lost nodes had are lost.
     #[arg(long)]
     pub yes: bool,
 }
 
 impl Recover {
-    /// The subcommand of the command line, if it is this one.
+    /// Parses the command line if its first argument is `recover`.
     #[must_use]
-    pub fn asked() -> Option<Self> {
-        let is_asked = std::env::args_os().nth(1).is_some_and(|word| word == "recover");
-        is_asked.then(|| Self::parse_from(std::env::args_os().skip(1)))
+    pub fn from_args() -> Option<Self> {
+        let is_recover = std::env::args_os().nth(1).is_some_and(|word| word == "recover");
+        is_recover.then(|| Self::parse_from(std::env::args_os().skip(1)))
     }
 }
 
 /// Exit code: the data could not be read, or the recovery failed.
-const COULD_NOT: u8 = 3;
+const EXIT_FAILED: u8 = 3;
 
 /// Checks the data or recovers it, and prints the result. Returns the exit code, as `tercet` does:
 /// 0 it is possible, or done; 1 there is nothing to recover, or it is not possible with this node;
 /// 3 it failed, and nothing was changed unless it had begun.
 ///
-/// Boxed: as [`crate::run`].
-pub fn recover(asked: &Recover) -> LocalBoxFuture<'_, u8> {
-    Box::pin(told(asked))
+/// Boxed for the same reason as [`crate::run`].
+pub fn recover(command: &Recover) -> LocalBoxFuture<'_, u8> {
+    Box::pin(run_and_print(command))
 }
 
-async fn told(asked: &Recover) -> u8 {
-    let (code, text) = match judge(asked).await {
-        Ok((is_good, text)) => (u8::from(!is_good), text),
-        Err(error) => (COULD_NOT, error.to_string()),
+async fn run_and_print(command: &Recover) -> u8 {
+    let (code, text) = match check_or_recover(command).await {
+        Ok((is_possible, text)) => (u8::from(!is_possible), text),
+        Err(error) => (EXIT_FAILED, error.to_string()),
     };
-    // Nobody reads the output if this fails.
+    // A failure to print cannot be reported.
     let _ = if code == 0 {
         writeln!(std::io::stdout(), "{text}")
     } else {
@@ -60,23 +60,26 @@ async fn told(asked: &Recover) -> u8 {
     code
 }
 
-async fn judge(asked: &Recover) -> Result<(bool, String), StartError> {
-    let survey = Inspection::take(&asked.data, FeatureLevel::LATEST)?;
-    if !survey.groups.iter().any(|of| of.group == GroupId::META) {
-        return Err(StartError::Recover("this is no queue node's folder".to_owned()));
+async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartError> {
+    let inspection = Inspection::take(&command.data, FeatureLevel::LATEST)?;
+    if !inspection.groups.iter().any(|it| it.group == GroupId::META) {
+        return Err(StartError::Recover(format!(
+            "{} is not the data folder of a queue node; check --data",
+            command.data.display()
+        )));
     }
-    if !asked.yes {
-        return Ok(match survey.refusal() {
-            Some(refusal) => (false, format!("{survey}\nnothing to recover: {refusal}")),
+    if !command.yes {
+        return Ok(match inspection.refusal() {
+            Some(refusal) => (false, format!("{inspection}\nnothing to recover: {refusal}")),
             None => (
                 true,
                 format!(
-                    "{survey}\nnothing was changed; --yes makes this node a cluster of its own"
+                    "{inspection}\nnothing was changed; --yes makes this node a cluster of its own"
                 ),
             ),
         });
     }
-    let mut recovery = Recovery::begin(&asked.data, FeatureLevel::LATEST)?;
+    let mut recovery = Recovery::begin(&command.data, FeatureLevel::LATEST)?;
     for id in recovery.groups() {
         match id {
             GroupId::META => recovery.recover::<DirectoryMachine>(id, false).await?,
@@ -84,7 +87,7 @@ async fn judge(asked: &Recover) -> Result<(bool, String), StartError> {
         }
     }
     let recovered = recovery.end()?;
-    Ok((true, format!("{survey}\n{recovered}")))
+    Ok((true, format!("{inspection}\n{recovered}")))
 }
 
 #[cfg(test)]
@@ -92,10 +95,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_no_node_s_folder_could_not_be_looked_at() {
+    async fn a_folder_without_data_fails() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         for yes in [false, true] {
-            assert_eq!(recover(&Recover { data: folder.path().to_owned(), yes }).await, COULD_NOT);
+            assert_eq!(
+                recover(&Recover { data: folder.path().to_owned(), yes }).await,
+                EXIT_FAILED
+            );
         }
     }
 }

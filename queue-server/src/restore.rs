@@ -12,8 +12,8 @@ use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
 use crate::config::Config;
 
-/// Restores the directory and those groups of queues that begin on this node from the backup in
-/// `folder`; does nothing on a node that has data.
+/// Restores the directory, and the queue groups with this node as an initial member, from the
+/// backup in `folder`; does nothing on a node that has data.
 ///
 /// Errors: [`StartError`]; the node must not run with half a backup.
 pub(crate) async fn restore(
@@ -22,26 +22,27 @@ pub(crate) async fn restore(
     config: &Config,
 ) -> Result<(), StartError> {
     if !replica.is_blank() {
-        tracing::info!("this node holds data: nothing is restored");
+        tracing::info!("ignoring --restore: this node already has data");
         return Ok(());
     }
-    let wrong = |fault: BackupError| StartError::Backup(fault.to_string());
-    let backup = Arc::new(Backup::open(folder).map_err(wrong)?);
-    let wanted: Vec<u32> = (GroupId::META.0..=config.groups).collect();
-    let copied = backup.groups(ServerKind::Queue, &wanted).map_err(wrong)?.iter().map(|group| {
-        let (id, backup, copy) = (GroupId(group.group), Arc::clone(&backup), group.clone());
-        GroupBackup {
-            group: id,
-            founders: Some(config.founders(id)),
-            hash: from_hex(&group.hash).unwrap_or_default(),
-            machine: match id {
-                GroupId::META => RestoreHooks::of::<DirectoryMachine>(),
-                _ => RestoreHooks::of::<QueueMachine>(),
-            },
-            put: Box::new(move |target| {
-                backup.restore_files(&copy, target).map_err(std::io::Error::other)
-            }),
-        }
-    });
-    replica.restore(&copied.collect::<Vec<_>>()).await
+    let invalid = |error: BackupError| StartError::Backup(error.to_string());
+    let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
+    let expected: Vec<u32> = (GroupId::META.0..=config.groups).collect();
+    let groups =
+        backup.groups(ServerKind::Queue, &expected).map_err(invalid)?.iter().map(|group| {
+            let (id, backup, copy) = (GroupId(group.group), Arc::clone(&backup), group.clone());
+            GroupBackup {
+                group: id,
+                founders: Some(config.initial_members(id)),
+                hash: from_hex(&group.hash).unwrap_or_default(),
+                machine: match id {
+                    GroupId::META => RestoreHooks::of::<DirectoryMachine>(),
+                    _ => RestoreHooks::of::<QueueMachine>(),
+                },
+                put: Box::new(move |target| {
+                    backup.restore_files(&copy, target).map_err(std::io::Error::other)
+                }),
+            }
+        });
+    replica.restore(&groups.collect::<Vec<_>>()).await
 }

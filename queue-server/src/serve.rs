@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use machine::GroupId;
-use proto::traces::{self, Settings};
 use replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, system_wall_clock,
-    system_wall_nanos,
 };
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -26,10 +24,10 @@ use crate::restore::restore;
 use crate::service::{ForwardedCalls, KeyRing, QueueService, read_operator};
 use crate::tls_listeners::TlsListeners;
 
-/// Time for running calls to end at a stop.
+/// Time for running calls to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_millis(200);
 
-/// Why a node does not run.
+/// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The configuration is invalid.
@@ -38,7 +36,7 @@ pub enum RunError {
     /// The replica does not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// An address cannot be listened on, or a signal not be waited for.
+    /// Listening on an address, or waiting for a signal, failed.
     #[error("{what}: {error}")]
     Io {
         /// What was tried.
@@ -46,11 +44,11 @@ pub enum RunError {
         /// The error of the operating system.
         error: std::io::Error,
     },
-    /// A server ended by itself.
-    #[error("the gRPC server ended: {0}")]
+    /// The gRPC server has failed.
+    #[error("the gRPC server has failed: {0}")]
     Server(String),
     /// A write or an fsync has failed. The process must exit at once, without a clean stop.
-    #[error("the replica has failed, and what it wrote last may not be on disk: {0}")]
+    #[error("the replica has failed, and its last writes may not be on disk: {0}")]
     Failed(String),
 }
 
@@ -87,10 +85,7 @@ async fn serve(config: Config) -> Result<(), RunError> {
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
     let trust = push::Trust::new(&config.push_ca).map_err(RunError::Config)?;
-    tracing::debug!(
-        descriptors = tls::descriptors(),
-        "files and connections this process may have"
-    );
+    tracing::debug!(descriptors = tls::descriptors(), "limit of open files");
     let grpc = TcpListener::bind(config.grpc)
         .await
         .map_err(io(format!("listening on {}", config.grpc)))?;
@@ -103,11 +98,7 @@ async fn serve(config: Config) -> Result<(), RunError> {
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
     }
-    if let Some(endpoint) = config.otlp.clone() {
-        let (share, wall) = (config.otlp_share, Arc::new(system_wall_nanos));
-        let settings =
-            Settings { endpoint, share, service: "queue-server", node: config.name(), wall };
-        traces::start(settings).map_err(|error| RunError::Config(error.to_string()))?;
+    if telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
     let node = Arc::new(Node::new(&config, Arc::clone(&replica), Arc::clone(&tls_listeners)));
@@ -123,7 +114,7 @@ async fn serve(config: Config) -> Result<(), RunError> {
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     tokio::spawn(serve_tcp(tcp, tls_listeners.tcp.clone(), cmq, keys));
-    let mut pages = http_router(Arc::clone(&node)).merge(cmq_http).merge(console);
+    let mut pages = http_router(service.clone()).merge(cmq_http).merge(console);
     // With --plain a proxy forwards requests to other host names.
     if config.http.ip().is_loopback() && !config.plain {
         pages = refuse_cross_site(pages);
@@ -144,14 +135,15 @@ async fn serve(config: Config) -> Result<(), RunError> {
             trust,
             stopped,
         ));
-        tracing::info!(node = config.node, grpc = %config.grpc, http = %config.http, tcp = %config.tcp, "serving");
+        let Config { node, grpc, http, tcp, .. } = &config;
+        tracing::info!(node, %grpc, %http, %tcp, "serving");
         wait_for_signal().await.map_err(io("waiting for a signal"))
     };
     tokio::select! {
         served = serve => served?,
         reason = replica.failed() => return Err(RunError::Failed(reason)),
     }
-    tracing::info!("stopping: handing over what this node leads");
+    tracing::info!("stopping: transferring the leadership of this node's groups");
     replica.stop().await;
     stop.send_replace(true);
     match tokio::time::timeout(STOP_GRACE, server).await {
@@ -170,7 +162,7 @@ pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> R
         wall: system_wall_clock(),
         linger: Duration::from_millis(config.linger_ms),
         tls: NodeTls::of(&tls_listeners.identity),
-        known: config.known_format(),
+        known: config.max_feature_level(),
         scrub: ScrubSchedule::default(),
     }
 }

@@ -9,6 +9,7 @@ use ledger::Fen;
 use ledger::limits::BALANCE_FEN_MAX;
 use machine::{FeatureLevel, GroupId};
 use packets::limits::{SHARE_FEN_MAX, SHARE_FEN_MIN, SHARES_MAX};
+use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
 use crate::access::keys::ClusterKeys;
@@ -140,15 +141,9 @@ pub struct Config {
     /// tests an upgrade.
     #[arg(long, env = "TERCET_FORMAT", hide = true)]
     pub format: Option<u32>,
-    /// Collector for traces, http://HOST:PORT (OTLP over gRPC). Default: no traces.
-    #[arg(long, env = "TERCET_OTLP")]
-    pub otlp: Option<String>,
-    /// Part of the calls to trace, 0 to 1. Calls that already belong to a trace are always traced.
-    #[arg(long, env = "TERCET_OTLP_SHARE", default_value_t = 0.01, requires = "otlp")]
-    pub otlp_share: f64,
-    /// Log format, on stderr.
-    #[arg(long, env = "TERCET_LOG", value_enum, default_value_t = LogFormat::Text)]
-    pub log: LogFormat,
+    /// The log and traces.
+    #[command(flatten)]
+    pub telemetry: TelemetryArgs,
     /// Milliseconds after which an unposted credit is queued. Queued credits are sent again after
     /// ten times as long.
     #[arg(long, env = "TERCET_RESEND_AFTER_MS", default_value_t = packets::limits::CREDIT_RETRY_MS)]
@@ -156,15 +151,6 @@ pub struct Config {
     /// Milliseconds after which the payment for a packet that was never created is refunded.
     #[arg(long, env = "TERCET_ORPHANED_AFTER_MS", default_value_t = packets::limits::LIFE_MS_MAX)]
     pub orphaned_after_ms: u64,
-}
-
-/// FeatureLevel of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum LogFormat {
-    /// Lines for people.
-    Text,
-    /// One JSON object a line.
-    Json,
 }
 
 /// A listener that can accept clients without a certificate.
@@ -326,12 +312,6 @@ mod tests {
         let config = parse(&format!("{LOCAL} --member 2=127.0.0.1:3 --queue 127.0.0.1:5"));
         assert_eq!(config.member_map().len(), 2);
         assert_eq!((config.queues.len(), config.ledger_groups, config.packet_groups), (2, 2, 2));
-        for (log, expected) in
-            [("text", Some(LogFormat::Text)), ("json", Some(LogFormat::Json)), ("xml", None)]
-        {
-            let config = Config::try_parse_from(LOCAL.split_whitespace().chain(["--log", log]));
-            assert_eq!(config.ok().map(|config| config.log), expected, "{log}");
-        }
         assert_eq!((config.user_rate(), config.address_rate), (0, 2000));
         assert_eq!(config.initial_limits(), InitialLimits::default());
         let negative = format!("{LOCAL} --day-fen-max=-1");

@@ -33,6 +33,6 @@ mod tenpay;
 mod tls_setup;
 mod workers;
 
-pub use config::{Config, LogFormat};
+pub use config::Config;
 pub use node::{NodeError, run};
 pub use recover::{Recover, recover};

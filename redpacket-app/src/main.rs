@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use redpacket_app::{Config, LogFormat, Recover};
+use redpacket_app::{Config, Recover};
 use rustix::fs::Mode;
+use telemetry::LogFormat;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -16,11 +16,14 @@ async fn main() -> ExitCode {
     // New files contain secrets and accounts: only their owner may read them.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if let Some(command) = Recover::from_args() {
-        start_log(LogFormat::Text);
+        telemetry::start_log(LogFormat::Text);
         return redpacket_app::recover(&command).await.into();
     }
     let config = Config::parse();
-    start_log(config.log);
+    if let Err(error) = config.telemetry.start("redpacket-app", config.node) {
+        tracing::error!(%error, "the node cannot start");
+        return ExitCode::FAILURE;
+    }
     match redpacket_app::run(config, Box::pin(stop_signal())).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -28,19 +31,6 @@ async fn main() -> ExitCode {
             // Not by returning: the runtime would wait for tasks that may wait for a failed disk.
             std::process::exit(error.exit_code().into())
         }
-    }
-}
-
-fn start_log(format: LogFormat) {
-    let filter =
-        EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=error"));
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(false);
-    match format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().init(),
     }
 }
 

@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use proto::traces::{self, Settings};
 use replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, system_wall_clock,
-    system_wall_nanos,
 };
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -100,7 +98,9 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         let groups = config.ledger_group_ids().chain(config.packet_group_ids());
         restore(&replica, backup, &groups.collect::<Vec<_>>()).await?;
     }
-    start_traces(&config, &replica)?;
+    if telemetry::is_tracing() {
+        replica.watch_fsyncs();
+    }
     let cell = AppCell::default();
     let grpc = listen(&config.grpc.to_string()).await?;
     let http = listen(&config.http.to_string()).await?;
@@ -152,20 +152,6 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     grpc.abort();
     http.abort();
     result
-}
-
-fn start_traces(config: &Config, replica: &RaftNode) -> Result<(), NodeError> {
-    let Some(endpoint) = config.otlp.clone() else { return Ok(()) };
-    let settings = Settings {
-        endpoint,
-        share: config.otlp_share,
-        service: "redpacket-app",
-        node: config.node.to_string(),
-        wall: Arc::new(system_wall_nanos),
-    };
-    traces::start(settings).map_err(|error| NodeError::Config(error.to_string()))?;
-    replica.watch_fsyncs();
-    Ok(())
 }
 
 /// Opens the data directory. Errors: also if its groups do not match the flags.

@@ -20,8 +20,8 @@ use std::time::Duration;
 use ledger::LedgerMachine;
 use machine::{Machine, RequestId, RowSource, TimestampMs};
 use packets::PacketsMachine;
-use proto::traces;
 use replica::{Applied, Fsyncs, Group, ProposeError, View};
+use telemetry::Proposal;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -114,21 +114,10 @@ impl<M: TimeCommand> Shard<M> {
         command: &M::Command,
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
-        let mut span = traces::child("propose", traces::Kind::Within);
+        let began = std::time::Instant::now();
         let applied = self.repeat(level, command, timeout).await;
-        span.number("tercet.group", u64::from(self.group.id().0));
-        match &applied {
-            Ok(applied) if span.is_some() => {
-                span.number("tercet.index", applied.receipt.index);
-                // The fsync of this node. On a follower it may come after the reply of the
-                // majority.
-                if let Some(fsync) = self.fsyncs.of(self.group.id(), applied.receipt.index) {
-                    drop(span.part("fsync", (fsync.began, fsync.ended)));
-                }
-            }
-            Ok(_) => {}
-            Err(_) => span.fail(),
-        }
+        let index = applied.as_ref().ok().map(|applied| applied.receipt.index);
+        Proposal { group: self.group.id(), index, began, fsyncs: &self.fsyncs }.record();
         applied
     }
 

@@ -43,7 +43,7 @@ pub use group::{
     AdmissionController, Applied, CopyPart, Copying, Group, GroupStatus, Leader, MemberChange,
     MemberError, ProposeError, ReadError, Receipt, Role, View, Waiting,
 };
-pub use log::Fsync;
+pub use log::{Fsync, FsyncDurations};
 pub use net::{
     ForwardedCallHandler, GrpcTransport, Lane, NodeTls, Parcel, ReplicationService, Transport,
     TransportError, wire,

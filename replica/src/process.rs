@@ -77,6 +77,12 @@ impl Fsyncs {
     pub fn of(&self, group: GroupId, index: u64) -> Option<Fsync> {
         self.0.find(group, index)
     }
+
+    /// The durations of all fsyncs since the process started.
+    #[must_use]
+    pub fn durations(&self) -> crate::FsyncDurations {
+        self.0.durations()
+    }
 }
 
 /// The replication of one process.

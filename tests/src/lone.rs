@@ -129,8 +129,10 @@ impl LoneNode {
     pub fn risen(self, format: u32) -> Self {
         let (until, format) = (Instant::now() + READY_MAX, format!(" {format}"));
         let has_risen = |page: String| {
-            let mut formats =
-                page.lines().filter(|line| line.starts_with("tercet_group_format{")).peekable();
+            let mut formats = page
+                .lines()
+                .filter(|line| line.starts_with("tercet_group_feature_level{"))
+                .peekable();
             formats.peek().is_some() && formats.all(|line| line.ends_with(&format))
         };
         while !self.page("/metrics").is_some_and(has_risen) {

@@ -17,8 +17,7 @@ use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
 use deploy::look::{
-    SECOND_MEMBER, flags_of, is_there, metrics_named, must_be_understood, service_of, systemd_keys,
-    variables,
+    SECOND_MEMBER, flags_of, is_there, must_be_understood, service_of, systemd_keys, variables,
 };
 use serde_json::Value;
 use tests::local::binary;
@@ -184,12 +183,6 @@ fn dashboard_and_alerts_stand_as_they_are_generated() {
         );
         assert!(counts_parts_once(&rule["expr"]), "{rule}");
     }
-    let documented = read("queue-server/src/api/http/metrics.rs");
-    let names = metrics_named(&(boards.concat() + &alerts.to_string()));
-    // The app's have a table of their own, and a test beside its doors.
-    for name in names.iter().filter(|name| !name.starts_with("tercet_app_")) {
-        assert!(is_documented(&documented, name), "{name} is not documented in metrics.rs");
-    }
     if is_there("python3") {
         let check = Command::new(root().join("deploy/grafana/generate"))
             .arg("--check")
@@ -202,19 +195,7 @@ fn dashboard_and_alerts_stand_as_they_are_generated() {
 /// Whether an expression takes all parts of a queue together, and of each part one copy; of ages the highest is meant.
 fn counts_parts_once(expr: &Value) -> bool {
     let expr = expr.as_str().expect("an expression");
-    let is_of_queues = expr.contains("tercet_queue_") && !expr.contains("tercet_queue_oldest_ms");
-    !is_of_queues || expr.starts_with("sum by (queue) (max by (queue, part, group) (")
-}
-
-/// Whether a metric stands in the table, where a family's later members are written by their ends.
-fn is_documented(table: &str, name: &str) -> bool {
-    let rows = table.lines().filter(|line| line.starts_with("//! | `"));
-    rows.filter_map(|row| row.split('|').nth(1)).any(|cell| {
-        let words: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
-        let first = words.first().and_then(|word| word.split('{').next()).unwrap_or_default();
-        let family = first.split('_').take(2).collect::<Vec<_>>().join("_");
-        words.iter().map(|word| word.split('{').next().unwrap_or(word)).any(|word| {
-            if word.starts_with('_') { format!("{family}{word}") == name } else { word == name }
-        })
-    })
+    let is_of_queues =
+        expr.contains("tercet_queue_") && !expr.contains("tercet_queue_oldest_message_age_seconds");
+    !is_of_queues || expr.starts_with("sum by (queue) (max by (queue, partition, group) (")
 }

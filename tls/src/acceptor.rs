@@ -58,6 +58,12 @@ impl Acceptor {
         self.tls.is_none()
     }
 
+    /// The name of the listener in logs and metrics.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+
     /// Number of rejected connections.
     #[must_use]
     pub fn refused(&self) -> u64 {

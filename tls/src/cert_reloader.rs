@@ -34,7 +34,7 @@ struct ReloadState {
     checked_at: Instant,
     stamps: FileStamps,
     renewed: u64,
-    trouble: Option<String>,
+    reload_error: Option<String>,
 }
 
 /// TLS configurations made from the files.
@@ -58,7 +58,7 @@ pub struct CertStatus {
     /// Number of reloads since the start.
     pub renewed: u64,
     /// Why the newest files are not used.
-    pub trouble: Option<String>,
+    pub reload_error: Option<String>,
 }
 
 impl CertReloader {
@@ -67,7 +67,8 @@ impl CertReloader {
     pub fn open(folder: &Path, owner: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::look(folder);
         let configs = TlsConfigs::read(folder, owner.as_ref())?;
-        let watch = ReloadState { checked_at: Instant::now(), stamps, renewed: 0, trouble: None };
+        let watch =
+            ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
         let configs = RwLock::new(Arc::new(configs));
         Ok(Arc::new(Self { folder: folder.to_owned(), owner, configs, watch: Mutex::new(watch) }))
     }
@@ -85,7 +86,7 @@ impl CertReloader {
             own_seconds_left,
             authority_seconds_left,
             renewed: watch.renewed,
-            trouble: watch.trouble.clone(),
+            reload_error: watch.reload_error.clone(),
         }
     }
 
@@ -134,17 +135,17 @@ impl CertReloader {
                 tracing::info!(folder = %self.folder.display(), days, "certificates reloaded");
                 *self.configs.write() = Arc::new(configs);
                 watch.renewed += 1;
-                watch.trouble = None;
+                watch.reload_error = None;
             }
             Err(error) => {
                 let error = error.to_string();
-                if watch.trouble.as_ref() != Some(&error) {
+                if watch.reload_error.as_ref() != Some(&error) {
                     tracing::error!(
                         error,
                         "the new certificates are invalid; the previous ones stay in use"
                     );
                 }
-                watch.trouble = Some(error);
+                watch.reload_error = Some(error);
                 // The same files may be valid later, for example after the clock was corrected.
                 watch.stamps = FileStamps::default();
             }

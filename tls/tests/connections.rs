@@ -268,7 +268,7 @@ async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     // The certificate of another node is not used.
     old.issue(&node, &[old], &["2.queue.node.tercet", "127.0.0.1"], DAY);
     wait_until(&certificates, |status| {
-        status.trouble.as_ref().is_some_and(|why| why.contains("expected queue node 1"))
+        status.reload_error.as_ref().is_some_and(|why| why.contains("expected queue node 1"))
     })
     .await;
     assert!(connect(&connector, &address).await.contains("hello"));
@@ -278,8 +278,10 @@ async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     for (believed, signs) in [(vec![old, new], old), (vec![old, new], new), (vec![new], new)] {
         let before = certificates.status().renewed;
         signs.issue(&node, &believed, &names, DAY);
-        wait_until(&certificates, |status| status.renewed > before && status.trouble.is_none())
-            .await;
+        wait_until(&certificates, |status| {
+            status.renewed > before && status.reload_error.is_none()
+        })
+        .await;
         assert!(connect(&connector, &address).await.contains("hello queue node 1"));
     }
     old.issue(&fixture.folder("late"), &[old, new], &["2.queue.node.tercet"], DAY);

@@ -140,8 +140,8 @@ async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
         .ok_or(Error::NoLeader { group: "the ledger group to be paused" })?;
     let (_, leader) = cluster.find(&leader)?;
     let mut client = BackupsClient::new(connection::connected(&leader.grpc).await?);
-    let at_most_ms = u64::try_from((length + RESUME_MARGIN).as_millis()).unwrap_or(u64::MAX);
-    let paused = client.pause_writes(PauseWritesRequest { group, at_most_ms }).await;
+    let timeout_ms = u64::try_from((length + RESUME_MARGIN).as_millis()).unwrap_or(u64::MAX);
+    let paused = client.pause_writes(PauseWritesRequest { group, timeout_ms }).await;
     let paused = paused.map_err(|status| Error::call("pause a ledger group")(status.message()))?;
     let begun = Instant::now();
     sleep(length).await;

@@ -88,10 +88,10 @@ async fn attempt(
     let known: Vec<_> = groups.iter().map(known).collect();
 
     let began = Instant::now();
-    let at_most_ms = millis(pause_max);
+    let timeout_ms = millis(pause_max);
     let paused = join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
         let reply =
-            leader.pause_writes(PauseWritesRequest { group: group.group, at_most_ms }).await;
+            leader.pause_writes(PauseWritesRequest { group: group.group, timeout_ms }).await;
         reply.map(|reply| reply.into_inner().index).map_err(failed(group.name()))
     }));
     let paused: Result<Vec<u64>, Error> = paused.await.into_iter().collect();
@@ -158,7 +158,7 @@ fn group_sources<'a>(
     let nodes = cluster.of(if kind == BackupKind::Queue { Kind::Queue } else { Kind::App });
     // Other nodes know a group whose nodes are all down.
     let statuses = views.iter().filter_map(|view| view.answer.as_ref().ok());
-    let elsewhere = statuses.flat_map(|status| &status.elsewhere).copied();
+    let elsewhere = statuses.flat_map(|status| &status.remote_groups).copied();
     let groups: BTreeSet<u32> =
         replicas(views).map(|(_, group, _)| group).chain(elsewhere).collect();
     if groups.is_empty() && !nodes.is_empty() {

@@ -119,7 +119,7 @@ impl Store {
             let part = part.ok_or_else(|| {
                 Error::Impossible(format!("{name}: node {node} did not send all files"))
             })?;
-            if part.file.is_empty() || !part.piece.is_empty() {
+            if part.file.is_empty() || !part.chunk.is_empty() {
                 writer.take().map_or(Ok(()), ChunkWriter::finish)?;
             }
             if part.file.is_empty() {
@@ -130,8 +130,8 @@ impl Store {
                 ));
                 return Ok(BackupGroup { group, index, hash: to_hex(&part.hash), node, files });
             }
-            if !part.piece.is_empty() {
-                let piece = Chunk { sha256: to_hex(&part.piece), bytes: part.piece_bytes };
+            if !part.chunk.is_empty() {
+                let piece = Chunk { sha256: to_hex(&part.chunk), bytes: part.chunk_bytes };
                 if part.data.is_empty() && piece.bytes > 0 {
                     self.link(&piece)?;
                 } else {

@@ -93,7 +93,7 @@ pub(super) async fn status(options: &CommonOptions, within_days: u32) -> Result<
         let authority = certificate.map(|certificate| days(certificate.authority_seconds_left));
         let problem = match (&view.answer, certificate) {
             (Err(reason), _) => reason.as_str(),
-            (Ok(_), Some(certificate)) => certificate.trouble.as_str(),
+            (Ok(_), Some(certificate)) => certificate.reload_error.as_str(),
             (Ok(_), None) => "",
         };
         let is_valid = |days: Option<u64>| days.is_none_or(|days| days >= within_days.into());

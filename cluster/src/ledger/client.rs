@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use proto::credentials::AUTHORIZATION;
 use proto::ledger::v1::ledger_client::LedgerClient;
-use proto::outcome::DOOR_REFUSALS;
+use proto::outcome::API_REFUSALS;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -22,7 +22,7 @@ use crate::limits::CALL_MAX;
 /// Environment variable with the credential of a program.
 const CREDENTIAL_VARIABLE: &str = "TERCET_PROGRAM_KEY";
 /// Refusal of a call without a valid credential. Source: `DoorRefusal::BadToken` of the app.
-const CREDENTIAL_REQUIRED: u16 = DOOR_REFUSALS + 4;
+const CREDENTIAL_REQUIRED: u16 = API_REFUSALS + 4;
 
 /// The credential as a header.
 type BearerToken = MetadataValue<Ascii>;

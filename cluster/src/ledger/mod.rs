@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use clap::Subcommand;
 use proto::admin::v1::GroupKind;
-use proto::ledger::v1::{ListParkedRequest, ParkedCredit, RetryParkedRequest};
+use proto::ledger::v1::{ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem};
 
 pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, hex, id_bytes};
 use crate::admin;
@@ -68,13 +68,13 @@ pub(crate) async fn run(options: &CommonOptions, command: LedgerCommand) -> Resu
 }
 
 /// Books a credit again; `false` if it was refused.
-async fn retry(options: &CommonOptions, request: &RetryParkedRequest) -> Result<bool, Error> {
+async fn retry(options: &CommonOptions, request: &RetrySuspenseItemRequest) -> Result<bool, Error> {
     let ledger = LedgerCalls::new(&options.cluster.nodes().await?)?;
     let reply = ledger.call("suspense retry", request, |mut client, request| async move {
-        client.retry_parked(request).await
+        client.retry_suspense_item(request).await
     });
     let (text, is_booked) = match reply.await {
-        Ok(reply) if reply.under_way => ("sent to the group of the account".to_owned(), true),
+        Ok(reply) if reply.in_transit => ("sent to the group of the account".to_owned(), true),
         Ok(reply) => (format!("booked by posting {}", reply.journal), true),
         Err(LedgerError::Refused(reason)) => (format!("refused: {reason}"), false),
         Err(LedgerError::Failed(error)) => return Err(error),
@@ -85,11 +85,11 @@ async fn retry(options: &CommonOptions, request: &RetryParkedRequest) -> Result<
 }
 
 /// The id follows from the credit and the account, so that a repeated retry books it once.
-fn retry_request(group: u32, number: u64, account: Option<u128>) -> RetryParkedRequest {
+fn retry_request(group: u32, number: u64, account: Option<u128>) -> RetrySuspenseItemRequest {
     let folded = account.map_or(0, |account| (account >> 64) ^ (account & u128::from(u64::MAX)));
     let credit = (u128::from(group) << 64) | u128::from(number);
     let id = RETRY_IDS ^ credit ^ (folded << 16);
-    RetryParkedRequest {
+    RetrySuspenseItemRequest {
         id: id_bytes(id),
         group,
         number,
@@ -103,11 +103,11 @@ async fn suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     for group in ledger_groups(cluster).await? {
         let mut after = 0;
         loop {
-            let request = ListParkedRequest { group, after, limit: PAGE };
+            let request = ListSuspenseItemsRequest { group, after, limit: PAGE };
             let page = ledger.call("suspense list", &request, |mut client, request| async move {
-                client.list_parked(request).await
+                client.list_suspense_items(request).await
             });
-            let page = page.await?.parked;
+            let page = page.await?.items;
             let Some(last) = page.last() else { break };
             after = last.number;
             records.extend(page.iter().map(|credit| credit_record(group, credit)));
@@ -129,7 +129,7 @@ async fn ledger_groups(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
     Ok(groups)
 }
 
-fn credit_record(group: u32, credit: &ParkedCredit) -> Record {
+fn credit_record(group: u32, credit: &SuspenseItem) -> Record {
     Record::default()
         .with("group", group)
         .with("number", credit.number)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::admin::v1::{DrainRequest, Role};
-use proto::placement::Picture;
+use proto::placement::Placement;
 use tokio::time::{Instant, sleep};
 
 use super::members::{GroupChange, Members, client, led_by};
@@ -53,14 +53,14 @@ async fn take_share(members: &Members<'_>, node: &str) -> Result<(), Error> {
     let views = members.look().await;
     let placement = placement(&views);
     let mut nodes: BTreeSet<String> =
-        placement.holders().intersection(&up(&views)).cloned().collect();
+        placement.voters().intersection(&up(&views)).cloned().collect();
     nodes.insert(node.to_owned());
-    carry_out(members, &placement.spread(&nodes, None), &mut Progress::default()).await?;
+    carry_out(members, &placement.rebalance(&nodes, None), &mut Progress::default()).await?;
     spread_leaders(members).await.map(drop)
 }
 
 /// The placement of the queue groups. Errors: no node knows it.
-fn known_placement(views: &[View]) -> Result<Picture, Error> {
+fn known_placement(views: &[View]) -> Result<Placement, Error> {
     let placement = placement(views);
     if placement.0.is_empty() {
         return Err(Error::Impossible("no leader of a queue group answers".to_owned()));
@@ -221,7 +221,7 @@ pub(super) async fn rebalance(
     let members = Members::of_kind(&cluster, Kind::Queue);
     let views = members.look().await;
     let placement = known_placement(&views)?;
-    let (mut nodes, up) = (placement.holders(), up(&views));
+    let (mut nodes, up) = (placement.voters(), up(&views));
     if let Some(copies) = copies {
         if copies > nodes.len() {
             let what = "promote a standby with: tercet node promote NODE";
@@ -237,7 +237,7 @@ pub(super) async fn rebalance(
     }
     // The copies of a node that is down stay: `node replace` moves them.
     nodes.retain(|node| up.contains(node));
-    let steps = placement.spread(&nodes, copies);
+    let steps = placement.rebalance(&nodes, copies);
     carry_out(&members, &steps, &mut Progress::default()).await?;
     let (copies, leaders) = (steps.len(), spread_leaders(&members).await?);
     let record = Record::default().with("copies_moved", copies).with("leaders_moved", leaders);

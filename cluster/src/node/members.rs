@@ -135,7 +135,7 @@ impl<'a> Members<'a> {
         let until = Instant::now() + CHANGE_MAX;
         loop {
             if let Some(Some(leader)) = plan::groups(&self.look().await).remove(&group) {
-                return Ok(GroupMembers::of(leader.status));
+                return Ok(GroupMembers::from_status(leader.status));
             }
             if Instant::now() > until {
                 return Err(Error::Impossible(format!("group {group} has no leader")));

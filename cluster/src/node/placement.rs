@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::placement::{COPIES, Change, GroupMembers, Picture, Step};
+use proto::placement::{COPIES, GroupMembers, MembershipChange, Placement, ReplicaMove};
 use tokio::time::{Instant, sleep};
 
 use super::members::{GroupChange, Members};
@@ -24,15 +24,15 @@ use crate::output::Progress;
 const DIRECTORY: u32 = 0;
 
 /// The nodes that hold each queue group.
-pub(super) fn placement(views: &[View]) -> Picture {
+pub(super) fn placement(views: &[View]) -> Placement {
     let answers: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.answer)).collect();
-    Picture::of(&answers)
+    Placement::from_nodes(&answers)
 }
 
 /// As [`placement`], once every queue group has a leader. Errors: a group has none for a long time.
 pub(super) async fn complete_placement(
     members: &Members<'_>,
-) -> Result<(Vec<View>, Picture), Error> {
+) -> Result<(Vec<View>, Placement), Error> {
     let until = Instant::now() + CHANGE_MAX;
     loop {
         let views = members.look().await;
@@ -50,11 +50,11 @@ pub(super) async fn complete_placement(
 }
 
 /// A queue group without a leader.
-fn leaderless(views: &[View], placement: &Picture) -> Option<u32> {
+fn leaderless(views: &[View], placement: &Placement) -> Option<u32> {
     let statuses = views.iter().filter_map(|view| view.answer.as_ref().ok());
     let mut known = statuses.flat_map(|status| {
         let own = status.groups.iter().map(|group| group.group);
-        own.chain(status.elsewhere.iter().copied())
+        own.chain(status.remote_groups.iter().copied())
     });
     known.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
 }
@@ -67,23 +67,23 @@ pub(super) fn up(views: &[View]) -> BTreeSet<String> {
 /// Carries out steps. After an error the same command continues from there.
 pub(super) async fn carry_out(
     members: &Members<'_>,
-    steps: &[Step],
+    steps: &[ReplicaMove],
     progress: &mut Progress,
 ) -> Result<(), Error> {
     for (done, step) in steps.iter().enumerate() {
         let group = step.group;
-        while let Some(change) = step.next(&members.holders(group).await?) {
+        while let Some(change) = step.next_change(&members.holders(group).await?) {
             match change {
-                Change::Add(node) => {
+                MembershipChange::Add(node) => {
                     let grpc = members.address(node)?;
                     members.change(group, GroupChange::Add { node, grpc }).await?;
                 }
-                Change::Promote(node) => {
+                MembershipChange::Promote(node) => {
                     members.catch_up(group, node, progress).await?;
                     members.change(group, GroupChange::Promote { node }).await?;
                 }
-                Change::HandOver => drop(members.transfer(group, None).await?),
-                Change::Remove(node) => {
+                MembershipChange::TransferLeader => drop(members.transfer(group, None).await?),
+                MembershipChange::Remove(node) => {
                     members.change(group, GroupChange::Remove { node }).await?;
                 }
             }
@@ -91,7 +91,7 @@ pub(super) async fn carry_out(
         let text = |verb: &str, node: &Option<String>| {
             node.as_ref().map(|node| format!(", {verb} node {node}")).unwrap_or_default()
         };
-        let (added, removed) = (text("added", &step.comes), text("removed", &step.goes));
+        let (added, removed) = (text("added", &step.add), text("removed", &step.remove));
         progress.note(&format!("group {group}{added}{removed} ({} of {})", done + 1, steps.len()));
     }
     Ok(())
@@ -120,7 +120,7 @@ pub(super) async fn leave_directory(
     node: &str,
     successor: Option<&str>,
 ) -> Result<(), Error> {
-    let directory = Picture([(DIRECTORY, members.holders(DIRECTORY).await?)].into());
+    let directory = Placement([(DIRECTORY, members.holders(DIRECTORY).await?)].into());
     let candidates = match successor {
         Some(successor) => [successor.to_owned()].into(),
         None => up(&members.look().await),
@@ -130,12 +130,12 @@ pub(super) async fn leave_directory(
 }
 
 /// The steps that move every copy of `node` to `successor`.
-pub(super) fn succession(placement: &Picture, node: &str, successor: &str) -> Vec<Step> {
+pub(super) fn succession(placement: &Placement, node: &str, successor: &str) -> Vec<ReplicaMove> {
     let groups = placement.0.iter();
     let held = groups.filter(|(_, of)| of.voters.contains(node) || of.learners.contains(node));
     let step = |(group, of): (&u32, &GroupMembers)| {
-        let comes = (!of.voters.contains(successor)).then(|| successor.to_owned());
-        Step { group: *group, comes, goes: Some(node.to_owned()) }
+        let add = (!of.voters.contains(successor)).then(|| successor.to_owned());
+        ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
     };
     held.map(step).collect()
 }

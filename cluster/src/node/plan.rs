@@ -50,7 +50,7 @@ fn serving<'a>(views: &'a [View], leader: &GroupLeader<'_>) -> BTreeSet<&'a str>
     let serves = |status: &StatusReply| {
         replica(status, leader.status.group).is_some_and(|replica| {
             matches!(replica.role(), Role::Leader | Role::Follower)
-                && replica.parked.is_empty()
+                && replica.halted.is_empty()
                 && replica.repairing.is_empty()
                 && leader.status.committed_index.saturating_sub(replica.applied_index)
                     <= LAG_ENTRIES_MAX
@@ -123,7 +123,7 @@ pub(super) fn drain_blockers(views: &[View], node: &str) -> Vec<String> {
 pub(super) fn unfit_to_lead(views: &[View], group: u32, node: Option<&str>) -> Option<String> {
     let mut known = up(views).flat_map(|(_, status)| {
         let own = status.groups.iter().map(|replica| replica.group);
-        own.chain(status.elsewhere.iter().copied())
+        own.chain(status.remote_groups.iter().copied())
     });
     if up(views).next().is_some() && !known.any(|known| known == group) {
         return Some(format!("group {group} not found"));

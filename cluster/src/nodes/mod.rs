@@ -296,7 +296,7 @@ pub(crate) async fn start_extra(directory: &Folder, kind: Kind) -> Result<NodeEn
     loop {
         let views = admin::look(std::slice::from_ref(&entry)).await;
         let mut answers = views.iter().filter_map(|view| view.answer.as_ref().ok());
-        if answers.any(|status| status.groups.len() + status.elsewhere.len() >= groups) {
+        if answers.any(|status| status.groups.len() + status.remote_groups.len() >= groups) {
             return Ok(entry);
         }
         if Instant::now() >= until {

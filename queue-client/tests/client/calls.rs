@@ -255,7 +255,7 @@ async fn only_one_call_searches_for_a_leader() {
 #[tokio::test]
 async fn a_refusal_by_the_api_layer_does_not_resolve_an_unknown_call() {
     let cases =
-        [outcome::refused(Code::PermissionDenied, outcome::DOOR_REFUSALS + 1, "no key"), too_old()];
+        [outcome::refused(Code::PermissionDenied, outcome::API_REFUSALS + 1, "no key"), too_old()];
     for status in cases {
         let node = Node::start();
         let client = client(&[&node]);

@@ -14,7 +14,7 @@ use tonic::Code;
 use crate::fake::{Node, Scripted, TIMEOUT, client, in_time};
 
 /// Unknown key pair or wrong secret, which is temporary: a node may learn of a new key pair late.
-const KEY_WRONG: u16 = outcome::DOOR_REFUSALS + 27;
+const KEY_WRONG: u16 = outcome::API_REFUSALS + 27;
 
 const CONFIG: ConsumerConfig = ConsumerConfig {
     lease: Duration::from_secs(60),

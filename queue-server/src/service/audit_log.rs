@@ -41,7 +41,7 @@ impl AuditEntry {
     pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>, subject: Option<String>) {
         self.subject = subject.unwrap_or(std::mem::take(&mut self.subject));
         let failure = result.as_ref().err();
-        self.outcome = failure.map_or("done", |error| error.outcome().word());
+        self.outcome = failure.map_or("done", |error| error.outcome().name());
         self.error = failure.map(ToString::to_string);
     }
 }

@@ -30,7 +30,7 @@ impl QueueService {
         &self,
         call: PauseWritesRequest,
     ) -> ServiceResult<PauseWritesReply> {
-        let at_most = Duration::from_millis(call.at_most_ms);
+        let at_most = Duration::from_millis(call.timeout_ms);
         let paused = self.node().replica().pause_writes(GroupId(call.group), at_most).await;
         Ok(PauseWritesReply { index: paused.map_err(ServiceError::not_applied)? })
     }
@@ -46,6 +46,6 @@ impl QueueService {
 
 fn backup_part(part: CopyPart) -> BackupPart {
     let CopyPart { index, hash, file, offset, data, piece } = part;
-    let (piece_bytes, piece) = piece.unwrap_or_default();
-    BackupPart { index, hash, file, offset, data, piece, piece_bytes }
+    let (chunk_bytes, chunk) = piece.unwrap_or_default();
+    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
 }

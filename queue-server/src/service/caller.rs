@@ -12,11 +12,13 @@ use super::rate_limits::RateLimit;
 
 /// The sessions of all callers without a key pair have one owner.
 const KEYLESS_OWNER: u64 = 1;
+const DEFAULT_PROTOCOL: &str = "grpc";
 
 /// The caller of a service.
 #[derive(Clone)]
 pub(crate) struct Caller {
     name: Arc<str>,
+    protocol: &'static str,
     /// `None`: the caller may do everything.
     key: Option<Arc<AuthenticatedKey>>,
 }
@@ -32,7 +34,7 @@ struct AuthenticatedKey {
 impl Caller {
     /// A caller that needs no key pair. `name`: as the audit log writes it.
     pub(crate) fn keyless(name: &str) -> Self {
-        Self { name: name.into(), key: None }
+        Self { name: name.into(), protocol: DEFAULT_PROTOCOL, key: None }
     }
 
     /// Refuses: `KeyWrong`.
@@ -41,7 +43,16 @@ impl Caller {
         let (keys, name) = (Arc::clone(keys), credentials.id().into());
         let rate_limit = keys.rate_limit(credentials.id());
         let key = AuthenticatedKey { keys, credentials, rate_limit };
-        Ok(Self { name, key: Some(Arc::new(key)) })
+        Ok(Self { name, protocol: DEFAULT_PROTOCOL, key: Some(Arc::new(key)) })
+    }
+
+    /// Sets the label `protocol` of the caller's requests in the metrics. The default is `grpc`.
+    pub(crate) fn with_protocol(self, protocol: &'static str) -> Self {
+        Self { protocol, ..self }
+    }
+
+    pub(super) const fn protocol(&self) -> &'static str {
+        self.protocol
     }
 
     /// Its name in the audit log: the id of the key pair.
@@ -109,7 +120,7 @@ mod tests {
             credentials: key.credentials.clone(),
             rate_limit: RateLimit::default(),
         };
-        let revoked = Caller { name: "AKIDx".into(), key: Some(Arc::new(revoked)) };
+        let revoked = Caller { key: Some(Arc::new(revoked)), ..Caller::keyless("AKIDx") };
         let refused = revoked.authorize(&RequiredPermission::AnyKey);
         assert_eq!(refused, Err(ServiceRefusal::KeyWrong.into()));
     }

@@ -1,4 +1,4 @@
-//! Nodes and groups, for operators: status, leaders, members, copies.
+//! Nodes and groups, for operators: status, leaders and members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::overview;
 
-/// A group, as the node reports it that leads it.
+/// A group, as reported by its leader.
 #[derive(Clone, Debug)]
 pub(crate) struct LedGroup {
     pub(crate) group: u32,
@@ -36,21 +36,21 @@ impl QueueService {
         let (p50_us, p99_us, count) = replica.fsyncs();
         let (disk_free_bytes, disk_bytes) = replica.disk();
         let ScrubStats { bytes, damaged, passed_ms } = replica.scrubbed();
-        let (elsewhere, groups): (Vec<_>, Vec<_>) =
+        let (remote_groups, groups): (Vec<_>, Vec<_>) =
             replica.status().into_iter().partition(|status| status.is_non_member);
         StatusReply {
             node: node.name().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             groups: groups.into_iter().map(group_status).collect(),
-            elsewhere: elsewhere.into_iter().map(|status| status.group.0).collect(),
-            absence: node.absence(),
+            remote_groups: remote_groups.into_iter().map(|status| status.group.0).collect(),
+            node_replacement: node.replacement_status(),
             blocked: overview::blocked(node),
             fsync: Some(FsyncStatus { count, p50_us, p99_us }),
             scrub: Some(ScrubStatus { bytes, damaged, passed_ms }),
             disk_free_bytes,
             disk_bytes,
             uptime_ms: u64::try_from(node.uptime().as_millis()).unwrap_or(u64::MAX),
-            known_format: replica.known().0,
+            max_feature_level: replica.known().0,
             cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
             quarantined: String::new(),
             wall_ms: replica::system_wall_nanos() / 1_000_000,
@@ -59,12 +59,12 @@ impl QueueService {
                 seconds_left: status.seconds_left,
                 authority_seconds_left: status.authority_seconds_left,
                 renewed: status.renewed,
-                trouble: status.trouble.unwrap_or_default(),
+                reload_error: status.reload_error.unwrap_or_default(),
             }),
         }
     }
 
-    /// The groups that a node leads. `None`: it does not answer within this time.
+    /// The groups that a node leads. `None`: it does not respond in time.
     pub(crate) async fn groups_led_by(
         &self,
         node: &Leader,
@@ -108,12 +108,12 @@ impl QueueService {
     pub(super) async fn state_hash(&self, call: StateHashRequest) -> ServiceResult<StateHashReply> {
         let mut groups = call.groups;
         if groups.is_empty() {
-            let held = self.node().replica().status().into_iter();
-            let held = held.filter(|status| !status.is_non_member);
-            groups = held.map(|status| status.group.0).collect();
+            let groups_here = self.node().replica().status().into_iter();
+            let groups_here = groups_here.filter(|status| !status.is_non_member);
+            groups = groups_here.map(|status| status.group.0).collect();
         }
         let node = Arc::clone(self.node());
-        // Hashing reads every row, which would hold up other calls on this thread.
+        // Hashing reads every row, which would delay other calls on this thread.
         let hashes = tokio::task::spawn_blocking(move || {
             let hash = |group: u32| {
                 let (index, hash) = node.replica().state_hash(GroupId(group))?;
@@ -126,7 +126,7 @@ impl QueueService {
         Ok(StateHashReply { hashes })
     }
 
-    /// What waits to be delivered to other groups, as far as this node knows.
+    /// The outbox backlogs, from this node's replicas.
     pub(super) async fn outbox_status(
         &self,
         _: OutboxStatusRequest,
@@ -143,7 +143,7 @@ impl QueueService {
         Ok(OutboxStatusReply { pairs: outbox(group) })
     }
 
-    /// The queues of the groups that this node holds, as far as it knows.
+    /// The queues, from this node's replicas.
     pub(super) async fn queue_overview(&self, _: QueuesRequest) -> ServiceResult<QueuesReply> {
         let mut queues: Vec<_> = self.node().groups().iter().flat_map(overview::queues).collect();
         queues.sort_by(|a, b| a.queue.cmp(&b.queue));
@@ -158,14 +158,14 @@ impl QueueService {
         Ok(QueuesReply { queues: overview::queues(group) })
     }
 
-    /// All queues and what waits to be delivered to other groups, by the leader of each group. Of a
-    /// group whose leader does not answer within this time they are shown as this node knows them.
+    /// All queues and outbox backlogs, from the leader of each group. If a leader does not respond
+    /// in time, this node's replica is used.
     pub(crate) async fn overview(
         &self,
         within: Duration,
     ) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
         let groups = self.node().groups();
-        let looks = groups.iter().map(|group| async move {
+        let reads = groups.iter().map(|group| async move {
             let queues = timeout(within, self.at_leader_of(group, &QueuesRequest {})).await;
             let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
             let outbox_call = OutboxStatusRequest {};
@@ -174,13 +174,13 @@ impl QueueService {
             let queues = queues.unwrap_or_else(|| overview::queues(group));
             (queues, waiting.unwrap_or_else(|| outbox(group)))
         });
-        let (queues, waiting): (Vec<_>, Vec<_>) = join_all(looks).await.into_iter().unzip();
+        let (queues, waiting): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
         (queues.concat(), waiting.concat())
     }
 
     pub(super) async fn add_member(&self, call: AddMemberRequest) -> ServiceResult<AddMemberReply> {
         let change = MemberChange::Add { node: node_id(&call.node)?, address: call.grpc };
-        self.change_own_member(call.group, change).await?;
+        self.change_member_locally(call.group, change).await?;
         Ok(AddMemberReply {})
     }
 
@@ -197,7 +197,7 @@ impl QueueService {
         call: PromoteMemberRequest,
     ) -> ServiceResult<PromoteMemberReply> {
         let change = MemberChange::Promote { node: node_id(&call.node)? };
-        self.change_own_member(call.group, change).await?;
+        self.change_member_locally(call.group, change).await?;
         Ok(PromoteMemberReply {})
     }
 
@@ -214,7 +214,7 @@ impl QueueService {
         call: RemoveMemberRequest,
     ) -> ServiceResult<RemoveMemberReply> {
         let change = MemberChange::Remove { node: node_id(&call.node)? };
-        self.change_own_member(call.group, change).await?;
+        self.change_member_locally(call.group, change).await?;
         Ok(RemoveMemberReply {})
     }
 
@@ -227,14 +227,14 @@ impl QueueService {
     }
 
     /// Changes a group that this node leads. Errors: `NotLeader`.
-    async fn change_own_member(&self, group: u32, change: MemberChange) -> ServiceResult<()> {
+    async fn change_member_locally(&self, group: u32, change: MemberChange) -> ServiceResult<()> {
         let (group, replica) = (GroupId(group), self.node().replica());
         let changed = replica.change_member(group, change).await;
-        changed.map_err(|error| self.not_changed(group, &error))
+        changed.map_err(|error| self.member_error(group, &error))
     }
 
-    /// Changes the members of a group, whichever node leads it; those of the directory only if this
-    /// node does.
+    /// Changes the members of a queue group at its leader, or those of the directory if this node
+    /// leads it.
     pub(crate) async fn change_member(
         &self,
         group: GroupId,
@@ -242,7 +242,7 @@ impl QueueService {
     ) -> ServiceResult<()> {
         let id = group.0;
         if group == GroupId::META {
-            return self.change_own_member(id, change).await;
+            return self.change_member_locally(id, change).await;
         }
         match change {
             MemberChange::Add { node, address } => {
@@ -257,14 +257,14 @@ impl QueueService {
                 let call = RemoveMemberRequest { group: id, node: node.to_string() };
                 self.in_group(group, &call).await.map(drop)
             }
-            MemberChange::Demote { .. } => self.change_own_member(id, change).await,
+            MemberChange::Demote { .. } => self.change_member_locally(id, change).await,
         }
     }
 
     pub(super) async fn skip_entry(&self, call: SkipEntryRequest) -> ServiceResult<SkipEntryReply> {
         let group = GroupId(call.group);
         let skipped = self.node().replica().skip_entry(group, call.index).await;
-        skipped.map_err(|error| self.not_changed(group, &error))?;
+        skipped.map_err(|error| self.member_error(group, &error))?;
         Ok(SkipEntryReply {})
     }
 
@@ -273,7 +273,7 @@ impl QueueService {
         Ok(DrainReply {})
     }
 
-    fn not_changed(&self, group: GroupId, error: &MemberError) -> ServiceError {
+    fn member_error(&self, group: GroupId, error: &MemberError) -> ServiceError {
         let hint = Hint::default();
         match error {
             MemberError::NotLeader => {
@@ -294,7 +294,10 @@ impl QueueService {
 
 fn node_id(text: &str) -> ServiceResult<u64> {
     let id = text.parse().ok().filter(|id| *id > 0);
-    id.ok_or_else(|| ServiceRefusal::MembersKept.because("a node's id is a number from 1 on"))
+    id.ok_or_else(|| {
+        ServiceRefusal::MembersKept
+            .because(format!("invalid node id {text:?}: expected a number from 1"))
+    })
 }
 
 fn leader_address(status: &ReplicaStatus) -> Option<String> {
@@ -342,9 +345,9 @@ fn group_status(status: ReplicaStatus) -> GroupStatus {
         applied_index: status.applied,
         snapshot_index: status.snapshot,
         leader: status.leader.map_or_else(String::new, |node| node.to_string()),
-        parked: status.parked.unwrap_or_default(),
+        halted: status.parked.unwrap_or_default(),
         repairing: status.repairing.unwrap_or_default(),
-        format: status.format,
+        feature_level: status.format,
         read_only: status.is_read_only,
         members: status.members.into_iter().map(member).collect(),
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use machine::{SessionRefusal, StoreFailure};
 use proto::outcome::{
-    self, DOOR_REFUSALS, Hint, MOVED, NAME_UNKNOWN, NO_RIGHT, Outcome, REQUEST_ID_REUSED,
+    self, API_REFUSALS, Hint, MOVED, NAME_UNKNOWN, Outcome, PERMISSION_DENIED, REQUEST_ID_REUSED,
     REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
 use queue_core::limits::PARTITIONS_MAX;
@@ -101,12 +101,12 @@ pub(crate) enum ServiceRefusal {
 
 const _: () = assert!(Refusal::QueueMigrated.number() == MOVED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
-const _: () = assert!(ServiceRefusal::PermissionDenied.number() == NO_RIGHT);
+const _: () = assert!(ServiceRefusal::PermissionDenied.number() == PERMISSION_DENIED);
 const _: () = assert!(ServiceRefusal::QueueNotFound.number() == NAME_UNKNOWN);
 
 impl ServiceRefusal {
     pub(crate) const fn number(self) -> u16 {
-        DOOR_REFUSALS + self as u16
+        API_REFUSALS + self as u16
     }
 
     /// The refusal, with a text that says more than its own.

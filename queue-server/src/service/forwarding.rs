@@ -23,10 +23,11 @@ use proto::Message;
 use proto::admin::v1::*;
 use proto::outcome::{Outcome, failure_of, outcome_of, status_of};
 use proto::queue::v1::{self as wire, *};
-use proto::traces::{self, Given};
+use proto::traces;
 use queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
 use replica::{Applied, ForwardedCallHandler, Group, Leader, TransportError};
 use tokio::time::{Instant, sleep};
+use tracing::Instrument as _;
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::receive::ReturnMessagesRequest;
@@ -226,7 +227,7 @@ impl QueueService {
             name: C::NAME.to_owned(),
             group: group.id().0,
             request: call.encode_to_vec().into(),
-            traceparent: traces::line(),
+            traceparent: traces::traceparent().unwrap_or_default(),
         };
         self.forward(&leader, &forwarded, ANSWER_MAX + call.wait()).await
     }
@@ -509,11 +510,9 @@ impl ForwardedCalls {
         let stopping = || ServiceError::not_applied("the node is stopping");
         let service = QueueService(self.0.upgrade().ok_or_else(stopping)?);
         let call = ForwardedCall::decode(call).map_err(ServiceError::not_applied)?;
-        let context = match Given::read(&call.traceparent) {
-            Given::Recorded(context) => Some(context),
-            Given::Unrecorded | Given::Nothing => None,
-        };
-        traces::under(context, run_forwarded(&service, &call)).await
+        let traceparent = Some(call.traceparent.as_str());
+        let span = proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
+        run_forwarded(&service, &call).instrument(span).await
     }
 }
 

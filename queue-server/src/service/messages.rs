@@ -10,8 +10,8 @@ use super::QueueService;
 use super::convert::{new_message, receipt_result};
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{NamedCall, propose};
+use super::message_spans::SendSpans;
 use super::request_counters::CountedRequest;
-use super::traced::Sends;
 
 /// A call about received messages.
 trait SettleCall: NamedCall {
@@ -92,11 +92,11 @@ impl QueueService {
             CountedRequest::send(call.messages.len()),
         );
         let mut messages: Vec<_> = call.messages.into_iter().map(new_message).collect();
-        let spans = Sends::of(&call.queue, &mut messages);
+        let spans = SendSpans::start(&call.queue, &mut messages);
         let command = Command::Send { queue, messages };
-        let proposed = propose(group, request, &command);
-        let applied =
-            spans.proposed(self.node().replica(), proposed, |applied| applied.receipt).await?;
+        let applied = propose(group, request, &command).await;
+        spans.end(self.node().replica(), group.id(), applied.as_ref().ok().map(|it| it.receipt));
+        let applied = applied?;
         match applied.reply {
             Reply::Sent { ids, duplicates, .. } => Ok(SendReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),

@@ -11,14 +11,13 @@
 //! concerns a queue or a topic runs at the leader of its group, and what the leader replies,
 //! refusals too, reaches the caller unchanged.
 //!
-//! A further protocol is one more folder in `api/`. It makes a [`Caller`], counts the call against
-//! the caller's rate limit, translates the call into a request, and the reply or the
-//! [`ServiceError`] into its own terms:
+//! A further protocol is one more folder in `api/`. It makes a [`Caller`] with its name
+//! ([`Caller::with_protocol`]), counts the call against the caller's rate limit, translates the
+//! call into a request, and the reply or the [`ServiceError`] into its own terms:
 //!
 //! - batches: sends, receives and acknowledgements take many messages and have a result for each
 //! - long polls: a receive waits for `wait_ms`; dropping its future cancels it, and messages that
-//!   were
-//! received meanwhile return to the queue
+//!   were received meanwhile return to the queue
 //! - repeats: a call with a request id of a session is applied once
 
 mod api_keys;
@@ -34,6 +33,7 @@ mod half_messages;
 mod history;
 mod key_ring;
 mod lists;
+mod message_spans;
 mod messages;
 mod migrations;
 mod operations;
@@ -45,16 +45,17 @@ mod queues;
 mod rate_limits;
 mod receive;
 pub(crate) mod request_counters;
+mod request_durations;
 mod request_ids;
 mod router;
 #[cfg(test)]
 pub(crate) mod test_node;
 mod topics;
-mod traced;
 mod waiters;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
 
 use futures::FutureExt as _;
 
@@ -70,6 +71,7 @@ pub(crate) use self::key_ring::{KeyRing, read_operator};
 pub(crate) use self::operations::ServiceOperation;
 pub(crate) use self::permissions::RequiredPermission;
 pub(crate) use self::receive::Undelivered;
+use self::request_durations::RequestDurations;
 use self::router::Router;
 use self::waiters::Waiters;
 use crate::node::Node;
@@ -81,6 +83,7 @@ pub(crate) struct QueueService(Arc<ServiceState>);
 struct ServiceState {
     router: Router,
     waiters: Waiters,
+    request_durations: RequestDurations,
     /// Calls that may go to any partition of a queue take turns.
     next_partition: AtomicU32,
 }
@@ -90,12 +93,17 @@ impl QueueService {
         Self(Arc::new(ServiceState {
             router: Router::new(node),
             waiters: Waiters::default(),
+            request_durations: RequestDurations::default(),
             next_partition: AtomicU32::new(0),
         }))
     }
 
     pub(crate) fn node(&self) -> &Arc<Node> {
         self.0.router.node()
+    }
+
+    pub(crate) fn request_durations(&self) -> &RequestDurations {
+        &self.0.request_durations
     }
 
     fn router(&self) -> &Router {
@@ -117,6 +125,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
+        let began = Instant::now();
         let subject = operation.audit_subject();
         let audit = subject.map(|subject| AuditEntry::new(caller.name(), O::NAME, subject));
         let result = match Self::admit(caller, &mut operation) {
@@ -127,6 +136,7 @@ impl QueueService {
         if let Some(audit) = audit {
             audit.finish(&result, result.as_ref().ok().and_then(O::audit_reply));
         }
+        self.request_durations().record(caller, O::NAME, began, &result);
         result
     }
 

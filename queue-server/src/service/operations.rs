@@ -1,5 +1,7 @@
 //! The operations of the service: each request, its reply, and the method that runs it.
 
+use std::time::Instant;
+
 use futures::FutureExt as _;
 use futures::stream::BoxStream;
 use machine::GroupId;
@@ -131,11 +133,15 @@ impl QueueService {
     where
         O: ServiceOperation + NamedCall<Reply = <O as ServiceOperation>::Reply>,
     {
-        Self::admit(caller, &mut operation)?;
-        match self.led_here(&operation)? {
-            Some(group) => operation.run_at_leader(self, &group).boxed().await,
-            None => operation.run(self).boxed().await,
-        }
+        let began = Instant::now();
+        let admitted = Self::admit(caller, &mut operation);
+        let result = match admitted.and_then(|()| self.led_here(&operation)) {
+            Ok(Some(group)) => operation.run_at_leader(self, &group).boxed().await,
+            Ok(None) => operation.run(self).boxed().await,
+            Err(error) => Err(error),
+        };
+        self.request_durations().record(caller, <O as ServiceRequest>::NAME, began, &result);
+        result
     }
 
     /// Refuses: `QueueNotFound`. Any caller may learn this of a queue on which it has a permission.

@@ -10,7 +10,6 @@ use machine::{GroupId, RequestId, StoreFailure};
 use proto::limits::{BODY_BYTES_PER_CALL_MAX, MESSAGES_PER_CALL_MAX, WAIT_MS_MAX, WIRE_BYTES_MAX};
 use proto::partitions::partition_of_receipt;
 use proto::queue::v1::{self as wire, GetQueueRequest, Message, ReceiveReply, ReceiveRequest};
-use proto::traces::{self, TRACEPARENT};
 use queue_core::limits::PARTITIONS_MAX;
 use queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
@@ -25,9 +24,9 @@ use super::QueueService;
 use super::convert::delivered_message;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{LEADER_MAX, propose, request_id};
+use super::message_spans::record_receives;
 use super::partitions::in_turn;
 use super::request_counters::CountedRequest;
-use super::traced::{self, Asked};
 use super::waiters::{MessageSource, ReadyMessages};
 
 /// Messages that are read together: neighbours share rows, and the reply may have no room for the
@@ -249,7 +248,7 @@ impl QueueService {
     ) -> ServiceResult<ReceiveReply> {
         let (mut reply, replied) = oneshot::channel();
         let (service, group) = (self.clone(), group.clone());
-        tokio::spawn(traces::under(traces::current(), async move {
+        tokio::spawn(async move {
             let is_repeatable = call.request.is_some_and(|request| request.session != 0);
             let queue = (!is_repeatable).then(|| call.queue.clone());
             let received = {
@@ -258,7 +257,7 @@ impl QueueService {
             };
             // If the caller is gone they are dropped here.
             let _ = reply.send(received.map(|messages| Undelivered { service, queue, messages }));
-        }));
+        });
         let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
         let received = replied.await.unwrap_or_else(|_| lost())?;
         Ok(ReceiveReply { messages: received.deliver() })
@@ -307,10 +306,8 @@ impl QueueService {
             match received.reply {
                 Reply::Received { deliveries } => {
                     let messages = read_messages(group, queue, &deliveries).await?;
-                    let fsyncs = Some(self.node().replica().recent_fsyncs());
-                    let receipt = received.receipt;
-                    let asked = Asked { queue: &call.queue, fsyncs, began, receipt };
-                    traced::received(&asked, messages.iter().map(trace_of));
+                    let replica = self.node().replica();
+                    record_receives(replica, &call.queue, &messages, received.receipt, began);
                     return Ok(messages);
                 }
                 // Another receive was faster. With a request id, which any reply uses up, the call
@@ -400,10 +397,6 @@ fn read_rows(
 }
 
 /// The trace context that a message carries.
-fn trace_of(message: &Message) -> Option<&str> {
-    message.headers.get(TRACEPARENT).map(String::as_str)
-}
-
 #[cfg(test)]
 mod tests {
     use proto::outcome::{Hint, Outcome};

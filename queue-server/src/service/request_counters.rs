@@ -35,20 +35,20 @@ pub(crate) enum CountedRequest {
 }
 
 impl CountedRequest {
-    /// All kinds in their order, with the names of their metrics.
-    pub(crate) const ALL: [(Self, &'static str); 12] = [
-        (Self::Send, "send_requests"),
-        (Self::SendBatch, "send_batch_requests"),
-        (Self::Receive, "receive_requests"),
-        (Self::ReceiveBatch, "receive_batch_requests"),
-        (Self::ReceiveNull, "receives_empty"),
-        (Self::ReceiveBatchNull, "batch_receives_empty"),
-        (Self::Delete, "delete_requests"),
-        (Self::Publish, "publish_requests"),
-        (Self::PublishBatch, "publish_batch_requests"),
-        (Self::PublishBytes, "publish_bytes"),
-        (Self::Notify, "notifies"),
-        (Self::NotifyDone, "notifies_done"),
+    /// All kinds in their order, with the name and the help text of their metric.
+    pub(crate) const ALL: [(Self, &'static str, &'static str); 12] = [
+        (Self::Send, "queue_send_requests", "Sends of one message"),
+        (Self::SendBatch, "queue_send_batch_requests", "Sends of several messages"),
+        (Self::Receive, "queue_receive_requests", "Receives for one message"),
+        (Self::ReceiveBatch, "queue_receive_batch_requests", "Receives for several messages"),
+        (Self::ReceiveNull, "queue_receives_empty", "Receives for one message that found none"),
+        (Self::ReceiveBatchNull, "queue_batch_receives_empty", "Batch receives that found none"),
+        (Self::Delete, "queue_delete_requests", "Acknowledgement requests"),
+        (Self::Publish, "topic_publish_requests", "Publishes of one message"),
+        (Self::PublishBatch, "topic_publish_batch_requests", "Publishes of several messages"),
+        (Self::PublishBytes, "topic_publish_bytes", "Size of the bodies published"),
+        (Self::Notify, "topic_pushes", "Attempts to push to an HTTP subscriber"),
+        (Self::NotifyDone, "topic_pushes_succeeded", "Successful pushes"),
     ];
 
     /// A send of so many messages.
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn each_request_has_its_own_position_and_metric() {
         let request_counters = RequestCounters::default();
-        for (position, (request, name)) in CountedRequest::ALL.into_iter().enumerate() {
+        for (position, (request, name, _)) in CountedRequest::ALL.into_iter().enumerate() {
             assert_eq!(request as usize, position, "{name}");
             request_counters.add(GroupId(1), 7, request, position as u64 + 1);
             request_counters.count(GroupId(2), 7, request);
@@ -128,7 +128,7 @@ mod tests {
         );
         assert_eq!(request_counters.of(GroupId(2), 7), [1; CountedRequest::ALL.len()]);
         assert_eq!(request_counters.of(GroupId(3), 7), [0; CountedRequest::ALL.len()]);
-        let mut names: Vec<_> = CountedRequest::ALL.iter().map(|(_, name)| name).collect();
+        let mut names: Vec<_> = CountedRequest::ALL.iter().map(|(_, name, _)| name).collect();
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), CountedRequest::ALL.len());

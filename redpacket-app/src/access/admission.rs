@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::http::HeaderMap;
 use packets::UserId;
 use parking_lot::Mutex;
-use proto::traces;
+use proto::child_span;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
@@ -111,7 +111,7 @@ impl AdmissionControl {
         class: RequestClass,
         user: UserId,
     ) -> Result<AdmittedRequest, Failure> {
-        let _span = traces::child("access.enter", traces::Kind::Within);
+        let _span = child_span!("access.enter");
         let arrived = Instant::now();
         self.users.check(&user)?;
         self.degradation.check(class)?;

@@ -83,8 +83,8 @@ impl LedgerWriter {
         step: CreditShare,
         timeout: Duration,
     ) -> Result<SettlementState, Failure> {
-        let span = traces::child("tenpay.book", traces::Kind::Within);
-        span.around(self.book(step, timeout)).await
+        let span = proto::child_span!("tenpay.book");
+        traces::run(span, self.book(step, timeout)).await
     }
 
     async fn book(&self, step: CreditShare, timeout: Duration) -> Result<SettlementState, Failure> {

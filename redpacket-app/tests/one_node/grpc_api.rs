@@ -210,9 +210,9 @@ async fn transfers_within_and_between_shards() {
         ledger_client.transfer(pay(1, ann, ben, 100)).await.expect("a repeat").into_inner(),
         booked
     );
-    assert!(booked.booked_ms > 0 && !booked.under_way);
+    assert!(booked.booked_ms > 0 && !booked.in_transit);
     let sent = ledger_client.transfer(pay(2, ann, far, 50)).await.expect("sent").into_inner();
-    assert!(sent.under_way);
+    assert!(sent.in_transit);
     wait_for(&mut ledger_client, far, 1_050).await;
 
     // To an unknown account of the other group: the transfer is returned, with the reason.
@@ -246,7 +246,7 @@ async fn transfers_within_and_between_shards() {
     ledger_client.hold(hold).await.expect("held for an account of the other group");
     let post = PostRequest { id: id(8), hold: id(7), amount_fen: 15 };
     let sent = ledger_client.post(post.clone()).await.expect("sent").into_inner();
-    assert!(sent.under_way);
+    assert!(sent.in_transit);
     assert_eq!(ledger_client.post(post).await.expect("a repeat").into_inner(), sent);
 
     let restrict =

@@ -40,7 +40,7 @@ async fn payment_without_a_packet_is_refunded_once() {
     node.until("an operator is told that it cannot go back", || {
         let page = metrics::page(&node);
         page.lines().any(|line| {
-            line.starts_with("tercet_app_ledger_unmade_packets{") && line.ends_with(" 1")
+            line.starts_with("tercet_app_ledger_orphaned_payments{") && line.ends_with(" 1")
         })
     });
 

@@ -7,8 +7,9 @@ use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{
-    AccountKind, BatchRequest, BatchTransfer, HoldRequest, ListParkedRequest, OpenAccountRequest,
-    RestrictAccountRequest, RetryParkedRequest, TransferRequest, WithdrawRequest,
+    AccountKind, BatchRequest, BatchTransfer, HoldRequest, ListSuspenseItemsRequest,
+    OpenAccountRequest, RestrictAccountRequest, RetrySuspenseItemRequest, TransferRequest,
+    WithdrawRequest,
 };
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
@@ -218,9 +219,10 @@ async fn parked(ledger_client: &mut LedgerClient<Channel>, account: u128) -> (u3
     let until = Instant::now() + DEADLINE;
     loop {
         for group in [1, 2] {
-            let listed =
-                ledger_client.list_parked(ListParkedRequest { group, after: 0, limit: 0 }).await;
-            let parked = listed.expect("listed").into_inner().parked;
+            let listed = ledger_client
+                .list_suspense_items(ListSuspenseItemsRequest { group, after: 0, limit: 0 })
+                .await;
+            let parked = listed.expect("listed").into_inner().items;
             if let Some(credit) = parked.iter().find(|credit| credit.account == id(account)) {
                 return (group, credit.number);
             }
@@ -249,8 +251,8 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
 
         ledger_client.restrict_account(bound(0)).await.expect("it can hold more");
         let retry =
-            RetryParkedRequest { id: id(order), group, number, account: bytes::Bytes::new() };
-        ledger_client.retry_parked(retry).await.expect("landed");
+            RetrySuspenseItemRequest { id: id(order), group, number, account: bytes::Bytes::new() };
+        ledger_client.retry_suspense_item(retry).await.expect("landed");
         // The retry itself updates the claim: nothing opens the packet again, and there is no
         // queue.
         let until = Instant::now() + DEADLINE;

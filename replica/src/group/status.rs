@@ -87,16 +87,6 @@ pub struct GroupStatus {
     pub repairing: Option<String>,
 }
 
-impl GroupStatus {
-    /// The labels of a metric that says whether the group is parked: its number, and why it is.
-    #[must_use]
-    pub fn parked_labels(&self) -> String {
-        let reason = self.parked.as_ref().map(|reason| reason.replace(['"', '\\', '\n'], " "));
-        let reason = reason.map(|reason| format!(",reason=\"{reason}\"")).unwrap_or_default();
-        format!("group=\"{}\"{reason}", self.group.0)
-    }
-}
-
 /// A group whose machine does not matter.
 pub(crate) trait GroupControl: Addressee {
     fn status(&self) -> GroupStatus;

@@ -29,10 +29,21 @@ struct RecentFsync {
     last_entries: Vec<(GroupId, u64)>,
 }
 
+/// The durations of all fsyncs since the process started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FsyncDurations {
+    /// Upper bounds, each with the count since the previous bound. The last bucket also counts all
+    /// longer fsyncs.
+    pub buckets: Vec<(Duration, u64)>,
+    /// The sum of all durations.
+    pub total: Duration,
+}
+
 /// A histogram of durations. Bucket i counts those below 2^i microseconds.
 #[derive(Debug, Default)]
 pub(crate) struct FsyncHistogram {
     buckets: [AtomicU64; BUCKETS],
+    total_us: AtomicU64,
     /// Oldest first. Set by [`Self::watch`].
     recent: OnceLock<Mutex<VecDeque<RecentFsync>>>,
 }
@@ -43,6 +54,17 @@ impl FsyncHistogram {
         let bucket = (64 - micros.leading_zeros() as usize).min(BUCKETS - 1);
         if let Some(counter) = self.buckets.get(bucket) {
             counter.fetch_add(1, Ordering::Relaxed);
+        }
+        self.total_us.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn durations(&self) -> FsyncDurations {
+        let bucket = |(bucket, count): (usize, &AtomicU64)| {
+            (Duration::from_micros(1 << bucket), count.load(Ordering::Relaxed))
+        };
+        FsyncDurations {
+            buckets: self.buckets.iter().enumerate().map(bucket).collect(),
+            total: Duration::from_micros(self.total_us.load(Ordering::Relaxed)),
         }
     }
 
@@ -126,6 +148,10 @@ mod tests {
         histogram.record(Duration::from_millis(5));
         let quantiles = (histogram.quantile_us(0.5), histogram.quantile_us(0.999));
         assert_eq!((quantiles, histogram.count()), ((256, 8192), 100));
+        let FsyncDurations { mut buckets, total } = histogram.durations();
+        buckets.retain(|(_, count)| *count > 0);
+        let micros = Duration::from_micros;
+        assert_eq!((buckets, total), (vec![(micros(256), 99), (micros(8192), 1)], micros(24_800)));
     }
 
     #[test]

@@ -23,8 +23,8 @@ mod tests;
 #[cfg(test)]
 pub(crate) use engine::LogOp;
 pub(crate) use engine::{BodyLocation, GroupLogState, LogEngine, LogJob, ScrubPosition};
-pub use fsync_stats::Fsync;
 pub(crate) use fsync_stats::FsyncHistogram;
+pub use fsync_stats::{Fsync, FsyncDurations};
 pub(crate) use group_log::{GroupLog, RemoteLog};
 pub(crate) use memory::{MemoryDisk, MemoryLog, RowsFile};
 pub(crate) use read_buffer::ReadBuffer;

@@ -20,7 +20,7 @@ const WIRE: &str = "proto";
 /// The one file that reads the wall clock for all servers.
 const CLOCK: &str = "replica/src/clock.rs";
 /// What of the wire's room is no type of the wire: the form of a backup, where copies of groups live, the context of a trace.
-const OFF_THE_WIRE: [&str; 3] = ["backup", "placement", "traces"];
+const OFF_THE_WIRE: [&str; 4] = ["backup", "child_span", "placement", "traces"];
 /// What cargo calls the folder of a crate.
 const BUILT_IN: &str = "\"CARGO_MANIFEST_DIR\"";
 /// Names of the wall clock.
@@ -168,7 +168,7 @@ mod tests {
         check(
             law,
             "queue-server/src/config.rs",
-            "use proto::placement::founders;\nuse proto::limits::A;",
+            "use proto::placement::COPIES;\nuse proto::limits::A;",
             &[2],
         );
     }

@@ -20,19 +20,23 @@ pub(crate) const ENGINE_ROOM: &str = "replica";
 const TEST_ROOM: &str = "tests";
 
 /// The arrows as drawn: a room, and the rooms of ours it may name.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
     ("proto", &[]),
     ("machine", &[]),
     // Stands in for a crate that openraft names.
     ("base2histogram", &[]),
     ("tls", &[]),
     ("replica", &["machine", "tls"]),
+    ("telemetry", &["machine", "proto", "replica", "tls"]),
     ("queue-core", &["machine"]),
-    ("queue-server", &["machine", "replica", "queue-core", "proto", "tls"]),
+    ("queue-server", &["machine", "replica", "queue-core", "proto", "telemetry", "tls"]),
     ("queue-client", &["proto", "tls"]),
     ("ledger", &["machine"]),
     ("packets", &["machine"]),
-    ("redpacket-app", &["machine", "replica", "queue-client", "ledger", "packets", "proto", "tls"]),
+    (
+        "redpacket-app",
+        &["machine", "replica", "queue-client", "ledger", "packets", "proto", "telemetry", "tls"],
+    ),
     ("app-client", &["queue-client", "proto"]),
     ("tercet", &["queue-client", "app-client", "proto", "tls"]),
     ("tercet-bench", &["tercet", "queue-client", "app-client", "proto"]),

@@ -59,15 +59,15 @@ fn promtool_takes_the_alerts_and_counts_each_part_of_a_queue_once() {
         .find(|panel| panel["title"] == "Visible")
         .expect("a panel of what is visible");
     let series = |labels: &str, values: &str| {
-        let series = format!("tercet_queue_visible{{queue=\"orders\",{labels}}}");
+        let series = format!("tercet_queue_messages_visible{{queue=\"orders\",{labels}}}");
         json!({ "series": series, "values": values })
     };
     // Two copies of the first part, of which one is behind; two more parts that share a group.
     let input = [
         series(r#"group="1",instance="a""#, "7 7"),
         series(r#"group="1",instance="b""#, "7 6"),
-        series(r#"part="1",group="2",instance="a""#, "5 5"),
-        series(r#"part="2",group="2",instance="a""#, "4 4"),
+        series(r#"partition="1",group="2",instance="a""#, "5 5"),
+        series(r#"partition="2",group="2",instance="a""#, "4 4"),
     ];
     let told = json!({
         "expr": visible["targets"][0]["expr"],

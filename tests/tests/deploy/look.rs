@@ -44,7 +44,7 @@ pub(crate) fn must_be_understood(server: &mut Command) {
     let output = server.output().expect("the server runs");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        output.status.code() == Some(1) && said.contains("two --member have the same number"),
+        output.status.code() == Some(1) && said.contains("two --member flags have the same id"),
         "{server:?}: {said}"
     );
 }
@@ -142,13 +142,4 @@ pub(crate) fn parsed(path: &str) -> Option<Vec<Value>> {
     };
     assert!(output.status.success(), "{path}: {}", String::from_utf8_lossy(&output.stderr));
     Some(serde_json::from_slice(&output.stdout).expect("it prints JSON"))
-}
-
-/// Every metric that a text names.
-pub(crate) fn metrics_named(text: &str) -> BTreeSet<String> {
-    let is_part = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    text.split(|c| !is_part(c))
-        .filter(|word| word.starts_with("tercet_"))
-        .map(str::to_owned)
-        .collect()
 }

@@ -19,6 +19,7 @@ mod hostile;
 mod journal;
 mod killed_leader;
 mod memory;
+mod metrics;
 mod minority;
 mod moves;
 mod operators;

@@ -19,7 +19,6 @@ use queue_client::{
 use rustix::process::Signal;
 use tests::local::{LocalCluster, binary, signal};
 use tests::lone::LoneNode;
-use tests::repository::read;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 use tokio::task::JoinHandle;
@@ -310,17 +309,6 @@ fn a_node_that_is_a_cluster_alone_is_not_waited_for() {
     assert!(begun.elapsed() < Duration::from_secs(30), "nobody comes who could take its place");
 }
 
-/// What a node's HTTP address answers.
-fn get(address: &str, path: &str) -> String {
-    use std::io::Read as _;
-    let mut stream = std::net::TcpStream::connect(address).expect("the node listens");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
-        .expect("it is asked");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).expect("it answers");
-    page
-}
-
 /// What a verb prints; it must succeed.
 fn said(cluster: &LocalCluster, words: &[&str]) -> String {
     let output = cluster.run(words);
@@ -405,17 +393,6 @@ async fn an_operator_sees_and_does_by_hand_what_programs_do() {
     said(&cluster, &["support-bundle", bundle.to_str().expect("UTF-8")]);
     let text = std::fs::read_to_string(&bundle).expect("it was written");
     assert!(text.contains("orders") && !text.contains("look at me"), "no bodies");
-
-    let page = get(file["queue"][0]["http"].as_str().expect("an address"), "/metrics");
-    let text = read("deploy/grafana/dashboard.json") + &read("deploy/grafana/alerts.json");
-    let is_part = |c: char| c.is_ascii_lowercase() || c == '_';
-    let names = text.split(|c| !is_part(c)).filter(|word| word.starts_with("tercet_"));
-    // Nodes with certificates, those that record traces, and the app's alone serve these: their own tests look at them.
-    let off = ["tercet_tls_", "tercet_trace_", "tercet_app_"];
-    let is_off = |name: &&str| off.iter().any(|begin| name.starts_with(begin));
-    for name in names.filter(|name| !is_off(name)) {
-        assert!(page.lines().any(|line| line.starts_with(name)), "{name} is not served");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

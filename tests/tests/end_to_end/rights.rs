@@ -7,7 +7,9 @@ use ::queue_client::{Client, ClientConfig, Credentials, Error, Receive};
 use bytes::Bytes;
 use prost::Message as _;
 use proto::admin::v1::*;
-use proto::outcome::{DOOR_REFUSALS, NO_RIGHT, REQUEST_ID_REUSED, REQUEST_TOO_OLD, status_of};
+use proto::outcome::{
+    API_REFUSALS, PERMISSION_DENIED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, status_of,
+};
 use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
 use proto::queue::v1::*;
@@ -15,8 +17,8 @@ use serde_json::Value;
 use tests::lone::{LoneNode, OPERATOR};
 use tests::raw::{Raw, refusal};
 
-const KEY_NEEDED: u16 = DOOR_REFUSALS + 25;
-const KEY_WRONG: u16 = DOOR_REFUSALS + 27;
+const KEY_NEEDED: u16 = API_REFUSALS + 25;
+const KEY_WRONG: u16 = API_REFUSALS + 27;
 
 /// Which of the keys may make a call: `s`end, `r`eceive, `m`anage on "orders"; the operator may make any.
 type Row = (&'static str, Bytes, &'static str);
@@ -107,7 +109,7 @@ fn of_operators() -> Vec<Row> {
         "Drain" "" DrainRequest { drained: false };
         ["admin.v1.Backups"]
         "Backup" "" BackupRequest { group: 99, ..BackupRequest::default() };
-        "PauseWrites" "" PauseWritesRequest { group: 99, at_most_ms: 1 };
+        "PauseWrites" "" PauseWritesRequest { group: 99, timeout_ms: 1 };
         "ResumeWrites" "" ResumeWritesRequest { group: 99 };
         ["admin.v1.Keys"]
         "CreateKey" "" CreateKeyRequest::default();
@@ -201,13 +203,16 @@ async fn every_rpc_asks_for_its_right_no_other_opens_it_and_every_act_is_written
     for (letter, key) in &keys {
         let mut raw = Raw::connect(&node.grpc, Some(key)).await;
         for (rpc, message, may) in &table {
-            let is_open = refusal(&raw.call(rpc, message.clone()).await) != NO_RIGHT;
+            let is_open = refusal(&raw.call(rpc, message.clone()).await) != PERMISSION_DENIED;
             assert_eq!(is_open, may.contains(*letter), "{rpc} with the right {letter}");
         }
     }
     for (rpc, message, _) in &table {
         let number = refusal(&owner.call(rpc, message.clone()).await);
-        assert!(!(KEY_NEEDED..=NO_RIGHT).contains(&number), "{rpc} by the operator: {number}");
+        assert!(
+            !(KEY_NEEDED..=PERMISSION_DENIED).contains(&number),
+            "{rpc} by the operator: {number}"
+        );
     }
     every_act_is_written_down(&node, &table, &mut owner).await;
     let [sender, _, manager, _] = keys.map(|(_, key)| id(&key));
@@ -290,7 +295,7 @@ async fn each_call_on_a_stream_is_held_against_the_key() {
             panic!("there is no such queue: {reply:?}")
         };
         let number = refusal::<()>(&Err(status_of(&failure)));
-        assert_eq!(number != NO_RIGHT, is_open, "{what}: {failure:?}");
+        assert_eq!(number != PERMISSION_DENIED, is_open, "{what}: {failure:?}");
     }
 }
 
@@ -308,7 +313,10 @@ async fn a_key_that_is_revoked_is_refused_at_once_on_open_streams_too() {
     let taken = client.receive("orders", Receive::default()).await.expect("it may receive");
     client.ack("orders", &[taken[0].receipt]).await.expect("it may acknowledge");
     let refused = client.create_queue("bills", QueueAttributes::default()).await;
-    assert!(matches!(refused, Err(Error::Refused { number: NO_RIGHT, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Refused { number: PERMISSION_DENIED, .. })),
+        "{refused:?}"
+    );
     let mut deliveries = client.consume("orders", 10, None).await.expect("the stream opens");
 
     let revoked =

@@ -1,5 +1,5 @@
-//! Traces: from a phone's tap to the credit that was booked, through the queue, one trace in all systems; and a collector
-//! that is gone disturbs nobody.
+//! One trace leads from a tap on the phone through the queue to the booked credit. A collector that
+//! is down delays no request. The same cluster is used to check the metrics pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -8,9 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::common::v1::any_value;
+use opentelemetry_proto::tonic::trace::v1::Span;
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use parking_lot::Mutex;
-use proto::traces::otlp::trace_service_server::{TraceService, TraceServiceServer};
-use proto::traces::otlp::{ExportTraceServiceRequest, ExportTraceServiceResponse, Span, any_value};
 use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
 use serde_json::{Value, json};
 use tests::local::LocalCluster;
@@ -19,27 +26,29 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
+use crate::metrics;
+
 const DEADLINE: Duration = Duration::from_secs(60);
-/// The trace of the tap, and of the message that no app sends.
-const TAP: &str = "0af7651916cd43dd8448eb211c80319c";
-const LONE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-/// The phone's own span.
-const PHONE: &str = "b7ad6b7169203331";
+/// The trace ids of the tap, and of a message that is sent without the app.
+const TAP_TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
+const MESSAGE_TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+/// The id of the caller's span, which is not exported.
+const CALLER_SPAN: &str = "b7ad6b7169203331";
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A span as it came, with who made it.
+/// A span, with the name of the service that exported it.
 #[derive(Clone, Debug)]
-struct Seen {
+struct ExportedSpan {
     service: String,
     span: Span,
 }
 
 /// A collector on this machine.
 #[derive(Clone, Default)]
-struct Collector(Arc<Mutex<Vec<Seen>>>);
+struct Collector(Arc<Mutex<Vec<ExportedSpan>>>);
 
 #[tonic::async_trait]
 impl TraceService for Collector {
@@ -55,20 +64,20 @@ impl TraceService for Collector {
                 _ => String::new(),
             };
             let spans = process.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            self.0.lock().extend(spans.map(|span| Seen { service: service.clone(), span }));
+            self.0.lock().extend(spans.map(|span| ExportedSpan { service: service.clone(), span }));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
 
-/// A collector that serves.
-struct Running {
+/// The server task of a collector.
+struct RunningCollector {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl Running {
-    /// Ends it, its connections too.
+impl RunningCollector {
+    /// Stops the server and closes its connections.
     async fn end(self) {
         drop(self.stop);
         self.task.await.expect("it ends");
@@ -76,54 +85,58 @@ impl Running {
 }
 
 impl Collector {
-    async fn start() -> (Self, String, Running) {
-        let (stop, told) = oneshot::channel();
-        let listener =
-            tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port can be had");
+    async fn start() -> (Self, String, RunningCollector) {
+        let (stop, stopped) = oneshot::channel();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it has an address");
         let collector = Self::default();
         let service = TraceServiceServer::new(collector.clone());
         let server = tonic::transport::Server::builder().add_service(service);
         let task = tokio::spawn(async move {
-            let told = async { drop(told.await) };
-            let served =
-                server.serve_with_incoming_shutdown(TcpListenerStream::new(listener), told).await;
+            let stopped = async { drop(stopped.await) };
+            let served = server
+                .serve_with_incoming_shutdown(TcpListenerStream::new(listener), stopped)
+                .await;
             served.expect("the collector listens");
         });
-        (collector, format!("http://{address}"), Running { stop, task })
+        (collector, format!("http://{address}"), RunningCollector { stop, task })
     }
 
-    /// The spans of a trace, once all of these names are among them, and none hangs in the air.
-    async fn whole(&self, trace: &str, names: &[&str]) -> Vec<Seen> {
+    /// The spans of a trace, once it has all these names and every span has its parent.
+    async fn wait_for_trace(&self, trace: &str, names: &[&str]) -> Vec<ExportedSpan> {
         let until = Instant::now() + DEADLINE;
         loop {
-            let seen: Vec<Seen> = self
+            let spans: Vec<ExportedSpan> = self
                 .0
                 .lock()
                 .iter()
-                .filter(|seen| hex(&seen.span.trace_id) == trace)
+                .filter(|it| hex(&it.span.trace_id) == trace)
                 .cloned()
                 .collect();
-            let found: BTreeSet<&str> = seen.iter().map(|seen| seen.span.name.as_str()).collect();
-            let loose = loose(&seen);
-            if names.iter().all(|name| found.contains(name)) && loose.is_empty() {
-                return seen;
+            let found: BTreeSet<&str> = spans.iter().map(|it| it.span.name.as_str()).collect();
+            let orphans = orphans(&spans);
+            if names.iter().all(|name| found.contains(name)) && orphans.is_empty() {
+                return spans;
             }
             assert!(
                 Instant::now() < until,
-                "{names:?} come in time; there are {found:?}, without a parent {loose:?}"
+                "{names:?} did not arrive in time; found {found:?}, without a parent {orphans:?}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 }
 
-/// Names of spans whose parents are neither among the others nor the phone's.
-fn loose(seen: &[Seen]) -> Vec<&str> {
-    let ids: BTreeSet<String> = seen.iter().map(|seen| hex(&seen.span.span_id)).collect();
-    let parent = |seen: &Seen| hex(&seen.span.parent_span_id);
-    let loose = seen.iter().filter(|seen| parent(seen) != PHONE && !ids.contains(&parent(seen)));
-    loose.map(|seen| seen.span.name.as_str()).collect()
+/// The names of the spans with a missing parent.
+fn orphans(spans: &[ExportedSpan]) -> Vec<&str> {
+    let ids: BTreeSet<String> = spans.iter().map(|it| hex(&it.span.span_id)).collect();
+    let parent = |it: &ExportedSpan| hex(&it.span.parent_span_id);
+    let orphans = spans.iter().filter(|it| parent(it) != CALLER_SPAN && !ids.contains(&parent(it)));
+    orphans.map(|it| it.span.name.as_str()).collect()
+}
+
+fn has_failed(exported: &ExportedSpan) -> bool {
+    exported.span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error)
 }
 
 fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
@@ -135,14 +148,14 @@ fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
     let trace = if trace.is_empty() {
         String::new()
     } else {
-        format!("traceparent: 00-{trace}-{PHONE}-01\r\n")
+        format!("traceparent: 00-{trace}-{CALLER_SPAN}-01\r\n")
     };
     let request = format!("{head}{trace}content-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).expect("the node reads");
-    let mut said = String::new();
-    stream.read_to_string(&mut said).expect("the node answers");
-    let (head, text) = said.split_once("\r\n\r\n").expect("an answer has a body");
-    assert!(head.starts_with("HTTP/1.1 200"), "{path}: {said}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the node answers");
+    let (head, text) = response.split_once("\r\n\r\n").expect("an answer has a body");
+    assert!(head.starts_with("HTTP/1.1 200"), "{path}: {response}");
     serde_json::from_str(text).expect("JSON")
 }
 
@@ -150,16 +163,16 @@ fn page(http: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(http).expect("the node listens");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         .expect("the node reads");
-    let mut said = String::new();
-    stream.read_to_string(&mut said).expect("the node answers");
-    said
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the node answers");
+    response
 }
 
 fn id(number: u128) -> String {
     format!("{number:032x}")
 }
 
-/// A packet's id is a part of its order's: orders differ in every word.
+/// The id of a packet is derived from a part of its order's id, so orders differ in every 32 bits.
 const SPREAD: u128 = 0x1_0000_0001_0000_0001_0000_0001;
 
 /// User 1 sends user 2 a packet, and user 2 opens it in this trace.
@@ -173,13 +186,16 @@ fn tap(http: &str, order: u128, trace: &str) {
     assert_ne!(opened["claim"]["fen"], 0, "{opened}");
 }
 
-/// A message that brings its trace is followed by the queue alone.
-async fn a_message_is_followed(cluster: &LocalCluster, collector: &Collector) {
+/// The queue continues the trace in the header of a message.
+async fn check_message_trace(cluster: &LocalCluster, collector: &Collector) {
     let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
         .await
         .expect("a node answers");
     client.create_queue("orders", QueueAttributes::default()).await.expect("the queue is made");
-    let headers = BTreeMap::from([("traceparent".to_owned(), format!("00-{LONE}-{PHONE}-01"))]);
+    let headers = BTreeMap::from([(
+        "traceparent".to_owned(),
+        format!("00-{MESSAGE_TRACE}-{CALLER_SPAN}-01"),
+    )]);
     let message = NewMessage {
         body: Bytes::from_static(b"x"),
         headers: headers.clone(),
@@ -189,34 +205,54 @@ async fn a_message_is_followed(cluster: &LocalCluster, collector: &Collector) {
         .send("orders", vec![message, NewMessage::default()])
         .await
         .expect_err("an empty body is refused");
-    // The node that answers has often synced by then, though nobody waits for it.
+    // The reply does not wait for the leader's own fsync, so only some attempts have that span.
     let until = Instant::now() + DEADLINE;
-    let seen = loop {
+    let spans = loop {
         let message = NewMessage {
             body: Bytes::from_static(b"x"),
             headers: headers.clone(),
             ..NewMessage::default()
         };
         client.send("orders", vec![message]).await.expect("it is sent");
-        let taken =
+        let received =
             client.receive("orders", Receive { wait: DEADLINE, ..Receive::default() }).await;
         assert_eq!(
-            taken.expect("it is received")[0].headers,
+            received.expect("it is received")[0].headers,
             headers,
             "the message is as it was sent"
         );
-        let seen = collector.whole(LONE, &["queue.send", "propose", "queue.receive"]).await;
-        if seen.iter().any(|seen| seen.span.name == "fsync") {
-            break seen;
+        let spans = collector
+            .wait_for_trace(MESSAGE_TRACE, &["queue.send", "propose", "queue.receive"])
+            .await;
+        if spans.iter().any(|it| it.span.name == "fsync") {
+            break spans;
         }
-        assert!(Instant::now() < until, "an fsync of the node that answers is seen");
+        assert!(Instant::now() < until, "an fsync of the node that answers is traced");
     };
-    assert!(seen.iter().all(|seen| seen.span.start_time_unix_nano <= seen.span.end_time_unix_nano));
-    assert!(seen.iter().all(|seen| seen.service == "queue-server"));
+    assert!(spans.iter().all(|it| it.span.start_time_unix_nano <= it.span.end_time_unix_nano));
+    assert!(spans.iter().all(|it| it.service == "queue-server"));
+}
+
+/// The pages match the documentation, and the histograms have counted the requests above.
+fn check_metrics(queue_nodes: &[Value], app_http: &str) {
+    let page_of = |node: &Value| page(node["http"].as_str().expect("an address"), "/metrics");
+    let pages: Vec<String> = queue_nodes.iter().map(page_of).collect();
+    metrics::assert_documented(&pages[0], &page(app_http, "/metrics"));
+    let sum = |series: &str| -> f64 {
+        pages.iter().filter_map(|page| metrics::value(page, series)).sum()
+    };
+    for outcome in ["ok", "refused"] {
+        let labels = format!(r#"{{protocol="grpc",operation="Send",outcome="{outcome}"}}"#);
+        assert!(sum(&format!("tercet_request_duration_seconds_count{labels}")) >= 1.0, "{outcome}");
+    }
+    let fsyncs = |suffix| sum(&format!("tercet_fsync_duration_seconds_{suffix}"));
+    assert!(fsyncs("count") >= 1.0 && fsyncs("sum") > 0.0);
+    assert_eq!(fsyncs(r#"bucket{le="+Inf"}"#), fsyncs("count"));
+    assert!(sum("tercet_trace_spans_exported_total") >= 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_trace_leads_from_the_tap_to_the_credit_and_a_dead_collector_disturbs_nobody() {
+async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
     let (collector, endpoint, running) = Collector::start().await;
     let cluster = LocalCluster::blank();
     cluster.must_with(&["dev", "up", "--app"], "TERCET_OTLP", &endpoint);
@@ -234,20 +270,23 @@ async fn one_trace_leads_from_the_tap_to_the_credit_and_a_dead_collector_disturb
     // Nodes read the degradation file every second.
     let until = Instant::now() + DEADLINE;
     for order in 0x500.. {
-        let trace = format!("{TAP:.24}{order:08x}");
+        let trace = format!("{TAP_TRACE:.24}{order:08x}");
         tap(&http, order, &trace);
-        let seen = collector
-            .whole(&trace, &["POST /api/open", "access.enter", "packet.open", "propose"])
+        let spans = collector
+            .wait_for_trace(&trace, &["POST /api/open", "access.enter", "packet.open", "propose"])
             .await;
         let has = |name: &str| {
-            seen.iter().any(|seen| seen.span.name == name && seen.service == "redpacket-app")
+            spans.iter().any(|it| it.span.name == name && it.service == "redpacket-app")
         };
         if has("send") && has("fsync") {
             break;
         }
-        assert!(Instant::now() < until, "credits go by the queue, and an fsync of the app is seen");
+        assert!(
+            Instant::now() < until,
+            "credits go by the queue, and an fsync of the app is traced"
+        );
     }
-    tap(&http, 0x900, TAP);
+    tap(&http, 0x900, TAP_TRACE);
     let names = [
         "POST /api/open",
         "access.enter",
@@ -260,31 +299,36 @@ async fn one_trace_leads_from_the_tap_to_the_credit_and_a_dead_collector_disturb
         "tenpay.book",
         "queue.ack",
     ];
-    let seen = collector.whole(TAP, &names).await;
-    let services: BTreeSet<&str> = seen.iter().map(|seen| seen.service.as_str()).collect();
+    let spans = collector.wait_for_trace(TAP_TRACE, &names).await;
+    let services: BTreeSet<&str> = spans.iter().map(|it| it.service.as_str()).collect();
     assert_eq!(services, BTreeSet::from(["queue-server", "redpacket-app"]));
-    let of = |name: &str| seen.iter().find(|seen| seen.span.name == name).expect("it is there");
+    let of = |name: &str| spans.iter().find(|it| it.span.name == name).expect("it is there");
     assert_eq!(
         of("process").span.parent_span_id,
         of("send").span.span_id,
-        "the worker goes on from the sender"
+        "the consumer continues the trace of the sender"
     );
     assert_eq!(of("tenpay.book").span.parent_span_id, of("process").span.span_id);
-    assert!(of("tenpay.book").span.status.is_none(), "the credit is booked");
-    a_message_is_followed(&cluster, &collector).await;
+    assert!(!has_failed(of("tenpay.book")), "the credit is booked");
+    let exported = format!("{:?}", collector.0.lock());
+    assert!(!exported.contains(&id(2)), "spans contain no user ids");
+    assert!(collector.0.lock().iter().all(|it| it.span.events.is_empty()), "logs are not exported");
+    check_message_trace(&cluster, &collector).await;
+    check_metrics(file["queue"].as_array().expect("the queue nodes"), &http);
 
     running.end().await;
     let until = Instant::now() + DEADLINE;
     for order in 0xa00.. {
         let began = Instant::now();
-        tap(&http, order, TAP);
-        assert!(began.elapsed() < Duration::from_secs(20), "nobody waits for the collector");
+        tap(&http, order, TAP_TRACE);
+        assert!(began.elapsed() < Duration::from_secs(20), "no request waits for the collector");
         let metrics = page(&http, "/metrics");
-        let dropped =
-            metrics.lines().find_map(|line| line.strip_prefix("tercet_app_trace_dropped "));
+        let dropped = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("tercet_app_trace_spans_dropped_total "));
         if dropped.is_some_and(|dropped| dropped != "0") {
             break;
         }
-        assert!(Instant::now() < until, "what is dropped is counted: {metrics}");
+        assert!(Instant::now() < until, "dropped spans are counted: {metrics}");
     }
 }

@@ -37,6 +37,7 @@ use proto::credentials::Credentials;
 use proto::traces;
 use tls::Budget;
 use tokio::sync::watch;
+use tracing::{Instrument as _, Span};
 
 use self::actions::{Action, ActionCall};
 use self::answers::Fields;
@@ -110,6 +111,7 @@ impl CmqHttp {
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
         check_time(timestamp)?;
         let caller = Caller::with_key(&self.keys, credentials).map_err(|_| codes::SIGNATURE)?;
+        let caller = caller.with_protocol("cmq-http");
         action.authorize(&caller, &params)?;
         let name =
             action.is_change.then(|| replay_cache::RequestKey::new(id, &signature, timestamp));
@@ -138,12 +140,12 @@ impl CmqHttp {
         }
         let answer = run.answer();
         let (connection, client) = Connected::new();
-        let (cmq, id, trace) = (self.cmq.clone(), request_id.clone(), traces::current());
+        let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
         let SignedCall { action, pairs, caller, .. } = call;
         tokio::spawn(async move {
             let params = Params::new(&pairs);
             let call = ActionCall { params, cmq: &cmq, caller: &caller, client };
-            let outcome = traces::under(trace, call.run(action)).await;
+            let outcome = call.run(action).instrument(span).await;
             run.end(&text(outcome, &id));
         });
         let answer = wait(answer).await;
@@ -204,9 +206,9 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
         .and_then(|RequestBody { bytes, held, .. }| Ok((api.authenticate(&parts, &bytes)?, held)));
     let answer = match authenticated {
         Ok((call, held)) => {
-            let span =
-                traces::follow(traces::door(&parts.headers), "cmq.call", traces::Kind::Server);
-            let answer = span.within(api.run(call, request_id.clone())).await;
+            let traceparent = traces::header(&parts.headers);
+            let span = proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
+            let answer = api.run(call, request_id.clone()).instrument(span).await;
             drop(held);
             answer
         }

@@ -26,5 +26,6 @@ pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
         signer.map(|secret| Credentials::new(secret_id, secret.expose()))
     });
     let credentials = credentials.ok_or(codes::NO_SECRET_ID)?.ok_or(codes::SIGNATURE)?;
-    Caller::with_key(keys, credentials).map_err(|_| codes::SIGNATURE.into())
+    let caller = Caller::with_key(keys, credentials).map_err(|_| codes::SIGNATURE)?;
+    Ok(caller.with_protocol("cmq-tcp"))
 }

@@ -21,7 +21,7 @@ use super::limits::{HASH_MAX, MONEY_MAX};
 fn finding(told: &GroupHashes) -> &'static str {
     if told.difference().is_some() {
         "differ"
-    } else if told.missing().is_none() && told.answers.len() > 1 {
+    } else if told.missing().is_none() && told.replicas.len() > 1 {
         "agree"
     } else {
         "unsure"
@@ -60,7 +60,7 @@ fn shown(group: u32, told: &GroupHashes) -> Value {
             json!({"node": node, "index": 0, "hash": ""})
         }
     };
-    let replicas: Vec<Value> = told.answers.iter().map(replica).collect();
+    let replicas: Vec<Value> = told.replicas.iter().map(replica).collect();
     json!({"group": group, "finding": finding(told), "replicas": replicas})
 }
 
@@ -114,7 +114,7 @@ mod tests {
         ];
         for (answers, expected) in table {
             let answers = (1..).map(|node: u32| node.to_string()).zip(answers).collect();
-            let shown = shown(3, &GroupHashes { index: 7, answers });
+            let shown = shown(3, &GroupHashes { index: 7, replicas: answers });
             assert_eq!(
                 (&shown["group"], &shown["finding"]),
                 (&json!(3), &json!(expected)),

@@ -75,7 +75,7 @@ impl ConsoleCall {
             None => Caller::keyless("loopback"),
         };
         let peers = NodeClients::new(Arc::clone(&console.connections), credentials);
-        Ok(Self { console, caller, peers })
+        Ok(Self { console, caller: caller.with_protocol("console"), peers })
     }
 
     pub(super) async fn call<O: ServiceOperation>(

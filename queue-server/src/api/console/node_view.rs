@@ -114,11 +114,11 @@ mod tests {
             &["group 1: two leaders in term 3: nodes 1, 2"],
         );
         let parked =
-            GroupStatus { parked: "entry 7".to_owned(), ..replica(Role::Stopped, 3, "1", 1000) };
+            GroupStatus { halted: "entry 7".to_owned(), ..replica(Role::Stopped, 3, "1", 1000) };
         check(
             &[lead(), view(2, Ok(parked))],
             "degraded",
-            &["group 1: node 2 is parked: entry 7", "group 1: node 2 has stopped"],
+            &["group 1: node 2 has halted: entry 7", "group 1: node 2 has stopped"],
         );
         let mut quarantined = follow(2);
         quarantined.answer = quarantined.answer.map(|mut status| {

@@ -11,9 +11,10 @@ use axum::response::Response;
 use http::HeaderMap;
 use proto::credentials::{AUTHORIZATION, Credentials};
 use proto::limits::WIRE_BYTES_MAX;
-use proto::traces::{Kind, door, follow};
+use proto::traces;
 use tls::{BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget};
 use tonic::{Request, Status};
+use tracing::Instrument as _;
 
 use super::response_buffer;
 use crate::api::budget::{cut_off, room};
@@ -82,9 +83,14 @@ impl CallAuthentication {
             Ok(room) => room,
             Err(status) => return status.into_http(),
         };
-        let span = follow(door(request.headers()), "queue.call", Kind::Server)
-            .called(request.uri().path());
-        let response = tokio::time::timeout(GRPC_CALL_MAX, span.within(next.run(request))).await;
+        let span = proto::remote_span!(
+            traces::header(request.headers()),
+            "queue.call",
+            otel.name = request.uri().path().trim_start_matches('/'),
+            otel.kind = "server",
+        );
+        let response =
+            tokio::time::timeout(GRPC_CALL_MAX, next.run(request).instrument(span)).await;
         // From here on the response counts with its own size.
         drop(room);
         match response {

@@ -12,9 +12,9 @@ use proto::outcome::{self, Hint, failure_of};
 use proto::queue::v1::exchange_reply::Outcome;
 use proto::queue::v1::exchange_request::Call;
 use proto::queue::v1::{ExchangeReply, ExchangeRequest};
-use proto::traces::{Given, Kind, follow};
 use tls::{Budget, PeerInfo};
 use tonic::{Code, Status, Streaming};
+use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_stream};
@@ -101,24 +101,23 @@ async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) ->
     }
 }
 
-async fn answer(client: Arc<StreamClient>, mut request: ExchangeRequest) -> ExchangeReply {
-    // Dropped here: a receive that waits would keep it.
-    let given = Given::read(&std::mem::take(&mut request.traceparent));
-    let name = match &request.call {
+fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
+    let name = match call {
         Some(Call::Ack(_)) => "queue.ack",
         Some(Call::Extend(_)) => "queue.extend",
         Some(Call::Release(_)) => "queue.release",
-        // Messages have traces of their own.
-        Some(Call::Send(_) | Call::Receive(_)) | None => return run(&client, request).await,
+        // Sends and receives join the traces of their messages.
+        Some(Call::Send(_) | Call::Receive(_)) | None => return Span::none(),
     };
-    follow(given, name, Kind::Server).within(run(&client, request)).await
+    proto::remote_span!(Some(traceparent), "queue.call", otel.name = name, otel.kind = "server")
 }
 
-async fn run(
-    client: &StreamClient,
-    ExchangeRequest { correlation, call, .. }: ExchangeRequest,
-) -> ExchangeReply {
-    let outcome = call_service(client, call).await;
+async fn answer(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
+    let ExchangeRequest { correlation, call, traceparent } = request;
+    let span = call_span(call.as_ref(), &traceparent);
+    // The client chooses its length, and a receive may wait for a long time.
+    drop(traceparent);
+    let outcome = call_service(&client, call).instrument(span).await;
     let outcome = outcome.unwrap_or_else(|status| Outcome::Failure(failure_of(&status)));
     ExchangeReply { correlation, outcome: Some(outcome) }
 }

@@ -4,27 +4,26 @@ mod http_stream;
 mod listen;
 mod metrics;
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
 use axum::middleware::{Next, from_fn};
-use axum::response::IntoResponse as _;
+use axum::response::IntoResponse;
 use axum::routing::get;
 
 #[cfg(test)]
 pub(crate) use self::listen::serve as serve_connection;
 pub(crate) use self::listen::{PeerAddress, serve_http};
-use crate::node::Node;
+use crate::service::QueueService;
 
 /// The routes of a queue node's HTTP address.
-pub(crate) fn http_router(node: Arc<Node>) -> Router {
+pub(crate) fn http_router(service: QueueService) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .with_state(node)
+        .with_state(service)
 }
 
 /// Refuses requests of web pages of other sites at a loopback address, for all protocols.
@@ -35,15 +34,16 @@ pub(crate) fn refuse_cross_site(router: Router) -> Router {
     }))
 }
 
-async fn readyz(State(node): State<Arc<Node>>) -> (StatusCode, String) {
-    let reasons = node.not_ready();
+async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
+    let node = service.node();
+    let reasons = node.not_ready_reasons();
     if reasons.is_empty() {
-        let lines = std::iter::once("ready".to_owned()).chain(node.parked());
+        let lines = std::iter::once("ready".to_owned()).chain(node.halted_groups());
         return (StatusCode::OK, lines.map(|line| line + "\n").collect());
     }
     (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reasons.join("\n")))
 }
 
-async fn metrics(State(node): State<Arc<Node>>) -> String {
-    metrics::render(&node)
+async fn metrics(State(service): State<QueueService>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service))
 }

@@ -36,7 +36,7 @@ impl Admin for ApiService {
             node: node_name(app.replica.node()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             groups: app.replica.status().iter().map(group_status).collect(),
-            known_format: app.replica.known().0,
+            max_feature_level: app.replica.known().0,
             drained: app.replica.is_drained(),
             cluster_epoch: app.replica.cluster_epoch().unwrap_or_default(),
             fsync: Some(FsyncStatus { count, p50_us, p99_us }),
@@ -49,7 +49,7 @@ impl Admin for ApiService {
                 seconds_left: status.seconds_left,
                 authority_seconds_left: status.authority_seconds_left,
                 renewed: status.renewed,
-                trouble: status.trouble.unwrap_or_default(),
+                reload_error: status.reload_error.unwrap_or_default(),
             }),
             ..StatusReply::default()
         }))
@@ -173,7 +173,7 @@ async fn new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
 fn bad_node() -> Status {
     refused(
         Code::InvalidArgument,
-        proto::outcome::DOOR_REFUSALS + RequestError::BadField as u16,
+        proto::outcome::API_REFUSALS + RequestError::BadField as u16,
         "unknown node",
     )
 }
@@ -213,9 +213,9 @@ fn group_status(status: &replica::GroupStatus) -> GroupStatus {
         applied_index: status.applied,
         snapshot_index: status.snapshot,
         leader: status.leader.map(node_name).unwrap_or_default(),
-        parked: status.parked.clone().unwrap_or_default(),
+        halted: status.parked.clone().unwrap_or_default(),
         repairing: status.repairing.clone().unwrap_or_default(),
-        format: status.format,
+        feature_level: status.format,
         read_only: status.is_read_only,
         members: members.collect(),
     }

@@ -17,7 +17,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use proto::credentials::AUTHORIZATION;
 use proto::ledger::v1::ledger_server;
-use proto::outcome::{Hint, NO_RIGHT, not_applied, refused};
+use proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused};
 use proto::packet::v1::red_packet_server;
 use proto::pay::v1::{merchants_server, wallet_server};
 use tls::{BodyError, BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget, is_loopback};
@@ -87,7 +87,7 @@ impl Authentication {
         }
     }
 
-    /// Refuses: `BadToken`, `NO_RIGHT`. Errors: not applied, the node is starting.
+    /// Refuses: `BadToken`, `PERMISSION_DENIED`. Errors: not applied, the node is starting.
     fn check(&self, access: Access, headers: &HeaderMap, peer: &PeerInfo) -> Result<(), Status> {
         match access {
             Access::Open => Ok(()),
@@ -100,7 +100,7 @@ impl Authentication {
             Access::Operator if is_operator(peer, self.is_plain) => Ok(()),
             Access::Operator => Err(refused(
                 Code::PermissionDenied,
-                NO_RIGHT,
+                PERMISSION_DENIED,
                 "this call requires an operator's client certificate",
             )),
         }

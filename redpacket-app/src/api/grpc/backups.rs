@@ -41,8 +41,8 @@ impl Backups for ApiService {
         &self,
         request: Request<PauseWritesRequest>,
     ) -> Result<Response<PauseWritesReply>, Status> {
-        let PauseWritesRequest { group, at_most_ms } = request.into_inner();
-        let at_most = Duration::from_millis(at_most_ms);
+        let PauseWritesRequest { group, timeout_ms } = request.into_inner();
+        let at_most = Duration::from_millis(timeout_ms);
         let paused = self.app()?.replica.pause_writes(GroupId(group), at_most).await;
         Ok(Response::new(PauseWritesReply { index: paused.map_err(|reason| failed(&reason))? }))
     }
@@ -62,6 +62,6 @@ fn failed(reason: &str) -> Status {
 
 fn encode(part: CopyPart) -> BackupPart {
     let CopyPart { index, hash, file, offset, data, piece } = part;
-    let (piece_bytes, piece) = piece.unwrap_or_default();
-    BackupPart { index, hash, file, offset, data, piece, piece_bytes }
+    let (chunk_bytes, chunk) = piece.unwrap_or_default();
+    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
 }

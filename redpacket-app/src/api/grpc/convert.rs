@@ -7,7 +7,7 @@ use bytes::Bytes;
 use machine::Layout as _;
 use packets::UserId;
 use packets::lists::ListCursor;
-use proto::outcome::{self, DOOR_REFUSALS, Hint};
+use proto::outcome::{self, API_REFUSALS, Hint};
 use tonic::{Code, Request, Response, Status};
 
 use super::decode;
@@ -18,7 +18,7 @@ use crate::failure::{Failure, Refusal, RequestError};
 use crate::packet::lists::PageRequest;
 
 /// Offset of the ledger's refusals in the red-packet service.
-const PAYMENT_REFUSALS: u16 = DOOR_REFUSALS + 1000;
+const PAYMENT_REFUSALS: u16 = API_REFUSALS + 1000;
 
 /// The service that reports a failure: numbers below 10,000 are those of its own state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ fn number(refusal: Refusal, contract: Contract) -> u16 {
         (Refusal::Packets(refusal), _) => refusal.number(),
         (Refusal::Ledger(refusal), Contract::Ledger) => refusal.number(),
         (Refusal::Ledger(refusal), Contract::Packets) => PAYMENT_REFUSALS + refusal.number(),
-        (Refusal::Request(error), _) => DOOR_REFUSALS + error as u16,
+        (Refusal::Request(error), _) => API_REFUSALS + error as u16,
     }
 }
 

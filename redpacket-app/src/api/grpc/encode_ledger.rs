@@ -7,7 +7,7 @@ use ledger::{
 };
 use machine::{GroupId, TimestampMs};
 use proto::ledger::v1::{
-    AccountKind, BillLine, ParkedCredit, Posting, TransferRequest, TransferResult,
+    AccountKind, BillLine, Posting, SuspenseItem, TransferRequest, TransferResult,
 };
 
 use super::convert::wire_id;
@@ -45,7 +45,7 @@ pub(super) fn transfer_result((answer, at): &DatedAnswer) -> TransferResult {
         Ok(done) => TransferResult {
             journal: done.journal_number().map_or(0, |number| number.0),
             booked_ms: at.map_or(0, |at| at.0),
-            under_way: matches!(done, Effect::Sent(_)),
+            in_transit: matches!(done, Effect::Sent(_)),
             ..TransferResult::default()
         },
         Err(refusal) => TransferResult {
@@ -57,8 +57,8 @@ pub(super) fn transfer_result((answer, at): &DatedAnswer) -> TransferResult {
 }
 
 /// A credit in suspense.
-pub(super) fn parked_credit(number: JournalNumber, credit: &ledger::SuspenseItem) -> ParkedCredit {
-    ParkedCredit {
+pub(super) fn parked_credit(number: JournalNumber, credit: &ledger::SuspenseItem) -> SuspenseItem {
+    SuspenseItem {
         number: number.0,
         account: wire_id(credit.account.0),
         amount_fen: credit.money.amount.0,
@@ -67,7 +67,7 @@ pub(super) fn parked_credit(number: JournalNumber, credit: &ledger::SuspenseItem
         transfer: transfer_id(credit.payment_id.incoming_key(credit.source)),
         refusal: u32::from(credit.reason.number()),
         text: credit.reason.to_string(),
-        parked_ms: credit.since.0,
+        suspended_ms: credit.since.0,
     }
 }
 

@@ -12,8 +12,8 @@ use machine::GroupId;
 use proto::Message as _;
 use proto::ledger::v1::{
     FollowJournalRequest, GetTransferReply, GetTransferRequest, JournalReply, JournalRequest,
-    ListParkedReply, ListParkedRequest, TransferRequest, TransferState, WatchAccountReply,
-    WatchAccountRequest,
+    ListSuspenseItemsReply, ListSuspenseItemsRequest, TransferRequest, TransferState,
+    WatchAccountReply, WatchAccountRequest,
 };
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
@@ -130,20 +130,20 @@ pub(super) async fn watch_account(
     Ok(lines.boxed())
 }
 
-pub(super) async fn list_parked(
+pub(super) async fn list_suspense_items(
     app: &App,
-    request: &ListParkedRequest,
-) -> Result<ListParkedReply, Failure> {
+    request: &ListSuspenseItemsRequest,
+) -> Result<ListSuspenseItemsReply, Failure> {
     let limit = decode::limit(request.limit, LEDGER_PAGE_MAX as usize)?;
     let after = JournalNumber(request.after);
     let read = shard(app, request.group)?
         .read_linearizable(|state| LedgerView::over(state.rows).suspense_items(after, limit));
-    let parked = read
+    let items = read
         .await??
         .iter()
         .map(|(number, credit)| encode::parked_credit(*number, credit))
         .collect();
-    Ok(ListParkedReply { parked })
+    Ok(ListSuspenseItemsReply { items })
 }
 
 pub(super) async fn get_transfer(

@@ -10,10 +10,10 @@ use proto::ledger::v1::{
     CloseAccountReply, CloseAccountRequest, FollowJournalRequest, FundRequest, GetAccountReply,
     GetAccountRequest, GetPaymentLimitsReply, GetPaymentLimitsRequest, GetTransferReply,
     GetTransferRequest, HoldReply, HoldRequest, JournalReply, JournalRequest, LimitPaymentsReply,
-    LimitPaymentsRequest, ListParkedReply, ListParkedRequest, OpenAccountReply, OpenAccountRequest,
-    PostRequest, RestrictAccountReply, RestrictAccountRequest, RetryParkedRequest, TransferReply,
-    TransferRequest, VoidReply, VoidRequest, WatchAccountReply, WatchAccountRequest,
-    WithdrawRequest,
+    LimitPaymentsRequest, ListSuspenseItemsReply, ListSuspenseItemsRequest, OpenAccountReply,
+    OpenAccountRequest, PostRequest, RestrictAccountReply, RestrictAccountRequest,
+    RetrySuspenseItemRequest, TransferReply, TransferRequest, VoidReply, VoidRequest,
+    WatchAccountReply, WatchAccountRequest, WithdrawRequest,
 };
 use proto::outcome::outcome_of;
 use tonic::{Request, Response, Status};
@@ -37,7 +37,7 @@ fn audited<T>(who: &str, verb: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
     let on: String = id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
     let failed = reply.as_ref().err();
     let (outcome, why) =
-        (failed.map_or("done", |status| outcome_of(status).word()), failed.map(Status::message));
+        (failed.map_or("done", |status| outcome_of(status).name()), failed.map(Status::message));
     tracing::info!(target: "audit", who, verb, on, outcome, why);
     reply
 }
@@ -168,15 +168,24 @@ impl Ledger for ApiService {
         reply(queries::get_transfer(self.app_for_program(&request)?, request.get_ref()).await)
     }
 
-    async fn list_parked(&self, request: Request<ListParkedRequest>) -> Reply<ListParkedReply> {
-        reply(queries::list_parked(self.app_for_program(&request)?, request.get_ref()).await)
+    async fn list_suspense_items(
+        &self,
+        request: Request<ListSuspenseItemsRequest>,
+    ) -> Reply<ListSuspenseItemsReply> {
+        reply(
+            queries::list_suspense_items(self.app_for_program(&request)?, request.get_ref()).await,
+        )
     }
 
-    async fn retry_parked(&self, request: Request<RetryParkedRequest>) -> Reply<TransferReply> {
+    async fn retry_suspense_item(
+        &self,
+        request: Request<RetrySuspenseItemRequest>,
+    ) -> Reply<TransferReply> {
         let reply = self::reply(
-            transfers::retry_parked(self.app_for_program(&request)?, request.get_ref()).await,
+            transfers::retry_suspense_item(self.app_for_program(&request)?, request.get_ref())
+                .await,
         );
-        audited(self.program(&request), "RetryParked", &request.get_ref().id, reply)
+        audited(self.program(&request), "RetrySuspenseItem", &request.get_ref().id, reply)
     }
 }
 

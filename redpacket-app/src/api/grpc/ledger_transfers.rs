@@ -7,7 +7,7 @@ use ledger::{
 };
 use machine::{GroupId, TimestampMs};
 use packets::PacketId;
-use proto::ledger::v1::{RetryParkedRequest, TransferReply, TransferRequest};
+use proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
 
 use super::decode;
 use super::encode_ledger as encode;
@@ -48,9 +48,9 @@ pub(super) async fn transfer(
 }
 
 /// Books a credit from suspense, to its own account or another one.
-pub(super) async fn retry_parked(
+pub(super) async fn retry_suspense_item(
     app: &App,
-    request: &RetryParkedRequest,
+    request: &RetrySuspenseItemRequest,
 ) -> Result<TransferReply, Failure> {
     let group = GroupId(request.group);
     let (id, parked) = (decode::transfer(&request.id)?, ledger::JournalNumber(request.number));
@@ -119,7 +119,7 @@ async fn transfer_reply(
     let done = reply.single()?;
     let Some(journal) = done.journal_number() else { return Err(unexpected(&done)) };
     let booked_ms = booked_at(app, group, reply, done).await?.0;
-    Ok(TransferReply { journal: journal.0, booked_ms, under_way: matches!(done, Effect::Sent(_)) })
+    Ok(TransferReply { journal: journal.0, booked_ms, in_transit: matches!(done, Effect::Sent(_)) })
 }
 
 /// When `done` was booked: by this call, or earlier according to the journal.

@@ -57,6 +57,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
@@ -98,7 +99,7 @@ pub(crate) async fn serve(
         .add_service(merchants)
         .add_service(wallet);
     let calls = calls.into_axum_router().layer(from_fn(with_timeout));
-    let calls = if traces::is_on() { calls.layer(from_fn(traced)) } else { calls };
+    let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
     let calls = Routes::from(calls)
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
@@ -131,7 +132,12 @@ async fn with_timeout(request: Request, next: Next) -> Response {
 
 /// Continues the trace of the request, or begins one.
 async fn traced(request: Request, next: Next) -> Response {
-    let name = request.uri().path().trim_start_matches('/').to_owned();
-    let span = traces::arrive(traces::door(request.headers()), name, traces::Kind::Server);
-    span.within(next.run(request)).await
+    let name = request.uri().path().trim_start_matches('/');
+    let span = proto::request_span!(
+        traces::header(request.headers()),
+        "request",
+        otel.name = name,
+        otel.kind = "server"
+    );
+    next.run(request).instrument(span).await
 }

@@ -74,8 +74,8 @@ impl RedPacket for ApiService {
         let mut request = request.into_inner();
         let password = std::mem::take(&mut request.pay_password);
         let terms = decode::terms(request).map_err(packet_status)?;
-        let span = traces::child("pay.send", traces::Kind::Within);
-        let sent = span.around(app.send_packet(terms, &password, admitted.level)).await;
+        let span = proto::child_span!("pay.send");
+        let sent = traces::run(span, app.send_packet(terms, &password, admitted.level)).await;
         reply(sent.map(|sent| SendPacketReply {
             packet: wire_id(sent.packet.bits()),
             state: encode::paid_state(sent.expires.is_some()).into(),
@@ -88,8 +88,8 @@ impl RedPacket for ApiService {
         let (admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Grab).await?;
         let packet = decode::packet(&request.get_ref().packet).map_err(packet_status)?;
-        let span = traces::child("packet.grab", traces::Kind::Within);
-        let result = span.around(app.packet_opener.grab(packet, user, admitted.level)).await;
+        let span = proto::child_span!("packet.grab");
+        let result = traces::run(span, app.packet_opener.grab(packet, user, admitted.level)).await;
         reply(result.map(|result| match result {
             Grabbed::Available { shares, needs_password } => GrabReply {
                 shares_left: u32::from(shares),
@@ -117,9 +117,9 @@ impl RedPacket for ApiService {
             app.guesses.count(user, Instant::now());
         }
         let attempt = OpenAttempt { packet, user, level: admitted.level };
-        let span = traces::child("packet.open", traces::Kind::Within);
+        let span = proto::child_span!("packet.open");
         let opened =
-            span.around(app.packet_opener.open(attempt, decode::password(&password))).await;
+            traces::run(span, app.packet_opener.open(attempt, decode::password(&password))).await;
         let wrong = packets::Refusal::WrongPassword.into();
         let is_wrong = opened.as_ref().is_err_and(|failure| *failure == wrong);
         if !password.is_empty() && !is_wrong {

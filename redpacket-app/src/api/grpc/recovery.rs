@@ -13,7 +13,7 @@ use super::service::ApiService;
 impl Recovery for ApiService {
     async fn unlock(&self, _: Request<UnlockRequest>) -> Result<Response<UnlockReply>, Status> {
         let (report, unlocked) = self.app()?.unlock_recovered().await.map_err(packet_status)?;
-        let lifted = unlocked.into_iter().map(|group| group.0).collect();
-        Ok(Response::new(UnlockReply { audit: Some(audit_reply(report)), lifted }))
+        let unlocked = unlocked.into_iter().map(|group| group.0).collect();
+        Ok(Response::new(UnlockReply { audit: Some(audit_reply(report)), unlocked }))
     }
 }

@@ -39,8 +39,8 @@ impl RiskClient for GrpcRiskClient {
         };
         let mut client = self.0.clone();
         let mut request = Request::new(request);
-        if let Some(line) = traces::current().and_then(|current| current.line().parse().ok()) {
-            request.metadata_mut().insert(traces::TRACEPARENT, line);
+        if let Some(value) = traces::traceparent().and_then(|value| value.parse().ok()) {
+            request.metadata_mut().insert(traces::TRACEPARENT, value);
         }
         async move {
             let reply = client.judge(request).await.map_err(|status| status.to_string())?;

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use packets::ChatId;
 use packets::limits::PAGE_ITEMS_MAX;
-use proto::outcome::{DOOR_REFUSALS, Hint, Outcome, outcome_of};
+use proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
 use proto::packet::v1::{
     BillLine, BillReply, Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet,
     PacketKind, PacketState, Received, YearTotals,
@@ -42,7 +42,7 @@ impl IntoResponse for ErrorResponse {
         let after_ms =
             retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
         let body = json!({
-            "outcome": outcome.word(), "refusal": refusal, "text": self.0.message(), "retry_after_ms": after_ms,
+            "outcome": outcome.name(), "refusal": refusal, "text": self.0.message(), "retry_after_ms": after_ms,
         });
         let mut response = (status, Json(body)).into_response();
         // The header has whole seconds.
@@ -53,7 +53,7 @@ impl IntoResponse for ErrorResponse {
 }
 
 fn refused_status(number: u16, code: Code) -> StatusCode {
-    let number_of = |refusal: RequestError| DOOR_REFUSALS + refusal as u16;
+    let number_of = |refusal: RequestError| API_REFUSALS + refusal as u16;
     if number == number_of(RequestError::BadToken) {
         return StatusCode::UNAUTHORIZED;
     }

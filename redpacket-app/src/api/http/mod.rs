@@ -17,6 +17,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get, post};
 use proto::traces;
 use tokio::net::TcpListener;
+use tracing::Instrument as _;
 
 use crate::api::grpc::ApiService;
 use crate::app::AppCell;
@@ -31,7 +32,7 @@ pub(crate) async fn serve(
     let calls =
         calls().into_iter().fold(Router::new(), |router, (_, path, call)| router.route(path, call));
     // Before the fallback, so that unknown paths do not become names of spans.
-    let calls = if traces::is_on() { calls.layer(from_fn(traced)) } else { calls };
+    let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
     let phone = calls
         .fallback(request::unknown_call)
         .method_not_allowed_fallback(request::unknown_call)
@@ -96,8 +97,13 @@ async fn traced(request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
     let name = format!("{} {path}", request.method());
-    let span = traces::arrive(traces::door(request.headers()), name, traces::Kind::Server);
-    span.within(next.run(request)).await
+    let span = proto::request_span!(
+        traces::header(request.headers()),
+        "request",
+        otel.name = name,
+        otel.kind = "server"
+    );
+    next.run(request).instrument(span).await
 }
 
 async fn ready(State(cell): State<AppCell>) -> (StatusCode, &'static str) {

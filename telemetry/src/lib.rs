@@ -1,0 +1,21 @@
+//! What both servers share for observability: the log, the export of traces, and the metrics of a
+//! node.
+//!
+//! ```text
+//!  events ──> RUST_LOG filter ──> stderr, as text or JSON
+//!  spans ───> sampler ──> bounded queue ──> OTLP over gRPC ──> collector          only with --otlp
+//!  scrape ──> MetricsPage, filled from the node's state ──> Prometheus' text format
+//! ```
+//!
+//! Clients create spans too, so the macros for spans are in [`proto::traces`].
+
+mod exporter;
+mod metrics_page;
+mod node_metrics;
+mod proposal_spans;
+mod subscriber;
+
+pub use exporter::{SpanCounts, is_tracing, span_counts};
+pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, group_label, seconds};
+pub use proposal_spans::Proposal;
+pub use subscriber::{LogFormat, TelemetryArgs, TelemetryError, start_log};

@@ -1,0 +1,108 @@
+//! The metrics that both servers have: Raft groups, disk, TLS and traces. `docs/metrics.md` lists
+//! them.
+
+use std::fmt;
+
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use replica::{FsyncDurations, GroupStatus, RaftNode, Role};
+use tls::{Acceptor, TlsIdentity};
+
+use crate::{MetricsPage, group_label, seconds, span_counts};
+
+impl MetricsPage {
+    /// Adds the metrics that every node has.
+    pub fn add_node(
+        &mut self,
+        replica: &RaftNode,
+        identity: &TlsIdentity,
+        listeners: &[&Acceptor],
+    ) {
+        let mut groups = replica.status();
+        groups.retain(|group| !group.is_non_member);
+        self.add_groups(&groups);
+        self.add_disk(replica);
+        self.add_tls(identity, listeners);
+        if let Some(spans) = span_counts() {
+            self.gauge("trace_spans_pending", "Spans that wait for export", spans.pending);
+            self.counter("trace_spans_exported", "Spans sent to the collector", spans.exported);
+            let help = "Spans lost because the queue was full or the export failed";
+            self.counter("trace_spans_dropped", help, spans.dropped);
+        }
+    }
+
+    fn add_groups(&mut self, groups: &[GroupStatus]) {
+        let mut gauge = |name, help, value: fn(&GroupStatus) -> u64| {
+            self.gauges(name, help, groups.iter().map(|it| (group_label(it.group), value(it))));
+        };
+        gauge("group_leader", "1 if this node leads the group", |it| {
+            (it.role == Role::Leader).into()
+        });
+        gauge("group_term", "Raft term", |it| it.term);
+        gauge("group_last_index", "Last entry in the log of this node", |it| it.last);
+        gauge("group_applied_index", "Last entry applied on this node", |it| it.applied);
+        gauge("group_feature_level", "Feature level that all members support", |it| {
+            it.format.into()
+        });
+        gauge("group_repairing", "1 while a damaged replica is repaired from its peers", |it| {
+            it.repairing.is_some().into()
+        });
+        let halted = groups.iter().map(|it| {
+            let mut labels = group_label(it.group);
+            labels.extend(it.parked.clone().map(|reason| ("reason", reason)));
+            (labels, u64::from(it.parked.is_some()))
+        });
+        self.gauges("group_halted", "1 while the replica applies no entries", halted);
+    }
+
+    fn add_disk(&mut self, replica: &RaftNode) {
+        let fsyncs = FsyncMetric(replica.recent_fsyncs().durations());
+        self.register("fsync_duration_seconds", "Duration of the fsyncs of the log", fsyncs);
+        self.gauge("disk_free_bytes", "Free space on the data disk", replica.disk().0);
+        let scrub = replica.scrubbed();
+        self.counter("scrub_read_bytes", "Bytes read to verify their checksums", scrub.bytes);
+        self.counter("scrub_errors", "Damaged log entries and stores found", scrub.damaged);
+        let help = "When the last scrub completed; 0 if none has";
+        self.gauge("scrub_completed_timestamp_seconds", help, seconds(scrub.passed_ms));
+    }
+
+    fn add_tls(&mut self, identity: &TlsIdentity, listeners: &[&Acceptor]) {
+        let Some(status) = identity.status() else { return };
+        let lifetimes =
+            [("node", status.own_seconds_left), ("authority", status.authority_seconds_left)];
+        self.gauges(
+            "tls_certificate_expires_seconds",
+            "Time until the certificate expires",
+            lifetimes.map(|(name, left)| (vec![("certificate", name.to_owned())], left)),
+        );
+        self.counter("tls_reloads", "Reloads of changed certificate files", status.renewed);
+        let help = "1 while the newest certificate files are invalid and the old ones stay in use";
+        self.gauge("tls_reload_failed", help, u64::from(status.reload_error.is_some()));
+        self.counters(
+            "tls_refused",
+            "Connections refused in the TLS handshake",
+            listeners.iter().map(|it| (vec![("listener", it.name().to_owned())], it.refused())),
+        );
+    }
+}
+
+/// The histogram that the log keeps itself.
+#[derive(Debug)]
+struct FsyncMetric(FsyncDurations);
+
+impl EncodeMetric for FsyncMetric {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let FsyncDurations { buckets, total } = &self.0;
+        let mut buckets: Vec<(f64, u64)> =
+            buckets.iter().map(|(bound, count)| (bound.as_secs_f64(), *count)).collect();
+        if let Some((bound, _)) = buckets.last_mut() {
+            *bound = f64::INFINITY;
+        }
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        encoder.encode_histogram::<NoLabelSet>(total.as_secs_f64(), count, &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}

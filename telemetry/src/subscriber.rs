@@ -1,0 +1,154 @@
+//! The flags for the log and for traces, and the `tracing` subscriber that they configure.
+
+use opentelemetry::trace::TracerProvider as _;
+use proto::traces::TARGET;
+use tracing::Subscriber;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Layer};
+
+use crate::exporter::{SCOPE, tracer_provider};
+
+/// Used if `RUST_LOG` is not set, or invalid.
+const DEFAULT_FILTER: &str = "info,openraft=error";
+
+/// The flags of both servers for the log and for traces.
+#[derive(Clone, Debug, clap::Args)]
+pub struct TelemetryArgs {
+    /// Format of the log on stderr. RUST_LOG sets its level.
+    #[arg(long, env = "TERCET_LOG", value_enum, default_value_t = LogFormat::Text)]
+    pub log: LogFormat,
+    /// OpenTelemetry collector for traces (OTLP over gRPC). Default: no traces.
+    #[arg(long, env = "TERCET_OTLP", value_name = "http://HOST:PORT", value_parser = parse_endpoint)]
+    pub otlp: Option<String>,
+    /// Share of the requests without a `traceparent` that start a new trace, 0 to 1.
+    #[arg(
+        long,
+        env = "TERCET_OTLP_SHARE",
+        default_value_t = 0.01,
+        requires = "otlp",
+        value_parser = parse_share
+    )]
+    pub otlp_share: f64,
+}
+
+/// The format of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    /// Lines of text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The exporter of traces cannot be created.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot export traces to {endpoint}: {reason}; correct --otlp or remove it")]
+pub struct TelemetryError {
+    endpoint: String,
+    reason: String,
+}
+
+impl TelemetryArgs {
+    /// Starts the log and, with `--otlp`, the export of traces. Call it once, inside a tokio
+    /// runtime. The collector is not contacted before the first span ends.
+    ///
+    /// The log is started even if the result is an error.
+    pub fn start(&self, service: &'static str, node: u64) -> Result<(), TelemetryError> {
+        let Some(endpoint) = &self.otlp else {
+            start_log(self.log);
+            return Ok(());
+        };
+        let provider =
+            tracer_provider(endpoint, self.otlp_share, service, node).map_err(|error| {
+                start_log(self.log);
+                TelemetryError { endpoint: endpoint.clone(), reason: error.to_string() }
+            })?;
+        // Events and the spans of libraries are not exported: their fields may contain user data.
+        let own_spans = filter_fn(|metadata| metadata.is_span() && metadata.target() == TARGET);
+        let traces = tracing_opentelemetry::layer()
+            .with_tracer(provider.tracer(SCOPE))
+            .with_location(false)
+            .with_target(false)
+            .with_threads(false)
+            .with_tracked_inactivity(false)
+            .with_filter(own_spans.with_max_level_hint(LevelFilter::INFO));
+        opentelemetry::global::set_tracer_provider(provider);
+        let log = log_layer(self.log).with_filter(log_filter());
+        tracing_subscriber::registry().with(traces).with(log).init();
+        Ok(())
+    }
+}
+
+/// Starts the log without traces. Call it once.
+pub fn start_log(format: LogFormat) {
+    tracing_subscriber::registry().with(log_layer(format)).with(log_filter()).init();
+}
+
+/// The spans for export are never logged. Without a collector this disables their call sites.
+fn log_filter() -> EnvFilter {
+    let with = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
+    let configured = std::env::var(EnvFilter::DEFAULT_ENV).ok().and_then(|filter| with(&filter));
+    configured.or_else(|| with(DEFAULT_FILTER)).unwrap_or_default()
+}
+
+/// Without colours, because the log is mostly read from files.
+fn log_layer<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'span> LookupSpan<'span>,
+{
+    let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    match format {
+        LogFormat::Text => layer.boxed(),
+        LogFormat::Json => layer.json().boxed(),
+    }
+}
+
+fn parse_endpoint(text: &str) -> Result<String, &'static str> {
+    match text.strip_prefix("http://") {
+        Some(address) if !address.is_empty() => Ok(text.to_owned()),
+        _ => Err("expected http://HOST:PORT; TLS is not supported, so run the collector nearby"),
+    }
+}
+
+fn parse_share(text: &str) -> Result<f64, &'static str> {
+    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+    share.ok_or("expected a number from 0 to 1")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        telemetry: TelemetryArgs,
+    }
+
+    #[test]
+    fn flags_are_validated() {
+        for (flags, expected) in [
+            ("", Some(LogFormat::Text)),
+            ("--log text", Some(LogFormat::Text)),
+            ("--log json", Some(LogFormat::Json)),
+            ("--log xml", None),
+            ("--otlp http://collector:4317 --otlp-share 1", Some(LogFormat::Text)),
+            ("--otlp 127.0.0.1:4317", None),
+            ("--otlp https://collector:4317", None),
+            ("--otlp http://", None),
+            ("--otlp http://collector:4317 --otlp-share 1.1", None),
+            ("--otlp http://collector:4317 --otlp-share NaN", None),
+            ("--otlp-share 0.5", None),
+        ] {
+            let words = std::iter::once("server").chain(flags.split_whitespace());
+            let parsed = CommandLine::try_parse_from(words);
+            assert_eq!(parsed.ok().map(|line| line.telemetry.log), expected, "{flags}");
+        }
+    }
+}
