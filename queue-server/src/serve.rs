@@ -84,7 +84,7 @@ async fn serve(config: Config) -> Result<(), RunError> {
         config.operator_key.as_deref().map(read_operator).transpose().map_err(RunError::Config)?;
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
-    let trust = push::Trust::new(&config.push_ca).map_err(RunError::Config)?;
+    let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     tracing::debug!(descriptors = tls::descriptors(), "limit of open files");
     let grpc = TcpListener::bind(config.grpc)
         .await
@@ -131,8 +131,8 @@ async fn serve(config: Config) -> Result<(), RunError> {
         tokio::spawn(node_replacement::run(service, after));
         tokio::spawn(push::run(
             Arc::clone(&node),
-            (push::Reach::new(&config.push_allow), config.nodes()),
-            trust,
+            (push::AddressFilter::new(&config.push_allow), config.nodes()),
+            push_tls,
             stopped,
         ));
         let Config { node, grpc, http, tcp, .. } = &config;

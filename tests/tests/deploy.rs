@@ -46,13 +46,10 @@ fn every_flag_is_documented_with_its_default() {
 #[test]
 fn a_server_logs_what_the_page_says_where_nobody_says_more() {
     let page = read("docs/operations.md");
-    for program in ["queue-server", "redpacket-app"] {
-        let source = read(&format!("{program}/src/main.rs"));
-        let filter =
-            source.split("EnvFilter::new(\"").nth(1).and_then(|rest| rest.split('"').next());
-        let said = format!("(`{}` where it is not set)", filter.expect("it has a filter"));
-        assert!(page.contains(&said), "{program}: {said}");
-    }
+    let source = read("telemetry/src/subscriber.rs");
+    let filter = source.split("DEFAULT_FILTER: &str = \"").nth(1);
+    let filter = filter.and_then(|rest| rest.split('"').next()).expect("it has a filter");
+    assert!(page.contains(&format!("(`{filter}` where it is not set)")), "{filter}");
 }
 
 #[test]

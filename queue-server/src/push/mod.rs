@@ -1,4 +1,5 @@
-//! Push: what topics hold for HTTP subscribers is posted to them, by the node that leads the topic's group.
+//! Pushes the messages of topics to HTTP subscribers (webhooks), on the leader of the topic's
+//! group.
 //!
 //! ```text
 //!  hidden queue of a subscription ──receive──> worker ──POST──> endpoint
@@ -6,22 +7,23 @@
 //!          └────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Why on queues: a subscription's messages stand in a queue of their own, so leases, retries, retention and dead letters
-//! are the queue's, and a leader that dies leaves nothing but leases that run out.
+//! Each subscription has a hidden queue, which provides leases, retries, retention and dead
+//! letters. If the leader fails, its leases expire and the next leader pushes those messages again.
 //!
 //! Each push is signed with the subscription's secret.
 //!
-//! Must never: let one subscriber delay another, or reach an address that the operator did not allow.
+//! Invariants: a slow subscriber does not delay others, and only addresses that the operator allows
+//! are contacted.
 
-mod failure;
-mod guard;
-mod notice;
+mod address_filter;
+mod error;
+mod notification;
 mod post;
 mod signature;
-mod trust;
+mod tls_client;
 mod worker;
 
-pub(crate) use guard::Reach;
-pub(crate) use signature::draw_secret;
-pub(crate) use trust::Trust;
+pub(crate) use address_filter::AddressFilter;
+pub(crate) use signature::generate_secret;
+pub(crate) use tls_client::TlsClient;
 pub(crate) use worker::run;

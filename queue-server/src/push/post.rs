@@ -1,7 +1,7 @@
-//! One POST to an endpoint: resolve, check the address, connect to it, over `https` check the certificate, send, and read
-//! no more than the status.
+//! One POST to an endpoint: resolve, check the address, connect to it, over `https` check the
+//! certificate, send, and read only the status.
 //!
-//! Must never: follow a redirect, connect to an address that was not checked, or wait longer than it was told.
+//! Redirects are not followed, because they would bypass the address filter.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,47 +16,51 @@ use queue_core::Secret;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 
-use super::failure::PostError;
-use super::guard::Reach;
-use super::notice::Notice;
+use super::address_filter::AddressFilter;
+use super::error::PostError;
+use super::notification::Notification;
 use super::signature::signatures;
-use super::trust::Trust;
+use super::tls_client::TlsClient;
 
-/// A subscriber that has not answered after this has failed (CMQ: about 15 s).
+/// The timeout of a push (CMQ: about 15 s).
 pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(15);
-/// What subscribers know the sender by.
+/// CMQ's user agent, which subscribers may check.
 const AGENT: &str = "Qcloud Notification Service Agent";
 
-/// Posts a notice, signed with `secrets`. `Ok`: the subscriber has taken it (2xx).
+/// Posts a notification, signed with `secrets`. `Ok`: the subscriber accepted it (2xx).
 pub(super) async fn post(
     endpoint: &str,
-    (notice, secrets): (&Notice, &[Secret]),
-    reach: &Reach,
-    trust: &Trust,
+    (notification, secrets): (&Notification, &[Secret]),
+    filter: &AddressFilter,
+    tls: &TlsClient,
 ) -> Result<(), PostError> {
-    tokio::time::timeout(POST_TIMEOUT, exchange(endpoint, (notice, secrets), reach, trust))
-        .await
-        .unwrap_or(Err(PostError::TimedOut))
+    tokio::time::timeout(
+        POST_TIMEOUT,
+        connect_and_send(endpoint, (notification, secrets), filter, tls),
+    )
+    .await
+    .unwrap_or(Err(PostError::TimedOut))
 }
 
-async fn exchange(
+async fn connect_and_send(
     endpoint: &str,
-    signed: (&Notice, &[Secret]),
-    reach: &Reach,
-    trust: &Trust,
+    signed: (&Notification, &[Secret]),
+    filter: &AddressFilter,
+    tls: &TlsClient,
 ) -> Result<(), PostError> {
-    let uri: Uri = endpoint.parse().map_err(|_| PostError::Endpoint)?;
+    let uri: Uri = endpoint.parse().map_err(|_| PostError::InvalidUrl)?;
     let request = request(&uri, signed)?;
-    let host = uri.host().ok_or(PostError::Endpoint)?.trim_start_matches('[').trim_end_matches(']');
+    let host =
+        uri.host().ok_or(PostError::InvalidUrl)?.trim_start_matches('[').trim_end_matches(']');
     let is_secure = match uri.scheme_str() {
         Some("http") => false,
         Some("https") => true,
-        _ => return Err(PostError::Endpoint),
+        _ => return Err(PostError::InvalidUrl),
     };
     let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-    let stream = connect(host, port, reach).await?;
+    let stream = connect(host, port, filter).await?;
     if is_secure {
-        send(trust.secure(host, stream).await?, request).await
+        send(tls.handshake(host, stream).await?, request).await
     } else {
         send(stream, request).await
     }
@@ -80,34 +84,34 @@ async fn send(
     let mut answer = std::pin::pin!(answer);
     tokio::select! {
         answer = &mut answer => answer,
-        // It ends with the answer or without one; the answer knows.
+        // The connection has closed. The response is complete, or fails now.
         _ = connection => answer.await,
     }
 }
 
-/// Connects to the first of the endpoint's addresses that is allowed and answers.
-async fn connect(host: &str, port: u16, reach: &Reach) -> Result<TcpStream, PostError> {
+/// Connects to the first of the endpoint's addresses that is allowed and reachable.
+async fn connect(host: &str, port: u16, filter: &AddressFilter) -> Result<TcpStream, PostError> {
     let unreachable = |error: std::io::Error| PostError::Unreachable(error.to_string());
     let found: Vec<SocketAddr> = lookup_host((host, port)).await.map_err(unreachable)?.collect();
-    let mut last = PostError::Guarded;
-    for address in found.into_iter().filter(|address| reach.allows(*address)) {
+    let mut last_error = PostError::AddressNotAllowed;
+    for address in found.into_iter().filter(|address| filter.allows(*address)) {
         match TcpStream::connect(address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = unreachable(error),
+            Err(error) => last_error = unreachable(error),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 fn request(
     uri: &Uri,
-    (notice, secrets): (&Notice, &[Secret]),
+    (notification, secrets): (&Notification, &[Secret]),
 ) -> Result<Request<Full<Bytes>>, PostError> {
-    let authority = uri.authority().ok_or(PostError::Endpoint)?;
-    // What stands before an @ is for logging in, and no part of a host's name.
+    let authority = uri.authority().ok_or(PostError::InvalidUrl)?;
+    // The part before an @ is user information and does not belong in `Host`.
     let host = authority.as_str().rsplit('@').next().unwrap_or_default();
     let path = uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
-    let (id, content) = (notice.message.to_string(), notice.content());
+    let (id, content) = (notification.message.to_string(), notification.content());
     let sent_s = replica::system_wall_nanos() / 1_000_000_000;
     let mut request = Request::post(path)
         .header(HOST, host)
@@ -118,8 +122,8 @@ fn request(
         .header("webhook-id", &id)
         .header("webhook-timestamp", sent_s)
         .header("webhook-signature", signatures(secrets, &id, sent_s, &content));
-    if let Some(tags) = notice.tag_header() {
+    if let Some(tags) = notification.tag_header() {
         request = request.header("x-cmq-message-tag", tags);
     }
-    request.body(Full::new(content)).map_err(|_| PostError::Endpoint)
+    request.body(Full::new(content)).map_err(|_| PostError::InvalidUrl)
 }

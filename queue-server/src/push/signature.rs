@@ -1,14 +1,13 @@
-//! Signatures of pushes, as the Standard Webhooks specification has them, so that subscribers can check them with its libraries.
+//! Signatures of pushes, according to the Standard Webhooks specification, so that subscribers can
+//! verify them with its libraries.
 //!
 //! ```text
 //!  webhook-id         the message; the same when a push is repeated
-//!  webhook-timestamp  when it was sent, in seconds: subscribers refuse what is older than some minutes
-//!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)), for each secret that is good now
+//!  webhook-timestamp  the time of sending in seconds; subscribers reject old requests
+//!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)) per secret
 //! ```
 //!
 //! Source: standardwebhooks.com.
-//!
-//! Must never: send a secret.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,11 +15,11 @@ use hmac::{Hmac, Mac as _};
 use queue_core::Secret;
 use sha2::Sha256;
 
-/// How a secret begins.
+/// The prefix of a secret.
 const PREFIX: &str = "whsec_";
 
 /// A new secret.
-pub(crate) fn draw_secret() -> Secret {
+pub(crate) fn generate_secret() -> Secret {
     Secret::new(format!("{PREFIX}{}", STANDARD.encode(rand::random::<[u8; 32]>())))
 }
 
@@ -40,14 +39,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_push_is_signed_as_the_specification_says() {
+    fn a_signature_matches_the_sample_of_the_specification() {
         // Source: the sample of the specification's libraries.
         let secret = Secret::new("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".to_owned());
         let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", br#"{"test": 2432232314}"#);
         let signed = |secrets: &[Secret]| signatures(secrets, id, 1_614_265_330, body);
         let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
         assert_eq!(signed(std::slice::from_ref(&secret)), expected);
-        let (one, other) = (draw_secret(), draw_secret());
+        let (one, other) = (generate_secret(), generate_secret());
         assert!(one != other && one.expose().len() == PREFIX.len() + 44);
         let both = signed(&[one, secret]);
         assert!(both.ends_with(&format!(" {expected}")) && both.len() == 2 * expected.len() + 1);

@@ -1,14 +1,15 @@
-//! The pushers: one watch a group, one worker a subscription that has something ready.
+//! One dispatcher per group starts one worker per subscription with visible messages.
 //!
 //! ```text
-//!  watch ──pushable()──> worker of a subscription ──receive──> posts (at most WIDTH at once) ──> ack | release
-//!                             └── nothing ready, nothing under way: it ends and says so; the watch starts it again
+//!  dispatcher ──> worker ──> receive ──> concurrent POSTs ──> ack or release
+//!                    └── ends when it is idle; the dispatcher starts it again
 //! ```
 //!
-//! Why a worker for each: a subscriber that hangs holds up its own places and no others. One that fails gets a single
-//! place until it has taken something again, so that a dead endpoint costs one connection and not a crowd of them.
+//! A subscriber that hangs therefore blocks only its configured worker. After a failure a worker
+//! sends one request at a time until one succeeds, so that a dead endpoint costs a single
+//! connection.
 //!
-//! Must never: post what is not under its lease, or settle a message otherwise than its endpoint answered.
+//! Invariant: a message is posted only under a lease, and acknowledged only after a 2xx response.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,92 +28,94 @@ use tokio::net::lookup_host;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::guard::Reach;
-use super::notice::Notice;
+use super::address_filter::AddressFilter;
+use super::notification::Notification;
 use super::post::{POST_TIMEOUT, post};
-use super::trust::Trust;
+use super::tls_client::TlsClient;
 use crate::node::Node;
 use crate::service::request_counters::{CountedRequest, RequestCounters};
 
-/// Posts under way to one endpoint.
-const WIDTH_MAX: usize = 16;
-/// Posts under way from one node; one of large messages takes several places.
-const POSTS_MAX: usize = 4_096;
-/// A post takes a place for so many bytes that a message of its topic may have: subscribers who hang hold a quarter of a GiB at most.
-const PLACE_BYTES: u32 = 64 * 1024;
-/// The lease of a post outlives its time-out, so that no second one begins before the first one has ended.
+/// Concurrent requests to one endpoint.
+const CONCURRENCY_MAX: usize = 16;
+/// Permits for the concurrent requests of a node.
+const PERMITS_MAX: usize = 4_096;
+/// A request needs one permit per this many bytes of its topic's maximum message size. Subscribers
+/// that hang therefore hold at most 256 MiB.
+const BYTES_PER_PERMIT: u32 = 64 * 1024;
+/// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
-/// Pause before a settlement that nobody took is offered again: about an election's time.
-const SETTLE_AGAIN: Duration = Duration::from_millis(250);
-/// Pause between two looks of a watch at what is ready.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Pause between two look-ups of the cluster's nodes.
-const NODES_EVERY: Duration = Duration::from_secs(30);
+/// The pause after a failed proposal: about the duration of an election.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The shortest interval between two checks for visible messages.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the addresses of the cluster's nodes are resolved.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Pushes for every group this node leads, until `stopped` is true. `own`: addresses of this cluster's nodes and of the app's.
+/// Pushes for every group this node leads, until `stopped` is true. `configured`: the addresses of
+/// queue nodes and app nodes from the command line.
 pub(crate) async fn run(
     node: Arc<Node>,
-    (reach, own): (Reach, Vec<String>),
-    trust: Trust,
+    (filter, configured): (AddressFilter, Vec<String>),
+    tls: TlsClient,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let posts = Arc::new(Semaphore::new(POSTS_MAX));
+    let posts = Arc::new(Semaphore::new(PERMITS_MAX));
     let pusher = |group| {
-        let (trust, posts, request_counters) =
-            (trust.clone(), Arc::clone(&posts), Arc::clone(node.request_counters()));
-        Pusher { group, reach: reach.clone(), trust, posts, request_counters }
+        let (tls, posts, request_counters) =
+            (tls.clone(), Arc::clone(&posts), Arc::clone(node.request_counters()));
+        Pusher { group, filter: filter.clone(), tls, posts, request_counters }
     };
-    let watches = node.groups().into_iter().map(|group| {
+    let dispatchers = node.groups().into_iter().map(|group| {
         let (node, mut pusher) = (Arc::clone(&node), pusher(group));
         tokio::spawn(async move {
-            // A group that this node has left is opened anew.
+            // A group that this node has left is opened again.
             loop {
-                keep(pusher.clone()).await;
-                sleep(LOOK_EVERY).await;
+                dispatch(pusher.clone()).await;
+                sleep(POLL_INTERVAL).await;
                 let Some(group) = node.group(pusher.group.id()) else { return };
                 pusher.group = group;
             }
         })
     });
-    let watches: Vec<_> = watches.collect();
-    let nodes = tokio::spawn(look_up_nodes(Arc::clone(&node), reach.clone(), own));
+    let dispatchers: Vec<_> = dispatchers.collect();
+    let nodes = tokio::spawn(resolve_nodes(Arc::clone(&node), filter.clone(), configured));
     // A closed channel stops the pushers too: the node is gone.
     let _ = stopped.wait_for(|stopped| *stopped).await;
-    watches.iter().for_each(tokio::task::JoinHandle::abort);
+    dispatchers.iter().for_each(tokio::task::JoinHandle::abort);
     nodes.abort();
 }
 
-/// Keeps pushes from the nodes of the cluster, whose addresses may change. `own`: addresses that are known from the start.
-async fn look_up_nodes(node: Arc<Node>, reach: Reach, own: Vec<String>) {
+/// Keeps the node addresses in the filter up to date.
+async fn resolve_nodes(node: Arc<Node>, filter: AddressFilter, configured: Vec<String>) {
     loop {
         let groups = node.replica().status();
         let members = groups.into_iter().flat_map(|group| group.members);
         let names: BTreeSet<String> =
-            members.map(|(_, address, _)| address).chain(own.iter().cloned()).collect();
+            members.map(|(_, address, _)| address).chain(configured.iter().cloned()).collect();
         let mut found = BTreeSet::new();
         for name in names {
-            // One that cannot be looked up cannot be pushed to either.
+            // A name that does not resolve cannot be pushed to either.
             found.extend(lookup_host(&name).await.into_iter().flatten());
         }
-        reach.set_nodes(found);
-        sleep(NODES_EVERY).await;
+        filter.set_nodes(found);
+        sleep(RESOLVE_INTERVAL).await;
     }
 }
 
 #[derive(Clone)]
 struct Pusher {
     group: Group<QueueMachine>,
-    reach: Reach,
-    trust: Trust,
+    filter: AddressFilter,
+    tls: TlsClient,
     posts: Arc<Semaphore>,
     request_counters: Arc<RequestCounters>,
 }
 
-/// Starts a worker wherever there is something to push and none is at work. Looks again when an entry was applied, and
-/// when a worker has ended: what became ready after its last look was passed over as long as it counted as busy. Ends with its
-/// replica.
-async fn keep(pusher: Pusher) {
-    let busy = Arc::new(Busy::default());
+/// Starts a worker for each subscription that has visible messages and no worker. Checks again
+/// after an entry is applied, and after a worker ends, because that worker may have missed a new
+/// message. Returns when the replica stops.
+async fn dispatch(pusher: Pusher) {
+    let workers = Arc::new(ActiveWorkers::default());
     let mut applied = pusher.group.applied_index();
     loop {
         applied.mark_unchanged();
@@ -122,58 +125,58 @@ async fn keep(pusher: Pusher) {
             Vec::new()
         };
         for queue in ready.into_iter().map(|pushable| pushable.queue) {
-            if let Some(place) = Place::take(queue, &busy) {
+            if let Some(guard) = WorkerGuard::acquire(queue, &workers) {
                 let pusher = pusher.clone();
                 tokio::spawn(async move {
                     pusher.work(queue).await;
-                    drop(place);
+                    drop(guard);
                 });
             }
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         tokio::select! {
             changed = applied.changed() => {
                 if changed.is_err() {
                     return;
                 }
             }
-            () = busy.ended.notified() => {}
+            () = workers.ended.notified() => {}
             () = pusher.group.ended() => return,
         }
     }
 }
 
-/// The subscriptions that a worker serves.
+/// The subscriptions that have a worker.
 #[derive(Default)]
-struct Busy {
+struct ActiveWorkers {
     queues: Mutex<BTreeSet<QueueId>>,
-    /// A worker has ended since the watch last asked.
+    /// Wakes the dispatcher when a worker ends.
     ended: Notify,
 }
 
-/// A worker's entry among the busy ones; gone with the worker, however it ends.
-struct Place {
+/// Marks a subscription as having a worker until it is dropped, even by a panic.
+struct WorkerGuard {
     queue: QueueId,
-    busy: Arc<Busy>,
+    workers: Arc<ActiveWorkers>,
 }
 
-impl Place {
-    /// `None`: a worker is at work there.
-    fn take(queue: QueueId, busy: &Arc<Busy>) -> Option<Self> {
-        busy.queues.lock().insert(queue).then(|| Self { queue, busy: Arc::clone(busy) })
+impl WorkerGuard {
+    /// `None`: the subscription already has a worker.
+    fn acquire(queue: QueueId, workers: &Arc<ActiveWorkers>) -> Option<Self> {
+        workers.queues.lock().insert(queue).then(|| Self { queue, workers: Arc::clone(workers) })
     }
 }
 
-impl Drop for Place {
+impl Drop for WorkerGuard {
     fn drop(&mut self) {
-        self.busy.queues.lock().remove(&self.queue);
-        self.busy.ended.notify_one();
+        self.workers.queues.lock().remove(&self.queue);
+        self.workers.ended.notify_one();
     }
 }
 
-/// How many places a post takes whose message may have so many bytes.
-fn places(message_bytes_max: u32) -> u32 {
-    message_bytes_max.div_ceil(PLACE_BYTES).max(1)
+/// The permits for one request, by the maximum message size of its topic.
+fn permits_per_push(message_bytes_max: u32) -> u32 {
+    message_bytes_max.div_ceil(BYTES_PER_PERMIT).max(1)
 }
 
 /// A subscription as its worker needs it.
@@ -181,11 +184,11 @@ struct Subscriber {
     queue: QueueId,
     topic_id: TopicId,
     topic: String,
-    /// What each of its posts takes.
-    places: u32,
+    /// The permits for each request.
+    permits_per_push: u32,
     name: String,
     attributes: SubscriptionAttributes,
-    /// Those that sign its pushes now.
+    /// The current secret and, during a rotation, the previous one.
     secrets: Vec<Secret>,
 }
 
@@ -193,47 +196,49 @@ impl Subscriber {
     fn find(view: &View<'_, QueueMachine>, queue: QueueId) -> Option<Self> {
         let status = view.machine.subscription_status(queue)?;
         let topic = view.machine.topic_status(status.topic)?;
-        let places = places(topic.attributes.max_message_bytes);
+        let permits_per_push = permits_per_push(topic.attributes.max_message_bytes);
         let (topic_id, topic, name) = (status.topic, topic.name, status.name);
         let (now, attributes) = (view.now, status.attributes);
         let former = status.former_secret.filter(|(_, until)| now < *until);
         let former = former.map(|(secret, _)| secret);
         let secrets = std::iter::once(attributes.secret.clone()).chain(former).collect();
-        Some(Self { queue, topic_id, topic, places, name, attributes, secrets })
+        Some(Self { queue, topic_id, topic, permits_per_push, name, attributes, secrets })
     }
 }
 
-/// A message under a lease, ready to be posted.
-struct Letter {
+/// A leased message, ready to be posted.
+struct Push {
     delivery: LeasedMessage,
-    notice: Notice,
-    _post: OwnedSemaphorePermit,
+    notification: Notification,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Pusher {
-    /// Posts what is ready until nothing is. A message that cannot be received, read or settled comes again when its
-    /// lease has run out.
+    /// Posts messages until none is visible. A message that cannot be read or settled is delivered
+    /// again when its lease expires.
     async fn work(&self, queue: QueueId) {
-        let mut under_way = FuturesUnordered::new();
-        let mut width = WIDTH_MAX;
+        let mut in_flight = FuturesUnordered::new();
+        let mut concurrency = CONCURRENCY_MAX;
         loop {
-            let room = width.saturating_sub(under_way.len());
+            let free = concurrency.saturating_sub(in_flight.len());
             let found = self.group.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
-            let letters = match found {
-                Some(subscriber) if room > 0 => self.take(&Arc::new(subscriber), room).await,
+            let pushes = match found {
+                Some(subscriber) if free > 0 => self.receive(&Arc::new(subscriber), free).await,
                 _ => Vec::new(),
             };
-            under_way.extend(
-                letters.into_iter().map(|(subscriber, letter)| self.deliver(subscriber, letter)),
+            in_flight.extend(
+                pushes.into_iter().map(|(subscriber, push)| self.deliver(subscriber, push)),
             );
-            // A post may hang; what comes meanwhile is looked for all the same.
-            match timeout(LOOK_EVERY, under_way.next()).await {
-                Ok(Some(is_taken)) => width = if is_taken { WIDTH_MAX } else { 1 },
+            // The timeout picks up new messages while a request hangs.
+            match timeout(POLL_INTERVAL, in_flight.next()).await {
+                Ok(Some(is_delivered)) => {
+                    concurrency = if is_delivered { CONCURRENCY_MAX } else { 1 }
+                }
                 Ok(None) => {
-                    // Something may be ready that could not be taken: it is looked for again, but not at once.
+                    // Visible messages could not be received. The pause prevents a busy loop.
                     if self.group.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false)
                     {
-                        sleep(SETTLE_AGAIN).await;
+                        sleep(RETRY_PAUSE).await;
                     }
                     return;
                 }
@@ -242,12 +247,12 @@ impl Pusher {
         }
     }
 
-    /// Takes leases on up to `count` messages, and reads them.
-    async fn take(
+    /// Leases and reads up to `count` messages.
+    async fn receive(
         &self,
         subscriber: &Arc<Subscriber>,
         count: usize,
-    ) -> Vec<(Arc<Subscriber>, Letter)> {
+    ) -> Vec<(Arc<Subscriber>, Push)> {
         let is_ready =
             self.group.read_stale(|view| view.machine.has_ready(subscriber.queue)).unwrap_or(false);
         if !is_ready {
@@ -255,7 +260,7 @@ impl Pusher {
         }
         let mut permits = Vec::new();
         while permits.len() < count {
-            match Arc::clone(&self.posts).try_acquire_many_owned(subscriber.places) {
+            match Arc::clone(&self.posts).try_acquire_many_owned(subscriber.permits_per_push) {
                 Ok(permit) => permits.push(permit),
                 Err(_) => break,
             }
@@ -270,53 +275,56 @@ impl Pusher {
             return Vec::new();
         };
         let Reply::Received { deliveries } = applied.reply else { return Vec::new() };
-        let notices = self.group.read_stale(|view| read(view, subscriber, &deliveries));
-        let notices = match notices {
-            Ok(Ok(notices)) => notices,
+        let notifications = self.group.read_stale(|view| read(view, subscriber, &deliveries));
+        let notifications = match notifications {
+            Ok(Ok(notifications)) => notifications,
             Ok(Err(failure)) => {
-                tracing::error!(%failure, "messages for a subscriber cannot be read");
+                tracing::error!(%failure, "cannot read the messages for a subscriber");
                 return Vec::new();
             }
             Err(_) => return Vec::new(),
         };
-        let letters = notices.into_iter().zip(permits);
-        let letter = |((delivery, notice), post)| {
-            (Arc::clone(subscriber), Letter { delivery, notice, _post: post })
+        let pushes = notifications.into_iter().zip(permits);
+        let push = |((delivery, notification), permit)| {
+            (Arc::clone(subscriber), Push { delivery, notification, _permit: permit })
         };
-        letters.map(letter).collect()
+        pushes.map(push).collect()
     }
 
-    /// Posts a letter and settles it. Answers: whether the subscriber has taken it.
-    async fn deliver(&self, subscriber: Arc<Subscriber>, letter: Letter) -> bool {
+    /// Posts a message, then acknowledges or releases it. Returns whether the subscriber accepted
+    /// it.
+    async fn deliver(&self, subscriber: Arc<Subscriber>, push: Push) -> bool {
         let SubscriptionEndpoint::Http { url } = &subscriber.attributes.endpoint else {
-            // Its endpoint is a queue now: the machine forwards what is given back.
-            self.settle(release(subscriber.queue, &letter.delivery, 0, false)).await;
+            // The endpoint was changed to a queue. The state machine forwards released messages to
+            // it.
+            self.settle(release(subscriber.queue, &push.delivery, 0, false)).await;
             return false;
         };
         let (group, topic) = (self.group.id(), subscriber.topic_id.0);
         self.request_counters.count(group, topic, CountedRequest::Notify);
-        let signed = (&letter.notice, &*subscriber.secrets);
-        let posted = post(url, signed, &self.reach, &self.trust).await;
+        let signed = (&push.notification, &*subscriber.secrets);
+        let posted = post(url, signed, &self.filter, &self.tls).await;
         if posted.is_ok() {
             self.request_counters.count(group, topic, CountedRequest::NotifyDone);
         }
-        let receipts = vec![letter.delivery.receipt];
+        let receipts = vec![push.delivery.receipt];
         let command = match &posted {
             Ok(()) => Command::Ack { queue: subscriber.queue, receipts },
             Err(error) => {
                 let (topic, name) = (&subscriber.topic, &subscriber.name);
-                tracing::debug!(%topic, subscription = %name, message = letter.notice.message, %error, "a push failed");
+                let id = push.notification.message;
+                tracing::debug!(%topic, subscription = %name, id, %error, "a push failed");
                 let delay_ms =
-                    pause_ms(subscriber.attributes.strategy, letter.delivery.attempts.failed);
-                release(subscriber.queue, &letter.delivery, delay_ms, true)
+                    retry_delay_ms(subscriber.attributes.strategy, push.delivery.attempts.failed);
+                release(subscriber.queue, &push.delivery, delay_ms, true)
             }
         };
         self.settle(command).await;
         posted.is_ok()
     }
 
-    /// Says what became of a post to whoever leads, again as long as its lease may live: settled twice is settled once,
-    /// and without it a message that was taken is posted again, and one that failed waits for its lease's end.
+    /// Proposes an ack or a release through the current leader, and retries while the lease lasts.
+    /// Both are idempotent. If it fails, the message is posted again when its lease expires.
     async fn settle(&self, command: Command) {
         let deadline = Instant::now() + LEASE.saturating_sub(POST_TIMEOUT);
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -324,16 +332,16 @@ impl Pusher {
             self.group.propose_via_leader(RequestId::NONE, &command, left()).await
         {
             if Instant::now() >= deadline {
-                tracing::debug!(%error, "a push could not be settled; it is made again when its lease has run out");
+                tracing::debug!(%error, "cannot settle a push; it will be repeated");
                 return;
             }
-            sleep(SETTLE_AGAIN).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// How long a message that has failed once more waits. After the last try the machine gives it up, whatever is said here.
-fn pause_ms(strategy: RetryStrategy, failed_before: u32) -> u64 {
+/// The delay before the next attempt. After the last attempt the state machine ignores it.
+fn retry_delay_ms(strategy: RetryStrategy, failed_before: u32) -> u64 {
     next_retry(strategy, failed_before.saturating_add(1), rand::random()).unwrap_or(0)
 }
 
@@ -341,21 +349,21 @@ fn release(queue: QueueId, delivery: &LeasedMessage, delay_ms: u64, failed: bool
     Command::Release { queue, receipts: vec![delivery.receipt], delay_ms, failed }
 }
 
-/// What was received, as its subscriber gets it. What has gone since is left out.
+/// The notifications for received messages. Messages that were deleted meanwhile are omitted.
 fn read(
     view: &View<'_, QueueMachine>,
     subscriber: &Subscriber,
     deliveries: &[LeasedMessage],
-) -> Result<Vec<(LeasedMessage, Notice)>, StoreFailure> {
+) -> Result<Vec<(LeasedMessage, Notification)>, StoreFailure> {
     let stored = view.machine.delivered(view.rows, subscriber.queue, deliveries)?;
-    let mut notices = Vec::with_capacity(deliveries.len());
+    let mut notifications = Vec::with_capacity(deliveries.len());
     for (delivery, stored) in deliveries.iter().zip(stored) {
         let Some((stored, body)) = stored else { continue };
         let (message, tags) = match stored.published {
             Some(published) => (published.id.0, published.tags),
             None => (stored.id.0, Vec::new()),
         };
-        let notice = Notice {
+        let notification = Notification {
             topic: subscriber.topic.clone(),
             subscription: subscriber.name.clone(),
             message,
@@ -364,9 +372,9 @@ fn read(
             body,
             is_simplified: subscriber.attributes.format == NotifyFormat::Simplified,
         };
-        notices.push((*delivery, notice));
+        notifications.push((*delivery, notification));
     }
-    Ok(notices)
+    Ok(notifications)
 }
 
 #[cfg(test)]
@@ -374,9 +382,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn posts_of_large_messages_are_fewer() {
+    fn large_messages_allow_fewer_concurrent_pushes() {
         for (bytes, most) in [(1_024, 4_096), (65_536, 4_096), (65_537, 2_048), (1_048_576, 256)] {
-            assert_eq!(POSTS_MAX / places(bytes) as usize, most, "{bytes}");
+            assert_eq!(PERMITS_MAX / permits_per_push(bytes) as usize, most, "{bytes}");
         }
     }
 }

@@ -15,7 +15,7 @@ use super::lists::{page, page_limit};
 use super::messages::durability;
 use super::pages::all;
 use super::request_counters::CountedRequest;
-use crate::push::draw_secret;
+use crate::push::generate_secret;
 
 impl QueueService {
     pub(super) async fn create_topic(
@@ -86,7 +86,7 @@ impl QueueService {
         let wanted = call.subscription.unwrap_or_default();
         let [endpoint, dead_letters] = convert::target_queues(&wanted);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
-        let attributes = convert::subscription_attributes(wanted, queues, draw_secret())?;
+        let attributes = convert::subscription_attributes(wanted, queues, generate_secret())?;
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes });
         match propose(group, request, &command).await.map_err(not_found)?.reply {
@@ -109,7 +109,7 @@ impl QueueService {
         let set = SetFields {
             filters: call.set_filters,
             dead_letter: call.set_dead_letter_queue,
-            secret: call.renew_secret.then(draw_secret),
+            secret: call.renew_secret.then(generate_secret),
         };
         let changes = convert::subscription_changes(wanted, queues, set);
         let (topic, name) = (call.topic.clone(), call.name.clone());

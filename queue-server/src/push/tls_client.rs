@@ -1,8 +1,6 @@
-//! Trust: whose certificates the pusher believes, of endpoints that begin with `https`.
+//! The TLS client for `https` subscribers.
 //!
-//! Why not the wish of a subscriber: whoever subscribes chooses where messages go, the operator whom to believe.
-//!
-//! Must never: take a certificate unseen.
+//! Only the operator chooses the trusted authorities. A subscriber cannot disable verification.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,28 +13,29 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use super::failure::PostError;
+use super::error::PostError;
 
-/// Where systems keep the authorities that they believe: Debian and Alpine, Fedora.
-const SYSTEM: [&str; 2] =
+/// The system's trusted authorities on Debian and Alpine, and on Fedora.
+const SYSTEM_ROOTS: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
-/// Makes connections safe.
+/// Verifies the certificates of subscribers.
 #[derive(Clone)]
-pub(crate) struct Trust(TlsConnector);
+pub(crate) struct TlsClient(TlsConnector);
 
-impl Trust {
-    /// The system's authorities, and those of these files (PEM). Errors: text; a file cannot be read or holds none.
+impl TlsClient {
+    /// Trusts the system's authorities and those in `files` (PEM). Errors: a file is unreadable or
+    /// has no certificate.
     pub(crate) fn new(files: &[PathBuf]) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
-        // A system without a list believes nobody; posts to public endpoints then fail, and say so.
-        let system = SYSTEM.iter().map(Path::new).find_map(|file| authorities(file).ok());
+        // Without a system file, pushes to public endpoints fail as untrusted.
+        let system = SYSTEM_ROOTS.iter().map(Path::new).find_map(|file| authorities(file).ok());
         roots.add_parsable_certificates(system.unwrap_or_default());
         for file in files {
-            let failed = |what: String| format!("the authorities in {}: {what}", file.display());
+            let failed = |reason: String| format!("--push-ca {}: {reason}", file.display());
             let found = authorities(file).map_err(failed)?;
             if found.is_empty() {
-                return Err(failed("there is no certificate".to_owned()));
+                return Err(failed("the file contains no PEM certificate".to_owned()));
             }
             for authority in found {
                 roots.add(authority).map_err(|error| failed(error.to_string()))?;
@@ -49,13 +48,14 @@ impl Trust {
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Makes a connection to `host` safe. Errors: `Untrusted`, or `Unreachable` if it broke.
-    pub(super) async fn secure(
+    /// Performs the handshake with `host`. Errors: `Untrusted`; `Unreachable`, the connection
+    /// broke.
+    pub(super) async fn handshake(
         &self,
         host: &str,
         stream: TcpStream,
     ) -> Result<TlsStream<TcpStream>, PostError> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| PostError::Endpoint)?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| PostError::InvalidUrl)?;
         self.0.connect(name, stream).await.map_err(|error| match error.kind() {
             std::io::ErrorKind::InvalidData => PostError::Untrusted(error.to_string()),
             _ => PostError::Unreachable(error.to_string()),
@@ -79,17 +79,17 @@ mod tests {
 
     use super::*;
     use crate::config::PushAllow;
-    use crate::push::guard::Reach;
-    use crate::push::notice::Notice;
+    use crate::push::address_filter::AddressFilter;
+    use crate::push::notification::Notification;
     use crate::push::post::post;
 
     fn file(name: &str) -> PathBuf {
-        // As cargo says when a test runs: clones that share a build are not all where it was made.
-        let room = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate lies");
-        Path::new(&room).join("tests/tls").join(name)
+        // Read at run time, because the binary may have been built in another checkout.
+        let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
+        Path::new(&folder).join("tests/tls").join(name)
     }
 
-    /// A subscriber on this machine that takes what comes over TLS; answers its port.
+    /// A subscriber on this machine that accepts every request over TLS. Returns its port.
     async fn subscriber() -> u16 {
         let chain = authorities(&file("server.pem")).expect("there is a certificate");
         let key = PrivateKeyDer::from_pem_file(file("server.key")).expect("there is a key");
@@ -104,7 +104,7 @@ mod tests {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // A client that does not believe it goes away.
+                // Clients that distrust the certificate end the handshake.
                 let Ok(mut stream) = acceptor.accept(stream).await else { continue };
                 let mut request = [0; 4096];
                 let _ = stream.read(&mut request).await;
@@ -115,8 +115,8 @@ mod tests {
         port
     }
 
-    fn notice() -> Notice {
-        Notice {
+    fn notification() -> Notification {
+        Notification {
             topic: "t".to_owned(),
             subscription: "s".to_owned(),
             message: 7,
@@ -128,35 +128,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_an_endpoint_whose_certificate_is_believed_and_named_gets_a_message() {
+    async fn a_push_needs_a_trusted_certificate_for_the_host() {
         let port = subscriber().await;
-        let ours = Trust::new(&[file("authority.pem")]).expect("the authority is read");
-        let others = Trust::new(&[file("stranger.pem")]).expect("the authority is read");
-        let near = Reach::new(&[PushAllow::Loopback]);
+        let ours = TlsClient::new(&[file("authority.pem")]).expect("the authority is read");
+        let others = TlsClient::new(&[file("stranger.pem")]).expect("the authority is read");
+        let loopback = AddressFilter::new(&[PushAllow::Loopback]);
         let table = [
-            ("127.0.0.1", &ours, &near, "taken"),
-            ("localhost", &ours, &near, "taken"),
-            ("127.0.0.2", &ours, &near, "cannot be reached"),
-            ("127.0.0.1", &others, &near, "is not trusted"),
-            ("127.0.0.1", &ours, &Reach::default(), "may not be reached from here"),
+            ("127.0.0.1", &ours, &loopback, "delivered"),
+            ("localhost", &ours, &loopback, "delivered"),
+            ("127.0.0.2", &ours, &loopback, "cannot be reached"),
+            ("127.0.0.1", &others, &loopback, "is not trusted"),
+            ("127.0.0.1", &ours, &AddressFilter::default(), "address is not allowed"),
         ];
-        for (host, trust, reach, expected) in table {
+        for (host, tls, filter, expected) in table {
             let posted =
-                post(&format!("https://{host}:{port}/p"), (&notice(), &[]), reach, trust).await;
-            let said = posted.map_or_else(|error| error.to_string(), |()| "taken".to_owned());
-            assert!(said.contains(expected), "{host}: {said}");
+                post(&format!("https://{host}:{port}/p"), (&notification(), &[]), filter, tls)
+                    .await;
+            let outcome =
+                posted.map_or_else(|error| error.to_string(), |()| "delivered".to_owned());
+            assert!(outcome.contains(expected), "{host}: {outcome}");
         }
-        // The certificate stands for two names; a third one at the same place is another host.
-        let elsewhere = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-        let secured = ours.secure("example.com", elsewhere).await;
+        // The certificate is not valid for a third name of the same address.
+        let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
+        let secured = ours.handshake("example.com", stream).await;
         assert!(matches!(secured, Err(PostError::Untrusted(_))), "{:?}", secured.err());
-        let plain = post(&format!("ftp://127.0.0.1:{port}/"), (&notice(), &[]), &near, &ours).await;
-        assert!(matches!(plain, Err(PostError::Endpoint)), "{plain:?}");
+        let plain =
+            post(&format!("ftp://127.0.0.1:{port}/"), (&notification(), &[]), &loopback, &ours)
+                .await;
+        assert!(matches!(plain, Err(PostError::InvalidUrl)), "{plain:?}");
     }
 
     #[test]
-    fn a_file_without_authorities_is_said() {
-        assert!(Trust::new(&[file("none.pem")]).is_err());
-        assert!(Trust::new(&[file("server.key")]).is_err());
+    fn a_file_without_certificates_is_refused() {
+        assert!(TlsClient::new(&[file("none.pem")]).is_err());
+        assert!(TlsClient::new(&[file("server.key")]).is_err());
     }
 }

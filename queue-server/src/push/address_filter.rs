@@ -1,9 +1,10 @@
-//! The guard: which addresses a subscriber's endpoint may have.
+//! Restricts the addresses of subscribers, against server-side request forgery (SSRF).
 //!
-//! Why: a subscriber chooses where this server connects. Without a guard that could be the operator's own network, the
-//! metadata service where a cloud keeps a machine's secrets, or a node of this cluster.
+//! A subscriber chooses where this server connects. Without a filter that could be the operator's
+//! private network, the metadata service of a cloud, or a node of this cluster.
 //!
-//! Must never: judge a name. Names are resolved first, and the very address that passed is the one connected to.
+//! The filter checks resolved addresses, never names, and the connection uses exactly the address
+//! that was checked. This prevents DNS rebinding.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,34 +16,36 @@ use crate::config::PushAllow;
 
 /// Addresses that endpoints may have.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reach {
-    /// This machine's own (127.0.0.0/8, ::1).
+pub(crate) struct AddressFilter {
+    /// Whether loopback addresses are allowed (127.0.0.0/8, ::1).
     loopback: bool,
-    /// Those of private networks (10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, fc00::/7).
+    /// Whether private networks are allowed (10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16,
+    /// 100.64.0.0/10, fc00::/7).
     private: bool,
-    /// Where nodes of the cluster listen. Never connected to.
+    /// The addresses of the cluster's nodes. Never allowed.
     nodes: Arc<RwLock<BTreeSet<SocketAddr>>>,
 }
 
-/// What an address is for.
+/// The class of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum AddressClass {
     Public,
     Loopback,
     Private,
-    /// A metadata service, link-local, multicast, reserved, or no address of a host at all. Never connected to.
+    /// A metadata service, link-local, multicast, reserved, or not a host address. Never allowed.
     Special,
 }
 
-impl Reach {
-    /// Public addresses, and what the operator allows besides.
+impl AddressFilter {
+    /// Allows public addresses, and the given classes.
     pub(crate) fn new(allowed: &[PushAllow]) -> Self {
         let allows = |what| allowed.contains(&what);
         let (loopback, private) = (allows(PushAllow::Loopback), allows(PushAllow::Private));
         Self { loopback, private, nodes: Arc::default() }
     }
 
-    /// Keeps pushes from these addresses, and from every port of their hosts but of this machine's own.
+    /// Rejects these addresses and, unless they are loopback addresses, all other ports of their
+    /// hosts.
     pub(super) fn set_nodes(&self, nodes: BTreeSet<SocketAddr>) {
         *self.nodes.write() = nodes;
     }
@@ -54,62 +57,65 @@ impl Reach {
             || !address.ip().is_loopback() && nodes.iter().any(|node| node.ip() == address.ip())
     }
 
-    /// Whether an endpoint may stand at `address`.
+    /// Whether pushes to `address` are allowed.
     pub(super) fn allows(&self, address: SocketAddr) -> bool {
         if self.is_node(address) {
             return false;
         }
-        match kind(address.ip()) {
-            Kind::Public => true,
-            Kind::Loopback => self.loopback,
-            Kind::Private => self.private,
-            Kind::Special => false,
+        match classify(address.ip()) {
+            AddressClass::Public => true,
+            AddressClass::Loopback => self.loopback,
+            AddressClass::Private => self.private,
+            AddressClass::Special => false,
         }
     }
 }
 
-fn kind(address: IpAddr) -> Kind {
+fn classify(address: IpAddr) -> AddressClass {
     match address {
-        IpAddr::V4(address) => kind_v4(address),
-        IpAddr::V6(address) => embedded(address).map_or_else(|| kind_v6(address), kind_v4),
+        IpAddr::V4(address) => classify_v4(address),
+        IpAddr::V6(address) => {
+            embedded_v4(address).map_or_else(|| classify_v6(address), classify_v4)
+        }
     }
 }
 
-fn kind_v4(address: Ipv4Addr) -> Kind {
+fn classify_v4(address: Ipv4Addr) -> AddressClass {
     let [a, b, c, d] = address.octets();
     match (a, b, c) {
         // Metadata services that are not link-local: Azure's and Alibaba's.
-        (168, 63, 129) if d == 16 => Kind::Special,
-        (100, 100, 100) if d == 200 => Kind::Special,
-        (127, ..) => Kind::Loopback,
-        (10, ..) | (172, 16..=31, _) | (192, 168, _) | (100, 64..=127, _) => Kind::Private,
-        // This network, link-local (where clouds keep secrets), protocol assignments, documentation, benchmarks,
-        // multicast and reserved: RFC 6890.
+        (168, 63, 129) if d == 16 => AddressClass::Special,
+        (100, 100, 100) if d == 200 => AddressClass::Special,
+        (127, ..) => AddressClass::Loopback,
+        (10, ..) | (172, 16..=31, _) | (192, 168, _) | (100, 64..=127, _) => AddressClass::Private,
+        // This network, link-local (the metadata services of most clouds), protocol assignments,
+        // documentation, benchmarks, multicast and reserved: RFC 6890.
         (0 | 224.., ..)
         | (169, 254, _)
         | (192, 0, 0 | 2)
         | (198, 18 | 19, _)
         | (198, 51, 100)
-        | (203, 0, 113) => Kind::Special,
-        _ => Kind::Public,
+        | (203, 0, 113) => AddressClass::Special,
+        _ => AddressClass::Public,
     }
 }
 
-fn kind_v6(address: Ipv6Addr) -> Kind {
+fn classify_v6(address: Ipv6Addr) -> AddressClass {
     match address.segments() {
-        [0, 0, 0, 0, 0, 0, 0, 1] => Kind::Loopback,
+        [0, 0, 0, 0, 0, 0, 0, 1] => AddressClass::Loopback,
         // Metadata services: AWS's (fd00:ec2::254, beside its name and time servers) and Google's.
-        [0xfd00, 0x0ec2, ..] | [0xfd20, 0x00ce, 0, 0, 0, 0, 0, 0x0254] => Kind::Special,
-        [0xfc00..=0xfdff, ..] => Kind::Private,
-        // Global unicast is 2000::/3; of it, documentation and tunnels whose end is not known are kept out.
-        [0x2001, 0 | 0x0db8, ..] => Kind::Special,
-        [0x2000..=0x3fff, ..] => Kind::Public,
-        _ => Kind::Special,
+        [0xfd00, 0x0ec2, ..] | [0xfd20, 0x00ce, 0, 0, 0, 0, 0, 0x0254] => AddressClass::Special,
+        [0xfc00..=0xfdff, ..] => AddressClass::Private,
+        // Global unicast is 2000::/3; its ranges for Teredo tunnels and for documentation are
+        // excluded.
+        [0x2001, 0 | 0x0db8, ..] => AddressClass::Special,
+        [0x2000..=0x3fff, ..] => AddressClass::Public,
+        _ => AddressClass::Special,
     }
 }
 
-/// The IPv4 address that an IPv6 address stands for: mapped, translated (64:ff9b::/96) or 6to4.
-fn embedded(address: Ipv6Addr) -> Option<Ipv4Addr> {
+/// The IPv4 address within an IPv6 address: mapped, translated (64:ff9b::/96) or 6to4.
+fn embedded_v4(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let from = |high: u16, low: u16| Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
     match address.segments() {
         [0, 0, 0, 0, 0, 0xffff, high, low]
@@ -123,12 +129,12 @@ fn embedded(address: Ipv6Addr) -> Option<Ipv4Addr> {
 mod tests {
     use std::net::SocketAddr;
 
-    use super::Reach;
+    use super::AddressFilter;
     use crate::config::PushAllow;
 
     #[test]
-    fn only_what_is_allowed_can_be_reached() {
-        // address, without leave, with loopback, with private
+    fn addresses_are_allowed_by_their_class() {
+        // Columns: the address; allowed by default, with `loopback`, with `private`.
         let rows = [
             ("93.184.216.34", true, true, true),
             ("2606:2800:220:1::1", true, true, true),
@@ -161,20 +167,20 @@ mod tests {
             ("fd00:ec2::254", false, false, false),
             ("fd20:ce::254", false, false, false),
         ];
-        for (address, bare, loopback, private) in rows {
+        for (address, default, loopback, private) in rows {
             let address = SocketAddr::new(address.parse().expect("an address"), 80);
-            let allows = |allowed: &[PushAllow]| Reach::new(allowed).allows(address);
+            let allows = |allowed: &[PushAllow]| AddressFilter::new(allowed).allows(address);
             let found =
                 (allows(&[]), allows(&[PushAllow::Loopback]), allows(&[PushAllow::Private]));
-            assert_eq!(found, (bare, loopback, private), "{address}");
+            assert_eq!(found, (default, loopback, private), "{address}");
         }
     }
 
     #[test]
-    fn a_node_of_the_cluster_is_never_called() {
-        let reach = Reach::new(&[PushAllow::Loopback, PushAllow::Private]);
+    fn nodes_of_the_cluster_are_never_allowed() {
+        let filter = AddressFilter::new(&[PushAllow::Loopback, PushAllow::Private]);
         let address = |text: &str| text.parse().expect("an address");
-        reach.set_nodes(["127.0.0.1:7101", "10.0.0.1:7101", "8.8.8.8:7101"].map(address).into());
+        filter.set_nodes(["127.0.0.1:7101", "10.0.0.1:7101", "8.8.8.8:7101"].map(address).into());
         let table = [
             ("127.0.0.1:7101", false),
             ("127.0.0.1:8080", true),
@@ -184,7 +190,7 @@ mod tests {
             ("8.8.8.8:443", false),
         ];
         for (endpoint, is_allowed) in table {
-            assert_eq!(reach.allows(address(endpoint)), is_allowed, "{endpoint}");
+            assert_eq!(filter.allows(address(endpoint)), is_allowed, "{endpoint}");
         }
     }
 }

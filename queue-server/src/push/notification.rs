@@ -1,27 +1,27 @@
-//! A notice: what a subscriber gets by POST, headers and body, as CMQ lays it out.
+//! The headers and the body of the POST to a subscriber, in CMQ's format.
 //!
 //! Source: the CMQ contract's HTTP endpoints: a bare body (SIMPLIFIED), or a JSON object around it.
 //!
-//! Must never: put what a publisher chose into a header unchecked.
+//! Values from the publisher are validated before they become headers.
 
 use bytes::Bytes;
 use serde::Serialize;
 
-/// The account that CMQ would name; a cluster has one owner.
+/// CMQ's account id. A cluster has no accounts.
 const TOPIC_OWNER: u64 = 0;
 
 /// One message for one subscriber.
 #[derive(Clone, Debug)]
-pub(super) struct Notice {
+pub(super) struct Notification {
     pub(super) topic: String,
     pub(super) subscription: String,
-    /// The id that publishing answered with.
+    /// The id that the publisher received.
     pub(super) message: u64,
     pub(super) tags: Vec<String>,
-    /// Units: milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub(super) published_ms: u64,
     pub(super) body: Bytes,
-    /// The body alone.
+    /// Whether the body is sent without the JSON envelope.
     pub(super) is_simplified: bool,
 }
 
@@ -37,13 +37,13 @@ struct Envelope<'a> {
     message: String,
     #[serde(rename = "msgBody")]
     body: std::borrow::Cow<'a, str>,
-    /// Units: seconds.
+    /// Seconds since the Unix epoch.
     #[serde(rename = "publishTime")]
     published_s: u64,
 }
 
-impl Notice {
-    /// The content that is posted. A body that is not UTF-8 keeps its readable parts in JSON; SIMPLIFIED is exact.
+impl Notification {
+    /// The content that is posted. In JSON, invalid UTF-8 is replaced; SIMPLIFIED keeps all bytes.
     pub(super) fn content(&self) -> Bytes {
         if self.is_simplified {
             return self.body.clone();
@@ -56,11 +56,11 @@ impl Notice {
             body: String::from_utf8_lossy(&self.body),
             published_s: self.published_ms / 1_000,
         };
-        // Strings and numbers always have a JSON form.
+        // Serializing strings and numbers cannot fail.
         serde_json::to_vec(&envelope).map(Bytes::from).unwrap_or_default()
     }
 
-    /// The tags as one header value; `None`: there are none, or one cannot stand in a header.
+    /// The tags as one header value; `None`: there are none, or one is invalid in a header.
     pub(super) fn tag_header(&self) -> Option<http::HeaderValue> {
         if self.tags.is_empty() {
             return None;
@@ -71,11 +71,11 @@ impl Notice {
 
 #[cfg(test)]
 mod tests {
-    use super::Notice;
+    use super::Notification;
     use bytes::Bytes;
 
-    fn notice(body: &'static [u8]) -> Notice {
-        Notice {
+    fn notification(body: &'static [u8]) -> Notification {
+        Notification {
             topic: "MyTopic".to_owned(),
             subscription: "mysubscription".to_owned(),
             message: 6_942_316_962,
@@ -87,22 +87,22 @@ mod tests {
     }
 
     #[test]
-    fn a_json_notice_has_the_fields_of_the_contract() {
+    fn a_json_notification_has_the_fields_of_the_contract() {
         let expected = r#"{"TopicOwner":0,"topicName":"MyTopic","subscriptionName":"mysubscription","msgId":"6942316962","msgBody":"test \"message\"","publishTime":11203432}"#;
-        assert_eq!(notice(b"test \"message\"").content(), expected);
+        assert_eq!(notification(b"test \"message\"").content(), expected);
     }
 
     #[test]
-    fn a_simplified_notice_is_the_body_bit_for_bit() {
+    fn a_simplified_notification_is_the_unchanged_body() {
         let body = b"\xff\x00bytes";
-        assert_eq!(Notice { is_simplified: true, ..notice(body) }.content(), &body[..]);
+        assert_eq!(Notification { is_simplified: true, ..notification(body) }.content(), &body[..]);
     }
 
     #[test]
-    fn tags_stand_in_one_header_or_in_none() {
-        let with = |tags: &[&str]| Notice {
+    fn tags_become_one_header_if_all_are_valid() {
+        let with = |tags: &[&str]| Notification {
             tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
-            ..notice(b"x")
+            ..notification(b"x")
         };
         assert_eq!(with(&["a", "b"]).tag_header().expect("a header"), "a, b");
         assert_eq!(with(&[]).tag_header(), None);
