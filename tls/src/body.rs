@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_message_that_is_arriving_is_held_and_it_must_find_room() {
+    async fn only_the_incomplete_message_counts_towards_the_budget() {
         let budget = Budget::new(100);
         let two_and_a_half = [part(10, 10), part(0, 0), part(50, 20)].concat();
         let mut stream = limited(&budget, true, &[two_and_a_half, vec![7; 30], part(90, 90)]);
@@ -204,17 +204,17 @@ mod tests {
         assert_eq!(
             (read(&mut stream).await, budget.held()),
             (Ok(95), 95),
-            "the one before is gone"
+            "the previous message no longer counts"
         );
         let mut other = limited(&budget, false, &[part(90, 90)]);
         assert_eq!(read(&mut other).await, Err(tonic::Code::Unavailable));
-        assert_eq!(budget.held(), 95, "it has not taken what it was not given");
+        assert_eq!(budget.held(), 95, "a failed request takes nothing");
         drop(stream);
         assert_eq!(budget.held(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_is_whole_in_time_and_so_is_each_message_of_a_stream() {
+    async fn a_call_and_each_message_of_a_stream_have_a_deadline() {
         let budget = Budget::new(100);
         let late = Err(tonic::Code::DeadlineExceeded);
         for (what, is_stream, pieces) in [

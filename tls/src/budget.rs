@@ -16,7 +16,7 @@ use crate::per_ip_limiter::owner;
 #[derive(Clone, Debug)]
 pub struct Budget {
     held: Arc<AtomicUsize>,
-    most: usize,
+    max_bytes: usize,
     /// The shared budget, if this is the share of one caller.
     whole: Option<Arc<Budget>>,
 }
@@ -37,10 +37,10 @@ pub struct SharedBudget {
 }
 
 impl Budget {
-    /// A budget of `most` bytes.
+    /// A budget of `max_bytes` bytes.
     #[must_use]
-    pub fn new(most: usize) -> Self {
-        Self { held: Arc::default(), most, whole: None }
+    pub fn new(max_bytes: usize) -> Self {
+        Self { held: Arc::default(), max_bytes, whole: None }
     }
 
     /// Takes `bytes`. `None`: the budget is exhausted.
@@ -56,7 +56,7 @@ impl Budget {
     }
 
     fn take(&self, bytes: usize) -> bool {
-        let more = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.most);
+        let more = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.max_bytes);
         let is_taken = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
         if is_taken && self.whole.as_ref().is_some_and(|whole| !whole.take(bytes)) {
             self.held.fetch_sub(bytes, Ordering::Relaxed);
@@ -103,10 +103,10 @@ impl Drop for BudgetPermit {
 }
 
 impl SharedBudget {
-    /// A budget of `most` bytes, of which each caller can take `share_bytes`.
+    /// A budget of `max_bytes` bytes, of which each caller can take `share_bytes`.
     #[must_use]
-    pub fn new(most: usize, share_bytes: usize) -> Self {
-        Self { whole: Arc::new(Budget::new(most)), share_bytes, callers: Mutex::default() }
+    pub fn new(max_bytes: usize, share_bytes: usize) -> Self {
+        Self { whole: Arc::new(Budget::new(max_bytes)), share_bytes, callers: Mutex::default() }
     }
 
     /// The whole budget, for callers without a limit of their own.
@@ -122,10 +122,10 @@ impl SharedBudget {
         if let Some(share) = callers.get(caller) {
             return share.clone();
         }
-        // Shares that nobody uses are dropped, to bound the map.
+        // Unused shares are dropped, to bound the map.
         callers.retain(|_, share| Arc::strong_count(&share.held) > 1);
-        let (whole, most) = (Some(Arc::clone(&self.whole)), self.share_bytes);
-        let share = Budget { held: Arc::default(), most, whole };
+        let (whole, max_bytes) = (Some(Arc::clone(&self.whole)), self.share_bytes);
+        let share = Budget { held: Arc::default(), max_bytes, whole };
         callers.insert(caller.to_owned(), share.clone());
         share
     }
@@ -142,15 +142,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_caller_has_its_share_and_all_together_have_the_whole() {
+    fn each_caller_is_limited_by_its_share_and_by_the_total() {
         let shares = SharedBudget::new(100, 40);
         let (one, two, three) = (shares.of("one"), shares.of("two"), shares.of("three"));
         let held = one.hold(40).expect("its share");
-        assert!(one.hold(1).is_none() && shares.of("one").hold(1).is_none(), "and no more");
+        assert!(
+            one.hold(1).is_none() && shares.of("one").hold(1).is_none(),
+            "the share is exhausted"
+        );
         let others = [two.hold(40), three.hold(20)];
         assert!(others.iter().all(Option::is_some));
-        assert!(three.hold(1).is_none(), "the whole is taken, though its share is not");
-        assert_eq!(three.held(), 20, "it has not taken what it was not given");
+        assert!(three.hold(1).is_none(), "the total is exhausted before its share");
+        assert_eq!(three.held(), 20, "a failed request takes nothing");
         drop(held);
         assert!(three.hold(20).is_some());
         drop((one, two, three, others));
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_that_is_known_by_its_address_has_one_share_for_its_network() {
+    fn addresses_of_one_network_have_one_share() {
         let shares = SharedBudget::new(100, 40);
         let of = |text: &str| shares.of_address(Some(text.parse().expect("an address")));
         let _held = of("2001:db8::1").hold(40).expect("its share");

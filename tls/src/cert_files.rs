@@ -55,7 +55,7 @@ pub(crate) struct OwnCert {
 pub(crate) struct FileStamps([Option<(u64, u64, i64, i64)>; 3]);
 
 impl FileStamps {
-    pub(crate) fn look(folder: &Path) -> Self {
+    pub(crate) fn read(folder: &Path) -> Self {
         Self([AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
             let file = fs::metadata(folder.join(name)).ok()?;
             Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
@@ -104,8 +104,9 @@ fn check(
     owner: Option<&CertName>,
 ) -> Result<(), TlsError> {
     let bad = |error: webpki::Error| TlsError::certificate(file, &describe(&error));
-    let (leaf, between) =
-        chain.split_first().ok_or_else(|| TlsError::certificate(file, "it contains none"))?;
+    let (leaf, between) = chain
+        .split_first()
+        .ok_or_else(|| TlsError::certificate(file, "it contains no certificate"))?;
     let leaf_read = EndEntityCert::try_from(leaf).map_err(bad)?;
     let algorithms = ring::default_provider().signature_verification_algorithms.all;
     let verify = |usage: KeyUsage| {

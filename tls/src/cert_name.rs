@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_reads_back_and_nothing_else_is_one() {
+    fn only_names_of_this_cluster_are_parsed() {
         for name in [
             CertName::node("queue", 2),
             CertName::node("app", u64::MAX),

@@ -65,7 +65,7 @@ impl CertReloader {
     /// Opens a directory. `owner`: the node for which the certificate must be issued. Errors:
     /// [`TlsError`].
     pub fn open(folder: &Path, owner: Option<CertName>) -> Result<Arc<Self>, TlsError> {
-        let stamps = FileStamps::look(folder);
+        let stamps = FileStamps::read(folder);
         let configs = TlsConfigs::read(folder, owner.as_ref())?;
         let watch =
             ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
@@ -124,7 +124,7 @@ impl CertReloader {
         }
         watch.checked_at = Instant::now();
         // Read before the files: a change in between is detected by the next check.
-        let stamps = FileStamps::look(&self.folder);
+        let stamps = FileStamps::read(&self.folder);
         if stamps == watch.stamps {
             return;
         }
@@ -204,7 +204,7 @@ fn client(files: &CertFiles) -> Result<ClientConfig, Error> {
 }
 
 fn server(files: &CertFiles, is_open: bool) -> Result<ServerConfig, String> {
-    let own = files.own.as_ref().ok_or("there is no own certificate")?;
+    let own = files.own.as_ref().ok_or("the folder has no tls.crt")?;
     let provider = Arc::new(ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&files.roots),

@@ -22,8 +22,8 @@ pub struct ConnectionLimits {
     /// Whether connections from this machine count as one address. Otherwise they are unlimited,
     /// since a local proxy may forward many clients.
     pub is_own_counted: bool,
-    /// File descriptors that stay free for everything else. A node whose log cannot open its next
-    /// file stops.
+    /// File descriptors that stay free for everything else. A node stops if it cannot open the next
+    /// file of its log.
     pub descriptors_kept: usize,
     /// This listener's share of the remaining descriptors, as numerator and denominator.
     pub share: (usize, usize),
@@ -122,7 +122,7 @@ impl ConnectionLimiter {
                     Arc::clone(&self.permits).acquire_owned().await.ok()?
                 }
             };
-            // An error shows again with the first read.
+            // If this fails, so does the first read.
             let _ = stream.set_nodelay(true);
             return Some((stream, self.open(peer.ip(), permit, ip_permit)));
         }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_without_an_authenticated_caller_gives_way_to_a_new_one() {
+    async fn a_connection_without_an_authenticated_caller_is_evicted_for_a_new_one() {
         for (connections_max, per_address_max) in [(2, 8), (8, 2)] {
             let limits = ConnectionLimits {
                 connections_max,
@@ -236,7 +236,7 @@ mod tests {
             let mut new = next().await;
             assert!(
                 idle.evicted.try_recv().is_err_and(|error| is_closed(&error)),
-                "the stranger has ended"
+                "the unauthenticated connection is closed"
             );
             assert!(known.evicted.try_recv().is_err_and(|error| !is_closed(&error)));
             // Its permit is already in use by the new connection and is not returned twice.
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_one_too_many_is_closed_at_once_and_the_next_one_comes_in() {
+    async fn a_connection_over_the_limit_of_its_address_is_closed_at_once() {
         let limits = ConnectionLimits {
             connections_max: 8,
             per_address_max: 2,
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(
             stream.peer_addr().expect("a peer").ip().to_string(),
             "127.0.0.1",
-            "a place is free again"
+            "a permit is free again"
         );
     }
 }

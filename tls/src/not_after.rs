@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_cut_short_has_no_end() {
+    fn a_truncated_certificate_has_no_expiry() {
         let key = rcgen::KeyPair::generate().expect("a key is drawn");
         let mut params = rcgen::CertificateParams::default();
         params.not_after = rcgen::date_time_ymd(2031, 5, 17);

@@ -78,37 +78,37 @@ pub(crate) fn owner(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    const MOST: usize = 20;
+    const LIMIT: usize = 20;
 
     #[test]
-    fn one_address_cannot_have_everything_and_gets_its_parts_back() {
-        let per_ip = PerIpLimiter::new(MOST, false);
+    fn each_address_is_limited_and_permits_are_returned() {
+        let per_ip = PerIpLimiter::new(LIMIT, false);
         let enter = |address: &str| per_ip.enter(address.parse().expect("an address"));
         for (one, same, other) in [
             ("10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2"),
             ("2606:2800:220:1::1", "2606:2800:220:1:ffff::9", "2606:2800:220:2::1"),
         ] {
-            let mut parts: Vec<PerIpPermit> = (0..MOST).filter_map(|_| enter(one)).collect();
-            assert_eq!(parts.len(), MOST);
+            let mut parts: Vec<PerIpPermit> = (0..LIMIT).filter_map(|_| enter(one)).collect();
+            assert_eq!(parts.len(), LIMIT);
             assert!(enter(same).is_none() && enter(other).is_some(), "{one}");
             parts.pop();
             assert!(enter(same).is_some(), "{one}");
         }
-        assert!(per_ip.counts.lock().is_empty(), "nobody is left");
+        assert!(per_ip.counts.lock().is_empty(), "no counter is left");
     }
 
     #[test]
-    fn this_machine_s_own_are_counted_where_no_proxy_may_stand_before_the_door() {
+    fn loopback_is_limited_only_if_configured() {
         let entered = |is_own_counted, address: &str| {
-            let per_ip = PerIpLimiter::new(MOST, is_own_counted);
-            let parts: Vec<PerIpPermit> = (0..=MOST)
+            let per_ip = PerIpLimiter::new(LIMIT, is_own_counted);
+            let parts: Vec<PerIpPermit> = (0..=LIMIT)
                 .filter_map(|_| per_ip.enter(address.parse().expect("an address")))
                 .collect();
             parts.len()
         };
         for address in ["127.0.0.1", "::1"] {
-            assert_eq!(entered(false, address), MOST + 1, "{address}");
-            assert_eq!(entered(true, address), MOST, "{address}");
+            assert_eq!(entered(false, address), LIMIT + 1, "{address}");
+            assert_eq!(entered(true, address), LIMIT, "{address}");
         }
     }
 }

@@ -11,15 +11,15 @@ use tokio::time::{Sleep, sleep};
 /// Timeout of a blocked write.
 #[derive(Debug)]
 pub struct WriteTimeout {
-    most: Duration,
+    timeout: Duration,
     end: Option<Pin<Box<Sleep>>>,
 }
 
 impl WriteTimeout {
-    /// `most`: time after which a blocked write fails.
+    /// `timeout`: time after which a blocked write fails.
     #[must_use]
-    pub const fn new(most: Duration) -> Self {
-        Self { most, end: None }
+    pub const fn new(timeout: Duration) -> Self {
+        Self { timeout, end: None }
     }
 
     /// Returns the outcome of a write, or a timeout if it has been pending for too long.
@@ -32,8 +32,8 @@ impl WriteTimeout {
             self.end = None;
             return outcome;
         }
-        let most = self.most;
-        let end = self.end.get_or_insert_with(|| Box::pin(sleep(most)));
+        let timeout = self.timeout;
+        let end = self.end.get_or_insert_with(|| Box::pin(sleep(timeout)));
         ready!(end.as_mut().poll(context));
         Poll::Ready(Err(Error::from(ErrorKind::TimedOut)))
     }

@@ -36,25 +36,26 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Writes a directory: the `believed` authorities, and a certificate for `names` that is valid for `lasts`.
-    fn issue(&self, folder: &Path, believed: &[&Self], names: &[&str], lasts: Duration) {
+    /// Writes a directory: the `trusted` authorities, and a certificate for `names` that is valid
+    /// for `lifetime`.
+    fn issue(&self, folder: &Path, trusted: &[&Self], names: &[&str], lifetime: Duration) {
         let key = KeyPair::generate().expect("a key is drawn");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).expect("the names are good");
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         params.not_before = epoch + now - DAY;
-        params.not_after = epoch + now + lasts;
+        params.not_after = epoch + now + lifetime;
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let pem = params.signed_by(&key, &self.issuer).expect("it is signed").pem();
-        believe(folder, believed);
+        write_authorities(folder, trusted);
         put(folder, CERTIFICATE_FILE, &pem);
         put(folder, KEY_FILE, &key.serialize_pem());
     }
 }
 
-fn believe(folder: &Path, authorities: &[&Authority]) {
+fn write_authorities(folder: &Path, authorities: &[&Authority]) {
     put(
         folder,
         AUTHORITY_FILE,
@@ -138,7 +139,7 @@ async fn peers_need_a_certificate_of_a_trusted_authority_and_the_expected_name()
     ours.issue(&fixture.folder("nameless"), &[ours], &["example.org"], DAY);
     theirs.issue(&fixture.folder("stranger"), &[ours, theirs], &["2.queue.node.tercet"], DAY);
     theirs.issue(&fixture.folder("elsewhere"), &[theirs], &["2.queue.node.tercet"], DAY);
-    believe(&fixture.folder("bare"), &[ours]);
+    write_authorities(&fixture.folder("bare"), &[ours]);
     let owner = CertName::node("queue", 1);
     let server = CertReloader::open(&fixture.folder("server"), Some(owner.clone()))
         .expect("valid certificates");
@@ -204,7 +205,7 @@ async fn expired_certificates_are_rejected_by_peers_and_at_the_start() {
         assert!(text.contains("hello client ops") && Instant::now() < until, "{text}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let error = CertReloader::open(&fixture.folder("short"), None).expect_err("it has ended");
+    let error = CertReloader::open(&fixture.folder("short"), None).expect_err("it has expired");
     assert!(error.to_string().contains("expired"), "{error}");
     assert_eq!(certificates.status().seconds_left, 0);
 }
@@ -228,7 +229,7 @@ fn invalid_certificate_files_are_errors() {
     put(&folder("empty"), AUTHORITY_FILE, "");
     ours.issue(&folder("no key"), &[ours], &["1.queue.node.tercet"], DAY);
     put(&folder("no key"), KEY_FILE, "nothing");
-    believe(&folder("bare"), &[ours]);
+    write_authorities(&folder("bare"), &[ours]);
     let table = [
         ("good", ""),
         ("other", "is for queue node 2, expected queue node 1"),
@@ -275,9 +276,9 @@ async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     assert_eq!(certificates.status().renewed, 0);
 
     // Replacing the authority: trust the new one, sign with it, then remove the old one.
-    for (believed, signs) in [(vec![old, new], old), (vec![old, new], new), (vec![new], new)] {
+    for (trusted, signs) in [(vec![old, new], old), (vec![old, new], new), (vec![new], new)] {
         let before = certificates.status().renewed;
-        signs.issue(&node, &believed, &names, DAY);
+        signs.issue(&node, &trusted, &names, DAY);
         wait_until(&certificates, |status| {
             status.renewed > before && status.reload_error.is_none()
         })
