@@ -76,7 +76,7 @@ impl Node {
             match self.replica.reopen_group(&group).await {
                 Ok(reopened) => drop(self.queues.write().insert(id, reopened)),
                 Err(error) => {
-                    tracing::warn!(group = id.0, %error, "cannot close a group that this node has left; retrying");
+                    tracing::warn!(group = id.0, %error, "cannot reopen a left group; retrying");
                     sleep(REOPEN_PAUSE).await;
                 }
             }

@@ -10,23 +10,22 @@ use tonic::Status;
 /// Time after which a caller may repeat its call.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-fn later(text: &str) -> Status {
+fn retry_later(text: &str) -> Status {
     not_applied(text, Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() })
 }
 
-/// The error of a call whose body was not read to its end.
+/// The error for a request body that exceeded its budget or its deadline.
 pub(super) fn cut_off(fault: BodyError) -> Status {
-    later(match fault {
-        BodyError::NoRoom => "too much is under way; come back later",
+    retry_later(match fault {
+        BodyError::NoRoom => "too many request bytes are in progress; retry later",
         BodyError::Late => "the request did not arrive in time",
     })
 }
 
-/// Reserves room for a response before the call begins. Errors: there is none; not applied.
+/// Reserves memory for a response before the call begins. Errors: not applied, the budget is
+/// exhausted.
 pub(super) fn room(answers: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
-    answers
-        .hold(bytes)
-        .ok_or_else(|| later("too many answers wait for their callers; come back later"))
+    answers.hold(bytes).ok_or_else(|| retry_later("too many responses are unread; retry later"))
 }
 
 #[cfg(test)]
@@ -36,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_not_begun_without_room_for_its_answer() {
+    fn a_call_is_refused_without_memory_for_its_response() {
         let budget = Budget::new(100);
         let held = budget.hold(60);
         assert!(room(&budget, 40).is_ok());

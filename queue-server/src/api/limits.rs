@@ -16,8 +16,8 @@ pub(crate) const ROOM: ConnectionLimits = ConnectionLimits {
 };
 /// A connection is closed when its client reads nothing for this long.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(30);
-/// gRPC and HTTP: smaller responses are not counted, because their stream or connection takes as
-/// much memory.
+/// gRPC and HTTP: smaller responses do not count towards the budgets, because their stream or
+/// connection takes as much memory.
 pub(crate) const ANSWER_BYTES_COUNTED: usize = 4 * 1024;
 
 /// HTTP: time for the headers of a request, from the end of the previous one; so it also closes
@@ -32,10 +32,10 @@ pub(crate) const GRPC_PATIENCE: ConnectionTimeouts =
 /// gRPC: interval and timeout of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 pub(crate) const GRPC_KEEPALIVE_MAX: Duration = Duration::from_secs(5);
-/// gRPC: calls at a time on one connection, or on one stream of calls; further ones wait at the
+/// gRPC: concurrent calls on one connection, or on one Exchange stream; further ones wait at the
 /// client.
 pub(crate) const GRPC_STREAMS_MAX: u32 = 1_024;
-/// gRPC: of these, receives and streams, so that there is always room for short calls.
+/// gRPC: how many of these may be receives and streams. The rest is reserved for short calls.
 pub(crate) const GRPC_LONG_CALLS_MAX: u32 = 768;
 /// gRPC: bytes of a call's headers.
 pub(crate) const GRPC_HEADER_BYTES_MAX: u32 = 16 * 1024;
@@ -45,7 +45,7 @@ pub(crate) const GRPC_CALL_MAX: Duration = Duration::from_secs(45);
 pub(crate) const GRPC_BODY_MAX: Duration = Duration::from_secs(30);
 /// gRPC: bytes of incomplete bodies, of all callers with a key pair. Further calls are not applied.
 pub(crate) const GRPC_HELD_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// gRPC: of these, bytes of one key pair.
+/// gRPC: the share of one key pair in these bytes.
 pub(crate) const GRPC_KEY_HELD_BYTES_MAX: usize = GRPC_HELD_BYTES_MAX / 4;
 /// gRPC: the same for health and reflection, which need no key pair: of all callers, and of one
 /// address.
@@ -56,9 +56,9 @@ pub(crate) const GRPC_OPEN_BYTES_MAX: usize = 4 * 1024;
 /// gRPC: bytes of responses that their clients have not read yet, including streams. Further calls
 /// fail, and clients repeat them.
 pub(crate) const GRPC_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// gRPC: calls on one connection that the client has cancelled before they were read. As many as it
-/// may make, so that a client can cancel all its calls when a node is slow; a client that continues
-/// is disconnected.
+/// gRPC: calls on one connection that the client has cancelled before they were read. Equal to the
+/// limit of concurrent calls, so that a client can cancel all its calls when a node is slow. Beyond
+/// it the client is disconnected.
 pub(crate) const GRPC_RESETS_WAITING_MAX: usize = GRPC_STREAMS_MAX as usize;
 
 /// CMQ over HTTP: bytes of responses that their clients have not read yet, on all connections.

@@ -5,7 +5,7 @@
 //!                    └── ends when it is idle; the dispatcher starts it again
 //! ```
 //!
-//! A subscriber that hangs therefore blocks only its configured worker. After a failure a worker
+//! A subscriber that hangs therefore blocks only its own worker. After a failure a worker
 //! sends one request at a time until one succeeds, so that a dead endpoint costs a single
 //! connection.
 //!

@@ -14,7 +14,7 @@ use super::error::{ServiceError, ServiceResult};
 use super::lists::page_limit;
 use super::router::unexpected;
 
-/// Characters of an id behind `AKID`, and of a secret: as many as Tencent's have.
+/// Characters of an id after `AKID`, and of a secret: as many as Tencent's have.
 const RANDOM_CHARS: usize = 32;
 const READ_MAX: Duration = Duration::from_secs(3);
 
@@ -92,7 +92,7 @@ fn shown(pair: &KeyPair) -> Key {
     }
 }
 
-/// The page behind the id `after`, of all keys in the order of their ids.
+/// The page of keys that follows the id `after`, sorted by id.
 fn key_page(keys: Vec<Key>, after: &str, limit: usize) -> ListKeysReply {
     let mut rest = keys.into_iter().filter(|key| key.id.as_str() > after);
     let keys: Vec<Key> = rest.by_ref().take(limit).collect();

@@ -16,8 +16,7 @@ use super::error::ServiceResult;
 /// Bytes of a text that are written. No valid name is longer.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// An audited call that is under way. It is written when it is dropped: a caller that goes away
-/// early ends its call, but not what the call has proposed.
+/// A running audited call. It is logged on drop, because a cancelled call may still take effect.
 pub(crate) struct AuditEntry {
     caller: String,
     operation: &'static str,
@@ -37,7 +36,8 @@ impl AuditEntry {
         }
     }
 
-    /// Writes the result of the call. `subject`: known only now, instead of the one before.
+    /// Writes the result of the call. `subject`: replaces the earlier one, if only the reply has
+    /// it.
     pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>, subject: Option<String>) {
         self.subject = subject.unwrap_or(std::mem::take(&mut self.subject));
         let failure = result.as_ref().err();
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_text_is_cut_between_letters() {
+    fn a_long_text_is_cut_between_characters() {
         assert_eq!(cut("orders"), "orders");
         assert_eq!(cut(&"包".repeat(100)), "包".repeat(TEXT_BYTES_MAX / "包".len()));
     }

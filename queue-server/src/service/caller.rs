@@ -1,4 +1,4 @@
-//! Who makes a call: the holder of a key pair, or somebody who needs none.
+//! The identity of a client: a key pair or, in local clusters, none.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ impl Caller {
         Ok(key.keys.authorize(&key.credentials, needed)?)
     }
 
-    /// The number by which groups know the owner of a session.
+    /// The id under which groups store the owner of a session.
     pub(super) fn session_owner(&self) -> u64 {
         self.key.as_ref().map_or(KEYLESS_OWNER, |key| key_hash(key.credentials.id().as_bytes()))
     }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_pair_that_calls_too_often_is_told_when_to_come_back() {
+    fn a_key_pair_over_its_rate_is_limited() {
         let caller = caller(keys().limited(1));
         // On any machine two of a thousand calls come in one second.
         let refused = (0..1_000).find_map(|_| caller.count_call().err());

@@ -1,14 +1,14 @@
 //! Refuses new messages before the disk is full.
 //!
 //! A full disk would fail an fsync, and a failed fsync ends the process. Receiving and
-//! acknowledging go on: they need little space, and free some.
+//! acknowledging continue: they need little space, and free some.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 /// Interval at which the free space is read.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The minimum of free space, and the last value.
 #[derive(Debug)]
@@ -23,14 +23,14 @@ impl DiskGuard {
         Self { free_min, seen: Mutex::new(None) }
     }
 
-    /// `look`: reads the number of free bytes. Errors: too few; text.
-    pub(crate) fn check(&self, look: impl FnOnce() -> u64) -> Result<(), String> {
+    /// Errors: `read_free_bytes` returned less than the minimum.
+    pub(crate) fn check(&self, read_free_bytes: impl FnOnce() -> u64) -> Result<(), String> {
         let free = {
             let mut seen = self.seen.lock();
             match *seen {
-                Some((at, free)) if at.elapsed() < LOOK_EVERY => free,
+                Some((at, free)) if at.elapsed() < CHECK_INTERVAL => free,
                 _ => {
-                    let free = look();
+                    let free = read_free_bytes();
                     *seen = Some((Instant::now(), free));
                     free
                 }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nearly_full_disk_takes_no_messages_and_the_system_is_called_seldom() {
+    fn a_nearly_full_disk_refuses_messages_and_free_space_is_cached() {
         let guard = DiskGuard::new(100);
         assert!(guard.check(|| 100).is_ok());
         assert!(guard.check(|| unreachable!("it was called just now")).is_ok());

@@ -23,7 +23,7 @@ pub(crate) type ServiceResult<T> = Result<T, ServiceError>;
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServiceError {
-    /// Refused for good: nothing was changed. Numbers are those of [`Refusal`], from 10,000 on
+    /// Refused permanently: nothing was changed. Numbers are those of [`Refusal`], from 10,000 on
     /// those of sessions, from 20,000 on those of [`ServiceRefusal`].
     #[error("{text}")]
     Refused { number: u16, text: String },
@@ -31,10 +31,10 @@ pub(crate) enum ServiceError {
     #[error("another node leads the group, or none does")]
     NotLeader { leader: Option<String> },
     /// Not applied: the queue is in another group now, or is being moved.
-    #[error("the queue is on its way between groups")]
+    #[error("the queue is being moved to another group; retry")]
     Moved { group: Option<u32> },
-    /// Not applied: the key pair makes more calls a second than it may.
-    #[error("the key pair makes more calls a second than it may")]
+    /// Not applied: the key pair has exceeded its rate limit.
+    #[error("the key pair has exceeded its rate limit; retry later")]
     RateLimited { retry_after: Duration },
     /// Not applied, for another reason.
     #[error("{text}")]
@@ -48,22 +48,22 @@ pub(crate) enum ServiceError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u16)]
 pub(crate) enum ServiceRefusal {
-    /// Found before anything was proposed: says nothing about earlier attempts of the same request.
+    /// Found before anything was proposed, so an earlier attempt may have been applied.
     #[error("{}", Refusal::QueueMissing)]
     QueueNotFound = 2,
     #[error("a call waits at most 30 s")]
     WaitTooLong = 3,
-    #[error("a field holds no value, or one that is not known")]
+    #[error("a required field is missing or has an unknown value")]
     ValueMissing = 4,
-    #[error("the page is larger than it may be, or its cursor was not made by this server")]
+    #[error("the page size is too large or the cursor is invalid")]
     BadPage = 5,
-    #[error("queue nodes keep no money: call a node of the app")]
+    #[error("queue nodes have no ledger; call a node of the app")]
     NoMoneyHere = 6,
     #[error("there is no such group of queues")]
     GroupNotFound = 8,
-    #[error("the directory takes no more names")]
+    #[error("the cluster has too many queues and topics; delete unused ones")]
     DirectoryFull = 9,
-    #[error("a stream has at most 10000 credits open")]
+    #[error("a stream may have at most 10000 unused credits")]
     TooManyCredits = 10,
     #[error("{}", KeyRefusal::KeyInvalid)]
     KeyInvalid = 20,
@@ -75,14 +75,14 @@ pub(crate) enum ServiceRefusal {
     TooManyKeys = 23,
     #[error("this address accepts only calls with a key pair")]
     KeyNeeded = 25,
-    #[error("the authorization header holds no key pair: send Basic and, in Base64, ID:SECRET")]
+    #[error("invalid authorization header; expected Basic BASE64(ID:SECRET)")]
     CredentialsMalformed = 26,
     #[error("the key pair is not known, or its secret is wrong")]
     KeyWrong = 27,
     #[error("the key pair lacks a permission that the call needs")]
     PermissionDenied = 31,
-    /// Too few copies or no majority would be left, or an id is in use.
-    #[error("the members of the group stay as they are")]
+    /// Too few replicas or no majority would be left, or an id is in use.
+    #[error("the membership change was refused")]
     MembersKept = 32,
     #[error(
         "message groups and deduplication ids of these messages belong to several partitions of \
@@ -93,7 +93,7 @@ pub(crate) enum ServiceRefusal {
     PartitionsOutOfRange = 34,
     /// Receipts hold the id of the queue; half of the ids are set aside for receipts of partitions.
     #[error(
-        "the queue's group has numbered so many queues that its receipts cannot be told from those \
+        "the queue's group has numbered so many queues that its receipts cannot be distinguished from those \
          of other partitions: move the queue to another group first"
     )]
     PartitionsUnusable = 35,
@@ -109,7 +109,7 @@ impl ServiceRefusal {
         API_REFUSALS + self as u16
     }
 
-    /// The refusal, with a text that says more than its own.
+    /// The refusal, with a more specific text.
     #[expect(clippy::needless_pass_by_value, reason = "it fits into map_err")]
     pub(crate) fn because(self, text: impl ToString) -> ServiceError {
         ServiceError::Refused { number: self.number(), text: text.to_string() }
@@ -144,7 +144,7 @@ impl ServiceError {
         matches!(self, Self::Refused { number, .. } if *number == refusal.number())
     }
 
-    /// The error of a call of which a part was applied before.
+    /// The error for a call that was already partly applied.
     pub(crate) fn after_change(self) -> Self {
         match self.outcome() {
             Outcome::NotApplied(hint) => Self::Unknown { text: self.to_string(), hint },
@@ -152,7 +152,7 @@ impl ServiceError {
         }
     }
 
-    /// What a caller can rely on, as it stands in gRPC trailers and in the audit log.
+    /// What a caller can rely on, as written in gRPC trailers and in the audit log.
     pub(crate) fn outcome(&self) -> Outcome {
         let later = |retry_after| Hint { retry_after: Some(retry_after), ..Hint::default() };
         match self {
@@ -214,8 +214,8 @@ impl From<Reply> for ServiceError {
         if let Reply::Refused(refusal) = reply {
             return refusal.into();
         }
-        tracing::error!(?reply, "the state machine gave a reply of another kind");
-        Self::unknown("the state machine gave a reply of another kind")
+        tracing::error!(?reply, "the state machine returned an unexpected reply");
+        Self::unknown("the state machine returned an unexpected reply")
     }
 }
 
@@ -282,7 +282,7 @@ impl From<ServiceError> for Status {
 fn code_of(number: u16) -> Code {
     use ServiceRefusal as Own;
     let is_one_of = |refusals: &[Own]| refusals.iter().any(|known| known.number() == number);
-    if let Some(refusal) = Refusal::ALL.into_iter().find(|known| known.number() == number) {
+    if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
         code_of_machine(*refusal)
     } else if number == REQUEST_TOO_OLD {
         Code::FailedPrecondition
@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_has_the_code_of_its_refusal_and_says_whether_the_call_may_have_been_applied() {
+    fn a_status_has_the_code_and_the_outcome_of_its_error() {
         let leader = Some("b:1".to_owned());
         let table = [
             (Refusal::QueueExists.into(), Code::AlreadyExists),

@@ -33,12 +33,12 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::receive::ReturnMessagesRequest;
 use super::{QueueService, ServiceState};
 
-/// A leader is looked for this long.
+/// How long a call waits for a leader.
 pub(super) const LEADER_MAX: Duration = Duration::from_millis(2_500);
-/// Pause before the next look: first, and at most.
+/// The first and the longest pause between attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A forwarded call is answered within this, beside the time that it waits for something.
+/// The timeout of a forwarded call, in addition to its own wait.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// A rewind of a queue with very many lanes takes several commands.
 pub(super) const REWIND_MAX: Duration = Duration::from_secs(10);
@@ -111,7 +111,7 @@ macro_rules! leader_calls {
             match call.name.as_str() {
                 NODE_STATUS => Ok(service.status().encode_to_vec()),
                 $(stringify!($request) => run_as::<$request>(service, call).await,)*
-                _ => Err(ServiceError::not_applied("this release knows no such call")),
+                _ => Err(ServiceError::not_applied("this release does not support the call")),
             }
         }
     };
@@ -128,7 +128,7 @@ leader_calls! {
 
     SendRequest -> SendReply: send_in on Queue queue, id request;
     ReceiveRequest -> ReceiveReply: receive_in on Queue queue, id request, wait |call| {
-        // The queue's own wait is no longer than the longest that a call may ask for.
+        // The queue's default wait has the same upper limit.
         Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::WAIT_MS_MAX).into())
     };
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
@@ -212,8 +212,7 @@ impl QueueService {
         }
     }
 
-    /// Runs a call at the leader of a group, as far as this node knows it. Errors: `NotLeader`,
-    /// too.
+    /// Runs a call once, at the last known leader of a group. Errors: also `NotLeader`.
     pub(super) async fn at_leader_of<C: LeaderCall>(
         &self,
         group: &Group<QueueMachine>,
@@ -232,13 +231,13 @@ impl QueueService {
         self.forward(&leader, &forwarded, ANSWER_MAX + call.wait()).await
     }
 
-    /// The group that decides about a call. A queue may have left the group of the call's request
-    /// id; whether an earlier attempt was applied, that group alone knows.
+    /// The group for a call. If the queue has moved, a retry still goes to the group of its request
+    /// id, because only that group has the result of the earlier attempt.
     async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
         let (kind, name) = call.target();
         let former = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
             let group = self.node().group(GroupId(id.group))?;
-            // Where there is no copy here, its leader knows.
+            // Without a local replica, the group's leader checks this.
             let left = group.look(|machine| machine.migrated_queue_id(name).is_some());
             left.unwrap_or(true).then_some(group)
         });
@@ -291,7 +290,7 @@ impl QueueService {
         R::decode(reply.reply).map_err(ServiceError::unknown)
     }
 
-    /// What a node says about itself. Errors: it does not answer within this time.
+    /// The status of a node. Errors: it does not respond in time.
     pub(crate) async fn status_of(
         &self,
         node: &Leader,
@@ -302,8 +301,8 @@ impl QueueService {
     }
 }
 
-/// Whether a call surely was not applied and belongs somewhere else. Under a request id the answer
-/// of the group that the queue has left is the caller's to judge.
+/// Whether a call was not applied and should be retried elsewhere. With a request id, a move is
+/// reported to the caller, which needs a session in the new group.
 fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
     match error {
         ServiceError::NotLeader { .. } | ServiceError::Moved { .. } => true,
@@ -314,7 +313,7 @@ fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool 
     }
 }
 
-/// Waits until a leader may be known. Returns the next pause; `None`: the time is over.
+/// Waits until a leader may be known. Returns the next pause; `None`: the deadline has passed.
 async fn wait_for_leader(
     group: &Group<QueueMachine>,
     pause: Duration,
@@ -355,7 +354,7 @@ pub(super) async fn propose(
     }
 }
 
-/// As [`propose`], for commands whose reply holds nothing.
+/// As [`propose`], for commands with an empty reply.
 pub(super) async fn propose_change(
     group: &Group<QueueMachine>,
     request: RequestId,
@@ -370,7 +369,7 @@ pub(super) async fn propose_change(
 impl QueueService {
     /// The queue of a call in a group that this node leads, and the call's request id.
     ///
-    /// Refuses: `QueueNotFound`; that is certain.
+    /// Refuses: `QueueNotFound`, after a linearizable read.
     pub(super) async fn queue_in(
         &self,
         group: &Group<QueueMachine>,
@@ -385,14 +384,14 @@ impl QueueService {
         if let Some(queue) = group.look(find)? {
             return Ok((queue, request));
         }
-        // A new leader may not have applied yet what created the queue.
+        // A new leader may not have applied the creation of the queue yet.
         match group.read(|view| find(view.machine)).await? {
             Some(queue) => Ok((queue, request)),
             None => Err(self.queue_missing(group, name, request).await),
         }
     }
 
-    /// Why a queue is not in the group that was called about it.
+    /// The error for a queue that is not in this group: it has moved or does not exist.
     pub(super) async fn queue_missing(
         &self,
         group: &Group<QueueMachine>,
@@ -418,7 +417,7 @@ impl QueueService {
     }
 }
 
-/// A node's status is no matter of a group.
+/// The only forwarded call that is for a node and not for a group.
 const NODE_STATUS: &str = "StatusRequest";
 
 /// A request on its way to the leader.

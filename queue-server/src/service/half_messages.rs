@@ -1,5 +1,5 @@
-//! Half messages: producers commit them or roll them back, and are asked about those that they
-//! forgot.
+//! Half messages: producers commit them or roll them back, and receive transaction checks for those
+//! that stay undecided.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use super::forwarding::propose;
 use super::partitions::merge_half_results;
 use super::receive::{ReplyRoom, after_change, fitting};
 
-/// Checks become due by time alone, so a wait looks for them this often.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Where a look calls the leader of each partition.
-const CALL_EVERY: Duration = Duration::from_millis(250);
+/// Checks become due by time alone, so a wait polls for them at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for a partitioned queue, where a poll calls the leader of each partition.
+const PARTITIONED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl QueueService {
     pub(super) async fn confirm_half(
@@ -52,7 +52,7 @@ impl QueueService {
         Ok(ConfirmHalfReply { results: call.ids.iter().zip(results).map(result).collect() })
     }
 
-    /// Takes the half messages whose producer is to be asked; waits for the first one.
+    /// Takes the due transaction checks, and waits for the first one.
     ///
     /// Refuses: `WaitTooLong`.
     pub(super) async fn query_half(&self, call: QueryHalfRequest) -> ServiceResult<QueryHalfReply> {
@@ -76,7 +76,7 @@ impl QueueService {
             if Instant::now() >= until {
                 return Ok(QueryHalfReply::default());
             }
-            sleep_until(until.min(Instant::now() + CALL_EVERY)).await;
+            sleep_until(until.min(Instant::now() + PARTITIONED_POLL_INTERVAL)).await;
         }
     }
 
@@ -91,13 +91,13 @@ impl QueueService {
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
         let status = group.look(|machine| machine.status(queue))?;
-        // Each message that is taken counts as asked about, so no more are taken than fit into the
+        // Each check is counted when it is taken, so no more are taken than fit into the
         // reply.
         let fitting = status.map_or(u32::MAX, |status| fitting(&status.attributes));
         let command =
             Command::TakeTransactionChecks { queue, count: call.messages_max.min(fitting) };
         loop {
-            // At every look: an earlier attempt may be applied while this one waits.
+            // At every poll: an earlier attempt may be applied while this one waits.
             if request != RequestId::NONE
                 && let Some(Reply::TransactionChecks { checks }) = group.cached_reply(request)
             {
@@ -106,7 +106,7 @@ impl QueueService {
             if !group.is_new(request) || is_worth_proposing(group, queue)? {
                 match propose(group, request, &command).await?.reply {
                     Reply::TransactionChecks { checks } => return read(group, queue, &checks),
-                    // With a request id, which any reply uses up, the call ends.
+                    // A request id can be used only once, so such a call ends here.
                     Reply::Empty if request == RequestId::NONE => {}
                     Reply::Empty => return Ok(QueryHalfReply::default()),
                     other => return Err(other.into()),
@@ -115,7 +115,7 @@ impl QueueService {
             if Instant::now() >= until {
                 return Ok(QueryHalfReply::default());
             }
-            sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
+            sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
             if !group.is_leader() {
                 return Err(group.leader().into());
             }

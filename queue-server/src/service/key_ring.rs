@@ -48,8 +48,8 @@ impl KeyRing {
         self.rate_limits.of(id)
     }
 
-    /// Looks at the pair with this id and the time by which its secrets are valid. `None`: there is
-    /// none.
+    /// Calls a function with the key pair of this id and the current time. `None`: there is no such
+    /// pair.
     pub(crate) fn look<T>(
         &self,
         id: &str,

@@ -1,8 +1,7 @@
 //! Lists over all groups: queues, topics, and the sources of dead letters.
 //!
-//! A page holds the names behind the name `after`, so whatever is created or deleted between two
-//! pages, no other name is skipped. Each group's leader gives the beginning of its own list.
-//! Letters' case does not count.
+//! The cursor is the last name of the previous page, so creations and deletions between two pages
+//! skip no other name. Each group's leader returns one page, and these are merged.
 
 use futures::future::try_join_all;
 use machine::GroupId;
@@ -28,7 +27,7 @@ pub(super) fn page_limit(limit: u32) -> ServiceResult<usize> {
     }
 }
 
-/// A page of a list, and the name behind which the next one begins; empty: this is the last.
+/// A page of a list, and the cursor of the next one; empty: this is the last page.
 pub(super) fn page<T>(
     mut items: Vec<T>,
     name: impl Fn(&T) -> &str,
@@ -43,7 +42,7 @@ pub(super) fn page<T>(
     (items, next.unwrap_or_default())
 }
 
-/// The page of all groups, of the pages of each: (items, name of the next page).
+/// Merges the pages of all groups into one. A page is its items and the next cursor.
 fn merge<T>(
     pages: Vec<(Vec<T>, String)>,
     name: impl Fn(&T) -> &str,

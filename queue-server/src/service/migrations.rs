@@ -38,7 +38,7 @@ impl QueueService {
         Ok(CancelMoveReply {})
     }
 
-    /// The latest move that any group knows about.
+    /// The latest move of a queue, from all groups.
     pub(super) async fn get_move(&self, call: GetMoveRequest) -> ServiceResult<GetMoveReply> {
         let moves = self.in_all_groups(&call).await?;
         Ok(moves.into_iter().max_by_key(|one| one.started_ms).unwrap_or_default())

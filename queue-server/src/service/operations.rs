@@ -108,7 +108,7 @@ operations! {
     ResumeWritesRequest -> ResumeWritesReply: resume_writes;
 }
 
-/// The id is drawn by the server.
+/// The server generates the id, so the audit entry takes it from the reply.
 impl ServiceOperation for CreateKeyRequest {
     type Reply = CreateKeyReply;
 

@@ -8,7 +8,7 @@ use replica::Group;
 use super::pages::all;
 use crate::node::Node;
 
-/// Most lines of one reply.
+/// The limit of lines in one reply.
 const BLOCKED_MAX: usize = 100;
 
 /// What is blocked in the groups that this node leads, one line each.
@@ -35,7 +35,7 @@ fn line(age_ms: u64, blocked: &BlockedMessages) -> String {
     format!("{source}: {waiting} messages wait for queue {target} since {minutes} min: {reason}")
 }
 
-/// The queues of a group, as this replica knows them; none if it cannot be read.
+/// The queues of a group, from this node's replica; none if it cannot be read.
 pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
     let id = group.id().0;
     let read = group.read_stale(|view| {

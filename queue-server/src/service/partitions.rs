@@ -6,9 +6,9 @@
 //!                     └──> orders.2 ───────────────────────────────────┘
 //! ```
 //!
-//! The partitions are called one after another, the first one first: what it refuses has changed
-//! nothing. The directory counts a partition once it exists, and forgets it before it is deleted
-//! last of all, so an interrupted change is completed by a repeat.
+//! The partitions are called in order, so a refusal by the first one has changed nothing. The
+//! directory registers a partition after it is created, and the queue itself is deleted last. A
+//! retry therefore completes an interrupted change.
 
 use std::time::Duration;
 
@@ -29,9 +29,9 @@ use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::NamedCall;
 
-/// A wait for messages looks this often where the partitions are by now. A partition without a copy
-/// on this node may have messages this often.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A waiting receive resolves the partitions again at this interval, and tries those without a
+/// local replica.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A call that concerns all partitions of a queue.
 pub(super) trait QueueCall: NamedCall {
@@ -89,7 +89,7 @@ impl LocalPartition {
 }
 
 impl QueueService {
-    /// The number of partitions of a queue, as far as this node knows.
+    /// The number of partitions of a queue, from this node's replica of the directory.
     pub(super) fn partitions(&self, queue: &str) -> ServiceResult<u32> {
         let route = self.router().resolve_locally(NameKind::Queue, queue)?;
         Ok(route.map_or(1, |route| route.partitions))
@@ -116,8 +116,9 @@ impl QueueService {
         Ok(replies)
     }
 
-    /// A page of what all partitions hold, one after another. Its cursor is that of a partition,
-    /// behind the partition's number. `ask`: sets the cursor and the limit of a call.
+    /// A page of what all partitions hold, one after another. Its cursor is the number of a
+    /// partition, followed by that partition's cursor. `ask`: sets the cursor and the limit of a
+    /// call.
     ///
     /// Refuses: `BadPage`.
     pub(super) async fn pages<C: QueueCall, T>(
@@ -235,7 +236,7 @@ impl QueueService {
         self.at_leader(call).await.map(drop)
     }
 
-    /// Deletes the partitions behind the first. One that is gone already is no failure.
+    /// Deletes all partitions but the first. Missing ones are ignored.
     pub(super) async fn delete_partitions(
         &self,
         queue: &str,
@@ -253,8 +254,8 @@ impl QueueService {
         Ok(())
     }
 
-    /// Makes the directory forget partitions of a former queue of this name, whose deletion was
-    /// interrupted.
+    /// Removes from the directory the partitions that an interrupted deletion of this name has
+    /// left.
     pub(super) async fn forget_leftover_partitions(&self, queue: &str) -> ServiceResult<()> {
         if self.partitions(queue)? == 1 {
             return Ok(());
@@ -275,8 +276,8 @@ impl QueueService {
         Ok(FindReadyReply { part: self.ready_partition(&call.queue, call.first, until).await? })
     }
 
-    /// A partition that may have messages, as far as the copies on this node know, from `first` on.
-    /// Waits for one; `None`: there was none until then.
+    /// A partition that may have messages, according to the local replicas, starting at `first`.
+    /// Waits for one; `None`: the wait has ended.
     pub(super) async fn ready_partition(
         &self,
         queue: &str,
@@ -285,7 +286,7 @@ impl QueueService {
     ) -> ServiceResult<Option<u32>> {
         loop {
             let (mut local, remote) = self.local_partitions(queue, first).await?;
-            let slice = until.min(Instant::now() + LOOK_EVERY);
+            let slice = until.min(Instant::now() + POLL_INTERVAL);
             if let Some(partition) = wait_for_messages(&mut local, slice).await {
                 return Ok(Some(partition));
             }
@@ -349,7 +350,7 @@ pub(super) fn in_turn(partitions: u32, first: u32) -> impl Iterator<Item = u32> 
 /// The first partition that has messages.
 async fn wait_for_messages(local: &mut [LocalPartition], until: Instant) -> Option<u32> {
     loop {
-        // Whatever is applied from here on ends the wait below.
+        // Any entry that is applied from now on ends the wait below.
         local.iter_mut().for_each(|copy| copy.applied.mark_unchanged());
         if let Some(ready) = local.iter().find(|copy| copy.has_messages()) {
             return Some(ready.partition);
@@ -371,7 +372,7 @@ async fn wait_for_messages(local: &mut [LocalPartition], until: Instant) -> Opti
     }
 }
 
-/// The reply about a queue, of the replies about its partitions.
+/// Merges the replies of the partitions into one for the queue.
 pub(super) fn merge_queue(mut partitions: Vec<GetQueueReply>) -> GetQueueReply {
     if partitions.len() < 2 {
         return partitions.pop().unwrap_or_default();
@@ -425,7 +426,7 @@ fn add_counters(one: QueueCounters, other: QueueCounters) -> QueueCounters {
     }
 }
 
-/// The redrive of a queue, of those of its partitions.
+/// Merges the redrives of the partitions into one for the queue.
 pub(super) fn merge_redrive(partitions: Vec<GetRedriveReply>) -> GetRedriveReply {
     let add = |one: GetRedriveReply, other: GetRedriveReply| {
         if one.none || other.none {
@@ -446,7 +447,7 @@ pub(super) fn merge_redrive(partitions: Vec<GetRedriveReply>) -> GetRedriveReply
     partitions.into_iter().reduce(add).unwrap_or_default()
 }
 
-/// What became of half messages: only the partition that holds one knows it.
+/// Merges the results for half messages, taking each from the partition that holds it.
 pub(super) fn merge_half_results(partitions: Vec<ConfirmHalfReply>) -> ConfirmHalfReply {
     let unknown = u32::from(Refusal::HalfUnknown.number());
     let merge = |mut known: ConfirmHalfReply, other: ConfirmHalfReply| {

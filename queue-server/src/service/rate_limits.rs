@@ -1,9 +1,9 @@
 //! How many calls one key pair may make in a second at this node, over all protocols.
 //!
-//! Each call moves the pair's mark forward by a second divided by the rate. A call whose mark would
-//! be more than a second ahead of the clock is refused and moves nothing. So a call on a stream
-//! costs a look at the clock and one atomic operation; the lock is taken once for each stream or
-//! single call.
+//! This is the generic cell rate algorithm (GCRA). Each call advances the key pair's theoretical
+//! arrival time, its mark, by a second divided by the rate. A call that would move it more than a
+//! second ahead of the clock is refused. A call on a stream costs one clock read and one atomic
+//! operation; the lock is taken once for each stream or single call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use queue_core::limits::KEY_PAIRS_MAX;
 
-/// How far a mark may be ahead: after a pause the calls of a second may come at once.
+/// The burst: after a pause, the calls of one second may come at once.
 const AHEAD_NS_MAX: u64 = 1_000_000_000;
 
 /// The marks of all key pairs.
@@ -64,7 +64,7 @@ impl RateLimits {
 }
 
 impl RateLimit {
-    /// Counts a call. Errors: it is one too many; the time until the next one may come.
+    /// Counts a call. Errors: the rate is exceeded; the time until the next call is allowed.
     pub(super) fn take(&self) -> Result<(), Duration> {
         self.0.as_ref().map_or(Ok(()), |mark| mark.take(Instant::now()))
     }

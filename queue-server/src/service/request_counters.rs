@@ -1,15 +1,6 @@
-//! Counters of the requests to this node by queue and topic, since its start. The state machine
-//! does not know them, because a receive that would find nothing is not proposed.
-//!
-//! | counted | CMQ's monitoring calls it |
-//! |---|---|
-//! | `Send`, `SendBatch` | SendMsgReqCount (messages: SendMsgNum, `sent` of the queue's totals) |
-//! | `Receive`, `ReceiveBatch` | RecvMsgReqCount |
-//! | `ReceiveNull`, `ReceiveBatchNull` | RecvNullMsgNum, BatchRecvNullMsgNum |
-//! | `Delete` | DelMsgReqCount (messages: DelMsgNum, `acked` of the queue's totals) |
-//! | `Publish`, `PublishBatch` | CountOfMsgPublished, CountOfMsgBatchPublished |
-//! | `PublishBytes` | PublishSize |
-//! | `Notify`, `NotifyDone` | NumOfNotify, NumOfSuccNotify |
+//! Counters of the requests to this node by queue and topic, since its start. They are not in the
+//! state machine, because a receive that would find nothing is not proposed. `docs/metrics.md` has
+//! their names in CMQ's monitoring.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +15,8 @@ pub(crate) enum CountedRequest {
     SendBatch,
     Receive,
     ReceiveBatch,
-    ReceiveNull,
-    ReceiveBatchNull,
+    EmptyReceive,
+    EmptyReceiveBatch,
     Delete,
     Publish,
     PublishBatch,
@@ -41,8 +32,8 @@ impl CountedRequest {
         (Self::SendBatch, "queue_send_batch_requests", "Sends of several messages"),
         (Self::Receive, "queue_receive_requests", "Receives for one message"),
         (Self::ReceiveBatch, "queue_receive_batch_requests", "Receives for several messages"),
-        (Self::ReceiveNull, "queue_receives_empty", "Receives for one message that found none"),
-        (Self::ReceiveBatchNull, "queue_batch_receives_empty", "Batch receives that found none"),
+        (Self::EmptyReceive, "queue_receives_empty", "Receives for one message that found none"),
+        (Self::EmptyReceiveBatch, "queue_batch_receives_empty", "Batch receives that found none"),
         (Self::Delete, "queue_delete_requests", "Acknowledgement requests"),
         (Self::Publish, "topic_publish_requests", "Publishes of one message"),
         (Self::PublishBatch, "topic_publish_batch_requests", "Publishes of several messages"),
@@ -63,7 +54,7 @@ impl CountedRequest {
 
     /// Such a receive that found none.
     pub(crate) const fn receive_null(messages_max: usize) -> Self {
-        if messages_max == 1 { Self::ReceiveNull } else { Self::ReceiveBatchNull }
+        if messages_max == 1 { Self::EmptyReceive } else { Self::EmptyReceiveBatch }
     }
 
     /// A publish of so many messages.
@@ -146,7 +137,7 @@ mod tests {
         );
         assert_eq!(
             (CountedRequest::receive_null(1), CountedRequest::receive_null(2)),
-            (CountedRequest::ReceiveNull, CountedRequest::ReceiveBatchNull)
+            (CountedRequest::EmptyReceive, CountedRequest::EmptyReceiveBatch)
         );
         assert_eq!(
             (CountedRequest::publish(1), CountedRequest::publish(9)),

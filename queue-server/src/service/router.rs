@@ -1,7 +1,7 @@
 //! The router: which group a queue or topic is in, and into how many partitions a queue is divided.
 //!
-//! Every node has a copy of the directory, so this costs one look at it. The copy learns of a move
-//! between groups last; the group that the queue has left says where it went.
+//! Every node has a copy of the directory, so routing is a local lookup. The directory is updated
+//! last when a queue moves; until then the old group redirects to the new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::node::Node;
 
 /// Time for a read of the directory that is up to date, or for a change of it.
 const DIRECTORY_MAX: Duration = Duration::from_secs(3);
-/// Moves that are followed at once.
+/// Redirects that one lookup follows.
 const MOVES_FOLLOWED_MAX: usize = 8;
 
 /// Where the calls about a queue or topic go.
@@ -42,7 +42,7 @@ impl Router {
         &self.0
     }
 
-    /// Refuses: `QueueNotFound`; that is certain.
+    /// Refuses: `QueueNotFound`, after a linearizable read.
     pub(super) async fn resolve(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         match self.resolve_locally(kind, name)? {
             Some(route) => Ok(route),
@@ -50,7 +50,7 @@ impl Router {
         }
     }
 
-    /// As far as this node's copy of the directory knows.
+    /// From this node's replica of the directory, which may be stale.
     pub(super) fn resolve_locally(
         &self,
         kind: NameKind,
@@ -61,7 +61,7 @@ impl Router {
         found.map(|found| self.route(kind, name, found)).transpose()
     }
 
-    /// As [`Self::resolve`], with all that was acknowledged before.
+    /// As [`Self::resolve`], with a linearizable read.
     pub(super) async fn resolve_fresh(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         let directory = self.directory()?;
         let found =
@@ -101,8 +101,8 @@ impl Router {
         self.0.directory().ok_or_else(|| ServiceError::not_applied("the node is starting"))
     }
 
-    /// Gives a new queue or topic a group, or finds the one that the name has. `beside`: a queue
-    /// whose group is preferred.
+    /// Gives a new queue or topic a group, or finds the one that the name has. `beside`: prefers
+    /// the group of this queue.
     pub(super) async fn place(
         &self,
         kind: NameKind,
@@ -162,6 +162,6 @@ fn find(directory: &DirectoryMachine, kind: NameKind, name: &str) -> Option<(Que
 
 /// A reply of the directory that does not belong to the command: a bug of this release.
 pub(super) fn unexpected(reply: &DirectoryReply) -> ServiceError {
-    tracing::error!(?reply, "the directory gave a reply of another kind");
-    ServiceError::unknown("the directory gave a reply of another kind")
+    tracing::error!(?reply, "the directory returned an unexpected reply");
+    ServiceError::unknown("the directory returned an unexpected reply")
 }

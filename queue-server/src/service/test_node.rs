@@ -36,8 +36,8 @@ impl TestNode {
         let node = Arc::new(Node::new(&config, Arc::new(replica), listeners));
         node.open_groups(&config).await.expect("the groups open");
         let until = Instant::now() + Duration::from_secs(20);
-        while !node.not_ready().is_empty() {
-            assert!(Instant::now() < until, "{:?}", node.not_ready());
+        while !node.not_ready_reasons().is_empty() {
+            assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());
             sleep(Duration::from_millis(10)).await;
         }
         Self { service: QueueService::new(node), _data: data }

@@ -2,11 +2,11 @@
 //! group.
 //!
 //! Only the first waiter looks for messages, whenever an entry was applied. When it finds some that
-//! no receive under way will take, it reserves them and proposes its command, and the next one
+//! no proposed receive will take, it reserves them and proposes its command, and the next one
 //! becomes the first. So a message costs one command, however many receives wait for it, and they
 //! are served in order.
 //!
-//! Invariant: a waiter is polled while it waits, for it may be the first.
+//! Invariant: a waiter is polled while it waits, because it may be the first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::error::ServiceResult;
 
-/// Waiters look this often although nothing was applied: a leader that was cut off applies nothing.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Waiters also check at this interval, because a leader that was cut off applies nothing.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a receive would find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadyMessages {
     Count(u64),
-    /// The command has to be proposed whatever there is: it is refused, or was applied before.
+    /// The command must be proposed in any case: it will be refused, or is a repeat.
     Propose,
 }
 
@@ -55,11 +55,11 @@ struct Entry {
 
 #[derive(Default)]
 struct QueueWaiters {
-    /// Held by the first waiter. Those behind it get it in the order in which they came.
+    /// Held by the first waiter. The others get it in the order of their arrival.
     first: tokio::sync::Mutex<()>,
-    /// Messages that receives under way may take.
+    /// Messages that are reserved for proposed receives.
     reserved: AtomicU64,
-    /// Notified when a receive under way has ended.
+    /// Notified when a proposed receive has ended.
     released: Notify,
 }
 
@@ -87,8 +87,8 @@ impl Waiters {
 }
 
 impl Waiter<'_> {
-    /// Waits until there are messages, and reserves up to `count` of them. `None`: there were none
-    /// until then.
+    /// Waits until there are messages, and reserves up to `count` of them. `None`: the wait has
+    /// ended.
     pub(super) async fn reserve(
         &self,
         source: &(impl MessageSource + Sync),
@@ -96,11 +96,11 @@ impl Waiter<'_> {
         until: Instant,
     ) -> ServiceResult<Option<Reservation<'_>>> {
         let mut applied = source.applied();
-        // A receive that does not wait looks once, beside the waiters.
+        // A receive without a wait checks once and bypasses the waiters.
         let is_waiting = Instant::now() < until;
         let first = self.first(source, until).await?;
         loop {
-            // Whatever is applied from here on ends the wait below.
+            // Any entry that is applied from now on ends the wait below.
             applied.mark_unchanged();
             if let Some(reservation) = self.take(source.ready()?, count, is_waiting) {
                 return Ok(Some(reservation));
@@ -111,7 +111,7 @@ impl Waiter<'_> {
             tokio::select! {
                 Ok(()) = applied.changed() => {}
                 () = self.queue.released.notified() => {}
-                () = sleep_until(until.min(Instant::now() + LOOK_EVERY)) => {}
+                () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
             }
         }
     }
@@ -124,7 +124,7 @@ impl Waiter<'_> {
     ) -> ServiceResult<Option<MutexGuard<'_, ()>>> {
         let mut first = std::pin::pin!(self.queue.first.lock());
         while Instant::now() < until {
-            let look = until.min(Instant::now() + LOOK_EVERY);
+            let look = until.min(Instant::now() + POLL_INTERVAL);
             if let Ok(first) = timeout_at(look, first.as_mut()).await {
                 return Ok(Some(first));
             }
@@ -135,8 +135,8 @@ impl Waiter<'_> {
         Ok(None)
     }
 
-    /// Receives that wait leave to those under way what these will take. One that does not wait
-    /// proposes, and the state machine decides which is faster.
+    /// A waiting receive takes only unreserved messages. A receive without a wait is proposed
+    /// regardless, and the order in the log decides.
     fn take(&self, ready: ReadyMessages, count: u32, is_waiting: bool) -> Option<Reservation<'_>> {
         let reserved = &self.queue.reserved;
         let count = match ready {

@@ -254,7 +254,7 @@ async fn an_evening_goes_on_from_one_instant_into_clusters_of_any_size() {
 fn damage(folder: &Path) {
     let backup = Backup::open(folder).expect("it is whole");
     let largest = backup
-        .pieces()
+        .chunks()
         .into_values()
         .max_by_key(|piece| piece.bytes)
         .expect("there are pieces")

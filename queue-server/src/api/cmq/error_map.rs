@@ -39,7 +39,7 @@ pub(super) fn item_error(number: u32) -> Option<CmqError> {
 }
 
 fn refusal_error(number: u32) -> CmqError {
-    let refusal = Refusal::ALL.into_iter().find(|known| u32::from(known.number()) == number);
+    let refusal = Refusal::ALL.iter().find(|known| u32::from(known.number()) == number);
     let Some(refusal) = refusal else { return codes::REQUEST.into() };
     match refusal {
         Refusal::CountOutOfRange => codes::BATCH_SIZE.about("batch"),

@@ -40,7 +40,7 @@ impl CmqCode {
         }
     }
 
-    /// The error, with the cause behind its text.
+    /// The error, with the cause appended to its text.
     pub(crate) fn because(self, cause: &str) -> CmqError {
         CmqError {
             code: self.code,

@@ -43,9 +43,9 @@ pub(crate) const QUERY_COUNT: RangeInclusive<u64> = 1..=1_000;
 pub(crate) const TOPIC_RETENTION_S: RangeInclusive<u64> = 60..=86_400;
 /// Longest poll, seconds. A longer or a negative time is limited to the range.
 pub(crate) const POLL_S_MAX: u64 = 30;
-/// Longest delay, seconds: the limit in Tencent's Go SDK (the documentation says 3,600).
+/// Longest delay, seconds: the limit in Tencent's Go SDK (the documentation has 3,600).
 pub(crate) const DELAY_S_MAX: u64 = 6_048_000;
-/// Elements of a page. The documentation says 100 for subscriptions and 50 for the rest; the sample
+/// Elements of a page. The documentation has 100 for subscriptions and 50 for the rest; the sample
 /// of the Java TCP SDK requests 100 queues.
 pub(crate) const PAGE: RangeInclusive<u64> = 0..=100;
 /// Elements of a page by default.

@@ -32,7 +32,7 @@ const FINISH_MAX: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub(crate) struct Cmq {
     pub(crate) service: QueueService,
-    /// Addresses of the TCP protocol for clients that ask for a queue's route.
+    /// Addresses of the TCP protocol that are advertised to clients.
     pub(crate) tcp_addresses: Vec<String>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Poll {
     pub(crate) lease_s: Option<u32>,
 }
 
-/// A half message about which its producer is asked.
+/// A half message with a transaction check that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransactionQuery {
     pub(crate) queue: String,
@@ -229,8 +229,7 @@ impl Cmq {
         Ok(results)
     }
 
-    /// Half messages in these queues about which their producer is to be asked. Waits a while for
-    /// the first ones.
+    /// The due transaction checks of these queues. Waits a while for the first ones.
     pub(crate) async fn transaction_queries(
         &self,
         caller: &Caller,
@@ -254,8 +253,8 @@ impl Cmq {
                         found.extend(reply.messages.iter().map(query));
                     }
                     Ok(Err(error)) if is_not_transactional(&error) => {}
-                    // A half message that was returned by the service counts as asked about, so it
-                    // must reach the client although another queue fails.
+                    // The service has already counted these checks, so they must reach the client
+                    // even if another queue fails.
                     Ok(Err(error)) => failed = Some(error_of(&error, NameKind::Queue)),
                     Err(_) => failed = Some(codes::UNKNOWN.into()),
                 }

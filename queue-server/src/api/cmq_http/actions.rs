@@ -1,7 +1,6 @@
 //! The actions: names, permissions, and the methods that run them.
 //!
-//! Names are matched whatever the case of their letters: a Java SDK sends
-//! `ClearSUbscriptionFIlterTags`.
+//! Names are case-insensitive: a Java SDK sends `ClearSUbscriptionFIlterTags`.
 
 use queue_core::{NameKind, Right};
 

@@ -1,5 +1,5 @@
-//! The parameters of a request, percent-decoded, from the query and from the body, whatever the
-//! method and the Content-Type are. Tencent's Python SDK repeats a GET on a new connection with its
+//! The parameters of a request, percent-decoded, from the query and from the body, regardless of
+//! the method and the Content-Type. Tencent's Python SDK repeats a GET on a new connection with its
 //! parameters in the body.
 
 use std::borrow::Cow;

@@ -29,7 +29,7 @@ impl ActionCall<'_> {
 
     async fn send(&self, queue: &str, bodies: &[&str]) -> CmqResult<Vec<u64>> {
         let is_half = self.params.flag("transaction")?.unwrap_or(false);
-        // The queue's attributes say when half messages are checked.
+        // The queue's policy schedules the transaction checks.
         self.params.small("firstQueryInterval", &QUERY_INTERVAL_S)?;
         let bodies = checked_bodies(bodies)?;
         let delay = u64::try_from(self.params.signed("delaySeconds")?.unwrap_or(0));
@@ -53,7 +53,7 @@ impl ActionCall<'_> {
         Ok(answers::messages(&received))
     }
 
-    /// A wait out of range is limited to it: a Java SDK sends 30,000 for "for ever".
+    /// A wait out of range is clamped: a Java SDK sends 30,000 for "for ever".
     fn poll(&self, count: usize) -> CmqResult<Poll> {
         let queue = self.params.required("queueName")?.to_owned();
         let limited = |wait: i64| u64::try_from(wait).unwrap_or(0).min(POLL_S_MAX);

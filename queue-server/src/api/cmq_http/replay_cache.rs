@@ -1,6 +1,6 @@
 //! Signed requests and their responses, kept as long as their signatures are valid.
 //!
-//! Anybody who records a request can send it again, and Tencent's Python SDK does so when it loses
+//! An eavesdropper can replay a request, and Tencent's Python SDK resends one when it loses
 //! its connection. Both get the response to the first request, which is applied once. The responses
 //! have a limit in bytes: the oldest are dropped first. Their signatures stay, and a repeat is
 //! refused.
@@ -69,7 +69,7 @@ enum CachedResponse {
     Dropped,
 }
 
-/// What the cache knows about a request.
+/// The state of a request in the cache.
 pub(super) enum Replay {
     /// It is new.
     First(PendingRequest),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_repeat_gets_the_former_answer_for_as_long_as_the_signature_is_good() {
+    async fn a_repeat_gets_the_first_response_while_the_signature_is_valid() {
         let replay_cache = Arc::new(ReplayCache::default());
         let run = first(&replay_cache, "a", 1);
         assert!(matches!(begin(&replay_cache, "a", 1, NOW), Replay::Again(_)));
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_answers_go_and_their_signatures_stay() {
+    async fn the_oldest_responses_are_evicted_and_their_signatures_kept() {
         let replay_cache = Arc::new(ReplayCache::default());
         for number in 0..3 {
             first(&replay_cache, "a", number).end(&Bytes::from(vec![b'x'; ANSWER_BYTES_MAX / 2]));

@@ -135,8 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_sorted_as_sent_then_underscores_become_dots_and_a_value_with_at_may_be_left_out_of_a_post()
-     {
+    fn the_signed_text_follows_the_quirks_of_the_sdks() {
         let post = "POST127.0.0.1:8080/?Action=S&a.b=1&m.1=x&m.10=y&m.2=z";
         let full = "POST127.0.0.1:8080/?Action=S&body=@home";
         let cut = "POST127.0.0.1:8080/?Action=S";

@@ -1,6 +1,6 @@
 //! Actions on topics and subscriptions.
 //!
-//! Source: CMQ documentation 406/7405 to 7418; what SDKs send against it is in
+//! Source: CMQ documentation 406/7405 to 7418; the deviations of the SDKs are in
 //! `docs/decisions/cmq-protocol.md`.
 
 use proto::queue::v1::subscription::Endpoint;
@@ -238,7 +238,7 @@ fn subscription(params: &Params<'_>) -> CmqResult<Subscription> {
     };
     let format = match params.text("notifyContentFormat") {
         None => ContentFormat::Unspecified,
-        // For queues, too: the pages refuse it (10640), yet a Java SDK always sends it.
+        // For queues, too: the documentation forbids it (10640), yet a Java SDK always sends it.
         Some("JSON") => ContentFormat::Json,
         Some("SIMPLIFIED") => ContentFormat::Simplified,
         Some(_) => return Err(codes::CONTENT_FORMAT.into()),

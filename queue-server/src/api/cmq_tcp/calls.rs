@@ -217,7 +217,7 @@ impl ClientCalls {
     }
 }
 
-/// The body that belongs to the command is not there.
+/// The error for an envelope without the body of its command.
 fn missing() -> CmqError {
     codes::REQUEST.into()
 }
@@ -228,7 +228,7 @@ fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
         .ok_or(codes::DELAY.into())
 }
 
-/// When half messages are checked is the queue's rule, whatever the interval is.
+/// The value of the interval is ignored: the queue's policy schedules the checks.
 fn is_half(is_transaction: Option<i32>, first_query_s: Option<i32>) -> CmqResult<bool> {
     let is_half = is_transaction == Some(1);
     let is_valid = !is_half || first_query_s.unwrap_or(0) >= 0;

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::calls::{ClientCalls, failed, reply_to};
-use super::frame::{self, ENVELOPE_BYTES_MAX, STRANGER_BYTES_MAX};
+use super::frame::{self, ENVELOPE_BYTES_MAX, LOGIN_BYTES_MAX};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
@@ -35,7 +35,7 @@ const CALLS_MAX: usize = 256;
 const CALL_BYTES_MAX: usize = 8 * ENVELOPE_BYTES_MAX;
 /// Responses that wait for a client that does not read.
 const ANSWERS_WAITING_MAX: usize = 8;
-/// Queues of half messages about which one connection is asked.
+/// Queues for which one connection receives transaction checks.
 const HALF_QUEUES_MAX: usize = 64;
 /// Time for a login.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ struct FinishedCall {
     half_queue: Option<String>,
 }
 
-type UnderWay = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
+type InFlight = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
 
 struct Connection {
     cmq: Cmq,
@@ -63,7 +63,7 @@ struct Connection {
     limit: Arc<AtomicUsize>,
     answers: mpsc::Sender<QueuedResponse>,
     unread: Budget,
-    under_way: UnderWay,
+    in_flight: InFlight,
     bytes_under_way: usize,
     half_queues: BTreeSet<String>,
 }
@@ -76,7 +76,7 @@ where
     let (reader, writer) = tokio::io::split(stream);
     let (answers, waiting) = mpsc::channel(ANSWERS_WAITING_MAX);
     let (requests, mut incoming) = mpsc::channel(1);
-    let limit = Arc::new(AtomicUsize::new(STRANGER_BYTES_MAX));
+    let limit = Arc::new(AtomicUsize::new(LOGIN_BYTES_MAX));
     let reading = tokio::spawn(read(reader, Arc::clone(&limit), requests));
     let writing = tokio::spawn(write(writer, waiting));
     let (connected, client) = Connected::new();
@@ -88,7 +88,7 @@ where
         limit,
         answers,
         unread,
-        under_way: FuturesUnordered::new(),
+        in_flight: FuturesUnordered::new(),
         bytes_under_way: 0,
         half_queues: BTreeSet::new(),
     };
@@ -118,7 +118,7 @@ impl Connection {
         let mut queries = self.transaction_queries();
         loop {
             let has_room =
-                self.under_way.len() < CALLS_MAX && self.bytes_under_way < CALL_BYTES_MAX;
+                self.in_flight.len() < CALLS_MAX && self.bytes_under_way < CALL_BYTES_MAX;
             let far = Instant::now() + IDLE_MAX;
             let until = if self.calls.is_some() { far } else { login_by };
             // Requests before the login do not extend the time for it.
@@ -127,7 +127,7 @@ impl Connection {
             }
             tokio::select! {
                 biased;
-                Some(answered) = self.under_way.next(), if !self.under_way.is_empty() => {
+                Some(answered) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     if self.settle(answered).await? {
                         queries = self.transaction_queries();
                     }
@@ -149,7 +149,7 @@ impl Connection {
         // This ends the polls. Other calls run to their end.
         drop(connected);
         let drained = timeout(ANSWER_MAX, async {
-            while let Some(answered) = self.under_way.next().await {
+            while let Some(answered) = self.in_flight.next().await {
                 self.settle(answered).await?;
             }
             Ok(())
@@ -157,24 +157,22 @@ impl Connection {
         drained.await.unwrap_or(Ok(()))
     }
 
-    async fn say(&mut self, envelope: &Envelope) -> Result<(), Disconnected> {
+    async fn respond(&mut self, envelope: &Envelope) -> Result<(), Disconnected> {
         let Some(frame) = frame::write(envelope) else { return Err(Disconnected) };
         let Some(holding) = self.unread.hold(frame.len()) else {
-            tracing::debug!(
-                "too many answers wait for clients that do not read: a connection to the TCP address ends"
-            );
+            tracing::debug!("closing a CMQ TCP connection: too many responses are unread");
             return Err(Disconnected);
         };
         self.answers.send((frame, holding)).await.map_err(|_| Disconnected)
     }
 
-    /// Returns `true` for the first queue with half messages. A check that is running goes on when
-    /// other queues are added, because the half messages that it takes count as asked about. The
-    /// next check includes them.
+    /// Returns `true` for the first queue with half messages. A check that is running continues
+    /// when other queues are added, because cancelling it would lose checks that were already
+    /// counted. The next check includes them.
     async fn settle(&mut self, answered: FinishedCall) -> Result<bool, Disconnected> {
         self.bytes_under_way = self.bytes_under_way.saturating_sub(answered.bytes);
         if let Some(envelope) = &answered.envelope {
-            self.say(envelope).await?;
+            self.respond(envelope).await?;
         }
         let half_queue = answered.half_queue.filter(|_| self.half_queues.len() < HALF_QUEUES_MAX);
         let is_first = self.half_queues.is_empty() && half_queue.is_some();
@@ -185,13 +183,16 @@ impl Connection {
     /// As [`Self::settle`], for calls that end at once.
     async fn begin(&mut self, request: Envelope) -> Result<bool, Disconnected> {
         match (request.cmd, self.calls.clone()) {
-            (cmd::HEARTBEAT, _) => self.say(&reply_to(&request)).await,
+            (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request)).await,
             (cmd::AUTH, Some(_)) => {
-                self.say(&Envelope { result: Some(result::LOGGED_IN_BEFORE), ..reply_to(&request) })
-                    .await
+                self.respond(&Envelope {
+                    result: Some(result::LOGGED_IN_BEFORE),
+                    ..reply_to(&request)
+                })
+                .await
             }
             (cmd::AUTH, None) => self.log_in(request).await,
-            (_, None) => self.say(&failed(&request, &codes::NOT_LOGGED_IN.into())).await,
+            (_, None) => self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into())).await,
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
                 self.bytes_under_way += bytes;
@@ -199,7 +200,7 @@ impl Connection {
                 // The first poll proposes the command, in the order of the connection.
                 match (&mut call).now_or_never() {
                     Some(answered) => return self.settle(answered).await,
-                    None => self.under_way.push(call),
+                    None => self.in_flight.push(call),
                 }
                 Ok(())
             }
@@ -209,20 +210,20 @@ impl Connection {
 
     async fn log_in(&mut self, mut request: Envelope) -> Result<(), Disconnected> {
         let Some(auth) = request.auth.take() else {
-            return self.say(&failed(&request, &codes::REQUEST.into())).await;
+            return self.respond(&failed(&request, &codes::REQUEST.into())).await;
         };
         match log_in(&auth, &self.keys) {
             Ok(caller) => {
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
                 self.calls = Some(ClientCalls { cmq, caller, client });
                 self.limit.store(ENVELOPE_BYTES_MAX, Ordering::Relaxed);
-                self.say(&reply_to(&request)).await
+                self.respond(&reply_to(&request)).await
             }
-            Err(error) => self.say(&failed(&request, &error)).await,
+            Err(error) => self.respond(&failed(&request, &error)).await,
         }
     }
 
-    /// Waits for half messages about which the producer on this connection is to be asked.
+    /// Waits for transaction checks for the producer on this connection.
     fn transaction_queries(&self) -> BoxFuture<'static, Vec<TransactionQuery>> {
         let queues: Vec<String> = self.half_queues.iter().cloned().collect();
         let Some(ClientCalls { cmq, caller, .. }) =
@@ -243,7 +244,8 @@ impl Connection {
         for TransactionQuery { queue, id } in list {
             let query = Query { queue_name: queue, msg_id: id };
             let (seqno, cmd) = (0, cmd::QUERY);
-            self.say(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() }).await?;
+            self.respond(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() })
+                .await?;
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ pub(super) const HEAD_BYTES: usize = 6;
 /// Bytes of an envelope from a client that has logged in.
 pub(super) const ENVELOPE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 /// Bytes of an envelope before the login.
-pub(super) const STRANGER_BYTES_MAX: usize = 4_096;
+pub(super) const LOGIN_BYTES_MAX: usize = 4_096;
 /// Time for a frame from its first byte on.
 const FRAME_MAX: Duration = Duration::from_secs(10);
 

@@ -11,13 +11,18 @@ use crate::api::limits::{ROOM, TCP_ANSWER_BYTES_MAX};
 use crate::service::KeyRing;
 
 /// Runs until the process ends.
-pub(crate) async fn serve_tcp(listener: TcpListener, door: Acceptor, cmq: Cmq, keys: Arc<KeyRing>) {
+pub(crate) async fn serve_tcp(
+    listener: TcpListener,
+    acceptor: Acceptor,
+    cmq: Cmq,
+    keys: Arc<KeyRing>,
+) {
     let (gate, unread) = (ConnectionLimiter::new("tcp", &ROOM), Budget::new(TCP_ANSWER_BYTES_MAX));
     while let Some((stream, place)) = gate.next(&listener).await {
-        let (door, cmq, keys, unread) =
-            (door.clone(), cmq.clone(), Arc::clone(&keys), unread.clone());
+        let (acceptor, cmq, keys, unread) =
+            (acceptor.clone(), cmq.clone(), Arc::clone(&keys), unread.clone());
         tokio::spawn(async move {
-            if let Some(stream) = door.open(stream).await {
+            if let Some(stream) = acceptor.open(stream).await {
                 serve(stream, cmq, keys, unread).await;
             }
             drop(place);

@@ -107,20 +107,20 @@ impl Client {
         self
     }
 
-    async fn say(&mut self, envelope: &Envelope) {
+    async fn send_request(&mut self, envelope: &Envelope) {
         let frame = frame::write(envelope).expect("it is small");
         self.stream.write_all(&frame).await.expect("the server reads");
     }
 
-    async fn hear(&mut self) -> Envelope {
+    async fn read_response(&mut self) -> Envelope {
         let limit = AtomicUsize::new(1 << 20);
         let read = frame::read(&mut self.stream, &limit, Duration::from_secs(10)).await;
         read.expect("the server answers").expect("the connection is open")
     }
 
     async fn call(&mut self, envelope: &Envelope) -> Envelope {
-        self.say(envelope).await;
-        self.hear().await
+        self.send_request(envelope).await;
+        self.read_response().await
     }
 
     /// Whether the server closes the connection without sending anything.
@@ -139,7 +139,8 @@ async fn the_vectors_of_the_java_sdk_are_understood() {
     for hex in [AUTH_FRAME, SEND_FRAME, HEARTBEAT_FRAME] {
         client.stream.write_all(&bytes(hex)).await.expect("the server reads");
     }
-    let mut answers = [client.hear().await, client.hear().await, client.hear().await];
+    let mut answers =
+        [client.read_response().await, client.read_response().await, client.read_response().await];
     answers.sort_by_key(|answer| answer.seqno);
     let heads = answers.clone().map(|answer| (answer.seqno, answer.cmd, answer.result));
     assert_eq!(heads, [(1, 1020, Some(0)), (2, 1021, Some(0)), (3, 1040, Some(0))]);
@@ -227,7 +228,7 @@ async fn every_command_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_and_failed_deletes_come_back_whole() {
+async fn responses_contain_all_fields_of_messages_and_failed_deletes() {
     let node = node().await;
     let mut client = Client::logged_in(&node).await;
     let id = client.call(&send("q", false)).await.msgids[0];
@@ -243,21 +244,21 @@ async fn messages_and_failed_deletes_come_back_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_poll_holds_up_no_other_call_and_ends_with_its_connection() {
+async fn a_poll_delays_no_other_call_and_ends_with_its_connection() {
     let node = node().await;
     let mut client = Client::logged_in(&node).await;
     let pull =
         Pull { queue_name: "q".to_owned(), poll_wait_seconds: Some(30), visible_timeout: None };
-    client.say(&Envelope { pull: Some(pull), ..request(2, cmd::PULL) }).await;
+    client.send_request(&Envelope { pull: Some(pull), ..request(2, cmd::PULL) }).await;
     assert_eq!(client.call(&send("q1", false)).await.cmd, cmd::SEND);
     client.stream.shutdown().await.expect("it is open");
-    let answer = client.hear().await;
+    let answer = client.read_response().await;
     assert_eq!((answer.cmd, answer.result), (cmd::PULL, Some(10_200)));
     assert!(client.is_closed().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_are_not_served_and_permissions_are_kept() {
+async fn calls_need_a_login_and_a_permission() {
     let node = node().await;
     let mut client = Client::new(&node);
     assert_eq!(client.call(&send("q1", false)).await.result, Some(306));
@@ -276,12 +277,12 @@ async fn strangers_are_not_served_and_permissions_are_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_frame_or_too_large_ends_the_connection() {
+async fn an_invalid_or_oversized_frame_closes_the_connection() {
     let node = node().await;
     let table = [
         ("a byte that is not zero", "010018000000"),
         ("a length below the head's", "000005000000"),
-        ("a stranger's large frame", "000000ffff00"),
+        ("a large frame before the login", "000000ffff00"),
         ("no envelope", "00000800000000ff"),
     ];
     for (what, hex) in table {
@@ -295,11 +296,11 @@ async fn what_is_no_frame_or_too_large_ends_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_producer_of_half_messages_is_asked_about_them_and_answers_one_way() {
+async fn a_producer_receives_transaction_checks_and_confirms_one_way() {
     let node = node().await;
     let mut client = Client::logged_in(&node).await;
     let id = client.call(&send("half", true)).await.msgids[0];
-    let query = client.hear().await;
+    let query = client.read_response().await;
     let (queue_name, msg_id) = ("half".to_owned(), id);
     assert_eq!(
         (query.cmd, query.query),
@@ -308,7 +309,7 @@ async fn a_producer_of_half_messages_is_asked_about_them_and_answers_one_way() {
     let confirm = Confirm { queue_name, item: vec![ConfirmItem { msg_id, state: 1 }] };
     let one_way =
         Envelope { confirm: Some(confirm), is_oneway: Some(1), ..request(3, cmd::CONFIRM) };
-    client.say(&one_way).await;
+    client.send_request(&one_way).await;
     let pull =
         Pull { queue_name: "half".to_owned(), poll_wait_seconds: Some(9), visible_timeout: None };
     let answer = client.call(&Envelope { pull: Some(pull), ..request(4, cmd::PULL) }).await;
@@ -317,7 +318,7 @@ async fn a_producer_of_half_messages_is_asked_about_them_and_answers_one_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_that_nobody_reads_are_bounded_and_whoever_reads_them_gives_their_room_back() {
+async fn unread_responses_are_bounded_and_reading_frees_their_memory() {
     const ROOM: usize = 60;
     let node = node().await;
     let mut deaf = Client::with(&node, Budget::new(ROOM)).log_in().await;
@@ -330,11 +331,7 @@ async fn answers_that_nobody_reads_are_bounded_and_whoever_reads_them_gives_thei
         .expect("who never reads is closed");
     let until = tokio::time::Instant::now() + Duration::from_secs(30);
     while deaf.unread.held() > 0 {
-        assert!(
-            tokio::time::Instant::now() < until,
-            "{} bytes are held for nobody",
-            deaf.unread.held()
-        );
+        assert!(tokio::time::Instant::now() < until, "{} bytes have leaked", deaf.unread.held());
         tokio::task::yield_now().await;
     }
     let mut reader = Client::with(&node, Budget::new(ROOM)).log_in().await;

@@ -1,7 +1,7 @@
 //! Authenticates gRPC calls by their headers, before their bodies are read, and limits what a call
 //! may hold in memory.
 //!
-//! What a call is about stands in its body, so the service checks the permission later.
+//! The name of the queue is in the body, so the service checks the permission later.
 
 use std::sync::Arc;
 
@@ -25,13 +25,14 @@ use crate::api::limits::{
 use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResult};
 
 /// Services that need no key pair. They show nothing of queues, keys or nodes.
-const OPEN: [&str; 2] = ["/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/"];
+const PUBLIC_SERVICES: [&str; 2] =
+    ["/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/"];
 /// Calls without a time limit.
 const STREAMS: [&str; 2] = ["/tercet.queue.v1.Queue/Consume", "/tercet.queue.v1.Queue/Exchange"];
 /// A peek reads many bodies and changes nothing: it is refused before it starts if there is no room
 /// for its response.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
-/// That room: the bodies as they were read, and as they are encoded.
+/// The memory for a peek: its bodies once as read and once encoded.
 const PEEK_BYTES: usize = 2 * WIRE_BYTES_MAX;
 
 pub(crate) struct CallAuthentication {
@@ -39,7 +40,7 @@ pub(crate) struct CallAuthentication {
     is_keyless: bool,
     /// Bodies of calls with a key pair.
     bodies: SharedBudget,
-    /// Bodies of calls to [`OPEN`] services.
+    /// Bodies of calls to [`PUBLIC_SERVICES`] services.
     open_bodies: SharedBudget,
     responses: Budget,
 }
@@ -91,7 +92,7 @@ impl CallAuthentication {
         );
         let response =
             tokio::time::timeout(GRPC_CALL_MAX, next.run(request).instrument(span)).await;
-        // From here on the response counts with its own size.
+        // From here on the actual size of the response counts.
         drop(room);
         match response {
             Ok(response) => response_buffer::limit(response, &self.responses).await,
@@ -103,7 +104,7 @@ impl CallAuthentication {
     }
 }
 
-/// Who made a call.
+/// The authenticated caller of a request.
 pub(super) fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     Ok(caller.ok_or_else(|| ServiceError::from(ServiceRefusal::KeyNeeded))?)
@@ -129,7 +130,7 @@ pub(super) async fn authenticate(
     next: Next,
 ) -> Response {
     let connection = request.extensions().get::<PeerInfo>();
-    if OPEN.iter().any(|service| request.uri().path().starts_with(service)) {
+    if PUBLIC_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
         let address = connection.and_then(|connection| connection.address);
         let budget = authentication.open_bodies.of_address(address.map(|address| address.ip()));
         return next.run(limited(request, budget)).await;

@@ -22,18 +22,18 @@ use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceRefusal, ServiceResult, Undelivered,
 };
 
-/// Credits that may be open on one stream.
+/// Unused credits on one stream.
 const CREDITS_MAX: u32 = 10_000;
 /// How long one receive waits: the key pair is checked this often.
 const RECEIVE_MS: u32 = 1_000;
 /// Replies that wait for a client that does not read.
 const REPLIES_WAITING_MAX: usize = 2;
-/// Pause while there is no room for the messages because other responses wait; twice as long each
+/// The first and the longest pause while the budget for responses is exhausted. It doubles each
 /// time.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
 const ROOM_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// What the first request chose, and the credits that are open.
+/// The settings from the first request, and the unused credits.
 struct ConsumeStream {
     service: QueueService,
     caller: Caller,
@@ -42,8 +42,8 @@ struct ConsumeStream {
     credits: u32,
 }
 
-/// Opens the stream. Errors: the first request is missing, or grants too much, or this node does
-/// not lead the queue's group.
+/// Opens the stream. Errors: the first request is missing, or grants too many credits, or this node
+/// does not lead the queue's group.
 pub(super) async fn consume(
     service: QueueService,
     caller: Caller,
@@ -80,7 +80,7 @@ impl ConsumeStream {
         Ok(())
     }
 
-    /// Serves until the client ends its side or goes. Errors: what ended the stream.
+    /// Serves until the client closes its side or disconnects. Errors: what ended the stream.
     async fn serve(
         mut self,
         mut requests: Streaming<ConsumeRequest>,
@@ -132,7 +132,7 @@ impl ConsumeStream {
                 }
                 Err(SendFailure::Disconnected) => return Ok(()),
                 Err(SendFailure::NoRoom(messages)) => {
-                    // Other consumers may have them.
+                    // The messages return to the queue, for other consumers.
                     drop(messages);
                     tokio::time::sleep(pause).await;
                     pause = ROOM_PAUSE_MAX.min(pause * 2);

@@ -1,7 +1,8 @@
-//! Exchange: many calls on one stream, answered as they are done.
+//! Exchange: many calls on one stream, answered in the order in which they complete.
 //!
 //! One task runs the calls of a stream. They start in the order in which they came, so the sends of
-//! a producer stay in their order; a call that waits, for an fsync or a message, holds up no other.
+//! a producer stay in their order; a call that waits, for an fsync or a message, does not delay the
+//! others.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::response_buffer::{ReplySender, SendFailure, reply_stream};
 use crate::api::limits::GRPC_STREAMS_MAX;
 use crate::service::{Caller, QueueService, ServiceError};
 
-/// Calls under way on one stream. Beyond it the stream is not read until some are answered.
+/// Concurrent calls on one stream. At this limit the stream is not read until a call completes.
 const CALLS_MAX: usize = GRPC_STREAMS_MAX as usize;
 /// Replies that wait for a client that does not read.
 const REPLIES_WAITING_MAX: usize = 64;
@@ -49,22 +50,23 @@ async fn serve(
     mut requests: Streaming<ExchangeRequest>,
     mut replies: ReplySender<ExchangeReply>,
 ) {
-    // One call never ends. A set whose futures have all been polled at once wakes its own task
-    // again, on another thread, which happened with each call that was alone.
-    let mut under_way = FuturesUnordered::from_iter([pending().boxed()]);
+    // `FuturesUnordered` wakes its own task after polling all its futures in one pass, which would
+    // cost a thread switch for every single call. A future that never completes prevents that.
+    let mut in_flight = FuturesUnordered::from_iter([pending().boxed()]);
     let mut is_open = true;
-    while is_open || under_way.len() > 1 {
+    while is_open || in_flight.len() > 1 {
         tokio::select! {
             biased;
-            Some(reply) = under_way.next(), if under_way.len() > 1 => {
+            Some(reply) = in_flight.next(), if in_flight.len() > 1 => {
                 if send(&mut replies, reply).await.is_err() {
-                    // The client is gone. It repeats what is under way, with the same request ids.
+                    // The client is gone. It retries the unanswered calls with the same request
+                    // ids.
                     return;
                 }
             }
-            request = requests.next(), if is_open && under_way.len() <= CALLS_MAX => match request {
+            request = requests.next(), if is_open && in_flight.len() <= CALLS_MAX => match request {
                 Some(Ok(request)) => {
-                    let mut call = answer(Arc::clone(&client), request).boxed();
+                    let mut call = handle_call(Arc::clone(&client), request).boxed();
                     // The first poll proposes the command: here, in the order of the stream.
                     match (&mut call).now_or_never() {
                         Some(reply) => {
@@ -72,7 +74,7 @@ async fn serve(
                                 return;
                             }
                         }
-                        None => under_way.push(call),
+                        None => in_flight.push(call),
                     }
                 }
                 Some(Err(_)) | None => is_open = false,
@@ -92,7 +94,7 @@ async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) ->
     match replies.send(reply, bytes).await {
         Ok(()) => Ok(()),
         Err(SendFailure::Disconnected) => Err(()),
-        // The leases stand; the same request id brings the messages again.
+        // The leases remain; a retry under the same request id returns the messages.
         Err(SendFailure::NoRoom(reply)) => {
             let error = ServiceError::unknown("too many responses wait for their clients");
             let outcome = Some(Outcome::Failure(failure_of(&error.into())));
@@ -112,7 +114,7 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
     proto::remote_span!(Some(traceparent), "queue.call", otel.name = name, otel.kind = "server")
 }
 
-async fn answer(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
+async fn handle_call(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
     let ExchangeRequest { correlation, call, traceparent } = request;
     let span = call_span(call.as_ref(), &traceparent);
     // The client chooses its length, and a receive may wait for a long time.
@@ -136,7 +138,7 @@ async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outco
         Some(Call::Release(call)) => Outcome::Release(service.call_leader(caller, call).await?),
         None => {
             let not_applied = outcome::Outcome::NotApplied(Hint::default());
-            let text = "this release does not know the call";
+            let text = "this release does not support the call";
             return Err(outcome::with_outcome(Code::Unimplemented, text, &not_applied));
         }
     })
@@ -151,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn a_call_under_way_takes_little_memory() {
+    fn a_call_in_flight_takes_little_memory() {
         // A stream may have a thousand of them, and the allocator is slower for larger ones.
-        assert!(future_bytes(answer) <= 4096, "{} bytes", future_bytes(answer));
+        assert!(future_bytes(handle_call) <= 4096, "{} bytes", future_bytes(handle_call));
     }
 }

@@ -33,7 +33,7 @@ use crate::api::limits::{
 };
 use crate::service::QueueService;
 
-/// Serves until `stopped` is true. Errors: the server ended by itself; text.
+/// Serves until `stopped` is true. Errors: the server has failed.
 pub(crate) async fn serve_grpc(
     service: QueueService,
     authentication: CallAuthentication,

@@ -1,8 +1,7 @@
-//! Calls that wait for something, or last as long as their clients like: a connection may have a
-//! limited number of them.
+//! Limits the long polls and streams on each connection.
 //!
 //! HTTP/2 limits the calls on a connection, and further ones wait at the client. So a long call
-//! beyond the limit is refused at once, and other calls of the connection always find a place.
+//! beyond the limit is refused at once, which keeps HTTP/2 streams free for short calls.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,14 +16,14 @@ use tonic::Status;
 /// Time after which a refused call may be repeated.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The long calls under way, by connection.
+/// The number of running long calls, by connection.
 #[derive(Clone, Debug)]
 pub(super) struct LongCalls {
-    most: u32,
+    limit: u32,
     counts: Arc<Mutex<BTreeMap<SocketAddr, u32>>>,
 }
 
-/// A long call under way; it ends when this is dropped.
+/// A running long call; it ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct LongCall {
     calls: LongCalls,
@@ -32,22 +31,22 @@ pub(super) struct LongCall {
 }
 
 impl LongCalls {
-    /// At most `most` at a time on one connection.
-    pub(super) fn new(most: u32) -> Self {
-        Self { most, counts: Arc::default() }
+    /// Allows `limit` concurrent long calls on each connection.
+    pub(super) fn new(limit: u32) -> Self {
+        Self { limit, counts: Arc::default() }
     }
 
-    /// Begins one on the connection of `client`. Errors: it has too many; not applied. A call
-    /// without a connection is not counted.
+    /// Begins a long call on the connection of `client`. Errors: not applied, the connection has
+    /// too many. A call without a connection is not counted.
     pub(super) fn begin(&self, client: Option<&PeerInfo>) -> Result<LongCall, Status> {
         let connection = client.and_then(|client| client.address);
         if let Some(connection) = connection {
             let mut counts = self.counts.lock();
             let count = counts.entry(connection).or_default();
-            if *count >= self.most {
+            if *count >= self.limit {
                 let text = format!(
                     "{} receives and streams wait on this connection: open another one",
-                    self.most
+                    self.limit
                 );
                 let hint = Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() };
                 return Err(not_applied(&text, hint));
@@ -87,7 +86,7 @@ mod tests {
         assert!(first.is_ok() && second.is_ok());
         assert!(calls.begin(Some(&client(1))).is_err(), "it has two");
         let other = calls.begin(Some(&client(2)));
-        assert!(other.is_ok(), "another connection has places of its own");
+        assert!(other.is_ok(), "another connection has its own limit");
         drop(first);
         assert!(calls.begin(Some(&client(1))).is_ok(), "one has ended");
         drop((second, other));

@@ -1,5 +1,4 @@
-//! Responses that wait for clients which do not read them: together they hold a limited number of
-//! bytes, and each of them waits for a limited time.
+//! Limits unread responses: their total size, and how long each of them is kept.
 //!
 //! HTTP/2 lets a client send many requests and keep its connection alive without ever opening a
 //! window for the responses.
@@ -25,8 +24,7 @@ use tonic::Status;
 
 use crate::api::limits::{ANSWER_BYTES_COUNTED, STALL_MAX};
 
-/// Something that waits, with its part of the budget. It is taken once: by its client, or when its
-/// time is over.
+/// A buffered response with its permit. It is taken once: by its client, or by its timeout.
 struct Buffered<T>(Arc<Slot<T>>);
 
 type Slot<T> = Mutex<Option<(T, BudgetPermit)>>;
@@ -51,7 +49,7 @@ fn too_late() -> Status {
     unknown("the response was not read in time", Hint::default())
 }
 
-/// Limits the response of a call that is not a stream. A large one for which there is no room
+/// Limits the response of a call that is not a stream. If the budget is exhausted, a large response
 /// becomes `unknown`: the call may have been applied.
 pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
     let (parts, mut rest) = response.into_parts();
@@ -82,10 +80,10 @@ pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
     )
 }
 
-/// The body of a response that waits.
+/// The body of a buffered response.
 struct BufferedBody {
     first: Option<Buffered<Frame<Bytes>>>,
-    /// The part of the budget for what is being sent.
+    /// The permit for the frame that is being sent.
     held: Option<BudgetPermit>,
     rest: Body,
     end: Option<AbortHandle>,
@@ -109,7 +107,7 @@ impl hyper::body::Body for BufferedBody {
                 None => Err(axum::Error::new(too_late())),
             }));
         }
-        // A client that reads on has taken what was there.
+        // The next poll means that the previous item was sent.
         self.held = None;
         Pin::new(&mut self.rest).poll_frame(context)
     }
@@ -128,29 +126,29 @@ impl Drop for BufferedBody {
 pub(super) enum SendFailure<T> {
     /// The client is gone, or reads nothing.
     Disconnected,
-    /// Too many responses wait.
+    /// The budget for unread responses is exhausted.
     NoRoom(T),
 }
 
 /// Sends the replies of one stream.
 pub(super) struct ReplySender<T> {
     slots: mpsc::Sender<Result<Buffered<T>, Status>>,
-    /// The newest ones, to be dropped if the client reads nothing. The stream owns them.
+    /// The newest replies, to be dropped if the client reads nothing. The stream owns them.
     newest: VecDeque<Weak<Slot<T>>>,
-    most: usize,
+    capacity: usize,
     budget: Budget,
 }
 
-/// A stream in which at most `most` replies wait.
+/// A stream that buffers at most `capacity` replies.
 pub(super) fn reply_stream<T: Send + 'static>(
     budget: &Budget,
-    most: usize,
+    capacity: usize,
 ) -> (ReplySender<T>, BoxStream<'static, Result<T, Status>>) {
-    let (slots, receiver) = mpsc::channel(most);
+    let (slots, receiver) = mpsc::channel(capacity);
     let stream = futures::stream::unfold(
         (receiver, None::<BudgetPermit>),
         |(mut receiver, held)| async move {
-            // A client that reads on has taken what was there.
+            // The next poll means that the previous item was sent.
             drop(held);
             let slot: Result<Buffered<T>, Status> = receiver.recv().await?;
             Some(match slot.map(|kept| kept.take()) {
@@ -160,7 +158,10 @@ pub(super) fn reply_stream<T: Send + 'static>(
             })
         },
     );
-    (ReplySender { slots, newest: VecDeque::new(), most, budget: budget.clone() }, stream.boxed())
+    (
+        ReplySender { slots, newest: VecDeque::new(), capacity, budget: budget.clone() },
+        stream.boxed(),
+    )
 }
 
 impl<T> ReplySender<T> {
@@ -179,7 +180,7 @@ impl<T> ReplySender<T> {
         let kept = Buffered::new(reply, holding);
         self.newest.push_back(Arc::downgrade(&kept.0));
         slot.send(Ok(kept));
-        if self.newest.len() > self.most {
+        if self.newest.len() > self.capacity {
             self.newest.pop_front();
         }
         Ok(())
@@ -233,7 +234,7 @@ mod tests {
         let mut body = limit(answer(6_000), &budget).await.into_body().into_data_stream();
         sleep(STALL_MAX * 2).await;
         assert_eq!(budget.held(), 0);
-        assert!(body.next().await.is_some_and(|taken| taken.is_err()), "and the client learns it");
+        assert!(body.next().await.is_some_and(|taken| taken.is_err()), "the client gets an error");
     }
 
     #[tokio::test(start_paused = true)]
@@ -248,12 +249,12 @@ mod tests {
         assert!(replies.send(4, 1_000).await.is_ok());
         assert!(
             matches!(replies.send(5, 1_000).await, Err(SendFailure::Disconnected)),
-            "two wait, and nobody reads"
+            "two replies are unread"
         );
         assert_eq!(budget.held(), 3_000, "what waited is dropped");
         assert!(
             stream.next().await.is_some_and(|reply| reply.is_err()),
-            "and the client learns it"
+            "the client gets an error"
         );
         assert_eq!(budget.held(), 0);
     }

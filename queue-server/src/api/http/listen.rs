@@ -25,14 +25,14 @@ use crate::api::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, ROOM};
 pub(crate) struct PeerAddress(pub(crate) IpAddr);
 
 /// Runs until the process ends.
-pub(crate) async fn serve_http(listener: TcpListener, door: Acceptor, router: Router) {
+pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router: Router) {
     let gate = ConnectionLimiter::new("http", &ROOM);
     while let Some((stream, place)) = gate.next(&listener).await {
-        let (door, router) = (door.clone(), router.clone());
+        let (acceptor, router) = (acceptor.clone(), router.clone());
         tokio::spawn(async move {
             // A closed connection has no address, and will have no request.
             let peer = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
-            if let Some(stream) = door.open(stream).await {
+            if let Some(stream) = acceptor.open(stream).await {
                 serve(stream, PeerAddress(peer), router).await;
             }
             drop(place);

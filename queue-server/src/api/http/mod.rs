@@ -1,4 +1,4 @@
-//! The HTTP address: health, readiness, metrics. `cmq_http` adds CMQ's API.
+//! The HTTP address: health, readiness, metrics. The other HTTP protocols add their own routes.
 
 mod http_stream;
 mod listen;

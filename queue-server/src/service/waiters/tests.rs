@@ -162,7 +162,7 @@ async fn earlier_receives_take_what_they_want_and_leave_the_rest() {
         let (number, count) = tasks.join_next().await.expect("three are served").expect("it ends");
         taken[number] = count.expect("the queue is there");
     }
-    assert!(began.elapsed() < LOOK_EVERY);
+    assert!(began.elapsed() < POLL_INTERVAL);
     assert_eq!((taken, queue.receives()), ([1, 3, 5], 3), "the fourth would find nothing");
 }
 
@@ -187,7 +187,7 @@ async fn the_next_receive_is_served_when_the_first_is_cancelled_and_a_deletion_e
     while let Some(ended) = tasks.join_next().await {
         assert_eq!(ended.expect("it ends").1, None);
     }
-    assert!(began.elapsed() < LOOK_EVERY);
+    assert!(began.elapsed() < POLL_INTERVAL);
     assert!(!queue.has_waiters());
 }
 
@@ -238,7 +238,7 @@ async fn no_message_is_left_while_receives_come_and_go() {
             }
             let began = Instant::now();
             while received.load(Ordering::SeqCst) < sent {
-                let is_soon = began.elapsed() < LOOK_EVERY / 2;
+                let is_soon = began.elapsed() < POLL_INTERVAL / 2;
                 assert!(is_soon, "seed {seed}: burst {burst} is not received");
                 sleep(Duration::from_millis(1)).await;
             }
