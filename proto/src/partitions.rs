@@ -23,7 +23,8 @@ pub fn partition_address(queue: &str, partition: u32) -> String {
 
 /// The queue that a partition belongs to.
 fn queue_of(name: &str) -> &str {
-    name.rsplit_once('.').map_or(name, |(queue, _)| queue)
+    let partition = name.rsplit_once('.').filter(|(_, number)| number.parse::<u32>().is_ok());
+    partition.map_or(name, |(queue, _)| queue)
 }
 
 /// The partition that issued a receipt; the first one if the receipt names none that exists.
@@ -41,6 +42,12 @@ pub fn partition_of_receipt(receipt: u64, partitions: u32) -> u32 {
 #[must_use]
 pub fn partition_of_message(message: &NewMessage, partitions: u32) -> Option<u32> {
     let key = [&message.group, &message.dedup_id].into_iter().find(|key| !key.is_empty())?;
+    partition_of_key(key, partitions)
+}
+
+/// The partition of a message group, a deduplication id or an idempotency key.
+#[must_use]
+pub fn partition_of_key(key: &str, partitions: u32) -> Option<u32> {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
     let hash = key.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, step);
     (0..partitions).max_by_key(|partition| {
@@ -96,7 +103,7 @@ pub fn sum_partitions(lines: Vec<QueueOverview>) -> Vec<QueueOverview> {
     let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
     let mut sums: Vec<QueueOverview> = Vec::new();
     for line in lines {
-        let name = queue_of(&line.queue).to_ascii_lowercase();
+        let name = queue_of(&line.queue).to_owned();
         let Some(sum) = indexes.get(&name).and_then(|index| sums.get_mut(*index)) else {
             indexes.insert(name, sums.len());
             sums.push(QueueOverview { queue: queue_of(&line.queue).to_owned(), ..line });
@@ -215,7 +222,8 @@ mod tests {
         };
         let sums = sum_partitions(vec![
             line("a", 1, 5),
-            line("B.1", 2, 9),
+            line("a.fifo", 7, 1),
+            line("b.1", 2, 9),
             line("b", 3, 1),
             line("b.2", 4, 1),
         ]);
@@ -223,6 +231,6 @@ mod tests {
             .iter()
             .map(|sum| (sum.queue.as_str(), sum.parts, sum.sent, sum.oldest_ms))
             .collect();
-        assert_eq!(shown, [("a", 0, 1, 5), ("B", 3, 9, 9)]);
+        assert_eq!(shown, [("a", 0, 1, 5), ("a.fifo", 0, 7, 1), ("b", 3, 9, 9)]);
     }
 }

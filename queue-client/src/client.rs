@@ -124,7 +124,7 @@ impl Client {
             if parts > 1 {
                 return self.send_spread((queue, parts), messages).await;
             }
-            let call = SendRequest { request: None, queue: queue.to_owned(), messages };
+            let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             self.run(call, CallTarget::Queue(queue)).await
         };
         traces::run(span, sent).await
@@ -273,6 +273,7 @@ pub(crate) fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest 
         messages_max: u32::try_from(receive.messages_max).unwrap_or(u32::MAX),
         wait_ms: Some(millis(receive.wait).try_into().unwrap_or(WAIT_MS_MAX)),
         lease_ms: receive.lease.map(millis),
+        idempotency_key: String::new(),
     }
 }
 

@@ -99,7 +99,7 @@ impl Client {
 
     /// Stops a redrive. Moved messages stay where they are.
     pub async fn stop_redrive(&self, queue: &str) -> Result<(), Error> {
-        let call = StopRedriveRequest { request: None, queue: queue.to_owned() };
+        let call = StopRedriveRequest { queue: queue.to_owned(), ..StopRedriveRequest::default() };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)
     }
 

@@ -59,7 +59,7 @@ impl Client {
                 return Err(Error::Unknown { request, reason });
             }
             // Only the group of the request id knows which partition it chose.
-            let call = SendRequest { request: None, queue: queue.to_owned(), messages };
+            let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             return self.run(call, CallTarget::Queue(queue)).await;
         }
         let count = messages.len();
@@ -68,7 +68,8 @@ impl Client {
                 places.iter().filter_map(|place| messages.get(*place).cloned()).collect();
             async move {
                 let address = partition_address(queue, part);
-                let call = SendRequest { request: None, queue: address.clone(), messages };
+                let call =
+                    SendRequest { queue: address.clone(), messages, ..SendRequest::default() };
                 let sent = self.run(call, CallTarget::Queue(&address)).await?;
                 Ok((places, sent))
             }

@@ -46,7 +46,7 @@ impl Client {
         limit: u32,
     ) -> Result<ListQueuesReply, Error> {
         let (search, after) = (search.to_owned(), after.to_owned());
-        self.run(ListQueuesRequest { search, after, limit }, DIRECTORY).await
+        self.run(ListQueuesRequest { search, after, limit, prefix: String::new() }, DIRECTORY).await
     }
 
     /// The attributes and counters of a queue.
@@ -61,9 +61,9 @@ impl Client {
         attributes: QueueAttributes,
     ) -> Result<QueueAttributes, Error> {
         let call = SetQueueAttributesRequest {
-            request: None,
             queue: queue.to_owned(),
             attributes: Some(attributes),
+            ..SetQueueAttributesRequest::default()
         };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.attributes.unwrap_or_default())
     }

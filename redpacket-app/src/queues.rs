@@ -194,7 +194,7 @@ impl Queues {
         delay_ms: u64,
     ) -> Result<(), Error> {
         let reminder = NewMessage {
-            delay_ms: delay_ms.saturating_add(REMINDER_LATE_MS),
+            delay_ms: Some(delay_ms.saturating_add(REMINDER_LATE_MS)),
             ..message(packet.to_bytes())
         };
         self.reminders.send(reminder).await.map(|_| ())

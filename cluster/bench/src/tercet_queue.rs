@@ -46,8 +46,7 @@ impl TercetQueue {
     }
 
     fn message(&self, body: Bytes) -> NewMessage {
-        let delay_ms =
-            if self.delay_ms_max > 0 { rand::random_range(1..=self.delay_ms_max) } else { 0 };
+        let delay_ms = (self.delay_ms_max > 0).then(|| rand::random_range(1..=self.delay_ms_max));
         NewMessage { body, delay_ms, ..NewMessage::default() }
     }
 

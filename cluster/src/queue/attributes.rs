@@ -2,7 +2,9 @@
 //! default of a new queue.
 
 use queue_client::{DeadLetterCount, DeadLetterPolicy, QueueAttributes};
+use serde_json::json;
 
+use super::messages::header;
 use crate::output::Record;
 use crate::units;
 
@@ -29,15 +31,18 @@ pub(crate) struct AttributeOptions {
     /// Maximum number of messages in the queue. Sends beyond it are refused.
     #[arg(long, value_name = "MESSAGES")]
     messages_max: Option<u64>,
-    /// Maximum size of a body.
+    /// Maximum size of a message: its body and its attributes.
     #[arg(long, value_name = "BYTES")]
     message_bytes_max: Option<u32>,
     /// Default time that a receive waits for the first message, up to 30s.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     wait: Option<u32>,
-    /// Default length of a lease, 1s to 12h.
+    /// Default length of a lease, up to 12h. With 0s received messages stay visible.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     lease: Option<u32>,
+    /// Delay of messages that have none of their own, up to 15m.
+    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
+    delay: Option<u32>,
     /// Messages older than this are deleted.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     retention: Option<u32>,
@@ -47,6 +52,16 @@ pub(crate) struct AttributeOptions {
     /// Messages with the same deduplication id within this time are kept once; 0s keeps all.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     dedup_window: Option<u32>,
+    /// Whether a deduplication id is compared only within its message group.
+    #[arg(long, value_name = "BOOL")]
+    dedup_per_group: Option<bool>,
+    /// Whether a receive takes several consecutive messages of a message group, as in the FIFO
+    /// queues of SQS.
+    #[arg(long, value_name = "BOOL")]
+    group_batches: Option<bool>,
+    /// Text that is stored with the queue. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
+    metadata: Vec<(String, String)>,
     /// Queue for messages that failed too often.
     #[arg(long, value_name = "QUEUE", requires = "dead_letter_after")]
     dead_letter_queue: Option<String>,
@@ -76,6 +91,10 @@ impl From<AttributeOptions> for QueueAttributes {
             dedup_window_s: options.dedup_window,
             transaction: None,
             trace: options.trace.into(),
+            delay_s: options.delay,
+            group_batches: options.group_batches,
+            dedup_per_group: options.dedup_per_group,
+            metadata: options.metadata.into_iter().collect(),
         }
     }
 }
@@ -99,6 +118,16 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         .with_seconds("retention_s", attributes.retention_s)
         .with_seconds("rewind_s", attributes.rewind_s)
         .with_seconds("dedup_window_s", attributes.dedup_window_s)
+        .with("dedup_per_group", attributes.dedup_per_group)
+        .with_seconds("delay_s", attributes.delay_s)
+        .with("group_batches", attributes.group_batches)
+        .with_text("metadata", json!(attributes.metadata), pairs_text(attributes.metadata.iter()))
         .with("trace", attributes.trace)
         .with_text("dead_letter_queue", policy.map(|policy| policy.queue.as_str()), text)
+}
+
+/// `NAME=VALUE, NAME=VALUE`, or `-` if there are none.
+fn pairs_text<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+    let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={value}")).collect();
+    if pairs.is_empty() { "-".to_owned() } else { pairs.join(", ") }
 }

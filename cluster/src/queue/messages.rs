@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::ValueEnum;
-use proto::queue::v1::PeekedMessage;
+use proto::queue::v1::{MessageAttribute, PeekedMessage};
 use queue_client::{
     Client, Message, MessageFilter, MessageState, NewMessage, Receive, SearchRequest,
 };
@@ -93,8 +93,19 @@ fn after(sent: usize, error: Error) -> Error {
 
 /// Parses a header, `NAME=VALUE`.
 pub(crate) fn header(text: &str) -> Result<(String, String), String> {
-    let header = text.split_once('=').ok_or("write a header as NAME=VALUE")?;
+    let header = text.split_once('=').ok_or("write it as NAME=VALUE")?;
     Ok((header.0.to_owned(), header.1.to_owned()))
+}
+
+/// Parses an attribute, `NAME=VALUE` or `NAME:TYPE=VALUE`.
+fn attribute(text: &str) -> Result<MessageAttribute, String> {
+    let (name, value) = header(text)?;
+    let (name, data_type) = name.split_once(':').unwrap_or((&name, "String"));
+    Ok(MessageAttribute {
+        name: name.to_owned(),
+        data_type: data_type.to_owned(),
+        value: value.into(),
+    })
 }
 
 /// Arguments of `tercet queue send`.
@@ -104,12 +115,19 @@ pub(crate) struct SendOptions {
     queue: String,
     #[command(flatten)]
     bodies: Bodies,
-    /// Time before the messages can be received.
+    /// Time before the messages can be received [default: the queue's delay].
     #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     delay: Option<Duration>,
     /// Header of the messages. Repeatable.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
+    /// Attribute of the messages, as consumers of SQS see it. TYPE is String by default.
+    /// Repeatable.
+    #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = attribute)]
+    attributes: Vec<MessageAttribute>,
+    /// Tenant: the tenants of a queue are served in turn.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    tenant: String,
     /// Priority, 0 to 9; higher ones are delivered first [default: 4].
     #[arg(long)]
     priority: Option<u32>,
@@ -126,10 +144,22 @@ pub(super) async fn send(
     output: Output,
     options: SendOptions,
 ) -> Result<(), Error> {
-    let SendOptions { queue, bodies, delay, headers, priority, group, dedup_id } = options;
+    let SendOptions {
+        queue,
+        bodies,
+        delay,
+        headers,
+        attributes,
+        tenant,
+        priority,
+        group,
+        dedup_id,
+    } = options;
     let template = NewMessage {
-        delay_ms: delay.map(millis).unwrap_or_default(),
+        delay_ms: delay.map(millis),
         headers: headers.into_iter().collect(),
+        attributes,
+        tenant,
         priority,
         group,
         dedup_id,

@@ -64,13 +64,13 @@ pub(super) async fn redrive(
         RedriveCommand::Start { queue, to, from, max, rate, dry_run } => {
             let origin_queue = from.unwrap_or_default();
             let request = StartRedriveRequest {
-                request: None,
                 queue: queue.clone(),
                 target: to.unwrap_or_default(),
                 filter: Some(MessageFilter { origin_queue, ..MessageFilter::default() }),
                 messages_max: max,
                 rate,
                 dry_run,
+                ..StartRedriveRequest::default()
             };
             client.start_redrive(request).await.map_err(Error::queue(&queue))?;
             queue

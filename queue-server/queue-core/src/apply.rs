@@ -14,7 +14,8 @@ use machine::{
     StoreFailure, TimestampMs,
 };
 
-use crate::command::Command;
+use crate::command::{Command, NewMessage};
+use crate::dedup::DedupKey;
 use crate::ids::QueueId;
 use crate::limits::{BATCH_MAX, REWIND_POSITIONS_MAX, UNSETTLED_MAX};
 use crate::migration_messages::MigrationMessage;
@@ -39,6 +40,34 @@ impl QueueMachine {
         self.change(id, apply).unwrap_or(Err(Refusal::QueueMissing))
     }
 
+    fn send(
+        &mut self,
+        context: &Context,
+        queue: QueueId,
+        key: Option<DedupKey>,
+        messages: Vec<NewMessage>,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        check_count(messages.len())?;
+        // Only a publish adds messages to the queue of a subscription.
+        Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
+        let capacity = SendCapacity {
+            unsettled: UNSETTLED_MAX.saturating_sub(self.unsettled),
+            lanes: self.lane_room(),
+        };
+        self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))
+    }
+
+    fn receive_options(
+        &self,
+        count: u32,
+        lease_ms: Option<u64>,
+    ) -> Result<ReceiveOptions, Refusal> {
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        check_count(count)?;
+        Ok(ReceiveOptions { count, lease_ms, room: UNSETTLED_MAX.saturating_sub(self.unsettled) })
+    }
+
     fn apply_command(
         &mut self,
         context: &Context,
@@ -53,22 +82,22 @@ impl QueueMachine {
                 self.set_attributes(context, &name, changes, rows)
             }
             Command::DeleteQueue { name } => self.delete_queue(context.now, &name, rows),
-            Command::Send { queue, messages } => {
-                check_count(messages.len())?;
-                // Only a publish adds messages to the queue of a subscription.
-                Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
-                let capacity = SendCapacity {
-                    unsettled: UNSETTLED_MAX.saturating_sub(self.unsettled),
-                    lanes: self.lane_room(),
-                };
-                self.apply_to(queue, |queue| queue.send(context, messages, capacity, rows))
+            Command::Send { queue, messages } => self.send(context, queue, None, messages, rows),
+            Command::SendWithKey { queue, key, messages } => {
+                self.send(context, queue, Some(DedupKey::Send(key)), messages, rows)
             }
             Command::Receive { queue, count, lease_ms } => {
-                let count = usize::try_from(count).unwrap_or(usize::MAX);
-                check_count(count)?;
-                let room = UNSETTLED_MAX.saturating_sub(self.unsettled);
-                let options = ReceiveOptions { count, lease_ms, room };
+                let options = self.receive_options(count, lease_ms)?;
                 self.apply_to(queue, |queue| queue.receive(context, options, rows))
+            }
+            Command::ReceiveWithKey { queue, key, count, lease_ms } => {
+                let (key, options) =
+                    (DedupKey::Receive(key), self.receive_options(count, lease_ms)?);
+                self.apply_to(queue, |queue| queue.receive_with_key(context, key, options, rows))
+            }
+            Command::Settle { queue, settlements } => {
+                check_count(settlements.len())?;
+                self.apply_to(queue, |queue| Ok(queue.settle(context, &settlements, rows)))
             }
             Command::Ack { queue, receipts } => {
                 check_count(receipts.len())?;
@@ -147,6 +176,13 @@ impl Machine for QueueMachine {
                 keys.extend(ids.iter().take(BATCH_MAX).map(|id| keys::half(*queue, *id)));
             }
             Command::Send { queue, messages } => dedup::name_keys(*queue, messages, keys),
+            Command::SendWithKey { queue, key, messages } => {
+                keys.extend(DedupKey::Send(key.clone()).row_key(*queue));
+                dedup::name_keys(*queue, messages, keys);
+            }
+            Command::ReceiveWithKey { queue, key, .. } => {
+                keys.extend(DedupKey::Receive(key.clone()).row_key(*queue));
+            }
             _ => {}
         }
     }
@@ -159,6 +195,7 @@ impl Machine for QueueMachine {
         for id in std::mem::take(&mut self.dirty) {
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.write(rows);
+                queue.index_due(&mut self.due_queues);
             }
         }
     }
@@ -166,7 +203,7 @@ impl Machine for QueueMachine {
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
         let record = OutboxRecord::from_bytes(record);
         if let Ok(OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids })) = record {
-            keys.extend(ids.iter().map(|id| keys::dedup(target, &id.dedup_id)));
+            keys.extend(ids.iter().filter_map(|id| id.entry.key.row_key(target)));
         }
     }
 

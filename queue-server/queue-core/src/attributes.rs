@@ -3,17 +3,20 @@
 //! Source: CMQ documentation 406/5832 (CreateQueue); dead-letter policy and transactions: API 3.0
 //! (`MaxReceiveCount`, `MaxTimeToLive`, `FirstQueryInterval`, `MaxQueryCount`).
 
+use std::collections::BTreeMap;
+
 use machine::{GroupId, Layout, TimestampMs};
 
 use crate::address::{QueueAddress, check_group};
 use crate::attempts::DeliveryAttempts;
 use crate::limits::{
     DEAD_LETTER_AGE_S_MAX, DEAD_LETTER_AGE_S_MIN, DEAD_LETTER_LIMIT_MAX, DEDUP_WINDOW_S_MAX,
-    FIRST_QUERY_S_MAX, FIRST_QUERY_S_MIN, MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_MAX,
-    MAX_MESSAGE_BYTES_MIN, MAX_MESSAGES_DEFAULT, MAX_MESSAGES_MAX, MAX_MESSAGES_MIN,
-    POLLING_WAIT_S_MAX, QUERIES_MAX, RETENTION_S_DEFAULT, RETENTION_S_MAX, RETENTION_S_MIN,
-    VISIBILITY_TIMEOUT_S_DEFAULT, VISIBILITY_TIMEOUT_S_MAX, VISIBILITY_TIMEOUT_S_MIN,
+    DELAY_S_MAX, FIRST_QUERY_S_MAX, FIRST_QUERY_S_MIN, MAX_MESSAGE_BYTES_DEFAULT,
+    MAX_MESSAGE_BYTES_MAX, MAX_MESSAGE_BYTES_MIN, MAX_MESSAGES_DEFAULT, MAX_MESSAGES_MAX,
+    MAX_MESSAGES_MIN, POLLING_WAIT_S_MAX, QUERIES_MAX, RETENTION_S_DEFAULT, RETENTION_S_MAX,
+    RETENTION_S_MIN, VISIBILITY_TIMEOUT_S_DEFAULT, VISIBILITY_TIMEOUT_S_MAX,
 };
+use crate::metadata::Metadata;
 use crate::refusal::Refusal;
 
 /// The attributes of a queue.
@@ -25,15 +28,15 @@ pub struct Attributes {
     pub polling_wait_s: u32,
     /// How long a lease lasts by default. Units: seconds.
     pub visibility_timeout_s: u32,
-    /// Largest body.
+    /// Largest message: its body and its attributes.
     pub max_message_bytes: u32,
     /// How long a message stays after it became visible in this queue. Units: seconds.
     pub retention_s: u32,
     /// How long an acked message is kept for a rewind; 0: not at all. Units: seconds, at most the
     /// retention.
     pub rewind_s: u32,
-    /// How long a deduplication id is remembered, even if its message was consumed, purged or
-    /// rolled back meanwhile. 0: not at all. Units: seconds.
+    /// How long a deduplication id is remembered, even if its message was consumed or rolled back
+    /// meanwhile; a purge forgets it. 0: not at all. Units: seconds.
     pub dedup_window_s: u32,
     /// Where messages go that cannot be consumed. `None`: they stay.
     pub dead_letter: Option<DeadLetterPolicy>,
@@ -42,6 +45,14 @@ pub struct Attributes {
     pub transaction: Option<TransactionPolicy>,
     /// Whether every event of a message is recorded.
     pub trace: bool,
+    /// Delay of a message that has none of its own. Units: seconds.
+    pub delay_s: u32,
+    /// Whether a receive takes several consecutive messages of a message group.
+    pub group_batches: bool,
+    /// Whether a deduplication id is compared only within its message group.
+    pub dedup_per_group: bool,
+    /// Texts that clients store with the queue.
+    pub metadata: Metadata,
 }
 
 /// When undecided half messages are checked with their producers.
@@ -104,6 +115,17 @@ pub struct AttributeChanges {
     pub transaction: Option<Option<TransactionPolicy>>,
     /// See [`Attributes::trace`]. Recorded events stay until they expire.
     pub trace: Option<bool>,
+    /// See [`Attributes::delay_s`]. Messages that are delayed already keep their times.
+    pub delay_s: Option<u32>,
+    /// See [`Attributes::group_batches`].
+    pub group_batches: Option<bool>,
+    /// See [`Attributes::dedup_per_group`]. Ids that were sent before are not compared with later
+    /// ones.
+    pub dedup_per_group: Option<bool>,
+    /// Keys of [`Attributes::metadata`] to set; `None` removes a key.
+    pub metadata: BTreeMap<String, Option<String>>,
+    /// The values that keys of the metadata must have before the change; empty: no such key.
+    pub expected_metadata: BTreeMap<String, String>,
 }
 
 impl Default for Attributes {
@@ -119,6 +141,10 @@ impl Default for Attributes {
             dead_letter: None,
             transaction: None,
             trace: false,
+            delay_s: 0,
+            group_batches: false,
+            dedup_per_group: false,
+            metadata: Metadata::default(),
         }
     }
 }
@@ -134,7 +160,6 @@ impl Attributes {
     ///
     /// Refuses, in precedence: from `MaxMessagesOutOfRange` to `DeadLetterLimitOutOfRange`.
     pub fn check(&self) -> Result<(), Refusal> {
-        let visibility = VISIBILITY_TIMEOUT_S_MIN..=VISIBILITY_TIMEOUT_S_MAX;
         let message_bytes = MAX_MESSAGE_BYTES_MIN..=MAX_MESSAGE_BYTES_MAX;
         let age = DEAD_LETTER_AGE_S_MIN..=DEAD_LETTER_AGE_S_MAX;
         let limit_fits = |policy: &DeadLetterPolicy| match policy.count {
@@ -147,7 +172,7 @@ impl Attributes {
             .unless((MAX_MESSAGES_MIN..=MAX_MESSAGES_MAX).contains(&self.max_messages))?;
         Refusal::PollingWaitOutOfRange.unless(self.polling_wait_s <= POLLING_WAIT_S_MAX)?;
         Refusal::VisibilityTimeoutOutOfRange
-            .unless(visibility.contains(&self.visibility_timeout_s))?;
+            .unless(self.visibility_timeout_s <= VISIBILITY_TIMEOUT_S_MAX)?;
         Refusal::MaxMessageBytesOutOfRange
             .unless(message_bytes.contains(&self.max_message_bytes))?;
         Refusal::RetentionOutOfRange
@@ -158,7 +183,8 @@ impl Attributes {
 
     /// Checks the attributes with the refusals of the lowest precedence.
     ///
-    /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `GroupOutOfRange`.
+    /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
+    /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
     pub(crate) fn check_policies(&self) -> Result<(), Refusal> {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= DEDUP_WINDOW_S_MAX)?;
         let fits = |policy: &TransactionPolicy| {
@@ -167,6 +193,9 @@ impl Attributes {
             first_fits && (1..=QUERIES_MAX).contains(&policy.max_queries)
         };
         Refusal::TransactionOutOfRange.unless(self.transaction.as_ref().is_none_or(fits))?;
+        Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;
+        Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= DELAY_S_MAX)?;
+        Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
         check_group(self.dead_letter.as_ref().and_then(|policy| policy.group))
     }
 
@@ -192,6 +221,10 @@ impl Attributes {
             dead_letter: changes.dead_letter.unwrap_or_else(|| self.dead_letter.clone()),
             transaction: changes.transaction.unwrap_or(self.transaction),
             trace: changes.trace.unwrap_or(self.trace),
+            delay_s: changes.delay_s.unwrap_or(self.delay_s),
+            group_batches: changes.group_batches.unwrap_or(self.group_batches),
+            dedup_per_group: changes.dedup_per_group.unwrap_or(self.dedup_per_group),
+            metadata: self.metadata.changed(changes.metadata),
         }
     }
 

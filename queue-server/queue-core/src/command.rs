@@ -19,7 +19,8 @@ pub enum Command {
     ///
     /// Refuses: `NameInvalid`, `QueueExists`, the ranges of attributes, `DeadLetterQueueIsItself`,
     /// `DeadLetterQueueMissing`, `TooManyQueues`, `NumbersExhausted`, `DedupWindowOutOfRange`,
-    /// `TransactionOutOfRange`, `GroupOutOfRange`, `QueueMigrated`.
+    /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
+    /// `MetadataOutOfRange`, `GroupOutOfRange`, `TooMuchMetadata`, `QueueMigrated`.
     #[layout(tag = 1)]
     CreateQueue {
         /// Its name.
@@ -31,7 +32,9 @@ pub enum Command {
     ///
     /// Refuses: `NameInvalid`, `QueueMissing`, the ranges of attributes, `DeadLetterQueueIsItself`,
     /// `DeadLetterQueueMissing` (if the policy is changed), `DedupWindowOutOfRange`,
-    /// `TransactionOutOfRange`, `GroupOutOfRange`, `QueueMigrating`.
+    /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
+    /// `MetadataOutOfRange`, `GroupOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
+    /// `QueueMigrating`.
     #[layout(tag = 2)]
     SetQueueAttributes {
         /// The queue's name.
@@ -74,7 +77,8 @@ pub enum Command {
         queue: QueueId,
         /// Most messages to return.
         count: u32,
-        /// Duration of the leases. `None`: the queue's visibility timeout. Units: milliseconds.
+        /// Duration of the leases. `None`: the queue's visibility timeout. 0: the deliveries
+        /// count, and the messages stay visible. Units: milliseconds.
         lease_ms: Option<u64>,
     },
     /// Removes messages that were consumed. Reply: `Settled`, with `StaleReceipt` or none for each
@@ -114,8 +118,8 @@ pub enum Command {
         /// Whether the deliveries count as failures.
         failed: bool,
     },
-    /// Drops all visible, delayed and half messages, and those retained for a rewind. Reply:
-    /// `Purged`. A leased message is dropped when its lease ends.
+    /// Drops all visible, delayed and half messages, and those retained for a rewind, and forgets
+    /// the deduplication ids. Reply: `Purged`. A leased message is dropped when its lease ends.
     ///
     /// Refuses: `QueueMissing`.
     #[layout(tag = 9)]
@@ -201,23 +205,89 @@ pub enum Command {
         /// The receipts.
         receipts: Vec<DeliveryNumber>,
     },
+    /// As `Send`, unless the queue remembers a send with this key: then the reply is the first one.
+    ///
+    /// Refuses: as `Send`. If the key is remembered: `IdempotencyKeyReused`, the first send had
+    /// another number of messages.
+    #[layout(tag = 17)]
+    SendWithKey {
+        /// The queue.
+        queue: QueueId,
+        /// The idempotency key, at most 128 bytes.
+        key: String,
+        /// The messages in order.
+        messages: Vec<NewMessage>,
+    },
+    /// As `Receive`, unless the queue remembers a receive with this key, and all its leases are
+    /// unchanged: then they start again, and the reply has the same messages and receipts.
+    ///
+    /// Refuses: as `Receive`, and `DedupIdOutOfRange`, `TooManyDedupIds`.
+    #[layout(tag = 18)]
+    ReceiveWithKey {
+        /// The queue.
+        queue: QueueId,
+        /// The idempotency key, at most 128 bytes.
+        key: String,
+        /// Most messages to return.
+        count: u32,
+        /// As for `Receive`.
+        lease_ms: Option<u64>,
+    },
+    /// Acks messages and changes leases. Reply: `Settled`, with `LeaseOutOfRange`, `LeaseExpired`,
+    /// `ReceivedAgain`, `MessageMissing`, `LeaseTooLong` or none for each settlement.
+    ///
+    /// Refuses: `CountOutOfRange`, `QueueMissing`.
+    #[layout(tag = 19)]
+    Settle {
+        /// The queue.
+        queue: QueueId,
+        /// The deliveries, and what to do with each.
+        settlements: Vec<Settlement>,
+    },
     /// A command for topics or redrives.
     #[layout(flatten)]
     Topic(TopicCommand),
 }
 
+/// What to do with one delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub struct Settlement {
+    /// Its receipt.
+    pub receipt: DeliveryNumber,
+    /// Its message, which is found by this id after the lease has ended.
+    pub message: MessageId,
+    /// What to do.
+    pub action: SettleAction,
+}
+
+/// What a [`Settlement`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
+pub enum SettleAction {
+    /// Acks the message while the lease lasts.
+    #[layout(tag = 1)]
+    Ack,
+    /// Acks the message also after the lease has ended, unless it is leased again.
+    #[layout(tag = 2)]
+    AckLate,
+    /// The lease ends after this time; 0 releases the message. Units: milliseconds.
+    #[layout(tag = 3)]
+    SetLease(u64),
+}
+
 /// A message to send.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct NewMessage {
-    /// The body.
+    /// The body, followed by the attributes; see [`crate::append_attributes`].
     pub body: Bytes,
-    /// How long it stays invisible. Units: milliseconds.
-    pub delay_ms: u64,
+    /// Size of the attributes at the end of the body.
+    pub attribute_bytes: u32,
+    /// How long it stays invisible. `None`: the queue's delay. Units: milliseconds.
+    pub delay_ms: Option<u64>,
     /// The headers.
     pub headers: Vec<Header>,
     /// 0 to 9; higher priorities are delivered first.
     pub priority: u8,
-    /// At most 64 bytes; empty: none. Tenants with the same priority are served in turn.
+    /// At most 128 bytes; empty: none. Tenants with the same priority are served in turn.
     pub tenant: String,
     /// Its message group, at most 128 bytes; empty: none. A message of a group is not delivered
     /// while an earlier one is leased.
@@ -233,7 +303,8 @@ impl Default for NewMessage {
     fn default() -> Self {
         Self {
             body: Bytes::new(),
-            delay_ms: 0,
+            attribute_bytes: 0,
+            delay_ms: None,
             headers: Vec::new(),
             priority: PRIORITY_DEFAULT,
             tenant: String::new(),
@@ -248,7 +319,7 @@ fn command_bytes(command: &Command) -> usize {
     // A message without headers, except for its body.
     const MESSAGE_BYTES: usize = 64;
     match command {
-        Command::Send { messages, .. } => {
+        Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
             let bytes = |message: &NewMessage| message.body.len().saturating_add(MESSAGE_BYTES);
             messages.iter().map(bytes).fold(MESSAGE_BYTES, usize::saturating_add)
         }

@@ -1,5 +1,5 @@
-//! Dead letters: a message that nobody could consume, or that is too old, moves to the queue of its
-//! dead-letter policy.
+//! Dead letters: a message that could not be consumed, or that is too old, moves to the queue of
+//! its dead-letter policy.
 //!
 //! If that queue does not accept it, the message stays: a leased one stays parked, a visible one
 //! stays visible. It is offered again later, and the status of its queue contains the reason.
@@ -160,6 +160,7 @@ impl Queue {
             attempts,
             reason,
             redriven: row.origin.as_ref().map_or(0, |origin| origin.redriven),
+            is_redriven: false,
         }
     }
 

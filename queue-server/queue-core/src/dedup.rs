@@ -1,60 +1,128 @@
-//! Deduplication: a queue stores only one message with the same deduplication id within a window.
+//! Deduplication: within a window, a queue stores only one message with the same deduplication id,
+//! and applies only one send or receive with the same idempotency key.
 //!
 //! ```text
-//!  row S queue id ──> until, message      read by a send
-//!  row U queue until message ──> id       in the order of time, so that a tick finds expired ids
+//!  row S queue key ──> window, first result           read by a send or receive
+//!  row U queue until number ──> key, first result     in the order of time, for ticks and migrations
 //! ```
 //!
-//! A window of a day can contain millions of ids, so they are rows. Memory holds their number, and
-//! when the next one may expire.
+//! A window of a day can contain millions of keys, so they are rows. Memory holds their count, and
+//! when the next one may expire. Windows are numbered, so a purge forgets all deduplication ids at
+//! once. It keeps idempotency keys: a repeated send must not bring back a purged message.
 
 use std::collections::BTreeMap;
 
-use machine::{Key, Layout, Rows, TimestampMs};
+use machine::{Key, Layout, RowSource, Rows, StoreFailure, TimestampMs};
 
 use crate::command::NewMessage;
 use crate::due_work::WorkOutcome;
-use crate::ids::{MessageId, QueueId};
+use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::DEDUP_ID_BYTES_MAX;
+use crate::limits::{
+    BATCH_MAX, DEDUP_ID_BYTES_MAX, DEDUP_IDS_PER_QUEUE_MAX, GROUP_BYTES_MAX, IDEMPOTENCY_WINDOW_S,
+};
+use crate::load::row_error;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
+use crate::refusal::Refusal;
+use crate::reply::Reply;
+
+/// What identifies a repeat.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
+pub(crate) enum DedupKey {
+    /// A deduplication id. `group`: the message group within which it is compared; empty: the whole
+    /// queue.
+    #[layout(tag = 1)]
+    Message { group: String, id: String },
+    /// The idempotency key of a send.
+    #[layout(tag = 2)]
+    Send(String),
+    /// The idempotency key of a receive.
+    #[layout(tag = 3)]
+    Receive(String),
+}
+
+/// What a repeat is answered with.
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+pub(crate) enum FirstResult {
+    #[layout(tag = 1)]
+    Message { id: MessageId, sequence: u64 },
+    #[layout(tag = 2)]
+    Send(Reply),
+    #[layout(tag = 3)]
+    Receive { deadline: TimestampMs, receipts: Vec<DeliveryNumber> },
+}
+
+/// When a window ends, and its number in the queue.
+pub(crate) type DedupWindow = (TimestampMs, u64);
 
 /// Whether a message of a send is a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duplicate {
     No,
-    /// Of a message that was sent before.
-    OfMessage(MessageId),
+    /// Of a message that was sent before, with its sequence number.
+    OfMessage(MessageId, u64),
     /// Of the message at this index of the same send.
     InBatch(usize),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(version = 1)]
-struct DedupIdRow {
-    until: TimestampMs,
-    message: MessageId,
-}
-
-/// The row under the end of a window: its deduplication id.
+/// The row under a key.
 #[derive(Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
-pub(crate) struct DedupWindowRow(pub(crate) String);
-
-/// Names the rows that a send may read.
-pub(crate) fn name_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
-    let ids = messages.iter().filter(|message| has_dedup_id(message));
-    keys.extend(ids.map(|message| keys::dedup(queue, &message.dedup_id)));
+struct DedupKeyRow {
+    window: DedupWindow,
+    result: FirstResult,
 }
 
-fn has_dedup_id(message: &NewMessage) -> bool {
-    (1..=DEDUP_ID_BYTES_MAX).contains(&message.dedup_id.len())
+/// The row under a window.
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[layout(version = 1)]
+pub(crate) struct DedupEntry {
+    pub(crate) key: DedupKey,
+    pub(crate) result: FirstResult,
+}
+
+impl DedupKey {
+    fn of_message(message: &NewMessage, is_per_group: bool) -> Self {
+        let group = if is_per_group { message.group.clone() } else { String::new() };
+        Self::Message { group, id: message.dedup_id.clone() }
+    }
+
+    pub(crate) const fn is_valid(&self) -> bool {
+        match self {
+            Self::Message { group, id } => {
+                group.len() <= GROUP_BYTES_MAX && id.len() <= DEDUP_ID_BYTES_MAX
+            }
+            Self::Send(key) | Self::Receive(key) => key.len() <= DEDUP_ID_BYTES_MAX,
+        }
+    }
+
+    /// The key of its row. `None`: it is too long to have one.
+    pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
+        self.is_valid().then(|| keys::dedup(queue, &self.to_bytes()))
+    }
+}
+
+/// Names the rows that a send may read. They cover both scopes, since an earlier command of the
+/// same batch may change the scope.
+pub(crate) fn name_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
+    for message in messages.iter().take(BATCH_MAX).filter(|message| !message.dedup_id.is_empty()) {
+        keys.extend(DedupKey::of_message(message, false).row_key(queue));
+        if !message.group.is_empty() {
+            keys.extend(DedupKey::of_message(message, true).row_key(queue));
+        }
+    }
 }
 
 impl Queue {
-    pub(crate) fn is_deduplicated(&self, message: &NewMessage) -> bool {
-        self.definition.attributes.dedup_window_s > 0 && has_dedup_id(message)
+    pub(crate) const fn is_deduplicated(&self, message: &NewMessage) -> bool {
+        self.definition.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty()
+    }
+
+    /// `None`: the message is not deduplicated.
+    pub(crate) fn dedup_key(&self, message: &NewMessage) -> Option<DedupKey> {
+        let is_per_group = self.definition.attributes.dedup_per_group;
+        self.is_deduplicated(message).then(|| DedupKey::of_message(message, is_per_group))
     }
 
     /// Which messages of a send are duplicates. Empty: none.
@@ -67,51 +135,74 @@ impl Queue {
         if !messages.iter().any(|message| self.is_deduplicated(message)) {
             return Vec::new();
         }
-        let mut first_index: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut duplicates = Vec::with_capacity(messages.len());
-        for (index, message) in messages.iter().enumerate() {
-            duplicates.push(if !self.is_deduplicated(message) {
-                Duplicate::No
-            } else if let Some(first) = first_index.get(message.dedup_id.as_str()) {
-                Duplicate::InBatch(*first)
-            } else {
-                first_index.insert(&message.dedup_id, index);
-                let former = self.dedup_row(&message.dedup_id, rows).filter(|row| now < row.until);
-                former.map_or(Duplicate::No, |row| Duplicate::OfMessage(row.message))
-            });
+        let mut first_index: BTreeMap<DedupKey, usize> = BTreeMap::new();
+        let find = |(index, message): (usize, &NewMessage)| {
+            let Some(key) = self.dedup_key(message) else { return Duplicate::No };
+            if let Some(FirstResult::Message { id, sequence }) = self.first_result(&key, now, rows)
+            {
+                return Duplicate::OfMessage(id, sequence);
+            }
+            let first = *first_index.entry(key).or_insert(index);
+            if first == index { Duplicate::No } else { Duplicate::InBatch(first) }
+        };
+        messages.iter().enumerate().map(find).collect()
+    }
+
+    /// The result that the queue remembers for a key. Invariant: the command named its row.
+    pub(crate) fn first_result(
+        &self,
+        key: &DedupKey,
+        now: TimestampMs,
+        rows: &Rows,
+    ) -> Option<FirstResult> {
+        let DedupKeyRow { window: (until, number), result } = read(&key.row_key(self.id)?, rows)?;
+        let is_purged = matches!(key, DedupKey::Message { .. })
+            && number < self.counters.dedup_ids.purged_below;
+        (now < until && !is_purged).then_some(result)
+    }
+
+    /// Refuses: `TooManyDedupIds`.
+    pub(crate) fn check_dedup_room(&self, count: usize) -> Result<(), Refusal> {
+        let count = u64::try_from(count).unwrap_or(u64::MAX);
+        let after = self.counters.dedup_ids.count.saturating_add(count);
+        Refusal::TooManyDedupIds.unless(count == 0 || after <= DEDUP_IDS_PER_QUEUE_MAX)
+    }
+
+    /// The earliest end of a window that starts at `now`.
+    pub(crate) fn earliest_window_end(&self, now: TimestampMs) -> TimestampMs {
+        match self.definition.attributes.dedup_window_s {
+            0 => seconds_after(now, IDEMPOTENCY_WINDOW_S),
+            window_s => seconds_after(now, window_s),
         }
-        duplicates
     }
 
-    fn dedup_row(&self, dedup_id: &str, rows: &Rows) -> Option<DedupIdRow> {
-        let row = rows.get(&keys::dedup(self.id, dedup_id)).map(DedupIdRow::from_bytes)?;
-        assert!(row.is_ok(), "the row of a deduplication id can be decoded");
-        row.ok()
+    /// Remembers a result from `now` on. Invariant: the command named the row of the key.
+    ///
+    /// An idempotency key is kept at least as long as a deduplication id. A migration sends windows
+    /// in the order of their ends, and would miss a new one that ends before those it has sent.
+    pub(crate) fn remember(&mut self, entry: DedupEntry, now: TimestampMs, rows: &mut Rows) {
+        let window_s = self.definition.attributes.dedup_window_s;
+        let window_s = match entry.key {
+            DedupKey::Message { .. } => window_s,
+            DedupKey::Send(_) | DedupKey::Receive(_) => window_s.max(IDEMPOTENCY_WINDOW_S),
+        };
+        let number = self.counters.dedup_ids.next_number;
+        self.counters.dedup_ids.next_number = number.saturating_add(1);
+        self.put_window((seconds_after(now, window_s), number), entry, rows);
     }
 
-    /// When the window of an id ends that is sent at `now`.
-    pub(crate) fn window_end(&self, now: TimestampMs) -> TimestampMs {
-        now.plus(u64::from(self.definition.attributes.dedup_window_s).saturating_mul(1_000))
-    }
-
-    /// Remembers until `until` that `message` was sent with an id. Invariant: the command named the
-    /// row of the id.
-    pub(crate) fn remember_dedup_id(
-        &mut self,
-        dedup_id: String,
-        message: MessageId,
-        until: TimestampMs,
-        rows: &mut Rows,
-    ) {
-        if let Some(old) = self.dedup_row(&dedup_id, rows) {
-            rows.delete(keys::dedup_window(self.id, old.until, old.message));
-            self.counters.dedup_ids.count = self.counters.dedup_ids.count.saturating_sub(1);
-        }
-        rows.put(keys::dedup(self.id, &dedup_id), DedupIdRow { until, message }.to_bytes());
-        let window = keys::dedup_window(self.id, until, message);
-        rows.put(window, DedupWindowRow(dedup_id).to_bytes());
+    /// Writes both rows of a window, instead of a former one with the same key. Invariant: the
+    /// command named the row of the key.
+    pub(crate) fn put_window(&mut self, window: DedupWindow, entry: DedupEntry, rows: &mut Rows) {
+        let Some(key) = entry.key.row_key(self.id) else { return };
         let ids = &mut self.counters.dedup_ids;
-        ids.next_expiry = if ids.count == 0 { until } else { ids.next_expiry.min(until) };
+        if let Some(former) = read(&key, rows) {
+            rows.delete(keys::dedup_window(self.id, former.window));
+            ids.count = ids.count.saturating_sub(1);
+        }
+        rows.put(keys::dedup_window(self.id, window), entry.to_bytes());
+        rows.put(key, DedupKeyRow { window, result: entry.result }.to_bytes());
+        ids.next_expiry = if ids.count == 0 { window.0 } else { ids.next_expiry.min(window.0) };
         ids.count = ids.count.saturating_add(1);
     }
 
@@ -120,16 +211,15 @@ impl Queue {
         Some(self.counters.dedup_ids).filter(|ids| ids.count > 0).map(|ids| ids.next_expiry)
     }
 
-    /// Deletes an id after its window has ended. If it has not, this updates when the next one may.
+    /// Deletes a key after its window has ended. If it has not, this updates when the next one may.
     fn end_window(
         &mut self,
-        (until, message): (TimestampMs, MessageId),
+        window: DedupWindow,
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let key = keys::dedup_window(self.id, until, message);
-        let Some(Ok(DedupWindowRow(dedup_id))) = rows.get(&key).map(DedupWindowRow::from_bytes)
-        else {
+        let (until, key) = (window.0, keys::dedup_window(self.id, window));
+        let Some(Ok(entry)) = rows.get(&key).map(DedupEntry::from_bytes) else {
             return WorkOutcome::NotDue;
         };
         let has_ended = until <= now || self.definition.is_deleted;
@@ -141,18 +231,45 @@ impl Queue {
         if has_ended {
             ids.count = ids.count.saturating_sub(1);
             rows.delete(key);
-            rows.delete(keys::dedup(self.id, &dedup_id));
+            rows.delete(keys::dedup(self.id, &entry.key.to_bytes()));
         }
         WorkOutcome::Done
     }
 }
 
+fn seconds_after(now: TimestampMs, seconds: u32) -> TimestampMs {
+    now.plus(u64::from(seconds).saturating_mul(1_000))
+}
+
+fn read(key: &[u8], rows: &Rows) -> Option<DedupKeyRow> {
+    let row = rows.get(key).map(DedupKeyRow::from_bytes)?;
+    assert!(row.is_ok(), "the row of a deduplication id can be decoded");
+    row.ok()
+}
+
 impl QueueMachine {
+    /// Whether a receive with this idempotency key may be a repeat. Then it is worth a log entry
+    /// even if no message is ready.
+    ///
+    /// Errors: the store failed, or the row is damaged.
+    pub fn is_repeated_receive(
+        &self,
+        rows: &dyn RowSource,
+        queue: QueueId,
+        key: &str,
+    ) -> Result<bool, StoreFailure> {
+        let key = DedupKey::Receive(key.to_owned()).row_key(queue);
+        let (Some(queue), Some(key)) = (self.live(queue), key) else { return Ok(false) };
+        let Some(value) = rows.get(&key)? else { return Ok(false) };
+        let row = DedupKeyRow::from_bytes(&value).map_err(|error| row_error(&key, error))?;
+        Ok(queue.unchanged_leases(&row.result).is_some())
+    }
+
     pub(crate) fn end_window(
         &mut self,
         now: TimestampMs,
         queue: QueueId,
-        window: (TimestampMs, MessageId),
+        window: DedupWindow,
         rows: &mut Rows,
     ) -> WorkOutcome {
         let outcome = self.change(queue, |queue| queue.end_window(window, now, rows));

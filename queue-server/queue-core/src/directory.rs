@@ -6,11 +6,11 @@
 //! leave one name in two groups.
 //!
 //! ```text
-//!  0x20 name key of a queue -> group u32 | epoch u64      0x22 key pairs, see `key_pairs`
-//!  0x21 name key of a topic -> the same                   0x23 partitions, see `partition_counts`
+//!  0x20 name of a queue -> group u32 | epoch u64      0x22 key pairs, see `key_pairs`
+//!  0x21 name of a topic -> the same                   0x23 partitions, see `partition_counts`
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use machine::{Context, GroupId, Key, Layout, LoadError, Machine, RowSource, Rows};
@@ -22,7 +22,7 @@ use crate::key_pairs::{KeyPair, KeyPairs};
 use crate::limits::PARTITIONS_MAX;
 use crate::load::{read_name, scan};
 use crate::location_update::LocationUpdate;
-use crate::names::{is_queue_name, name_key};
+use crate::names::{is_queue_name, stored_name};
 use crate::partition::is_storable_name;
 use crate::partition_counts::{PartitionCounts, SetPartitions};
 
@@ -35,6 +35,8 @@ const NAMES_MAX: usize = 100_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
     locations: BTreeMap<(NameKind, String), QueueLocation>,
+    /// The names with upper-case letters, each after its lower-case form.
+    mixed_case: BTreeSet<(NameKind, String, String)>,
     partitions: PartitionCounts,
     keys: KeyPairs,
 }
@@ -49,7 +51,16 @@ impl DirectoryMachine {
     /// The location of a queue or topic.
     #[must_use]
     pub fn location_of(&self, kind: NameKind, name: &str) -> Option<QueueLocation> {
-        self.locations.get(&(kind, name_key(name))).copied()
+        self.locations.get(&(kind, stored_name(name).to_owned())).copied()
+    }
+
+    /// The names that equal `name` if the case is ignored. Their queues or topics may not exist.
+    #[must_use]
+    pub fn spellings(&self, kind: NameKind, name: &str) -> Vec<String> {
+        let lower = name.to_ascii_lowercase();
+        let mixed = self.mixed_case.range((kind, lower.clone(), String::new())..);
+        let mixed = mixed.take_while(|it| it.0 == kind && it.1 == lower).map(|it| it.2.clone());
+        mixed.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
     }
 
     /// The number of partitions of the queue `name`: 1, unless it is partitioned. The address of a
@@ -101,12 +112,20 @@ impl DirectoryMachine {
         location: QueueLocation,
         rows: &mut Rows,
     ) {
-        let name = name_key(name);
+        let name = stored_name(name).to_owned();
         let row = match kind {
             NameKind::Queue => QUEUE_ROW,
             NameKind::Topic => TOPIC_ROW,
         };
         rows.put([&[row], name.as_bytes()].concat().into(), location.to_bytes());
+        self.insert(kind, name, location);
+    }
+
+    fn insert(&mut self, kind: NameKind, name: String, location: QueueLocation) {
+        let lower = name.to_ascii_lowercase();
+        if lower != name {
+            self.mixed_case.insert((kind, lower, name.clone()));
+        }
         self.locations.insert((kind, name), location);
     }
 
@@ -130,15 +149,15 @@ impl Machine for DirectoryMachine {
     type Reply = DirectoryReply;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        let mut locations = BTreeMap::new();
+        let (partitions, keys) = (PartitionCounts::load(rows)?, KeyPairs::load(rows)?);
+        let mut directory = Self { partitions, keys, ..Self::default() };
         for (kind, row) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
             scan(rows, row, &mut |key, value| {
-                locations.insert((kind, read_name(key)?), QueueLocation::from_bytes(value)?);
+                directory.insert(kind, read_name(key)?, QueueLocation::from_bytes(value)?);
                 Ok(())
             })?;
         }
-        let (partitions, keys) = (PartitionCounts::load(rows)?, KeyPairs::load(rows)?);
-        Ok(Self { locations, partitions, keys })
+        Ok(directory)
     }
 
     fn keys(&self, _command: &DirectoryCommand, _keys: &mut Vec<Key>) {}
@@ -191,11 +210,11 @@ mod tests {
 
     use crate::key_pairs::{Grant, KeyCommand, KeyRefusal, Secret};
 
-    fn ask(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
+    fn assign(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
         assign_command(NameKind::Queue, name, groups, beside)
     }
 
-    fn ask_topic(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
+    fn assign_topic(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
         assign_command(NameKind::Topic, name, groups, beside)
     }
 
@@ -233,16 +252,17 @@ mod tests {
     #[test]
     fn names_are_assigned_once_to_the_preferred_or_the_emptiest_group() {
         let table = [
-            (ask("a", &[1, 2], ""), Ok(1)),
-            (ask("b", &[1, 2], ""), Ok(2)),
-            (ask("c", &[1, 2], "B"), Ok(2)),
-            (ask("A", &[2], ""), Ok(1)),
-            (ask("d", &[1, 2], ""), Ok(1)),
-            (ask_topic("a", &[2], ""), Ok(2)),
-            (ask_topic("A", &[1], ""), Ok(2)),
-            (ask_topic("t", &[2], "a"), Ok(1)),
-            (ask("e", &[], ""), Err(DirectoryRefusal::NoGroup)),
-            (ask("1e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
+            (assign("a", &[1, 2], ""), Ok(1)),
+            (assign("b", &[1, 2], ""), Ok(2)),
+            (assign("c", &[1, 2], "b"), Ok(2)),
+            (assign("a", &[2], ""), Ok(1)),
+            (assign("d", &[1, 2], ""), Ok(1)),
+            (assign("A", &[2], ""), Ok(2)),
+            (assign_topic("a", &[2], ""), Ok(2)),
+            (assign_topic("a", &[1], ""), Ok(2)),
+            (assign_topic("t", &[2], "a"), Ok(1)),
+            (assign("e", &[], ""), Err(DirectoryRefusal::NoGroup)),
+            (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
         ];
         let mut store = MemoryStore::default();
         let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
@@ -257,6 +277,10 @@ mod tests {
             let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
+        let spellings = |kind, name| host.machine().spellings(kind, name);
+        assert_eq!(spellings(NameKind::Queue, "a"), ["A", "a"]);
+        assert_eq!(spellings(NameKind::Topic, "A"), ["a"]);
+        assert!(spellings(NameKind::Queue, "t").is_empty());
     }
 
     #[test]
@@ -310,8 +334,9 @@ mod tests {
         let table = [
             (create("AKIDa", "s", grant("a", 1)), vec![("a", 1)]),
             (change("b*", 2), vec![("a", 1), ("b*", 2)]),
-            (change("A", 4), vec![("b*", 2), ("A", 4)]),
-            (change("b*", 0), vec![("A", 4)]),
+            (change("a", 4), vec![("b*", 2), ("a", 4)]),
+            (change("b*", 0), vec![("a", 4)]),
+            (change("A", 1), vec![("a", 4), ("A", 1)]),
         ];
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
@@ -330,7 +355,7 @@ mod tests {
             |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let id = || "AKIDa".to_owned();
         let commands = [
-            (ask("ab", &[1, 258], "c"), "01010000000261620000000200000001000001020000000163"),
+            (assign("ab", &[1, 258], "c"), "01010000000261620000000200000001000001020000000163"),
             (
                 create("AKIDa", "s", grant("q*", 3)),
                 "0200000005414b4944610000000173000000010000000271 2a03",

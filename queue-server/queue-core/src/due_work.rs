@@ -54,7 +54,7 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
-    /// The window of a deduplication id has ended. If it has not, the queue learns when the next
+    /// The window of a deduplication id has ended. If it has not, this updates when the next
     /// one will.
     #[layout(tag = 5)]
     DedupWindow {
@@ -62,8 +62,8 @@ pub enum DueWork {
         queue: QueueId,
         /// When the window ends.
         until: TimestampMs,
-        /// The message that was sent with the id.
-        id: MessageId,
+        /// The number of the window.
+        number: u64,
     },
     /// A half message has outlived the retention, or its last transaction check was not answered.
     #[layout(tag = 6)]
@@ -189,8 +189,8 @@ impl DueWork {
             Self::Delay { queue, epoch, due, id } => {
                 named.push(keys::delayed(*queue, *epoch, *due, *id));
             }
-            Self::DedupWindow { queue, until, id } => {
-                named.push(keys::dedup_window(*queue, *until, *id));
+            Self::DedupWindow { queue, until, number } => {
+                named.push(keys::dedup_window(*queue, (*until, *number)));
             }
             Self::Migrate { queue, batch } => batch.keys(*queue, named),
             Self::Events { queue, from, to } => {

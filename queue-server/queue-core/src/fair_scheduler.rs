@@ -31,7 +31,8 @@ pub(crate) type ServiceKey = (Rank, u64, Arc<str>, u64, u32);
 /// The order in which the lanes of a queue are served.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FairScheduler {
-    tenants: BTreeMap<(Rank, Arc<str>), TenantLanes>,
+    /// Boxed: a node of the map has room for eleven values, and most queues have one tenant.
+    tenants: BTreeMap<(Rank, Arc<str>), Box<TenantLanes>>,
     /// Tenants with a lane that can be served now, in the order of service.
     ready: BTreeSet<(Rank, u64, Arc<str>)>,
     ready_lanes: u64,

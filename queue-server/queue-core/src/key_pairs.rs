@@ -6,11 +6,9 @@ use std::collections::BTreeMap;
 
 use machine::{Key, Layout, LoadError, RowSource, Rows, TimestampMs};
 
-use crate::limits::{
-    GRANTS_MAX, KEY_ID_BYTES_MAX, KEY_PAIRS_MAX, NAME_CHARS_MAX, SECRET_BYTES_MAX,
-};
+use crate::limits::{GRANTS_MAX, KEY_ID_BYTES_MAX, KEY_PAIRS_MAX, SECRET_BYTES_MAX};
 use crate::load::scan;
-use crate::names::name_key;
+use crate::names::{is_name_prefix, is_queue_name};
 use crate::partition::split_partition_name;
 
 const ROW: u8 = 0x22;
@@ -36,7 +34,7 @@ pub enum Right {
 /// Rights on all queues with names that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct Grant {
-    /// A name, or a prefix followed by `*`; case-insensitive.
+    /// A name, or a prefix followed by `*`; case-sensitive.
     pub pattern: String,
     /// Sum of [`Right`]s.
     pub rights: u8,
@@ -92,28 +90,27 @@ impl Grant {
     }
 
     fn is_valid(&self) -> bool {
-        let prefix = self.pattern.strip_suffix('*').unwrap_or(&self.pattern);
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        !self.pattern.is_empty()
-            && prefix.len() <= NAME_CHARS_MAX
-            && prefix.bytes().all(is_allowed)
-            && (1..=7).contains(&self.rights)
+        let is_pattern = match self.pattern.strip_suffix('*') {
+            Some(prefix) => is_name_prefix(prefix),
+            None => is_queue_name(&self.pattern),
+        };
+        is_pattern && (1..=7).contains(&self.rights)
     }
 
     fn allows(&self, right: Right, queue: &str) -> bool {
         // Rights on a queue include its partitions.
-        let name = name_key(split_partition_name(queue).0);
+        let name = split_partition_name(queue).0;
         let matches = match self.pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(&name_key(prefix)),
-            None => name == name_key(&self.pattern),
+            Some(prefix) => name.starts_with(prefix),
+            None => name == self.pattern,
         };
         matches && self.rights & right as u8 != 0
     }
 }
 
 impl KeyPair {
-    /// Whether the key has a right on `queue`. The name "" stands for calls that concern all
-    /// queues.
+    /// Whether the key has a right on `queue`. Calls that concern all queues use
+    /// the name "".
     #[must_use]
     pub fn allows(&self, right: Right, queue: &str) -> bool {
         self.grants.iter().any(|grant| grant.allows(right, queue))
@@ -251,8 +248,7 @@ impl KeyPairs {
                 }
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
                 for grant in grants {
-                    let key = name_key(&grant.pattern);
-                    pair.grants.retain(|known| name_key(&known.pattern) != key);
+                    pair.grants.retain(|known| known.pattern != grant.pattern);
                     pair.grants.extend((grant.rights != 0).then_some(grant));
                 }
                 if pair.grants.len() > GRANTS_MAX {
@@ -291,14 +287,18 @@ mod tests {
     #[test]
     fn grants_apply_to_matching_names_and_secrets_are_not_printed() {
         let table = [
-            ("orders", 1, Right::Send, "Orders", true),
+            ("orders", 1, Right::Send, "orders", true),
+            ("orders", 1, Right::Send, "Orders", false),
+            ("orders", 1, Right::Send, "orders.fifo", false),
+            ("orders.fifo", 1, Right::Send, "orders.fifo.2", true),
             ("orders", 1, Right::Send, "orders2", false),
             ("orders", 1, Right::Receive, "orders", false),
-            ("or*", 6, Right::Manage, "ORDERS", true),
+            ("or*", 6, Right::Manage, "orders", true),
+            ("or*", 6, Right::Manage, "ORDERS", false),
             ("*", 7, Right::Manage, "", true),
             ("or*", 7, Right::Manage, "", false),
             // Rights on a queue include its partitions.
-            ("orders", 2, Right::Receive, "Orders.3", true),
+            ("orders", 2, Right::Receive, "orders.3", true),
             ("orders.3", 2, Right::Receive, "orders", false),
         ];
         for (pattern, rights, right, queue, expected) in table {

@@ -12,8 +12,8 @@
 //!  0x18 I queue page                 ids        runs of message ids
 //!  0x19 B queue span                 delays     how many end within a span of time
 //!  0x1a A queue lane                 lane       the default lane is in the counters
-//!  0x1b S queue dedup id             dedup      until when, and message; the id ends the key
-//!  0x1c U queue until id             window     the deduplication id that expires then
+//!  0x1b S queue key                  dedup      a deduplication id or idempotency key
+//!  0x1c U queue until number         window     the key that expires then
 //!  0x1d R queue page                 retained   ranges of positions
 //!  0x1e H queue id                   message    half
 //!  0x1f E queue number               event
@@ -22,13 +22,14 @@
 //!  0x22 F queue number               outcome    of a half message
 //!  0x23 N queue                      event log  numbers of its events
 //!  0x24 O queue lane                 retained lane
-//!  0x25 V queue pack                 messages   without attributes, neighbours in the default lane
+//!  0x25 V queue pack                 messages   plain ones, neighbours in the default lane
 //!  0x28 topic                        topic      name, attributes, times
 //!  0x29 queue                        subscription, by the queue that holds its copies
 //!  0x2a queue                        redrive    the last one of this queue
 //!  0x2b topic                        counters   of the topic
-//!  0x2c name key                     outgoing   migration to another group
+//!  0x2c name                         outgoing   migration to another group
 //!  0x2d queue                        incoming   migration from another group
+//!  0x2e queue                        redrives   those before the last one
 //! ```
 //!
 //! Queue, topic and epoch are u32, all other numbers u64. They are big-endian, so keys sort as
@@ -36,6 +37,7 @@
 
 use machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer};
 
+use crate::dedup::DedupWindow;
 use crate::ids::{MessageId, QueueId, TopicId};
 use crate::limits::PACK_SIZE;
 
@@ -71,6 +73,7 @@ pub(crate) const REDRIVE: u8 = 0x2a;
 pub(crate) const TOPIC_COUNTERS: u8 = 0x2b;
 pub(crate) const OUTGOING_MIGRATION: u8 = 0x2c;
 pub(crate) const INCOMING_MIGRATION: u8 = 0x2d;
+pub(crate) const EARLIER_REDRIVES: u8 = 0x2e;
 
 /// The pack of a position or delivery.
 pub(crate) const fn pack_of(number: u64) -> u64 {
@@ -130,6 +133,7 @@ queue_keys! {
     counters = COUNTERS;
     subscription = SUBSCRIPTION;
     redrive = REDRIVE;
+    earlier_redrives = EARLIER_REDRIVES;
     incoming_migration = INCOMING_MIGRATION;
     event_log = EVENT_LOG;
     dedup_windows = DEDUP_WINDOW;
@@ -161,10 +165,10 @@ pub(crate) fn topic_counters(topic: TopicId) -> Key {
     of_queue(TOPIC_COUNTERS, QueueId(topic.0))
 }
 
-pub(crate) fn outgoing_migration(name_key: &str) -> Key {
-    let mut key = Writer::with_capacity(name_key.len().saturating_add(1));
+pub(crate) fn outgoing_migration(name: &str) -> Key {
+    let mut key = Writer::with_capacity(name.len().saturating_add(1));
     key.u8(OUTGOING_MIGRATION);
-    key.raw(name_key.as_bytes());
+    key.raw(name.as_bytes());
     key.finish()
 }
 
@@ -201,24 +205,24 @@ pub(crate) fn read_delayed(key: &[u8]) -> Result<(u32, TimestampMs, MessageId), 
     Ok(components)
 }
 
-pub(crate) fn dedup(queue: QueueId, id: &str) -> Key {
+pub(crate) fn dedup(queue: QueueId, id: &[u8]) -> Key {
     let mut key = start(DEDUP, queue, id.len().saturating_add(5));
-    key.raw(id.as_bytes());
+    key.raw(id);
     key.finish()
 }
 
-pub(crate) fn dedup_window(queue: QueueId, until: TimestampMs, id: MessageId) -> Key {
+pub(crate) fn dedup_window(queue: QueueId, (until, number): DedupWindow) -> Key {
     let mut key = start(DEDUP_WINDOW, queue, 21);
     key.u64(until.0);
-    key.u64(id.0);
+    key.u64(number);
     key.finish()
 }
 
-/// Reads the components of the key of a deduplication window: until, id.
-pub(crate) fn read_dedup_window(key: &[u8]) -> Result<(TimestampMs, MessageId), DecodeError> {
+/// Reads the components of the key of a deduplication window.
+pub(crate) fn read_dedup_window(key: &[u8]) -> Result<DedupWindow, DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
     input.raw(5)?;
-    let components = (TimestampMs(input.u64()?), MessageId(input.u64()?));
+    let components = (TimestampMs(input.u64()?), input.u64()?);
     input.end()?;
     Ok(components)
 }

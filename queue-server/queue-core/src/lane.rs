@@ -92,6 +92,8 @@ pub(crate) struct QueueLane {
     pub(crate) served: ServiceTime,
     /// Delayed and half messages that will be appended. Not counted for the default lane.
     pub(crate) expected: u64,
+    /// When the last of the delayed ones is due; 0: there is none.
+    pub(crate) last_due: TimestampMs,
     /// Messages in any state.
     #[layout(skip)]
     pub(crate) present: u64,
@@ -107,6 +109,9 @@ pub(crate) struct QueueLane {
     /// A deferred lane that waits for the regular one.
     #[layout(skip)]
     pub(crate) is_held: bool,
+    /// Most messages that a receive can take, see `group_batches`. `None`: the queue has none.
+    #[layout(skip)]
+    pub(crate) batch_max: Option<u64>,
 }
 
 /// The part of a lane's state that [`crate::lanes::Lanes`] keeps sums and indexes of.
@@ -130,11 +135,13 @@ impl QueueLane {
             marks,
             served,
             expected: 0,
+            last_due: TimestampMs(0),
             present: 0,
             visible: 0,
             stale: 0,
             leased: 0,
             is_held: false,
+            batch_max: None,
         }
     }
 
@@ -142,22 +149,27 @@ impl QueueLane {
         self.present == 0 && self.expected == 0
     }
 
-    /// Whether an earlier message of its message group is under a lease, or has not arrived yet.
-    fn is_blocked(&self) -> bool {
-        (self.leased > 0 || self.is_held) && !self.name.group.is_empty()
+    /// Visible messages that one receive could take now.
+    pub(crate) fn ready(&self) -> u64 {
+        if self.name.group.is_empty() {
+            self.visible
+        } else if self.is_held {
+            0
+        } else {
+            // Without batches, the messages of a message group are delivered one after another.
+            self.batch_max.unwrap_or(u64::from(self.leased == 0)).min(self.visible)
+        }
     }
 
     pub(crate) fn summary(&self) -> LaneSummary {
         let oldest = self.marks.oldest.filter(|_| self.visible > 0);
-        let served = (self.visible > 0 && !self.is_blocked()).then_some(self.served.lane);
-        // Messages of a message group are delivered one after another.
-        let receivable = if self.name.group.is_empty() { self.visible } else { 1 };
+        let ready = self.ready();
         LaneSummary {
             visible: self.visible,
             stale: self.stale,
             oldest: oldest.map(|oldest| oldest.enqueued),
-            served,
-            ready: if served.is_some() { receivable } else { 0 },
+            served: (ready > 0).then_some(self.served.lane),
+            ready,
         }
     }
 

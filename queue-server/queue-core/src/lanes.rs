@@ -51,7 +51,8 @@ pub(crate) fn lane_end(lane: u32) -> u64 {
 /// All lanes of one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lanes {
-    lanes: BTreeMap<u32, QueueLane>,
+    /// Boxed: a node of the map has room for eleven values, and most queues have one lane.
+    lanes: BTreeMap<u32, Box<QueueLane>>,
     /// Without the default lane.
     by_name: BTreeMap<LaneName, u32>,
     /// Lane numbers in use, without that of the default lane.
@@ -68,6 +69,10 @@ pub(crate) struct Lanes {
     fresh: u64,
     /// The queue is being migrated here, and earlier messages have not arrived yet.
     pub(crate) is_arriving: bool,
+    /// See `group_batches`.
+    has_batches: bool,
+    /// Lanes that have changed since their `batch_max` was computed.
+    outdated_batches: BTreeSet<u32>,
     dirty: BTreeSet<u32>,
 }
 
@@ -79,7 +84,7 @@ impl Default for Lanes {
         scheduler.insert(DEFAULT_LANE, &default.name, default.served);
         Self {
             scheduler,
-            lanes: BTreeMap::from([(DEFAULT_LANE, default)]),
+            lanes: BTreeMap::from([(DEFAULT_LANE, Box::new(default))]),
             by_name: BTreeMap::new(),
             used: RangeSet::default(),
             by_age: BTreeSet::new(),
@@ -89,6 +94,8 @@ impl Default for Lanes {
             stale: 0,
             fresh: 1,
             is_arriving: false,
+            has_batches: false,
+            outdated_batches: BTreeSet::new(),
             dirty: BTreeSet::new(),
         }
     }
@@ -100,7 +107,7 @@ impl Lanes {
         self.visible
     }
 
-    /// Visible messages that one receive could take now: at most one of each message group.
+    /// Visible messages that one receive could take now.
     pub(crate) const fn ready(&self) -> u64 {
         self.ready
     }
@@ -155,7 +162,7 @@ impl Lanes {
     }
 
     pub(crate) fn get(&self, lane: u32) -> Option<&QueueLane> {
-        self.lanes.get(&lane)
+        self.lanes.get(&lane).map(Box::as_ref)
     }
 
     /// The numbers of the lanes from `lane` on.
@@ -218,10 +225,18 @@ impl Lanes {
         self.used.insert(u64::from(lane), u64::from(lane).saturating_add(1));
         self.by_name.insert(it.name.clone(), lane);
         self.scheduler.insert(lane, &it.name, it.served);
-        self.lanes.insert(lane, it);
+        self.lanes.insert(lane, Box::new(it));
     }
 
-    /// Keeps a lane for a delayed or half message that will be appended later.
+    /// Keeps a lane for a delayed message that will be appended at `due`.
+    pub(crate) fn expect_delayed(&mut self, lane: u32, due: TimestampMs) {
+        if lane != DEFAULT_LANE {
+            self.change(lane, |lane| lane.last_due = lane.last_due.max(due));
+            self.expect_message(lane);
+        }
+    }
+
+    /// Keeps a lane for a message that will be appended later.
     pub(crate) fn expect_message(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| lane.expected = lane.expected.saturating_add(1));
@@ -231,7 +246,12 @@ impl Lanes {
     /// Undoes [`Self::expect_message`]: the message was appended, or dropped.
     pub(crate) fn end_expectation(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
-            self.change(lane, |lane| lane.expected = lane.expected.saturating_sub(1));
+            self.change(lane, |lane| {
+                lane.expected = lane.expected.saturating_sub(1);
+                if lane.expected == 0 {
+                    lane.last_due = TimestampMs(0);
+                }
+            });
             self.remove_if_empty(lane);
         }
     }
@@ -247,6 +267,8 @@ impl Lanes {
             lane.served = ServiceTime { lane: now, tenant: now };
             lane.visible = lane.visible.saturating_sub(count);
             lane.leased = lane.leased.saturating_add(count);
+            // The first message of a message group is leased now.
+            lane.batch_max = lane.batch_max.and(Some(0));
             lane.name.clone()
         });
         if let Some(name) = name {
@@ -269,6 +291,36 @@ impl Lanes {
 
     pub(crate) fn set_held(&mut self, lane: u32, is_held: bool) {
         self.change(lane, |lane| lane.is_held = is_held);
+    }
+
+    pub(crate) const fn has_batches(&self) -> bool {
+        self.has_batches
+    }
+
+    /// Turns group batches on or off for all lanes.
+    pub(crate) fn set_batches(&mut self, has_batches: bool) {
+        self.has_batches = has_batches;
+        let groups = self.by_name.iter().filter(|(name, _)| !name.group.is_empty());
+        let groups: Vec<u32> = groups.map(|(_, lane)| *lane).collect();
+        if has_batches {
+            self.outdated_batches.extend(groups);
+        } else {
+            groups.into_iter().for_each(|lane| self.set_batch_max(lane, None));
+        }
+    }
+
+    pub(crate) fn next_outdated_batch(&self) -> Option<u32> {
+        self.outdated_batches.first().copied()
+    }
+
+    pub(crate) fn set_batch_max(&mut self, lane: u32, batch_max: Option<u64>) {
+        // It is not part of the row.
+        let was_dirty = self.dirty.contains(&lane);
+        self.change(lane, |lane| lane.batch_max = batch_max);
+        if !was_dirty {
+            self.dirty.remove(&lane);
+        }
+        self.outdated_batches.remove(&lane);
     }
 
     /// The lease of the message at `seq` ends.
@@ -313,7 +365,7 @@ impl Lanes {
         for lane in numbers {
             let visible = self.get(lane).map_or(0, |lane| lane.visible);
             self.raise_floor(lane, visible, |marks| marks.purged_below = marks.next);
-            self.change(lane, |lane| lane.expected = 0);
+            self.change(lane, |lane| (lane.expected, lane.last_due) = (0, TimestampMs(0)));
             self.remove_if_empty(lane);
         }
     }
@@ -358,6 +410,9 @@ impl Lanes {
         let after = it.summary();
         if before.served != after.served {
             self.scheduler.update(lane, &it.name, (before.served, after.served));
+        }
+        if self.has_batches && !it.name.group.is_empty() {
+            self.outdated_batches.insert(lane);
         }
         // The default lane is written with the counters.
         if lane != DEFAULT_LANE {

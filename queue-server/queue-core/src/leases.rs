@@ -29,9 +29,26 @@ pub(crate) struct Lease {
     pub(crate) seq: u64,
     pub(crate) deadline: TimestampMs,
     pub(crate) attempts: DeliveryAttempts,
+    /// Time from the receive to the deadline, while a consumer holds it.
+    pub(crate) length_ms: u32,
     pub(crate) is_parked: bool,
     /// The message was sent to another group, which has not answered yet. The lease is parked, too.
     pub(crate) is_in_transit: bool,
+}
+
+impl Lease {
+    /// The lease of a message that is received at `now`.
+    pub(crate) fn new(seq: u64, attempts: DeliveryAttempts, now: TimestampMs, ms: u64) -> Self {
+        let (deadline, length_ms) = (now.plus(ms), u32::try_from(ms).unwrap_or(u32::MAX));
+        Self { seq, deadline, attempts, length_ms, is_parked: false, is_in_transit: false }
+    }
+
+    /// The same lease with another deadline.
+    pub(crate) fn until(self, deadline: TimestampMs) -> Self {
+        let received = self.deadline.0.saturating_sub(self.length_ms.into());
+        let length_ms = u32::try_from(deadline.0.saturating_sub(received)).unwrap_or(u32::MAX);
+        Self { deadline, length_ms, ..self }
+    }
 }
 
 /// All leases of one queue.

@@ -18,6 +18,7 @@
 //! | `command`, `topic_command`, `reply`, `refusal`, `due_work` | input and output |
 //! | `apply` | which function handles a command |
 //! | `queue_admin`, `send`, `receive`, `settle`, `purge`, `rewind`, `tick` | commands to queues |
+//! | `dedup`, `group_batches`, `message_attributes`, `metadata` | features of sends, receives and queues |
 //! | `transfer`, `remote_transfer`, `dead_letter`, `forward` | messages that move to another queue |
 //! | `migration`, `migration_*` | queues that move to another group |
 //! | `topic_admin`, `subscribe`, `publish`, `filter`, `retry` | topics and subscriptions |
@@ -54,6 +55,7 @@ mod fair_scheduler;
 mod filter;
 mod find_message;
 mod forward;
+mod group_batches;
 mod half_messages;
 mod ids;
 mod key_pairs;
@@ -65,8 +67,10 @@ pub mod limits;
 mod load;
 mod location_update;
 mod message;
+mod message_attributes;
 mod message_index;
 mod message_trace;
+mod metadata;
 mod migration;
 mod migration_batch;
 mod migration_messages;
@@ -118,7 +122,7 @@ pub use attributes::{
     AttributeChanges, Attributes, DeadLetterCount, DeadLetterPolicy, TransactionPolicy,
 };
 pub use blocked::BlockedMessages;
-pub use command::{Command, NewMessage};
+pub use command::{Command, NewMessage, SettleAction, Settlement};
 pub use directory::DirectoryMachine;
 pub use directory_command::{
     AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind, QueueLocation,
@@ -130,10 +134,12 @@ pub use find_message::{LocatedMessage, MessageLookup};
 pub use ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Right, Secret, is_key_id};
 pub use message::{Header, MessageRow, Origin, TopicOrigin};
+pub use message_attributes::{MessageAttribute, append_attributes};
 pub use message_trace::{EventPage, MessageTrace};
+pub use metadata::Metadata;
 pub use migration::{IncomingMigration, MigrationPhase, OutgoingMigration};
 pub use migration_batch::{MigratingMessage, MigrationBatch};
-pub use names::{is_queue_name, stored_name};
+pub use names::{is_queue_name, matches_search, stored_name};
 pub use partition::{partition_address, partition_name, split_partition_name};
 pub use partition_counts::SetPartitions;
 pub use peek::{MessageView, PeekState};

@@ -1,18 +1,18 @@
 //! All limits of the queue state machine, and how they depend on each other. An API may have
 //! stricter ones.
 
-/// Queues of one group (CMQ: 1000 per account).
-pub const QUEUES_MAX: usize = 1_000;
+/// Queues of one group: about 3 KiB of memory each.
+pub const QUEUES_MAX: usize = 10_000;
 /// Topics of one group (CMQ: 1000 per account).
 pub const TOPICS_MAX: usize = 1_000;
 /// Subscriptions of one topic (CMQ, 2023: 500).
 pub const SUBSCRIPTIONS_PER_TOPIC_MAX: usize = 500;
-/// Subscriptions of one group: each has a queue, which every tick looks at.
+/// Subscriptions of one group: each has a queue.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;
 /// Live queues, queues of subscriptions, and deleted queues that are not erased yet.
 pub const QUEUES_AND_REMAINS_MAX: usize = 2 * (QUEUES_MAX + SUBSCRIPTIONS_MAX);
 /// Characters of a queue's name.
-pub const NAME_CHARS_MAX: usize = 64;
+pub const NAME_CHARS_MAX: usize = 80;
 /// Partitions of one queue.
 pub const PARTITIONS_MAX: u32 = 64;
 /// Bits of a queue id in a message id and in a delivery number.
@@ -43,14 +43,16 @@ pub const PRIORITY_MAX: u8 = 9;
 /// Priority of a message that has none (JMS: 4).
 pub const PRIORITY_DEFAULT: u8 = 4;
 /// Bytes of a tenant's name.
-pub const TENANT_BYTES_MAX: usize = 64;
+pub const TENANT_BYTES_MAX: usize = 128;
 /// Bytes of a message group's name.
 pub const GROUP_BYTES_MAX: usize = 128;
-/// Bytes of a deduplication id.
+/// Bytes of a deduplication id, an idempotency key, or the id of a redrive.
 pub const DEDUP_ID_BYTES_MAX: usize = 128;
 /// Maximum of `dedup_window_s`.
 pub const DEDUP_WINDOW_S_MAX: u32 = 86_400;
-/// Deduplication ids that one queue remembers; they are rows, not memory.
+/// Shortest time for which an idempotency key is remembered. Units: seconds.
+pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
+/// Deduplication ids and idempotency keys that one queue remembers; they are rows, not memory.
 pub const DEDUP_IDS_PER_QUEUE_MAX: u64 = 10_000_000;
 
 /// Minimum of `max_messages`. The minimum of CMQ is 1,000,000, which its API enforces.
@@ -61,8 +63,6 @@ pub const MAX_MESSAGES_MAX: u64 = 1_000_000_000;
 pub const MAX_MESSAGES_DEFAULT: u64 = 100_000_000;
 /// Maximum of `polling_wait_s`.
 pub const POLLING_WAIT_S_MAX: u32 = 30;
-/// Minimum of `visibility_timeout_s`.
-pub const VISIBILITY_TIMEOUT_S_MIN: u32 = 1;
 /// Maximum of `visibility_timeout_s`.
 pub const VISIBILITY_TIMEOUT_S_MAX: u32 = 43_200;
 /// Default of `visibility_timeout_s`.
@@ -79,6 +79,16 @@ pub const RETENTION_S_MIN: u32 = 60;
 pub const RETENTION_S_MAX: u32 = 1_296_000;
 /// Default of `retention_s`.
 pub const RETENTION_S_DEFAULT: u32 = 345_600;
+/// Maximum of `delay_s` (SQS: 15 minutes).
+pub const DELAY_S_MAX: u32 = 900;
+/// Keys in the metadata of a queue.
+pub const METADATA_KEYS_MAX: usize = 256;
+/// Bytes of such a key.
+pub const METADATA_KEY_BYTES_MAX: usize = 1_024;
+/// Bytes of the keys and values in the metadata of one queue.
+pub const METADATA_BYTES_PER_QUEUE_MAX: usize = 128 * 1024;
+/// The same over all queues; it is in memory. The migration of a queue may exceed it.
+pub const METADATA_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum and default of a topic's `retention_s` (CMQ: one day).
 pub const TOPIC_RETENTION_S_MAX: u32 = 86_400;
 /// Maximum limit of a dead-letter policy.
@@ -123,6 +133,8 @@ pub const FORWARD_RETRY_MS_MAX: u64 = 60_000;
 /// can change to the new one.
 pub const SECRET_OVERLAP_MS: u64 = 86_400_000;
 
+/// Redrives that a queue remembers, including the last one.
+pub const REDRIVES_KEPT: usize = 10;
 /// Messages that one item of a redrive reads.
 pub const REDRIVE_SCAN_MAX: usize = 1_024;
 /// Messages that one item of a redrive moves.
@@ -140,6 +152,8 @@ pub const MIGRATIONS_MAX: usize = 10_000;
 pub const MIGRATION_MESSAGES_MAX: usize = 128;
 /// Deduplication ids that one item of a migration sends.
 pub const MIGRATION_DEDUP_IDS_MAX: usize = 1_024;
+/// Deduplication ids in one outbox record.
+pub const RECORD_DEDUP_IDS_MAX: usize = 256;
 
 /// Messages of one send or receive, and receipts of one ack.
 pub const BATCH_MAX: usize = 128;
@@ -151,9 +165,13 @@ pub const HEADERS_MAX: usize = 16;
 pub const HEADER_NAME_BYTES_MAX: usize = 128;
 /// Bytes of a header's value.
 pub const HEADER_VALUE_BYTES_MAX: usize = 2_048;
+/// Attributes of one message (SQS: 10).
+pub const MESSAGE_ATTRIBUTES_MAX: usize = 16;
+/// Bytes of the name, and of the type, of such an attribute (SQS: 256 characters).
+pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 1_024;
 /// Longest delay of a message: 400 days.
 pub const DELAY_MS_MAX: u64 = 400 * 86_400_000;
-/// Longest lease.
+/// Longest lease, and longest time from a receive to the end of a lease that `Settle` has changed.
 pub const LEASE_MS_MAX: u64 = VISIBILITY_TIMEOUT_S_MAX as u64 * 1_000;
 
 /// Delayed messages of one queue (CMQ, 2020: 1,000,000).
@@ -230,7 +248,7 @@ pub const DELAY_SPAN_BITS: u32 = 10;
 
 /// Bytes of a message in a command besides its body and headers, with room for the rest of the
 /// command.
-const MESSAGE_FRAME_BYTES: usize = 1_024;
+const MESSAGE_FRAME_BYTES: usize = 2_048;
 /// Rows that a command reads for each message.
 const ROWS_OF_MESSAGE: usize = 2;
 /// Rows that one tick reads, without migrations.
@@ -297,7 +315,7 @@ const _: () = assert!(
 
 // Bytes of one outbox record: a batch of deduplication ids, or a message with all its headers.
 const _: () = assert!(
-    MIGRATION_DEDUP_IDS_MAX * (DEDUP_ID_BYTES_MAX + 32) + MESSAGE_FRAME_BYTES
+    RECORD_DEDUP_IDS_MAX * (BATCH_MAX * 32 + MESSAGE_FRAME_BYTES)
         <= machine::limits::OUTBOX_RECORD_BYTES_MAX
 );
 const _: () = assert!(
@@ -306,3 +324,4 @@ const _: () = assert!(
         + MESSAGE_FRAME_BYTES
         <= machine::limits::OUTBOX_RECORD_BYTES_MAX
 );
+const _: () = assert!(2 * METADATA_BYTES_PER_QUEUE_MAX <= machine::limits::OUTBOX_RECORD_BYTES_MAX);

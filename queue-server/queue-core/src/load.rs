@@ -15,12 +15,11 @@ use crate::lanes::DEFAULT_LANE;
 use crate::leases::LeasePack;
 use crate::message_index::{IdsRow, RangesRow};
 use crate::migration::{IncomingMigration, OutgoingMigration};
-use crate::names::name_key;
 use crate::packed_messages::{MessagePack, OpenPack};
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
 use crate::queue_machine::QueueMachine;
-use crate::redrive::RedriveJob;
+use crate::redrive::{EarlierRedrives, RedriveJob};
 use crate::retained::RetainedLane;
 use crate::rows::{CountersRow, MachineRow, QueueDefinition};
 use crate::subscription::Subscription;
@@ -42,6 +41,7 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     })?;
     for_each_row(rows, keys::LEASES, &mut machine, load_leases)?;
     for_each_row(rows, keys::ATTEMPTS, &mut machine, |queue, seq, value| {
+        queue.returned.extend(queue.index.find_id(seq).map(|id| (id, seq)));
         queue.attempts.insert(seq, AttemptsRow::from_bytes(value)?.0);
         Ok(())
     })?;
@@ -62,6 +62,8 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     }
     for queue in machine.queues.values_mut() {
         queue.lanes.load_arrival(machine.incoming.contains_key(&queue.id));
+        queue.apply_group_batches();
+        queue.index_due(&mut machine.due_queues);
         machine.lanes = machine.lanes.saturating_add(queue.lanes.count());
         machine.unsettled = machine.unsettled.saturating_add(queue.unsettled());
     }
@@ -72,7 +74,6 @@ const UNKNOWN_QUEUE: DecodeError = DecodeError::Invalid("queue of a row");
 
 fn load_leases(queue: &mut Queue, pack: u64, value: &Bytes) -> Result<(), DecodeError> {
     for (delivery, lease) in LeasePack::from_bytes(value)?.leases(pack) {
-        queue.leases.put(delivery, lease);
         if lease.is_in_transit {
             queue.in_transit.insert(lease.seq);
         }
@@ -80,6 +81,7 @@ fn load_leases(queue: &mut Queue, pack: u64, value: &Bytes) -> Result<(), Decode
         if !queue.index.load_leased(lease.seq) {
             return Err(DecodeError::Invalid("position of a lease"));
         }
+        queue.start_lease(delivery, lease);
     }
     queue.leases.load_pack(pack);
     Ok(())
@@ -149,7 +151,7 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         let kind = subscription.map_or(QueueKind::Named, |it| it.attributes.queue_kind());
         let has_name = !definition.is_deleted && !is_cut_over && !is_closed;
         if has_name && subscription.is_none() {
-            machine.names.insert(name_key(&definition.name), id);
+            machine.names.insert(definition.name.clone(), id);
         }
         let queue = Queue { is_cut_over, kind, ..Queue::new(id, definition) };
         machine.queues.insert(id, queue);
@@ -171,7 +173,7 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
 fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
     scan(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
         let migration = OutgoingMigration::from_bytes(value)?;
-        machine.outgoing.insert(name_key(&migration.name), migration);
+        machine.outgoing.insert(migration.name.clone(), migration);
         Ok(())
     })?;
     scan(rows, keys::INCOMING_MIGRATION, &mut |mut key, value| {
@@ -188,7 +190,7 @@ fn load_topics(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
     scan(rows, keys::TOPIC, &mut |mut key, value| {
         let id = TopicId::decode(&mut key)?;
         let topic = Topic::new(TopicDefinition::from_bytes(value)?);
-        topics.names.insert(name_key(&topic.definition.name), id);
+        topics.names.insert(topic.definition.name.clone(), id);
         topics.by_id.insert(id, topic);
         key.end()
     })?;
@@ -201,8 +203,13 @@ fn load_topics(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         let queue = QueueId::decode(&mut key)?;
         let subscription = Subscription::from_bytes(value)?;
         let topic = topics.by_id.get_mut(&subscription.topic).ok_or(UNKNOWN_TOPIC)?;
-        topic.subscriptions.insert(name_key(&subscription.name), queue);
+        topic.subscriptions.insert(subscription.name.clone(), queue);
         topics.subscriptions.insert(queue, subscription);
+        key.end()
+    })?;
+    let earlier = &mut machine.earlier_redrives;
+    scan(rows, keys::EARLIER_REDRIVES, &mut |mut key, value| {
+        earlier.insert(QueueId::decode(&mut key)?, EarlierRedrives::from_bytes(value)?.0);
         key.end()
     })?;
     let redrives = &mut machine.redrives;

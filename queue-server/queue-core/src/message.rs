@@ -1,5 +1,5 @@
 //! The row of a message: everything but its body, which is stored under the message's id. Sends,
-//! receives and acks work without it. Messages without attributes share rows, see
+//! receives and acks work without it. Plain messages share rows, see
 //! `packed_messages`.
 
 use bytes::Bytes;
@@ -10,8 +10,9 @@ use crate::attributes::DeadLetterCount;
 use crate::ids::{MessageId, QueueId, TopicId};
 use crate::lane::LaneName;
 use crate::limits::{HEADER_NAME_BYTES_MAX, HEADER_VALUE_BYTES_MAX, HEADERS_MAX, PRIORITY_DEFAULT};
-use crate::names::name_key;
+use crate::names::stored_name;
 use crate::partition::split_partition_name;
+use crate::subscription::NotifyFormat;
 
 /// A message in its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
@@ -24,8 +25,10 @@ pub struct MessageRow {
     /// When it entered this queue: after its delay, or as a dead letter. The retention counts from
     /// here.
     pub enqueued: TimestampMs,
-    /// Size of its body.
+    /// Size of its stored body, which ends with its attributes.
     pub body_bytes: u32,
+    /// Size of its encoded attributes; 0: it has none.
+    pub attribute_bytes: u32,
     /// Its headers.
     pub headers: Vec<Header>,
     /// Where it came from, if it is a dead letter or was redriven.
@@ -39,6 +42,11 @@ pub struct MessageRow {
     /// Its message group; empty: none. A message of a group is not delivered while an earlier one
     /// is leased.
     pub group: String,
+    /// Its deduplication id, if it has a message group.
+    pub dedup_id: String,
+    /// Number of messages that were sent to its first queue, up to this one. 0 unless it has a
+    /// message group.
+    pub sequence: u64,
 }
 
 /// A named value of a message.
@@ -67,6 +75,8 @@ pub struct Origin {
     pub reason: Option<DeadLetterCount>,
     /// How often it was redriven.
     pub redriven: u32,
+    /// Whether its last move was a redrive.
+    pub is_redriven: bool,
 }
 
 /// How a message was published. Every subscription has a copy with an id of its own.
@@ -80,11 +90,13 @@ pub struct TopicOrigin {
     pub id: MessageId,
     /// Its tags.
     pub tags: Vec<String>,
+    /// The format of its subscription.
+    pub format: NotifyFormat,
 }
 
 fn row_bytes(row: &MessageRow) -> usize {
     // A row without headers.
-    const ROW_BYTES: usize = 64;
+    const ROW_BYTES: usize = 80;
     let header_bytes =
         |header: &Header| header.name.len().saturating_add(header.value.len()).saturating_add(8);
     row.headers.iter().map(header_bytes).fold(ROW_BYTES, usize::saturating_add)
@@ -96,19 +108,22 @@ impl MessageRow {
         self.priority == PRIORITY_DEFAULT && self.tenant.is_empty() && self.group.is_empty()
     }
 
-    /// A message without attributes.
+    /// A message that has nothing but a body.
     pub(crate) const fn plain(id: MessageId, sent: TimestampMs, body_bytes: u32) -> Self {
         Self {
             id,
             sent,
             enqueued: sent,
             body_bytes,
+            attribute_bytes: 0,
             headers: Vec::new(),
             origin: None,
             published: None,
             priority: PRIORITY_DEFAULT,
             tenant: String::new(),
             group: String::new(),
+            dedup_id: String::new(),
+            sequence: 0,
         }
     }
 
@@ -116,7 +131,8 @@ impl MessageRow {
     pub(crate) fn is_plain(&self) -> bool {
         let has_origin =
             self.origin.is_some() || self.published.is_some() || self.enqueued != self.sent;
-        self.is_in_default_lane() && self.headers.is_empty() && !has_origin
+        let is_bare = self.headers.is_empty() && self.attribute_bytes == 0;
+        self.is_in_default_lane() && is_bare && !has_origin
     }
 
     pub(crate) fn lane_name(&self) -> LaneName {
@@ -127,8 +143,8 @@ impl MessageRow {
 impl Origin {
     /// Whether the message left the queue `name`, or a partition of it.
     pub(crate) fn is_queue(&self, name: &str) -> bool {
-        let name = name_key(name);
-        name_key(&self.name) == name || name_key(split_partition_name(&self.name).0) == name
+        let name = stored_name(name);
+        self.name == name || split_partition_name(&self.name).0 == name
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! A batch rewrites only the pages it changed, and a restart reads a few bytes for 4096 messages.
 //!
-//! Messages without attributes are packed: neighbours share a row (see `packed_messages`). Which
+//! Plain messages are packed: neighbours share a row (see `packed_messages`). Which
 //! ones are packed must be known without reading a row, since an ack deletes the row of its
 //! message. A page stores one value if its messages are all alike, as in nearly all pages, else one
 //! bit for each message.
@@ -125,6 +125,11 @@ impl MessageIndex {
         let id = self.ids.get(seq);
         assert!(id.is_some(), "the position has a message");
         id.unwrap_or_default()
+    }
+
+    /// The message that is or was at `seq`.
+    pub(crate) fn find_id(&self, seq: u64) -> Option<MessageId> {
+        self.ids.get(seq)
     }
 
     /// The present and former positions of `id`. Looks at every run; former positions are forgotten

@@ -11,7 +11,8 @@
 
 use machine::{GroupId, Layout, TimestampMs};
 
-use crate::ids::{MessageId, QueueId};
+use crate::dedup::DedupWindow;
+use crate::ids::QueueId;
 use crate::refusal::Refusal;
 
 /// The progress of a migration at its source.
@@ -85,7 +86,7 @@ pub struct OutgoingMigration {
     /// Number of batches that were sent. A tick with another one is obsolete.
     pub(crate) step: u64,
     /// The last deduplication window that was sent.
-    pub(crate) cursor: (TimestampMs, MessageId),
+    pub(crate) cursor: DedupWindow,
 }
 
 /// A migration from another group, and its row. It is deleted when all messages have arrived.

@@ -10,6 +10,7 @@ use machine::{Key, Layout, StoreFailure, TimestampMs, prefix_end};
 use crate::due_work::DueWork;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
+use crate::lanes::lane_of;
 use crate::limits::{MIGRATION_DEDUP_IDS_MAX, MIGRATION_MESSAGES_MAX, TICK_MIGRATIONS_MAX};
 use crate::load::row_error;
 use crate::migration::{MigrationPhase, OutgoingMigration};
@@ -25,7 +26,7 @@ pub struct MigrationBatch {
     pub is_last_window: bool,
     /// The keys of deduplication windows, in order.
     #[layout(max = MIGRATION_DEDUP_IDS_MAX)]
-    pub windows: Vec<(TimestampMs, MessageId)>,
+    pub windows: Vec<(TimestampMs, u64)>,
     /// Messages, in the order in which they are sent.
     #[layout(max = MIGRATION_MESSAGES_MAX)]
     pub messages: Vec<MigratingMessage>,
@@ -101,7 +102,7 @@ impl MigratingMessage {
 impl MigrationBatch {
     /// Names the rows that `apply` may read.
     pub(crate) fn keys(&self, queue: QueueId, named: &mut Vec<Key>) {
-        named.extend(self.windows.iter().map(|(until, id)| keys::dedup_window(queue, *until, *id)));
+        named.extend(self.windows.iter().map(|window| keys::dedup_window(queue, *window)));
         self.messages.iter().for_each(|message| message.keys(queue, named));
     }
 }
@@ -163,8 +164,8 @@ impl WorkFinder<'_> {
         migration: &OutgoingMigration,
         batch: &mut MigrationBatch,
     ) -> Result<(), StoreFailure> {
-        let (until, message) = migration.cursor;
-        let from = keys::dedup_window(queue.id, until, message.plus(1));
+        let (until, number) = migration.cursor;
+        let from = keys::dedup_window(queue.id, (until, number.saturating_add(1)));
         let mut failure = None;
         self.rows.scan(&from, &prefix_end(&keys::dedup_windows(queue.id)), &mut |key, _| {
             match keys::read_dedup_window(key) {
@@ -187,7 +188,12 @@ impl WorkFinder<'_> {
         queue: &Queue,
         batch: &mut MigrationBatch,
     ) -> Result<(), StoreFailure> {
-        for (delivery, lease) in queue.leases.iter().take(MIGRATION_MESSAGES_MAX) {
+        if !self.add_group_batches(queue, batch)? {
+            return Ok(());
+        }
+        let others =
+            queue.leases.iter().filter(|(_, it)| !queue.batch_leases.contains_key(&it.seq));
+        for (delivery, lease) in others.take(MIGRATION_MESSAGES_MAX) {
             let seq = lease.seq;
             let message = |body| MigratingMessage::Leased { delivery, seq, body };
             if !self.add_message(queue.index.id(seq), batch, message)? {
@@ -200,6 +206,32 @@ impl WorkFinder<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Adds the leased messages of group batches in the order of their groups, each after the
+    /// visible messages before it. Returns false if the batch or the tick is full.
+    fn add_group_batches(
+        &mut self,
+        queue: &Queue,
+        batch: &mut MigrationBatch,
+    ) -> Result<bool, StoreFailure> {
+        let mut from = 0;
+        for (&seq, &delivery) in &queue.batch_leases {
+            let before = (queue.visible_span(lane_of(seq), from).0.min(seq), seq);
+            // One more than fits, so that a full batch ends here.
+            for seq in queue.index.list_ready(before, MIGRATION_MESSAGES_MAX.saturating_add(1)) {
+                let message = |body| MigratingMessage::Ready { seq, body };
+                if !self.add_message(queue.index.id(seq), batch, message)? {
+                    return Ok(false);
+                }
+            }
+            let message = |body| MigratingMessage::Leased { delivery, seq, body };
+            if !self.add_message(queue.index.id(seq), batch, message)? {
+                return Ok(false);
+            }
+            from = seq;
+        }
+        Ok(true)
     }
 
     fn add_ready_and_delayed(

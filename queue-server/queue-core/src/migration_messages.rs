@@ -14,9 +14,11 @@ use machine::{Layout, TimestampMs};
 
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::Attributes;
-use crate::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::dedup::{DedupEntry, DedupWindow};
+use crate::ids::{DeliveryNumber, QueueId};
 use crate::message::MessageRow;
 use crate::refusal::Refusal;
+use crate::rows::DedupSummary;
 use crate::totals::QueueTotals;
 
 /// A record between the two groups. Tags 1, 10 and 11 are used by
@@ -41,7 +43,7 @@ pub(crate) enum MigrationMessage {
     Message(Box<MigratedMessage>),
     /// From now on the target decides about the queue.
     #[layout(tag = 8)]
-    Open { target: QueueId, next_delivery: u64, left: u64, totals: QueueTotals },
+    Open(OpenQueueRequest),
     /// All messages were sent.
     #[layout(tag = 9)]
     Done { target: QueueId },
@@ -62,12 +64,21 @@ pub(crate) struct NewQueueRequest {
     pub(crate) unsettled: u64,
 }
 
+/// The counters with which the target continues.
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+pub(crate) struct OpenQueueRequest {
+    pub(crate) target: QueueId,
+    pub(crate) next_delivery: u64,
+    /// Messages that follow.
+    pub(crate) left: u64,
+    pub(crate) totals: QueueTotals,
+    pub(crate) dedup_ids: DedupSummary,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct MigratedDedupId {
-    pub(crate) dedup_id: String,
-    /// When its window ends.
-    pub(crate) until: TimestampMs,
-    pub(crate) message: MessageId,
+    pub(crate) window: DedupWindow,
+    pub(crate) entry: DedupEntry,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
@@ -90,6 +101,7 @@ pub(crate) enum MigratedState {
         delivery: DeliveryNumber,
         deadline: TimestampMs,
         attempts: DeliveryAttempts,
+        length_ms: u32,
         is_parked: bool,
     },
     #[layout(tag = 4)]

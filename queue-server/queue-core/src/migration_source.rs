@@ -8,18 +8,19 @@ use bytes::Bytes;
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
 
 use crate::address::check_group;
-use crate::dedup::DedupWindowRow;
+use crate::dedup::{DedupEntry, DedupWindow};
 use crate::due_work::WorkOutcome;
-use crate::ids::{MessageId, QueueId};
+use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::MIGRATIONS_MAX;
+use crate::limits::{MIGRATIONS_MAX, RECORD_DEDUP_IDS_MAX};
 use crate::message::{self, MessageRow};
 use crate::migration::{MigrationPhase, OutgoingMigration};
 use crate::migration_batch::{MigratingMessage, MigrationBatch};
 use crate::migration_messages::{
     MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
+    OpenQueueRequest,
 };
-use crate::names::name_key;
+use crate::names::stored_name;
 use crate::outbox_record::OutboxRecord;
 use crate::partition::delivery_count_after_migration;
 use crate::queue::Queue;
@@ -39,7 +40,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
-        let is_known = self.outgoing.contains_key(&name_key(name));
+        let is_known = self.outgoing.contains_key(stored_name(name));
         Refusal::TooManyQueues.unless(is_known || self.outgoing.len() < MIGRATIONS_MAX)?;
         check_group(Some(to))?;
         let is_redriven =
@@ -64,7 +65,7 @@ impl QueueMachine {
             target: QueueId::default(),
             number: self.next_migration_number(context),
             step: 0,
-            cursor: (TimestampMs(0), MessageId(0)),
+            cursor: (TimestampMs(0), 0),
         };
         let request = NewQueueRequest {
             number: migration.number,
@@ -93,7 +94,7 @@ impl QueueMachine {
         name: &str,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let running = self.outgoing.get(&name_key(name)).filter(|it| it.phase.is_running());
+        let running = self.outgoing.get(stored_name(name)).filter(|it| it.phase.is_running());
         let migration = running.cloned().ok_or(Refusal::MigrationMissing)?;
         Refusal::MigrationCutOver.unless(!migration.phase.is_cut_over())?;
         self.cancel(context.now, migration, rows);
@@ -124,15 +125,15 @@ impl QueueMachine {
     }
 
     fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
-        let key = name_key(&migration.name);
+        let key = migration.name.clone();
         rows.put(keys::outgoing_migration(&key), migration.to_bytes());
         self.outgoing.insert(key, migration);
     }
 
     /// Removes the redirect when a queue with this name was migrated here.
     pub(crate) fn remove_redirect(&mut self, name: &str, rows: &mut Rows) {
-        if self.outgoing.remove(&name_key(name)).is_some() {
-            rows.delete(keys::outgoing_migration(&name_key(name)));
+        if self.outgoing.remove(stored_name(name)).is_some() {
+            rows.delete(keys::outgoing_migration(stored_name(name)));
         }
     }
 
@@ -220,7 +221,7 @@ impl QueueMachine {
     /// may have one that ends before older ones, and would be skipped.
     fn hold_back_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
         let Some(queue) = self.queues.get(&migration.queue) else { return };
-        let next = queue.window_end(migration.changed);
+        let next = queue.earliest_window_end(migration.changed);
         let count = batch.windows.len();
         batch.windows.retain(|(until, _)| *until < next);
         batch.is_last_window |= batch.windows.len() < count;
@@ -238,7 +239,7 @@ impl QueueMachine {
         let has_answers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
         if migration.phase == MigrationPhase::DedupIds && is_last_window && has_answers {
             migration.phase = MigrationPhase::Leases;
-            self.names.remove(&name_key(&migration.name));
+            self.names.remove(stored_name(&migration.name));
             self.forget_redrive(id, rows);
             self.change(id, |queue| queue.is_cut_over = true);
             return;
@@ -249,8 +250,9 @@ impl QueueMachine {
         if migration.phase == MigrationPhase::Leases && is_last_window && is_settled {
             let (left, totals) = (queue.count(), queue.counters.totals);
             let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
-            let open = MigrationMessage::Open { target, next_delivery, left, totals };
-            send(migration, open, rows);
+            let dedup_ids = queue.counters.dedup_ids;
+            let open = OpenQueueRequest { target, next_delivery, left, totals, dedup_ids };
+            send(migration, MigrationMessage::Open(open), rows);
             migration.phase = MigrationPhase::Backlog;
         }
         if migration.phase == MigrationPhase::Backlog && queue.count() == 0 {
@@ -267,21 +269,19 @@ fn send(migration: &OutgoingMigration, message: MigrationMessage, rows: &mut Row
     rows.post(to, OutboxRecord::Migration(message).to_bytes());
 }
 
-fn send_windows(
-    migration: &mut OutgoingMigration,
-    windows: &[(TimestampMs, MessageId)],
-    rows: &mut Rows,
-) {
-    let mut ids = Vec::with_capacity(windows.len());
-    for (until, message) in windows.iter().copied() {
-        let row = rows.get(&keys::dedup_window(migration.queue, until, message));
-        if let Some(Ok(DedupWindowRow(dedup_id))) = row.map(DedupWindowRow::from_bytes) {
-            ids.push(MigratedDedupId { dedup_id, until, message });
+fn send_windows(migration: &mut OutgoingMigration, windows: &[DedupWindow], rows: &mut Rows) {
+    for windows in windows.chunks(RECORD_DEDUP_IDS_MAX) {
+        let mut ids = Vec::with_capacity(windows.len());
+        for window in windows.iter().copied() {
+            let row = rows.get(&keys::dedup_window(migration.queue, window));
+            if let Some(Ok(entry)) = row.map(DedupEntry::from_bytes) {
+                ids.push(MigratedDedupId { window, entry });
+            }
+            migration.cursor = migration.cursor.max(window);
         }
-        migration.cursor = migration.cursor.max((until, message));
-    }
-    if !ids.is_empty() {
-        send(migration, MigrationMessage::DedupIds { target: migration.target, ids }, rows);
+        if !ids.is_empty() {
+            send(migration, MigrationMessage::DedupIds { target: migration.target, ids }, rows);
+        }
     }
 }
 
@@ -320,6 +320,7 @@ impl Queue {
                     delivery,
                     deadline: lease.deadline,
                     attempts: lease.attempts,
+                    length_ms: lease.length_ms,
                     is_parked: lease.is_parked,
                 }
             }

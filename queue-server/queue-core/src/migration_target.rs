@@ -7,7 +7,6 @@
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
 
 use crate::advance_ids::advance_deliveries;
-use crate::attempts::{AttemptsRow, DeliveryAttempts};
 use crate::directory_command::QueueLocation;
 use crate::event::{EventKind, NewEvent};
 use crate::half_messages::HalfMessage;
@@ -22,13 +21,13 @@ use crate::message::MessageRow;
 use crate::migration::IncomingMigration;
 use crate::migration_messages::{
     MigratedDedupId, MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest,
+    OpenQueueRequest,
 };
-use crate::names::name_key;
+use crate::names::stored_name;
 use crate::outbox_record::OutboxRecord;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
-use crate::totals::QueueTotals;
 use crate::transfer::outbox_stream;
 
 impl QueueMachine {
@@ -66,9 +65,7 @@ impl QueueMachine {
             MigrationMessage::Message(message) => {
                 return self.add_migrated(context, *message, rows);
             }
-            MigrationMessage::Open { target, next_delivery, left, totals } => {
-                self.open_target(context, target, (next_delivery, left, totals), rows);
-            }
+            MigrationMessage::Open(request) => self.open_target(context, &request, rows),
             MigrationMessage::Done { target } => {
                 self.forget_incoming(target, rows);
                 self.change(target, |queue| queue.lanes.end_arrival());
@@ -89,7 +86,7 @@ impl QueueMachine {
         Refusal::QueueExists.unless(self.queue_id(&request.name).is_none())?;
         // A former queue of this name may still be migrating away; its state must not be removed
         // with the redirect.
-        let former = self.outgoing.get(&name_key(&request.name));
+        let former = self.outgoing.get(stored_name(&request.name));
         Refusal::QueueMigrating.unless(former.is_none_or(|it| !it.phase.is_running()))?;
         let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUES_AND_REMAINS_MAX;
         Refusal::TooManyQueues.unless(has_room)?;
@@ -137,8 +134,8 @@ impl QueueMachine {
             return;
         }
         self.change(target, |queue| {
-            for MigratedDedupId { dedup_id, until, message } in ids {
-                queue.remember_dedup_id(dedup_id, message, until, rows);
+            for MigratedDedupId { window, entry } in ids {
+                queue.put_window(window, entry, rows);
             }
         });
     }
@@ -205,13 +202,8 @@ impl QueueMachine {
         is_source && self.live(id).is_some_and(|queue| queue.has_any_lane_for(row))
     }
 
-    fn open_target(
-        &mut self,
-        context: &Context,
-        target: QueueId,
-        (next_delivery, left, totals): (u64, u64, QueueTotals),
-        rows: &mut Rows,
-    ) {
+    fn open_target(&mut self, context: &Context, request: &OpenQueueRequest, rows: &mut Rows) {
+        let OpenQueueRequest { target, next_delivery, left, totals, dedup_ids } = *request;
         let Some(migration) = self.incoming.get(&target).copied() else { return };
         let name = self.change(target, |queue| {
             let counters = &mut queue.counters;
@@ -223,10 +215,12 @@ impl QueueMachine {
                 if is_restored { advance_deliveries(next_delivery) } else { next_delivery };
             counters.next_delivery = counters.next_delivery.max(next_delivery);
             counters.totals = counters.totals.plus(&totals);
+            counters.dedup_ids.next_number = dedup_ids.next_number;
+            counters.dedup_ids.purged_below = dedup_ids.purged_below;
             queue.definition.name.clone()
         });
         let Some(name) = name else { return };
-        self.names.insert(name_key(&name), target);
+        self.names.insert(name.clone(), target);
         self.remove_redirect(&name, rows);
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
         let epoch = context.now.max(migration.requested.plus(1)).0;
@@ -266,27 +260,20 @@ impl Queue {
         let seq = match state {
             MigratedState::Ready { attempts } => {
                 let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
-                if attempts != DeliveryAttempts::default() {
-                    rows.put(keys::attempts(self.id, seq), AttemptsRow(attempts).to_bytes());
-                    self.attempts.insert(seq, attempts);
-                }
+                self.put_attempts(seq, attempts, rows);
                 seq
             }
-            MigratedState::Leased { delivery, deadline, attempts, is_parked } => {
+            MigratedState::Leased { delivery, deadline, attempts, length_ms, is_parked } => {
                 let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
                 self.index.take_ready((seq, seq.saturating_add(1)), 1);
                 self.lanes.lease_without_delivery(seq);
-                let lease = Lease { seq, deadline, attempts, is_parked, is_in_transit: false };
-                self.leases.put(delivery, lease);
+                let lease =
+                    Lease { seq, deadline, attempts, length_ms, is_parked, is_in_transit: false };
+                self.start_lease(delivery, lease);
                 seq
             }
             MigratedState::Delayed => {
-                let due = row.enqueued;
-                let key = keys::delayed(self.id, self.counters.delay_epoch, due, id);
-                rows.put(key, row.to_bytes());
-                self.delays.add(due);
-                let lane = self.lane_for(&row);
-                self.lanes.expect_message(lane);
+                self.add_delayed(&row, rows);
                 0
             }
             MigratedState::Half { next, checks, is_spent } => {

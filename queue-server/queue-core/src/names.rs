@@ -1,17 +1,29 @@
-//! Names of queues, topics and subscriptions. Names that differ only in the case of letters are the
-//! same name (CMQ's error 4460: "already existed, case insensitive").
+//! Names of queues, topics and subscriptions. They are case-sensitive.
 
 use crate::limits::NAME_CHARS_MAX;
 
-/// Whether `name` is a valid name: 1 to 64 characters, first an ASCII letter, then ASCII letters,
-/// digits, `-` and `_`.
+/// The end of the name of a FIFO queue in SQS. It has no meaning here.
+const FIFO_SUFFIX: &str = ".fifo";
+
+/// Whether `name` is a valid name: 1 to 80 characters, which are ASCII letters, digits, `-` and
+/// `_`, optionally followed by `.fifo`.
 ///
-/// Source: CMQ documentation 406/5832 (letters, digits, `-`). Tencent's Go SDK also accepts `_`.
+/// Source: Amazon SQS API reference, CreateQueue. CMQ's names are a subset.
 #[must_use]
 pub fn is_queue_name(name: &str) -> bool {
-    let starts_with_letter = name.as_bytes().first().is_some_and(u8::is_ascii_alphabetic);
+    name.len() <= NAME_CHARS_MAX && is_stem(name.strip_suffix(FIFO_SUFFIX).unwrap_or(name))
+}
+
+/// Whether a valid name can start with `prefix`.
+pub(crate) fn is_name_prefix(prefix: &str) -> bool {
+    let (stem, suffix) = prefix.split_at(prefix.find('.').unwrap_or(prefix.len()));
+    let is_valid = is_stem(stem) && FIFO_SUFFIX.starts_with(suffix);
+    prefix.is_empty() || (is_valid && prefix.len() <= NAME_CHARS_MAX)
+}
+
+fn is_stem(stem: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    starts_with_letter && name.len() <= NAME_CHARS_MAX && name.bytes().all(is_allowed)
+    !stem.is_empty() && stem.bytes().all(is_allowed)
 }
 
 /// The name under which a queue is stored. The first partition can be addressed as `orders.0`, but
@@ -21,34 +33,44 @@ pub fn stored_name(name: &str) -> &str {
     name.strip_suffix(".0").unwrap_or(name)
 }
 
-/// The key of a name in maps and rows: equal for all spellings of the name.
-pub(crate) fn name_key(name: &str) -> String {
-    stored_name(name).to_ascii_lowercase()
+/// Whether a list that is searched for `search` shows `name`. A search ignores the case.
+#[must_use]
+pub fn matches_search(name: &str, search: &str) -> bool {
+    let is_search = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
+    search.is_empty() || name.as_bytes().windows(search.len()).any(is_search)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::is_queue_name;
+    use super::{is_name_prefix, is_queue_name};
 
     #[test]
-    fn names_start_with_a_letter_and_have_no_special_characters() {
-        let longest = "a".repeat(64);
-        let too_long = "a".repeat(65);
+    fn names_have_no_special_characters_except_for_the_fifo_suffix() {
+        let (longest, too_long) = ("a".repeat(80), "a".repeat(81));
+        let (longest_fifo, too_long_fifo) = ("a".repeat(75) + ".fifo", "a".repeat(76) + ".fifo");
+        // Name; whether it is valid; whether a valid name can start with it.
         let rows = [
-            ("q", true),
-            ("Orders-2_b", true),
-            (longest.as_str(), true),
-            ("", false),
-            (too_long.as_str(), false),
-            ("1q", false),
-            ("-q", false),
-            ("_q", false),
-            ("a b", false),
-            ("a.b", false),
-            ("aé", false),
+            ("q", true, true),
+            ("Orders-2_b", true, true),
+            ("1q", true, true),
+            ("-q", true, true),
+            ("_q.fifo", true, true),
+            (longest.as_str(), true, true),
+            (longest_fifo.as_str(), true, true),
+            ("", false, true),
+            ("q.fi", false, true),
+            (too_long.as_str(), false, false),
+            (too_long_fifo.as_str(), false, false),
+            (".fifo", false, false),
+            ("q.FIFO", false, false),
+            ("q.fifo.fifo", false, false),
+            ("a b", false, false),
+            ("a.b", false, false),
+            ("aé", false, false),
         ];
-        for (name, is_valid) in rows {
-            assert_eq!(is_queue_name(name), is_valid, "{name:?}");
+        for (name, is_valid, is_prefix) in rows {
+            let found = (is_queue_name(name), is_name_prefix(name));
+            assert_eq!(found, (is_valid, is_prefix), "{name:?}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Packed messages: neighbours in the default lane share a row if they have no attributes.
+//! Packed messages: neighbours in the default lane share a row if they have nothing but a body.
 //!
 //! ```text
 //!  positions of the default lane   │ 32 │ 32 │ 32 │ ...              a pack each
 //!  row of a pack: runs             offset u8 | count u8 | first id | sent u64 | body bytes u32
 //! ```
 //!
-//! Most messages have no attributes and are consumed soon. With one row for each of them, a third
+//! Most messages are so plain, and are consumed soon. With one row for each of them, a third
 //! of the time to apply a command went into rows.
 //!
 //! The row of a pack is deleted when the last message of its page is removed. Until then it still

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use machine::{Layout, LoadError, RowSource, Rows};
 
 use crate::load::{read_name, scan};
-use crate::names::name_key;
 
 const ROW: u8 = 0x23;
 
@@ -30,7 +29,7 @@ pub struct SetPartitions {
 #[layout(version = 1)]
 struct PartitionsRow(u32);
 
-/// The number of partitions of partitioned queues, by name key.
+/// The number of partitions of partitioned queues, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PartitionCounts(BTreeMap<String, u32>);
 
@@ -46,16 +45,12 @@ impl PartitionCounts {
 
     /// The number of partitions of the queue `name`.
     pub(crate) fn get(&self, name: &str) -> u32 {
-        // Called for every request; most clusters have no partitioned queue.
-        if self.0.is_empty() {
-            return 1;
-        }
-        self.0.get(&name.to_ascii_lowercase()).copied().unwrap_or(1)
+        self.0.get(name).copied().unwrap_or(1)
     }
 
     /// Returns the new number of partitions.
     pub(crate) fn set(&mut self, command: &SetPartitions, rows: &mut Rows) -> u32 {
-        let name = name_key(&command.name);
+        let name = command.name.clone();
         let key = [&[ROW], name.as_bytes()].concat().into();
         if command.partitions == 0 {
             if self.0.remove(&name).is_some() {
@@ -99,12 +94,13 @@ mod tests {
             (set("q", 3), invalid),
             (set("q.1", 3), invalid),
             (set("", 3), invalid),
-            (set("Orders", 1), DirectoryReply::Partitions(1)),
-            (set("Orders", 3), DirectoryReply::Partitions(3)),
+            (set("Orders", 3), invalid),
+            (set("orders", 1), DirectoryReply::Partitions(1)),
+            (set("orders", 3), DirectoryReply::Partitions(3)),
             (set("orders", 2), DirectoryReply::Partitions(3)),
             (set("orders", PARTITIONS_MAX), DirectoryReply::Partitions(PARTITIONS_MAX)),
             (set("orders", PARTITIONS_MAX + 1), too_many),
-            (set("ORDERS", 0), DirectoryReply::Partitions(1)),
+            (set("orders", 0), DirectoryReply::Partitions(1)),
             (set("orders", 0), DirectoryReply::Partitions(1)),
             (set("orders", 2), DirectoryReply::Partitions(2)),
         ];
@@ -120,7 +116,7 @@ mod tests {
         let row = store.rows().find(|(key, _)| key.first() == Some(&ROW));
         let expected = (&Bytes::from_static(b"\x23orders"), &Bytes::from_static(&[1, 0, 0, 0, 2]));
         assert_eq!(row, Some(expected));
-        let names = [("orders", 2), ("Orders", 2), ("orders.0", 1), ("orders.1", 1), ("others", 1)];
+        let names = [("orders", 2), ("Orders", 1), ("orders.0", 1), ("orders.1", 1), ("others", 1)];
         for (name, partitions) in names {
             assert_eq!(host.machine().partitions(name), partitions, "{name}");
         }

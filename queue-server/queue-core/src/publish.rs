@@ -14,9 +14,11 @@ use crate::ids::{MessageId, QueueId, TopicId};
 use crate::keys;
 use crate::limits::{BATCH_MAX, PUBLISH_BYTES_MAX, PUBLISH_COPIES_MAX, SEND_BYTES_MAX};
 use crate::message::{MessageRow, TopicOrigin, headers_fit, size};
+use crate::message_attributes::check_body;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
+use crate::subscription::NotifyFormat;
 use crate::topic::Topic;
 use crate::topic_command::Publication;
 
@@ -55,11 +57,14 @@ impl QueueMachine {
         let name = topic.definition.name.clone();
         let mut copies: u32 = 0;
         for (queue, indexes) in &matches {
+            let subscription = self.topics.subscriptions.get(queue);
+            let format = subscription.map_or(NotifyFormat::Simplified, |it| it.attributes.format);
             for (message, id_of_message) in
                 indexes.iter().filter_map(|index| Some((messages.get(*index)?, *ids.get(*index)?)))
             {
                 let (topic, tags) = (name.clone(), message.tags.clone());
-                let published = TopicOrigin { topic, topic_id: id, id: id_of_message, tags };
+                let published =
+                    TopicOrigin { topic, topic_id: id, id: id_of_message, tags, format };
                 self.copy(context, *queue, (message, published), rows);
                 copies = copies.saturating_add(1);
             }
@@ -122,6 +127,7 @@ impl QueueMachine {
             totals.sent = totals.sent.saturating_add(1);
             totals.sent_bytes = totals.sent_bytes.saturating_add(u64::from(body_bytes));
             let row = MessageRow {
+                attribute_bytes: message.attribute_bytes,
                 headers: message.headers.clone(),
                 published: Some(published),
                 ..MessageRow::plain(id, context.now, body_bytes)
@@ -147,12 +153,8 @@ fn message_ids(
 
 /// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
 fn check_message(topic: Option<&Topic>, message: &Publication) -> Result<(), Refusal> {
-    let fits = |topic: &Topic| {
-        let bytes_max = usize::try_from(topic.definition.attributes.max_message_bytes);
-        message.body.len() <= bytes_max.unwrap_or(usize::MAX)
-    };
-    Refusal::BodyEmpty.unless(!message.body.is_empty())?;
-    Refusal::BodyTooLarge.unless(topic.is_none_or(fits))?;
+    let bytes_max = topic.map_or(u32::MAX, |topic| topic.definition.attributes.max_message_bytes);
+    check_body(&message.body, message.attribute_bytes, bytes_max)?;
     Refusal::HeadersOutOfRange.unless(headers_fit(&message.headers))
 }
 

@@ -20,6 +20,7 @@ impl Queue {
         self.lanes.purge();
         self.retained.drop_all();
         self.counters.dead_letter_blocked = None;
+        self.counters.dedup_ids.purged_below = self.counters.dedup_ids.next_number;
         let delayed = self.delays.clear();
         if delayed > 0 {
             self.counters.stale_delays = self.counters.stale_delays.saturating_add(delayed);

@@ -21,7 +21,7 @@ use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys::{self, pack_of};
 use crate::lane::LaneName;
 use crate::lanes::{DEFAULT_LANE, Lanes, lane_end, lane_of};
-use crate::leases::Leases;
+use crate::leases::{Lease, Leases};
 use crate::limits::LANES_PER_QUEUE_MAX;
 use crate::message::{self, MessageRow};
 use crate::message_index::{MessageIndex, RemovedMessage};
@@ -49,6 +49,11 @@ pub(crate) struct Queue {
     pub(crate) in_transit: BTreeSet<u64>,
     /// Attempts of ready messages that were received before, by position.
     pub(crate) attempts: BTreeMap<u64, DeliveryAttempts>,
+    /// Ids and positions of messages that have outlived a delivery: those with `attempts`, and
+    /// those that are leased again. A stale receipt finds its message here.
+    pub(crate) returned: BTreeSet<(MessageId, u64)>,
+    /// The leases in message groups by position, if the queue has group batches.
+    pub(crate) batch_leases: BTreeMap<u64, DeliveryNumber>,
     pub(crate) delays: DelayedCounts,
     pub(crate) halves: HalfMessages,
     pub(crate) retained: RetainedMessages,
@@ -56,6 +61,8 @@ pub(crate) struct Queue {
     /// The queue was migrated to another group, which decides about it; the remaining messages
     /// follow.
     pub(crate) is_cut_over: bool,
+    /// Its time in [`crate::QueueMachine::due_queues`].
+    pub(crate) indexed_due: Option<TimestampMs>,
 }
 
 impl Queue {
@@ -72,11 +79,14 @@ impl Queue {
             leases: Leases::default(),
             in_transit: BTreeSet::new(),
             attempts: BTreeMap::new(),
+            returned: BTreeSet::new(),
+            batch_leases: BTreeMap::new(),
             delays: DelayedCounts::default(),
             halves: HalfMessages::default(),
             retained: RetainedMessages::default(),
             events: EventLog::default(),
             is_cut_over: false,
+            indexed_due: None,
         }
     }
 
@@ -162,6 +172,10 @@ impl Queue {
         self.lanes.by_age().fold(0, |all, (_, lane)| all.saturating_add(count(lane)))
     }
 
+    pub(crate) fn is_message_group(&self, lane: u32) -> bool {
+        self.lanes.get(lane).is_some_and(|lane| !lane.name.group.is_empty())
+    }
+
     pub(crate) fn is_visible(&self, seq: u64) -> bool {
         !self.is_dropped(seq) && self.index.is_ready(seq)
     }
@@ -220,7 +234,7 @@ impl Queue {
         seq
     }
 
-    /// As [`Self::append`], for a message without attributes.
+    /// As [`Self::append`], for a plain message.
     pub(crate) fn append_packed(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
         let seq = self.lanes.append(DEFAULT_LANE, row.enqueued);
         self.open_pack.append(self.id, seq, row, rows);
@@ -242,10 +256,25 @@ impl Queue {
         pack.ok()?.message(seq)
     }
 
+    /// Adds the lease of a message that is not ready any more.
+    pub(crate) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
+        self.leases.put(delivery, lease);
+        if lease.attempts.received > 1 {
+            self.returned.insert((self.index.id(lease.seq), lease.seq));
+        }
+        if self.is_in_batch_lane(lease.seq) {
+            self.batch_leases.insert(lease.seq, delivery);
+        }
+    }
+
     /// Ends a lease. The caller decides what happens to the message.
     pub(crate) fn end_lease(&mut self, delivery: DeliveryNumber) {
         if let Some(lease) = self.leases.remove(delivery) {
             self.lanes.end_lease(lease.seq);
+            self.batch_leases.remove(&lease.seq);
+            if lease.attempts.received > 1 {
+                self.returned.remove(&(self.index.id(lease.seq), lease.seq));
+            }
         }
     }
 
@@ -264,13 +293,7 @@ impl Queue {
             return false;
         }
         self.lanes.make_visible(seq, 1, enqueued);
-        if attempts != DeliveryAttempts::default() {
-            let (key, row) = (keys::attempts(self.id, seq), AttemptsRow(attempts).to_bytes());
-            match self.attempts.insert(seq, attempts) {
-                Some(_) => rows.put(key, row),
-                None => rows.add(key, row),
-            }
-        }
+        self.put_attempts(seq, attempts, rows);
         self.index.make_ready(seq, seq.saturating_add(1));
         self.record(NewEvent::new(now, self.index.id(seq), EventKind::Visible, seq), rows);
         true
@@ -281,12 +304,25 @@ impl Queue {
         self.attempts.get(&seq).copied().unwrap_or_default()
     }
 
+    /// Stores the attempts of a message that becomes ready.
+    pub(crate) fn put_attempts(&mut self, seq: u64, attempts: DeliveryAttempts, rows: &mut Rows) {
+        if attempts == DeliveryAttempts::default() {
+            return;
+        }
+        let (key, row) = (keys::attempts(self.id, seq), AttemptsRow(attempts).to_bytes());
+        match self.attempts.insert(seq, attempts) {
+            Some(_) => rows.put(key, row),
+            None => rows.add(key, row),
+        }
+        self.returned.insert((self.index.id(seq), seq));
+    }
+
     /// Removes the attempts of a message that is not ready any more.
     pub(crate) fn take_attempts(&mut self, seq: u64, rows: &mut Rows) -> DeliveryAttempts {
-        self.attempts
-            .remove(&seq)
-            .inspect(|_| rows.delete(keys::attempts(self.id, seq)))
-            .unwrap_or_default()
+        let Some(attempts) = self.attempts.remove(&seq) else { return DeliveryAttempts::default() };
+        rows.delete(keys::attempts(self.id, seq));
+        self.returned.remove(&(self.index.id(seq), seq));
+        attempts
     }
 
     /// Erases a message that was purged or has expired, and counts it.

@@ -5,8 +5,8 @@ use machine::{Context, Layout, Rows, TimestampMs};
 use crate::attributes::{AttributeChanges, Attributes};
 use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::{QUEUES_AND_REMAINS_MAX, QUEUES_MAX};
-use crate::names::{is_queue_name, name_key};
+use crate::limits::{METADATA_BYTES_MAX, QUEUES_AND_REMAINS_MAX, QUEUES_MAX};
+use crate::names::{is_queue_name, stored_name};
 use crate::partition::{first_delivery, is_storable_name};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -33,9 +33,10 @@ impl QueueMachine {
         Refusal::TooManyQueues.unless(has_room)?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         attributes.check_policies()?;
+        self.check_metadata_room(0, &attributes)?;
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
         let id = self.assign_id(rows)?;
-        self.names.insert(name_key(&name), id);
+        self.names.insert(name.clone(), id);
         self.add_queue(context, (id, name), attributes, rows);
         Ok(Reply::Created { queue: id })
     }
@@ -63,6 +64,7 @@ impl QueueMachine {
         rows.put(keys::definition(id), definition.to_bytes());
         let mut queue = Queue::new(id, definition);
         queue.counters.next_delivery = next_delivery;
+        queue.apply_group_batches();
         self.queues.insert(id, queue);
         self.dirty.insert(id);
     }
@@ -79,18 +81,23 @@ impl QueueMachine {
         let definition =
             self.queues.get(&id).map(|queue| &queue.definition).ok_or(Refusal::QueueMissing)?;
         let sets_policy = changes.dead_letter.is_some();
+        let metadata = &definition.attributes.metadata;
+        let is_expected = metadata.matches(&changes.expected_metadata);
         let attributes = definition.attributes.changed(changes).relative_to(context.group);
         attributes.check()?;
         if sets_policy {
             self.check_dead_letter_queue(name, &attributes)?;
         }
         attributes.check_policies()?;
+        Refusal::MetadataChanged.unless(is_expected)?;
+        self.check_metadata_room(metadata.bytes(), &attributes)?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         self.change(id, |queue| {
             if attributes.rewind_s == 0 {
                 queue.retained.drop_all();
             }
             queue.definition.attributes = attributes;
+            queue.apply_group_batches();
             queue.definition.modified = context.now;
             // The next dead letter shows whether the new queue accepts it.
             if sets_policy {
@@ -110,7 +117,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
-        self.names.remove(&name_key(name));
+        self.names.remove(stored_name(name));
         self.cancel_migration_of(now, id, rows);
         self.remove_queue(now, id, rows);
         Ok(Reply::Done)
@@ -140,6 +147,7 @@ impl QueueMachine {
             rows.delete(keys::counters(id));
             rows.delete(keys::event_log(id));
             rows.delete(keys::definition(id));
+            queue.indexed_due.map(|due| self.due_queues.remove(&(due, id)));
             self.queues.remove(&id);
         }
     }
@@ -155,13 +163,21 @@ impl QueueMachine {
         self.queue_id(name).ok_or(missing)
     }
 
+    /// Refuses: `TooMuchMetadata`. `replaced`: bytes of the metadata that the queue had before.
+    fn check_metadata_room(&self, replaced: usize, attributes: &Attributes) -> Result<(), Refusal> {
+        let added = attributes.metadata.bytes().saturating_sub(replaced);
+        let sizes = self.queues.values().map(|queue| queue.definition.attributes.metadata.bytes());
+        let fits = added == 0 || sizes.fold(added, usize::saturating_add) <= METADATA_BYTES_MAX;
+        Refusal::TooMuchMetadata.unless(fits)
+    }
+
     /// Refuses: `DeadLetterQueueIsItself`, `DeadLetterQueueMissing`.
     fn check_dead_letter_queue(&self, name: &str, attributes: &Attributes) -> Result<(), Refusal> {
         let Some(policy) = &attributes.dead_letter else { return Ok(()) };
         if policy.group.is_some() {
             return Refusal::DeadLetterQueueMissing.unless(is_queue_name(&policy.queue));
         }
-        Refusal::DeadLetterQueueIsItself.unless(name_key(&policy.queue) != name_key(name))?;
+        Refusal::DeadLetterQueueIsItself.unless(stored_name(&policy.queue) != stored_name(name))?;
         let exists =
             self.queue_id(&policy.queue).is_some() || self.redirect(&policy.queue).is_some();
         Refusal::DeadLetterQueueMissing.unless(exists)

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use machine::TimestampMs;
+
 use crate::ids::{QueueId, TopicId};
 use crate::limits::LANES_MAX;
 use crate::migration::{IncomingMigration, OutgoingMigration};
-use crate::names::name_key;
+use crate::names::stored_name;
 use crate::queue::Queue;
 use crate::redrive::RedriveJob;
 use crate::refusal::Refusal;
@@ -21,7 +23,7 @@ use crate::topic::Topic;
 pub struct QueueMachine {
     /// Live queues, and deleted ones that are not erased yet.
     pub(crate) queues: BTreeMap<QueueId, Queue>,
-    /// Live queues by name key.
+    /// Live queues by name.
     pub(crate) names: BTreeMap<String, QueueId>,
     pub(crate) last_queue: QueueId,
     /// Sum over all queues.
@@ -29,20 +31,25 @@ pub struct QueueMachine {
     pub(crate) topics: Topics,
     /// The last redrive of each queue.
     pub(crate) redrives: BTreeMap<QueueId, RedriveJob>,
-    /// Migrations to other groups, by name key. A finished one redirects to the new group.
+    /// The redrives before the last one, newest first.
+    pub(crate) earlier_redrives: BTreeMap<QueueId, Vec<RedriveJob>>,
+    /// Migrations to other groups, by name. A finished one redirects to the new group.
     pub(crate) outgoing: BTreeMap<String, OutgoingMigration>,
     pub(crate) incoming: BTreeMap<QueueId, IncomingMigration>,
     /// Lanes besides the default ones; sum over all queues.
     pub(crate) lanes: u64,
     /// Queues with changes that are only in memory.
     pub(crate) dirty: BTreeSet<QueueId>,
+    /// Queues by when a tick has to visit them, so that idle ones cost no time. It is updated at
+    /// the end of each batch.
+    pub(crate) due_queues: BTreeSet<(TimestampMs, QueueId)>,
 }
 
 /// All topics of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topics {
     pub(crate) by_id: BTreeMap<TopicId, Topic>,
-    /// By name key.
+    /// By name.
     pub(crate) names: BTreeMap<String, TopicId>,
     /// All subscriptions, by the queue that holds their copies.
     pub(crate) subscriptions: BTreeMap<QueueId, Subscription>,
@@ -57,15 +64,15 @@ impl QueueMachine {
     /// The id of the queue `name`.
     #[must_use]
     pub fn queue_id(&self, name: &str) -> Option<QueueId> {
-        self.names.get(&name_key(name)).copied()
+        self.names.get(stored_name(name)).copied()
     }
 
     /// The queue `name` that is being migrated here and cannot be used yet.
     #[must_use]
     pub fn incoming_queue_id(&self, name: &str) -> Option<QueueId> {
-        let key = name_key(name);
+        let key = stored_name(name);
         let has_name = |id: &QueueId| {
-            self.live(*id).is_some_and(|queue| name_key(&queue.definition.name) == key)
+            self.live(*id).is_some_and(|queue| stored_name(&queue.definition.name) == key)
         };
         let closed = self.incoming.iter().rev().filter(|(_, migration)| !migration.is_open);
         closed.map(|(id, _)| *id).find(has_name)
@@ -82,7 +89,7 @@ impl QueueMachine {
 
     /// The migration of the queue `name` if another group decides about the queue.
     pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
-        self.outgoing.get(&name_key(name)).filter(|migration| migration.phase.is_cut_over())
+        self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
     }
 
     /// As [`Self::redirect`], by the id that the queue had here.
@@ -101,6 +108,7 @@ impl QueueMachine {
         let queue = self.queues.get_mut(&id)?;
         let (unsettled, lanes) = (queue.unsettled(), queue.lanes.count());
         let result = change(queue);
+        queue.update_group_batches();
         self.unsettled = self.unsettled.saturating_add(queue.unsettled()).saturating_sub(unsettled);
         self.lanes = self.lanes.saturating_add(queue.lanes.count()).saturating_sub(lanes);
         self.dirty.insert(id);

@@ -16,7 +16,7 @@ use crate::limits::{LIST_MAX, SEARCH_ROWS_MAX};
 use crate::load::row_error;
 use crate::message::MessageRow;
 use crate::migration::{IncomingMigration, OutgoingMigration};
-use crate::names::name_key;
+use crate::names::{matches_search, stored_name};
 use crate::packed_messages::MessagePack;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -29,7 +29,7 @@ use crate::totals::QueueTotals;
 pub struct QueueStatus {
     /// Its id.
     pub queue: QueueId,
-    /// Its name as it was written when it was created.
+    /// Its name.
     pub name: String,
     /// Its attributes.
     pub attributes: Attributes,
@@ -126,7 +126,7 @@ impl QueueMachine {
     /// The last migration of the queue `name` to another group.
     #[must_use]
     pub fn outgoing_migration(&self, name: &str) -> Option<&OutgoingMigration> {
-        self.outgoing.get(&name_key(name))
+        self.outgoing.get(stored_name(name))
     }
 
     /// Messages that a running migration has not sent yet.
@@ -145,11 +145,10 @@ impl QueueMachine {
     /// Queues with `search` in their names, at most 128 after the first `offset`.
     #[must_use]
     pub fn queues(&self, search: &str, offset: usize, limit: usize) -> QueueList {
-        let search = name_key(search);
         let found: Vec<QueueId> = self
             .names
             .iter()
-            .filter(|(name, _)| name.contains(&search))
+            .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
         let page = found.iter().skip(offset).take(limit.min(LIST_MAX));
@@ -158,16 +157,27 @@ impl QueueMachine {
         QueueList { total: found.len(), queues }
     }
 
+    /// All queues, sorted by name.
+    pub fn queue_names(&self) -> impl Iterator<Item = (QueueId, &str)> {
+        self.names.iter().map(|(name, id)| (*id, name.as_str()))
+    }
+
+    /// The attributes of a queue.
+    #[must_use]
+    pub fn attributes(&self, queue: QueueId) -> Option<&Attributes> {
+        self.live(queue).map(|queue| &queue.definition.attributes)
+    }
+
     /// Queues of this group, which is `home`, with dead letters for the queue `name` in `group`,
     /// sorted by name.
     #[must_use]
     pub fn dead_letter_sources(&self, home: GroupId, group: GroupId, name: &str) -> Vec<QueueId> {
-        let target = name_key(name);
+        let target = stored_name(name);
         let is_source = |id: &&QueueId| {
             let policy =
                 self.live(**id).and_then(|queue| queue.definition.attributes.dead_letter.as_ref());
             policy.is_some_and(|policy| {
-                policy.group.unwrap_or(home) == group && name_key(&policy.queue) == target
+                policy.group.unwrap_or(home) == group && stored_name(&policy.queue) == target
             })
         };
         self.names.values().filter(is_source).copied().collect()
@@ -222,7 +232,8 @@ impl QueueMachine {
         let redrives = self.redrives.values().filter_map(RedriveJob::due);
         let is_sending = self.outgoing.values().any(|migration| migration.phase.is_sending());
         let migrations = is_sending.then_some(TimestampMs(0));
-        self.queues.values().filter_map(Queue::next_due).chain(redrives).chain(migrations).min()
+        let queues = self.due_queues.first().map(|(due, _)| *due);
+        queues.into_iter().chain(redrives).chain(migrations).min()
     }
 
     /// The message at `seq`: visible, leased or retained. One that was removed may still be
@@ -270,7 +281,7 @@ impl QueueMachine {
         Ok(messages)
     }
 
-    /// The messages of these deliveries with their bodies, in order. `None`: the message was
+    /// The messages of these deliveries with their stored bodies, in order. `None`: the message was
     /// removed since, or the delivery is unknown. Errors: as [`Self::message`].
     pub fn delivered(
         &self,

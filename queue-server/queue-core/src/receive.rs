@@ -1,10 +1,12 @@
 //! Receives: leases on ready messages, in the order of the fair scheduler.
 
-use machine::{Context, Rows, TimestampMs};
+use machine::{Context, Rows};
 
+use crate::dedup::{DedupEntry, DedupKey, FirstResult};
 use crate::event::{EventKind, NewEvent};
 use crate::fair_scheduler::ServiceKey;
 use crate::ids::DeliveryNumber;
+use crate::lane::QueueLane;
 use crate::lanes::{lane_end, lane_of};
 use crate::leases::Lease;
 use crate::limits::{BATCH_MAX, LEASE_MS_MAX, UNSETTLED_PER_QUEUE_MAX};
@@ -23,11 +25,6 @@ pub(crate) struct ReceiveOptions {
     pub(crate) room: u64,
 }
 
-/// Whether a lease may last `lease_ms`.
-pub(crate) fn is_lease_valid(lease_ms: u64) -> bool {
-    (1..=LEASE_MS_MAX).contains(&lease_ms)
-}
-
 impl Queue {
     /// Refuses: see [`crate::Command::Receive`].
     pub(crate) fn receive(
@@ -36,13 +33,10 @@ impl Queue {
         options: ReceiveOptions,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let default_ms = self.definition.attributes.visibility_timeout_ms();
-        let lease_ms = options.lease_ms.unwrap_or(default_ms);
-        Refusal::LeaseOutOfRange.unless(is_lease_valid(lease_ms))?;
+        let lease_ms = self.lease_ms(options)?;
         if !self.lanes.has_ready() {
             return Ok(Reply::Empty);
         }
-        let deadline = context.now.plus(lease_ms);
         let mut room = options.room.min(UNSETTLED_PER_QUEUE_MAX.saturating_sub(self.unsettled()));
         let mut deliveries = Vec::new();
         while deliveries.len() < options.count {
@@ -57,10 +51,66 @@ impl Queue {
                 Err(refusal) => return Err(refusal),
             };
             for seq in taken {
-                deliveries.push(self.deliver(context, seq, deadline, rows)?);
+                deliveries.push(self.deliver(context, seq, lease_ms, rows)?);
             }
         }
+        if lease_ms == 0 {
+            // Not left to a tick: the next receive has to find them.
+            deliveries.iter().for_each(|it| self.expire_at_once(context, it.receipt, rows));
+        }
         Ok(Reply::Received { deliveries })
+    }
+
+    /// Refuses: see [`crate::Command::ReceiveWithKey`].
+    pub(crate) fn receive_with_key(
+        &mut self,
+        context: &Context,
+        key: DedupKey,
+        options: ReceiveOptions,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let (now, lease_ms) = (context.now, self.lease_ms(options)?);
+        Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
+        let first = self.first_result(&key, now, rows);
+        self.check_dedup_room(usize::from(first.is_none()))?;
+        let leases = first.and_then(|first| self.unchanged_leases(&first));
+        let reply = match leases.filter(|all| all.iter().all(|(_, lease)| now < lease.deadline)) {
+            None => self.receive(context, options, rows)?,
+            Some(leases) => {
+                let restart = |(receipt, lease): (DeliveryNumber, Lease)| {
+                    let lease = Lease::new(lease.seq, lease.attempts, now, lease_ms);
+                    self.set_lease(context, receipt, lease, rows);
+                    self.leased_message(receipt, lease)
+                };
+                Reply::Received { deliveries: leases.into_iter().map(restart).collect() }
+            }
+        };
+        if let Reply::Received { deliveries } = &reply {
+            let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
+            let result = FirstResult::Receive { deadline: now.plus(lease_ms), receipts };
+            self.remember(DedupEntry { key, result }, now, rows);
+        }
+        Ok(reply)
+    }
+
+    /// The leases of a former receive. `None`: one of them was settled or changed, or its message
+    /// was dropped.
+    pub(crate) fn unchanged_leases(
+        &self,
+        first: &FirstResult,
+    ) -> Option<Vec<(DeliveryNumber, Lease)>> {
+        let FirstResult::Receive { deadline, receipts } = first else { return None };
+        let is_unchanged =
+            |it: &&Lease| it.deadline == *deadline && !it.is_parked && !self.is_dropped(it.seq);
+        let lease = |it: &DeliveryNumber| Some((*it, *self.leases.get(*it).filter(is_unchanged)?));
+        receipts.iter().map(lease).collect()
+    }
+
+    /// The duration of the leases of a receive. Refuses: `LeaseOutOfRange`.
+    fn lease_ms(&self, options: ReceiveOptions) -> Result<u64, Refusal> {
+        let default_ms = self.definition.attributes.visibility_timeout_ms();
+        let lease_ms = options.lease_ms.unwrap_or(default_ms);
+        Refusal::LeaseOutOfRange.unless(lease_ms <= LEASE_MS_MAX).map(|()| lease_ms)
     }
 
     /// The lane to serve, whether it is the only one that can be served, and the position to start
@@ -91,10 +141,6 @@ impl Queue {
         (attempted == next || !self.is_message_group(lane)).then_some(attempted)
     }
 
-    fn is_message_group(&self, lane: u32) -> bool {
-        self.lanes.get(lane).is_some_and(|lane| !lane.name.group.is_empty())
-    }
-
     /// The first lane in turn with a message that was received before, if one of the first
     /// `lanes_max` lanes shows it.
     ///
@@ -120,7 +166,7 @@ impl Queue {
     }
 
     /// Takes the next messages of a lane out of the ready set: one, or as many as wanted if no
-    /// other lane can be served. A message group always delivers one.
+    /// other lane can be served. A message group delivers one, or a batch.
     ///
     /// Refuses: `TooManyLeased`, `NumbersExhausted`.
     fn take_positions(
@@ -129,7 +175,14 @@ impl Queue {
         wanted: usize,
         room: &mut u64,
     ) -> Result<Vec<u64>, Refusal> {
-        let most = if is_only && !self.is_message_group(lane) { wanted } else { 1 };
+        let most = if self.is_message_group(lane) {
+            let ready = self.lanes.get(lane).map_or(0, QueueLane::ready);
+            usize::try_from(ready).unwrap_or(usize::MAX).min(wanted)
+        } else if is_only {
+            wanted
+        } else {
+            1
+        };
         let has_room = |seq: &u64| {
             let is_new = !self.attempts.contains_key(seq);
             let fits = !is_new || *room > 0;
@@ -151,7 +204,7 @@ impl Queue {
         &mut self,
         context: &Context,
         seq: u64,
-        deadline: TimestampMs,
+        lease_ms: u64,
         rows: &mut Rows,
     ) -> Result<LeasedMessage, Refusal> {
         let receipt = DeliveryNumber::from_count(self.id, self.counters.next_delivery)
@@ -161,10 +214,15 @@ impl Queue {
         let totals = &mut self.counters.totals;
         totals.received = totals.received.saturating_add(1);
         totals.redelivered = totals.redelivered.saturating_add(u64::from(attempts.received > 1));
-        let lease = Lease { seq, deadline, attempts, is_parked: false, is_in_transit: false };
-        self.leases.put(receipt, lease);
-        let id = self.index.id(seq);
-        self.record(NewEvent::new(context.now, id, EventKind::Received, receipt.0), rows);
-        Ok(LeasedMessage { seq, id, receipt, deadline, attempts })
+        let lease = Lease::new(seq, attempts, context.now, lease_ms);
+        self.start_lease(receipt, lease);
+        let message = self.leased_message(receipt, lease);
+        self.record(NewEvent::new(context.now, message.id, EventKind::Received, receipt.0), rows);
+        Ok(message)
+    }
+
+    fn leased_message(&self, receipt: DeliveryNumber, lease: Lease) -> LeasedMessage {
+        let Lease { seq, deadline, attempts, .. } = lease;
+        LeasedMessage { seq, id: self.index.id(seq), receipt, deadline, attempts }
     }
 }

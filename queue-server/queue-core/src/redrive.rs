@@ -4,7 +4,8 @@
 //! ```text
 //!  start ──> Running ──ticks──> Done
 //!               │  cursor ──────────────>     the job is a row, so a new leader continues it
-//!               └──stop──> Stopped
+//!               ├──stop──> Stopped
+//!               └──a target is missing──> Failed, if the options request it
 //! ```
 //!
 //! Only messages that were enqueued before the start are moved, or a message that fails again would
@@ -21,7 +22,7 @@ use crate::message::{Header, MessageRow, headers_fit};
 use crate::refusal::Refusal;
 
 /// What a redrive does.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
 pub struct RedriveOptions {
     /// The target queue. `None`: each message returns to the queue it came from; a message without
     /// origin stays.
@@ -34,6 +35,10 @@ pub struct RedriveOptions {
     pub rate: Option<u32>,
     /// Only count the messages that match.
     pub is_dry: bool,
+    /// Chosen by the caller; empty: none. A start with the id of a remembered redrive does nothing.
+    pub id: String,
+    /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
+    pub fail_if_target_missing: bool,
 }
 
 /// Which messages a redrive moves: those that match all conditions.
@@ -64,6 +69,8 @@ pub enum RedriveState {
     Done = 2,
     /// It was stopped.
     Stopped = 3,
+    /// A target does not exist.
+    Failed = 4,
 }
 
 /// A redrive, and its row.
@@ -78,6 +85,8 @@ pub struct RedriveJob {
     pub started: TimestampMs,
     /// When it made the last step, or ended.
     pub changed: TimestampMs,
+    /// Visible messages of the queue at the start.
+    pub visible_at_start: u64,
     /// Messages that were scanned.
     pub scanned: u64,
     /// Scanned messages that matched.
@@ -96,6 +105,11 @@ pub struct RedriveJob {
     pub(crate) home: GroupId,
 }
 
+/// The row with the redrives before the last one, newest first.
+#[derive(Debug, Layout)]
+#[layout(version = 1)]
+pub(crate) struct EarlierRedrives(pub(crate) Vec<RedriveJob>);
+
 impl RedriveOptions {
     /// Refuses, in precedence: `HeadersOutOfRange`, `GroupOutOfRange`.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
@@ -112,12 +126,18 @@ impl RedriveOptions {
 }
 
 impl RedriveJob {
-    pub(crate) const fn new(options: RedriveOptions, home: GroupId, now: TimestampMs) -> Self {
+    pub(crate) const fn new(
+        options: RedriveOptions,
+        home: GroupId,
+        visible_at_start: u64,
+        now: TimestampMs,
+    ) -> Self {
         Self {
             options,
             state: RedriveState::Running,
             started: now,
             changed: now,
+            visible_at_start,
             scanned: 0,
             matched: 0,
             moved: 0,
@@ -132,6 +152,14 @@ impl RedriveJob {
     /// When the next step is due. `None`: the job has ended.
     pub(crate) fn due(&self) -> Option<TimestampMs> {
         (self.state == RedriveState::Running).then_some(self.next)
+    }
+
+    /// Ends the job if it must not wait for the target that blocks it.
+    pub(crate) fn fail_if_target_missing(&mut self) {
+        if self.options.fail_if_target_missing && self.blocked == Some(BlockedReason::QueueMissing)
+        {
+            self.state = RedriveState::Failed;
+        }
     }
 
     /// How many messages may still be moved.

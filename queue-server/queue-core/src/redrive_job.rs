@@ -12,12 +12,13 @@ use crate::due_work::{DueWork, RedriveBatch, RedrivePick, WorkOutcome};
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{
-    REDRIVE_LOOK_MS, REDRIVE_PICKS_MAX, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX, TICK_REDRIVES_MAX,
+    DEDUP_ID_BYTES_MAX, REDRIVE_LOOK_MS, REDRIVE_PICKS_MAX, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX,
+    REDRIVES_KEPT, TICK_REDRIVES_MAX,
 };
 use crate::message::{MessageRow, Origin};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
-use crate::redrive::{RedriveJob, RedriveOptions, RedriveState};
+use crate::redrive::{EarlierRedrives, RedriveJob, RedriveOptions, RedriveState};
 use crate::refusal::Refusal;
 use crate::remote_transfer::TransferCause;
 use crate::reply::Reply;
@@ -105,6 +106,9 @@ impl QueueMachine {
     ) -> Result<Reply, Refusal> {
         let queue = self.live(id).ok_or_else(|| self.missing(id))?;
         options.check()?;
+        if !options.id.is_empty() && self.redrives_of(id).any(|job| job.options.id == options.id) {
+            return Ok(Reply::Done);
+        }
         let is_running =
             self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
         Refusal::RedriveRunning.unless(!is_running)?;
@@ -117,10 +121,24 @@ impl QueueMachine {
             let exists = is_remote || target.is_some() || self.redirect(&address.queue).is_some();
             Refusal::RedriveTargetMissing.unless(exists && address.is_valid())?;
         }
+        Refusal::RedriveIdOutOfRange.unless(options.id.len() <= DEDUP_ID_BYTES_MAX)?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         let options = RedriveOptions { to, ..options };
-        self.put_redrive(id, RedriveJob::new(options, context.group, context.now), rows);
+        let job = RedriveJob::new(options, context.group, queue.lanes.visible(), context.now);
+        let earlier = self.redrives_of(id).take(REDRIVES_KEPT.saturating_sub(1));
+        let earlier = EarlierRedrives(earlier.cloned().collect());
+        if !earlier.0.is_empty() {
+            rows.put(keys::earlier_redrives(id), earlier.to_bytes());
+            self.earlier_redrives.insert(id, earlier.0);
+        }
+        self.put_redrive(id, job, rows);
         Ok(Reply::Done)
+    }
+
+    /// The last ten redrives of a queue, newest first.
+    pub fn redrives_of(&self, queue: QueueId) -> impl Iterator<Item = &RedriveJob> {
+        let earlier = self.earlier_redrives.get(&queue).into_iter().flatten();
+        self.redrives.get(&queue).into_iter().chain(earlier)
     }
 
     /// Refuses: see [`crate::TopicCommand::StopRedrive`].
@@ -128,10 +146,12 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         id: QueueId,
+        job_id: &str,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         self.live(id).ok_or_else(|| self.missing(id))?;
         let running = self.redrives.get(&id).filter(|job| job.state == RedriveState::Running);
+        let running = running.filter(|job| job_id.is_empty() || job.options.id == job_id);
         let job = running.cloned().ok_or(Refusal::RedriveMissing)?;
         let state = RedriveState::Stopped;
         self.put_redrive(id, RedriveJob { state, changed: context.now, ..job }, rows);
@@ -143,10 +163,13 @@ impl QueueMachine {
         self.redrives.insert(id, job);
     }
 
-    /// Removes the job of a queue that is deleted or migrated.
+    /// Removes the jobs of a queue that is deleted or migrated.
     pub(crate) fn forget_redrive(&mut self, id: QueueId, rows: &mut Rows) {
         if self.redrives.remove(&id).is_some() {
             rows.delete(keys::redrive(id));
+        }
+        if self.earlier_redrives.remove(&id).is_some() {
+            rows.delete(keys::earlier_redrives(id));
         }
     }
 
@@ -224,6 +247,10 @@ impl QueueMachine {
         (job.cursor, job.changed) = (end, now);
         job.next = now.plus(pause_ms.unwrap_or(0).max(retry_ms));
         let is_last = job.left() == 0 || is_at_end;
+        job.fail_if_target_missing();
+        if job.state == RedriveState::Failed {
+            return self.put_redrive(id, job, rows);
+        }
         if is_last && !has_transit && (job.left() == 0 || job.blocked_messages == 0) {
             job.state = RedriveState::Done;
         } else if is_last {
@@ -242,8 +269,10 @@ impl QueueMachine {
         (seq, reason): (u64, BlockedReason),
         rows: &mut Rows,
     ) {
-        let is_running = |job: &&RedriveJob| job.state == RedriveState::Running;
-        let Some(mut job) = self.redrives.get(&id).filter(is_running).cloned() else { return };
+        // Messages that were in transit when the job failed come back, too.
+        let counts =
+            |it: &&RedriveJob| matches!(it.state, RedriveState::Running | RedriveState::Failed);
+        let Some(mut job) = self.redrives.get(&id).filter(counts).cloned() else { return };
         job.moved = job.moved.saturating_sub(1);
         job.matched = job.matched.saturating_sub(1);
         job.scanned = job.scanned.saturating_sub(1);
@@ -251,6 +280,7 @@ impl QueueMachine {
         job.blocked = Some(reason);
         job.cursor = job.cursor.min(seq);
         (job.changed, job.next) = (now, now.plus(REDRIVE_RETRY_MS));
+        job.fail_if_target_missing();
         self.put_redrive(id, job, rows);
     }
 
@@ -284,7 +314,8 @@ impl QueueMachine {
             .origin
             .clone()
             .unwrap_or_else(|| queue.origin(context.group, &row, (attempts, None)));
-        let origin = Some(Origin { redriven: origin.redriven.saturating_add(1), ..origin });
+        let redriven = origin.redriven.saturating_add(1);
+        let origin = Some(Origin { redriven, is_redriven: true, ..origin });
         let row = MessageRow { origin, ..row.clone() };
         let route = match self.route(&target, &row, pick.body.as_ref()) {
             Ok(Some(route)) => route,

@@ -33,9 +33,9 @@ macro_rules! refusals {
 
 refusals! {
     CountOutOfRange = 1, "the batch is empty or exceeds the limit";
-    NameInvalid = 2, "the name must be 1 to 64 letters, digits, '-' or '_', starting with a letter";
+    NameInvalid = 2, "the name must be 1 to 80 letters, digits, '-' or '_', and may end with .fifo";
     QueueMissing = 3, "the queue does not exist";
-    QueueExists = 4, "a queue with this name already exists (names are case-insensitive)";
+    QueueExists = 4, "a queue with this name already exists";
     MaxMessagesOutOfRange = 5, "max_messages is out of range";
     PollingWaitOutOfRange = 6, "polling_wait_s is out of range";
     VisibilityTimeoutOutOfRange = 7, "visibility_timeout_s is out of range";
@@ -49,8 +49,8 @@ refusals! {
     DelayOutOfRange = 15, "the delay exceeds the limit";
     LeaseOutOfRange = 16, "the duration of the lease is out of range";
     BodyEmpty = 17, "the message has no body";
-    BodyTooLarge = 18, "the body exceeds the limit of the queue";
-    HeadersOutOfRange = 19, "the message has too many headers, or one that is too long or has no name";
+    BodyTooLarge = 18, "the body and the attributes of the message exceed the limit of the queue";
+    HeadersOutOfRange = 19, "the message has too many headers or attributes, or one that is too long or has no name";
     SendTooLarge = 20, "the batch of messages is too large";
     QueueFull = 21, "the queue is full";
     TooManyDelayed = 22, "the queue has too many delayed messages";
@@ -60,10 +60,11 @@ refusals! {
     PriorityOutOfRange = 26, "the priority must be 0 to 9";
     TenantOutOfRange = 27, "the tenant's name exceeds the limit";
     MessageGroupOutOfRange = 28, "the name of the message group exceeds the limit";
-    DedupIdOutOfRange = 29, "the deduplication id exceeds the limit";
+    DedupIdOutOfRange = 29, "the deduplication id or the idempotency key exceeds the limit";
     DedupWindowOutOfRange = 30, "dedup_window_s is out of range";
     TooManyLanes = 31, "too many combinations of priority, tenant and message group have messages";
-    TooManyDedupIds = 32, "the queue remembers too many deduplication ids";
+    TooManyDedupIds = 32, "the queue remembers too many deduplication ids and idempotency keys";
+    IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
     TransactionOutOfRange = 35, "the transaction policy is out of range";
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";
     NotTransactional = 37, "the queue has no transaction policy";
@@ -72,13 +73,19 @@ refusals! {
     HalfSettled = 40, "the half message was already decided otherwise, or has expired";
     RewindOff = 41, "the queue retains no acked messages, so it cannot be rewound";
     RewindPositionChanged = 42, "a position of the rewind has changed: look it up again";
+    LeaseExpired = 43, "the lease has ended, and the message is still in the queue";
+    ReceivedAgain = 44, "the lease has ended, and the message was received again";
+    MessageMissing = 45, "the message is not in the queue";
+    LeaseTooLong = 46, "the lease would end more than 12 hours after the receive";
+    DefaultDelayOutOfRange = 47, "delay_s must be 0 to 900";
+    MetadataOutOfRange = 48, "the metadata may have 256 keys of 1 to 1024 bytes, and 128 KiB in all";
     GroupOutOfRange = 50, "the group cannot hold queues";
     TopicMissing = 51, "the topic does not exist";
-    TopicExists = 52, "a topic with this name already exists (names are case-insensitive)";
+    TopicExists = 52, "a topic with this name already exists";
     TooManyTopics = 53, "the limit on topics is reached";
     TopicHasSubscriptions = 54, "the topic has subscriptions: delete them first";
     SubscriptionMissing = 55, "the subscription does not exist";
-    SubscriptionExists = 56, "a subscription with this name already exists (names are case-insensitive)";
+    SubscriptionExists = 56, "a subscription with this name already exists";
     TagsOutOfRange = 57, "there are too many tags, or one is empty or too long";
     BindingKeysOutOfRange = 58, "there are too many binding keys, or one is empty, too long or has too many dots";
     RoutingKeyOutOfRange = 59, "the routing key is too long or has too many dots";
@@ -88,12 +95,15 @@ refusals! {
     NoSubscription = 63, "the topic has no subscription";
     NothingMatches = 64, "a message matches no subscription";
     PublishTooLarge = 65, "the messages are too large for the number of matching subscriptions";
+    MetadataChanged = 66, "the metadata does not have the expected values: read it again";
+    TooMuchMetadata = 67, "the queues of the group have too much metadata: remove some";
     RedriveRunning = 70, "the queue is already being redriven";
     RedriveMissing = 71, "the queue is not being redriven";
     RateOutOfRange = 72, "the rate is out of range";
     RedriveToItself = 73, "a queue cannot be redriven to itself";
     RedriveTargetMissing = 74, "the target of the redrive does not exist";
     FilterUnusable = 75, "a redrive does not support this filter";
+    RedriveIdOutOfRange = 76, "the id of the redrive is longer than 128 bytes";
     QueueMigrated = 80, "the queue was migrated to another group";
     QueueMigrating = 81, "the queue is being migrated";
     MigrationToSameGroup = 82, "the queue is already in this group";

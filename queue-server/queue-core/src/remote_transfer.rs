@@ -154,8 +154,9 @@ impl Queue {
             }
         };
         let deadline = enqueued.plus(self.definition.attributes.retention_ms());
-        let lease = Lease { seq, deadline, attempts, is_parked: true, is_in_transit: true };
-        self.leases.put(delivery, lease);
+        let lease =
+            Lease { seq, deadline, attempts, length_ms: 0, is_parked: true, is_in_transit: true };
+        self.start_lease(delivery, lease);
         rows.drop_body(self.index.id(seq).body());
         self.in_transit.insert(seq);
         Some(delivery)

@@ -32,6 +32,8 @@ pub enum Reply {
         /// Indexes of duplicates. They were not stored, and have the ids of the messages that they
         /// repeat.
         duplicates: Vec<u32>,
+        /// Their [`crate::MessageRow::sequence`]s; empty if none has one.
+        sequences: Vec<u64>,
     },
     /// Messages were leased; never empty.
     #[layout(tag = 4)]

@@ -22,7 +22,6 @@ pub(crate) struct MachineRow {
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct QueueDefinition {
-    /// The name as it was written when the queue was created.
     pub(crate) name: String,
     pub(crate) attributes: Attributes,
     pub(crate) created: TimestampMs,
@@ -31,12 +30,16 @@ pub(crate) struct QueueDefinition {
     pub(crate) is_deleted: bool,
 }
 
-/// Summary of the deduplication ids that a queue remembers.
+/// Summary of the deduplication ids and idempotency keys that a queue remembers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub(crate) struct DedupSummary {
     pub(crate) count: u64,
     /// When the next window may end. It is late only if the window was shortened.
     pub(crate) next_expiry: TimestampMs,
+    /// The number of the next window.
+    pub(crate) next_number: u64,
+    /// Deduplication ids with a lower number were purged.
+    pub(crate) purged_below: u64,
 }
 
 /// The row that changes with almost every command: the counters, and the default lane.

@@ -106,7 +106,7 @@ impl SearchCandidates {
             bytes = bytes.saturating_add(body_bytes);
             if let Some(wanted) = &filter.body_contains {
                 let body = rows.body(view.message.id.body())?.unwrap_or_default();
-                if !contains(&body, wanted) {
+                if !contains(&view.message.split_body(body).0, wanted) {
                     continue;
                 }
             }

@@ -2,21 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use machine::{Context, Layout, Rows};
+use machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::command::NewMessage;
-use crate::dedup::Duplicate;
+use crate::dedup::{DedupEntry, DedupKey, Duplicate, FirstResult};
 use crate::event::{EventKind, NewEvent};
 use crate::ids::MessageId;
 use crate::keys;
 use crate::lane::LaneName;
 use crate::limits::{
-    DEDUP_ID_BYTES_MAX, DEDUP_IDS_PER_QUEUE_MAX, DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX,
-    GROUP_BYTES_MAX, HALVES_PER_QUEUE_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SEND_BYTES_MAX,
-    TENANT_BYTES_MAX,
+    DEDUP_ID_BYTES_MAX, DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, GROUP_BYTES_MAX, HALVES_PER_QUEUE_MAX,
+    PRIORITY_DEFAULT, PRIORITY_MAX, SEND_BYTES_MAX, TENANT_BYTES_MAX,
 };
 use crate::message::{MessageRow, headers_fit, size};
+use crate::message_attributes::check_body;
 use crate::queue::Queue;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
@@ -31,72 +30,112 @@ pub(crate) struct SendCapacity {
 }
 
 impl Queue {
-    /// Refuses: see [`crate::Command::Send`].
+    /// Refuses: see [`crate::Command::Send`] and [`crate::Command::SendWithKey`].
     pub(crate) fn send(
         &mut self,
         context: &Context,
+        key: Option<DedupKey>,
         messages: Vec<NewMessage>,
         capacity: SendCapacity,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
+        let first = key.as_ref().and_then(|key| self.first_result(key, context.now, rows));
+        if let Some(FirstResult::Send(reply)) = first {
+            let is_same = matches!(&reply, Reply::Sent { ids, .. } if ids.len() == messages.len());
+            return Refusal::IdempotencyKeyReused.unless(is_same).map(|()| reply);
+        }
         let found = self.find_duplicates(context.now, &messages, rows);
-        let duplicate = |index: usize| found.get(index).copied().unwrap_or(Duplicate::No);
-        let is_new = |index: usize| duplicate(index) == Duplicate::No;
-        let new = messages.iter().enumerate().filter(|(index, _)| is_new(*index));
+        let is_new = |index: &usize| found.get(*index).is_none_or(|it| *it == Duplicate::No);
+        let new = messages.iter().enumerate().filter(|(index, _)| is_new(index));
         let new: Vec<&NewMessage> = new.map(|(_, message)| message).collect();
         self.check_send(context, &messages, &new)?;
-        self.check_order(&messages, &new, capacity.lanes)?;
+        self.check_order(key.as_ref(), &messages, &new, capacity.lanes)?;
         self.check_half_messages(&new, capacity.unsettled)?;
-        let mut ids: Vec<MessageId> = Vec::with_capacity(messages.len());
-        let (mut first_seq, mut duplicates) = (0, Vec::new());
+        let reply = self.store_all(context, messages, &found, rows)?;
+        if let Some(key) = key {
+            let result = FirstResult::Send(reply.clone());
+            self.remember(DedupEntry { key, result }, context.now, rows);
+        }
+        Ok(reply)
+    }
+
+    /// Stores the messages that are no duplicates.
+    fn store_all(
+        &mut self,
+        context: &Context,
+        messages: Vec<NewMessage>,
+        found: &[Duplicate],
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let count = messages.len();
+        let mut ids: Vec<MessageId> = Vec::with_capacity(count);
+        let (mut first_seq, mut duplicates, mut sequences) = (0, Vec::new(), Vec::new());
         for (index, message) in messages.into_iter().enumerate() {
-            let id = match duplicate(index) {
+            let duplicate = found.get(index).copied().unwrap_or(Duplicate::No);
+            let (id, sequence) = match duplicate {
                 Duplicate::No => self.store(context, message, &mut first_seq, rows)?,
-                Duplicate::OfMessage(id) => id,
-                Duplicate::InBatch(first) => ids.get(first).copied().unwrap_or_default(),
+                Duplicate::OfMessage(id, sequence) => (id, sequence),
+                Duplicate::InBatch(first) => (
+                    ids.get(first).copied().unwrap_or_default(),
+                    sequences.get(first).copied().unwrap_or(0),
+                ),
             };
-            if !is_new(index) {
+            if duplicate != Duplicate::No {
                 self.record(NewEvent::new(context.now, id, EventKind::Duplicate, 0), rows);
                 duplicates.push(u32::try_from(index).unwrap_or(u32::MAX));
             }
+            if sequence > 0 {
+                sequences.resize(index, 0);
+                sequences.push(sequence);
+            }
             ids.push(id);
         }
-        Ok(Reply::Sent { ids, first_seq, duplicates })
+        if !sequences.is_empty() {
+            sequences.resize(count, 0);
+        }
+        Ok(Reply::Sent { ids, first_seq, duplicates, sequences })
     }
 
-    /// Stores a message. `first_seq` is set to its position if it is the first with one.
+    /// Stores a message. Returns its id and its sequence number. `first_seq` is set to its position
+    /// if it is the first with one.
     fn store(
         &mut self,
         context: &Context,
-        mut message: NewMessage,
+        message: NewMessage,
         first_seq: &mut u64,
         rows: &mut Rows,
-    ) -> Result<MessageId, Refusal> {
+    ) -> Result<(MessageId, u64), Refusal> {
         let id = MessageId::new(context.group, self.id, self.counters.next_message);
         let id = id.ok_or(Refusal::NumbersExhausted)?;
         self.counters.next_message = self.counters.next_message.saturating_add(1);
+        let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
         let totals = &mut self.counters.totals;
         totals.sent = totals.sent.saturating_add(1);
-        totals.sent_bytes =
-            totals.sent_bytes.saturating_add(u64::try_from(message.body.len()).unwrap_or(u64::MAX));
-        if self.is_deduplicated(&message) {
-            let (dedup_id, until) =
-                (std::mem::take(&mut message.dedup_id), self.window_end(context.now));
-            self.remember_dedup_id(dedup_id, id, until, rows);
+        totals.sent_bytes = totals.sent_bytes.saturating_add(body_bytes.into());
+        let has_group = !message.group.is_empty();
+        // Unlike the id, the total continues to grow after a migration.
+        let sequence = if has_group { totals.sent } else { 0 };
+        if let Some(key) = self.dedup_key(&message) {
+            let result = FirstResult::Message { id, sequence };
+            self.remember(DedupEntry { key, result }, context.now, rows);
         }
-        let (delay_ms, is_half) = (message.delay_ms, message.is_half);
-        let (row, body) = new_row(id, context, message);
-        if is_half {
+        let delay_ms = self.delay_ms(&message);
+        let row = MessageRow {
+            attribute_bytes: message.attribute_bytes,
+            headers: message.headers,
+            priority: message.priority,
+            tenant: message.tenant,
+            group: message.group,
+            dedup_id: if has_group { message.dedup_id } else { String::new() },
+            sequence,
+            ..MessageRow::plain(id, context.now, body_bytes)
+        };
+        if message.is_half {
             self.add_half_message(&row, rows);
-        } else if delay_ms > 0 {
-            let key = keys::delayed(self.id, self.counters.delay_epoch, row.enqueued, id);
-            rows.put(key, row.to_bytes());
-            self.delays.add(row.enqueued);
-            let lane = self.lane_for(&row);
-            self.lanes.expect_message(lane);
+        } else if let Some(due) = self.due_time(&row, delay_ms) {
+            self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
             self.record(NewEvent::new(context.now, id, EventKind::Sent, 0), rows);
-            let event = NewEvent::new(context.now, id, EventKind::Delayed, row.enqueued.0);
-            self.record(event, rows);
+            self.record(NewEvent::new(context.now, id, EventKind::Delayed, due.0), rows);
         } else {
             let seq = if row.is_plain() {
                 self.append_packed(&row, rows)
@@ -106,8 +145,33 @@ impl Queue {
             self.record(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
             *first_seq = if *first_seq == 0 { seq } else { *first_seq };
         }
-        rows.keep_body(id.body(), body);
-        Ok(id)
+        rows.keep_body(id.body(), message.body);
+        Ok((id, sequence))
+    }
+
+    fn delay_ms(&self, message: &NewMessage) -> u64 {
+        let default_ms = u64::from(self.definition.attributes.delay_s).saturating_mul(1_000);
+        message.delay_ms.unwrap_or(default_ms)
+    }
+
+    /// When a new message becomes visible. `None`: at once. With group batches it does not overtake
+    /// a delayed message of its message group, even if its own delay is shorter.
+    fn due_time(&mut self, row: &MessageRow, delay_ms: u64) -> Option<TimestampMs> {
+        let mut last_due = TimestampMs(0);
+        if self.lanes.has_batches() && !row.group.is_empty() {
+            let lane = self.lane_for(row);
+            last_due = self.lanes.get(lane).map_or(last_due, |lane| lane.last_due);
+        }
+        (delay_ms > 0 || last_due.0 > 0).then(|| row.sent.plus(delay_ms).max(last_due))
+    }
+
+    /// Stores a message that becomes visible at `row.enqueued`.
+    pub(crate) fn add_delayed(&mut self, row: &MessageRow, rows: &mut Rows) {
+        let key = keys::delayed(self.id, self.counters.delay_epoch, row.enqueued, row.id);
+        rows.put(key, row.to_bytes());
+        self.delays.add(row.enqueued);
+        let lane = self.lane_for(row);
+        self.lanes.expect_delayed(lane, row.enqueued);
     }
 
     /// `new`: those of `messages` that are no duplicates.
@@ -125,7 +189,7 @@ impl Queue {
         let after = self.count().saturating_add(count);
         Refusal::QueueFull
             .unless(count == 0 || after <= self.definition.attributes.max_messages)?;
-        let delayed = new.iter().filter(|message| message.delay_ms > 0).count();
+        let delayed = new.iter().filter(|message| self.delay_ms(message) > 0).count();
         let delayed_after =
             self.delays.count().saturating_add(u64::try_from(delayed).unwrap_or(u64::MAX));
         Refusal::TooManyDelayed.unless(delayed == 0 || delayed_after <= DELAYED_PER_QUEUE_MAX)?;
@@ -138,6 +202,7 @@ impl Queue {
     /// no duplicates. `room`: how many lanes the state machine may create.
     fn check_order(
         &self,
+        key: Option<&DedupKey>,
         messages: &[NewMessage],
         new: &[&NewMessage],
         room: u64,
@@ -148,8 +213,8 @@ impl Queue {
             .unless(all(|message| message.tenant.len() <= TENANT_BYTES_MAX))?;
         Refusal::MessageGroupOutOfRange
             .unless(all(|message| message.group.len() <= GROUP_BYTES_MAX))?;
-        Refusal::DedupIdOutOfRange
-            .unless(all(|message| message.dedup_id.len() <= DEDUP_ID_BYTES_MAX))?;
+        let ids_fit = all(|message| message.dedup_id.len() <= DEDUP_ID_BYTES_MAX);
+        Refusal::DedupIdOutOfRange.unless(ids_fit && key.is_none_or(DedupKey::is_valid))?;
         let has_lane_name = |message: &&&NewMessage| {
             message.priority != PRIORITY_DEFAULT
                 || !message.tenant.is_empty()
@@ -163,45 +228,25 @@ impl Queue {
         Refusal::TooManyLanes
             .unless(lanes.is_empty() || self.has_lane_capacity(lanes.len(), room))?;
         let ids = new.iter().filter(|message| self.is_deduplicated(message)).count();
-        let ids_after =
-            self.counters.dedup_ids.count.saturating_add(u64::try_from(ids).unwrap_or(u64::MAX));
-        Refusal::TooManyDedupIds.unless(ids == 0 || ids_after <= DEDUP_IDS_PER_QUEUE_MAX)
+        self.check_dedup_room(ids.saturating_add(usize::from(key.is_some())))
     }
 
     fn check_half_messages(&self, messages: &[&NewMessage], room: u64) -> Result<(), Refusal> {
         let is_transactional = self.definition.attributes.transaction.is_some();
         let halves = messages.iter().filter(|message| message.is_half).count();
         let halves = u64::try_from(halves).unwrap_or(u64::MAX);
-        Refusal::DelayInTransaction
-            .unless(!is_transactional || messages.iter().all(|message| message.delay_ms == 0))?;
+        Refusal::DelayInTransaction.unless(
+            !is_transactional || messages.iter().all(|message| self.delay_ms(message) == 0),
+        )?;
         Refusal::NotTransactional.unless(halves == 0 || is_transactional)?;
         let room = room.min(HALVES_PER_QUEUE_MAX.saturating_sub(self.halves.len()));
         Refusal::TooManyHalves.unless(halves <= room)
     }
 
     fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {
-        let bytes_max =
-            usize::try_from(self.definition.attributes.max_message_bytes).unwrap_or(usize::MAX);
-        Refusal::DelayOutOfRange.unless(message.delay_ms <= DELAY_MS_MAX)?;
-        Refusal::BodyEmpty.unless(!message.body.is_empty())?;
-        Refusal::BodyTooLarge.unless(message.body.len() <= bytes_max)?;
+        let bytes_max = self.definition.attributes.max_message_bytes;
+        Refusal::DelayOutOfRange.unless(self.delay_ms(message) <= DELAY_MS_MAX)?;
+        check_body(&message.body, message.attribute_bytes, bytes_max)?;
         Refusal::HeadersOutOfRange.unless(headers_fit(&message.headers))
     }
-}
-
-/// The row of a new message, and its body.
-fn new_row(id: MessageId, context: &Context, message: NewMessage) -> (MessageRow, Bytes) {
-    let row = MessageRow {
-        id,
-        sent: context.now,
-        enqueued: context.now.plus(message.delay_ms),
-        body_bytes: u32::try_from(message.body.len()).unwrap_or(u32::MAX),
-        headers: message.headers,
-        origin: None,
-        published: None,
-        priority: message.priority,
-        tenant: message.tenant,
-        group: message.group,
-    };
-    (row, message.body)
 }

@@ -2,18 +2,19 @@
 //! client.
 //!
 //! A receipt is valid until the deadline of its lease by the timestamp of the log entry, whether or
-//! not a tick has come.
+//! not a tick has come. After that, only a settlement, which contains the id of the message, can
+//! still ack it.
 
 use machine::{Context, Rows};
 
+use crate::command::{SettleAction, Settlement};
 use crate::event::{EventKind, NewEvent};
 use crate::ids::DeliveryNumber;
 use crate::lanes::lane_of;
 use crate::leases::Lease;
-use crate::limits::DELAY_MS_MAX;
+use crate::limits::{DELAY_MS_MAX, LEASE_MS_MAX};
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
-use crate::receive::is_lease_valid;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
 
@@ -48,10 +49,16 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let lease = self.valid_lease(context, receipt)?;
         self.end_lease(receipt);
-        let id = self.index.id(lease.seq);
-        let is_retained = self.retain(lease.seq);
+        self.consume(context, lease.seq, rows);
+        Ok(())
+    }
+
+    /// Retains or erases an acked message, which is neither ready nor leased any more.
+    fn consume(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
+        let id = self.index.id(seq);
+        let is_retained = self.retain(seq);
         if !is_retained {
-            self.erase(lease.seq, rows);
+            self.erase(seq, rows);
         }
         let event = NewEvent::new(context.now, id, EventKind::Acked, u64::from(is_retained));
         self.record(event, rows);
@@ -59,7 +66,6 @@ impl Queue {
             self.counters.failing = None;
         }
         self.counters.totals.acked = self.counters.totals.acked.saturating_add(1);
-        Ok(())
     }
 
     /// Keeps an acked message for a rewind. Returns false if it has to be erased.
@@ -78,17 +84,28 @@ impl Queue {
         lease_ms: u64,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::LeaseOutOfRange.unless(is_lease_valid(lease_ms))?;
+        Refusal::LeaseOutOfRange.unless((1..=LEASE_MS_MAX).contains(&lease_ms))?;
         let deadline = context.now.plus(lease_ms);
         let mut extend_one = |receipt: DeliveryNumber| {
             let lease = self.valid_lease(context, receipt)?;
-            self.leases.put(receipt, Lease { deadline, ..lease });
-            let id = self.index.id(lease.seq);
-            self.record(NewEvent::new(context.now, id, EventKind::Extended, deadline.0), rows);
+            self.set_lease(context, receipt, lease.until(deadline), rows);
             Ok(())
         };
         let results = receipts.iter().map(|receipt| extend_one(*receipt).err()).collect();
         Ok(Reply::Extended { deadline, results })
+    }
+
+    /// Replaces a lease by one with another deadline.
+    pub(crate) fn set_lease(
+        &mut self,
+        context: &Context,
+        receipt: DeliveryNumber,
+        lease: Lease,
+        rows: &mut Rows,
+    ) {
+        self.leases.put(receipt, lease);
+        let id = self.index.id(lease.seq);
+        self.record(NewEvent::new(context.now, id, EventKind::Extended, lease.deadline.0), rows);
     }
 
     /// Refuses: see [`crate::Command::Release`]. Each receipt has its own result.
@@ -105,7 +122,6 @@ impl Queue {
         Ok(Reply::Settled { results: results.collect() })
     }
 
-    /// A dead letter is parked and due at once: the next tick reads its row and moves it.
     fn release_one(
         &mut self,
         context: &Context,
@@ -120,14 +136,106 @@ impl Queue {
         }
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
         self.record(NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms), rows);
-        let is_spent = self.is_spent(&attempts);
+        self.give_back(context, (receipt, Lease { attempts, ..lease }), delay_ms, rows);
+        Ok(())
+    }
+
+    /// Ends a lease of no duration, as a tick would.
+    pub(crate) fn expire_at_once(
+        &mut self,
+        context: &Context,
+        receipt: DeliveryNumber,
+        rows: &mut Rows,
+    ) {
+        let Some(lease) = self.leases.get(receipt).copied() else { return };
+        let id = self.index.id(lease.seq);
+        self.record(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
+        let lease = Lease { attempts: lease.attempts.fail(), ..lease };
+        self.give_back(context, (receipt, lease), 0, rows);
+    }
+
+    /// Makes a leased message visible after `delay_ms`. A dead letter is parked and due at once:
+    /// the next tick reads its row and moves it.
+    fn give_back(
+        &mut self,
+        context: &Context,
+        (receipt, lease): (DeliveryNumber, Lease),
+        delay_ms: u64,
+        rows: &mut Rows,
+    ) {
+        let is_spent = self.is_spent(&lease.attempts);
         if !self.is_dropped(lease.seq) && (is_spent || delay_ms > 0) {
             let deadline = if is_spent { context.now } else { context.now.plus(delay_ms) };
-            self.leases.put(receipt, Lease { deadline, attempts, is_parked: true, ..lease });
+            self.leases.put(receipt, Lease { deadline, is_parked: true, ..lease });
         } else {
             self.end_lease(receipt);
-            self.make_visible((lease.seq, attempts), None, context.now, rows);
+            self.make_visible((lease.seq, lease.attempts), None, context.now, rows);
         }
+    }
+
+    /// See [`crate::Command::Settle`]. Each settlement has its own result.
+    pub(crate) fn settle(
+        &mut self,
+        context: &Context,
+        settlements: &[Settlement],
+        rows: &mut Rows,
+    ) -> Reply {
+        let results = settlements.iter().map(|it| self.settle_one(context, *it, rows).err());
+        Reply::Settled { results: results.collect() }
+    }
+
+    fn settle_one(
+        &mut self,
+        context: &Context,
+        settlement: Settlement,
+        rows: &mut Rows,
+    ) -> Result<(), Refusal> {
+        let Settlement { receipt, message, action } = settlement;
+        if let SettleAction::SetLease(lease_ms) = action {
+            Refusal::LeaseOutOfRange.unless(lease_ms <= LEASE_MS_MAX)?;
+        }
+        let lease = self.leases.valid(receipt, context.now).copied();
+        let Some(lease) = lease.filter(|lease| self.index.id(lease.seq) == message) else {
+            return self.settle_late(context, settlement, rows);
+        };
+        match action {
+            SettleAction::Ack | SettleAction::AckLate => self.ack_one(context, receipt, rows),
+            SettleAction::SetLease(0) => {
+                let options = ReleaseOptions { delay_ms: 0, failed: false };
+                self.release_one(context, receipt, options, rows)
+            }
+            SettleAction::SetLease(lease_ms) => {
+                let lease = lease.until(context.now.plus(lease_ms));
+                Refusal::LeaseTooLong.unless(u64::from(lease.length_ms) <= LEASE_MS_MAX)?;
+                self.set_lease(context, receipt, lease, rows);
+                Ok(())
+            }
+        }
+    }
+
+    /// Settles a delivery after its lease has ended.
+    ///
+    /// Refuses: `LeaseExpired`, `ReceivedAgain`, `MessageMissing`.
+    fn settle_late(
+        &mut self,
+        context: &Context,
+        Settlement { receipt, message, action }: Settlement,
+        rows: &mut Rows,
+    ) -> Result<(), Refusal> {
+        // The lease still exists if it is parked, or if no tick has come.
+        let own = self.leases.get(receipt).map(|lease| lease.seq);
+        let own = own.filter(|seq| self.index.id(*seq) == message);
+        let returned = self.returned.range((message, 0)..=(message, u64::MAX)).map(|(_, seq)| *seq);
+        let is_here = |seq: &u64| !self.is_dropped(*seq) && !self.in_transit.contains(seq);
+        let seq = own.into_iter().chain(returned).find(is_here).ok_or(Refusal::MessageMissing)?;
+        Refusal::ReceivedAgain.unless(own == Some(seq) || self.index.is_ready(seq))?;
+        Refusal::LeaseExpired.unless(action == SettleAction::AckLate)?;
+        if own == Some(seq) {
+            self.end_lease(receipt);
+        } else {
+            self.withdraw(seq, rows);
+        }
+        self.consume(context, seq, rows);
         Ok(())
     }
 

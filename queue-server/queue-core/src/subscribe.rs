@@ -8,7 +8,7 @@ use crate::keys;
 use crate::limits::{
     QUEUES_AND_REMAINS_MAX, SECRET_OVERLAP_MS, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_TOPIC_MAX,
 };
-use crate::names::{is_queue_name, name_key};
+use crate::names::is_queue_name;
 use crate::queue_kind::QueueKind;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
@@ -33,7 +33,7 @@ impl QueueMachine {
         attributes.check_groups()?;
         let id = self.topic_id(topic_name).ok_or(Refusal::TopicMissing)?;
         let topic = self.topics.by_id.get(&id).ok_or(Refusal::TopicMissing)?;
-        Refusal::SubscriptionExists.unless(!topic.subscriptions.contains_key(&name_key(&name)))?;
+        Refusal::SubscriptionExists.unless(!topic.subscriptions.contains_key(&name))?;
         attributes.check(topic.definition.attributes.filter)?;
         self.check_endpoint(&attributes.endpoint)?;
         let has_room = topic.subscriptions.len() < SUBSCRIPTIONS_PER_TOPIC_MAX
@@ -46,7 +46,7 @@ impl QueueMachine {
         self.add_queue(context, (queue, queue_name), queue_attributes, rows);
         self.change(queue, |queue| queue.kind = attributes.queue_kind());
         if let Some(topic) = self.topics.by_id.get_mut(&id) {
-            topic.subscriptions.insert(name_key(&name), queue);
+            topic.subscriptions.insert(name.clone(), queue);
         }
         let subscription = Subscription {
             topic: id,
@@ -116,7 +116,7 @@ impl QueueMachine {
         Refusal::NameInvalid.unless(is_queue_name(topic_name) && is_queue_name(name))?;
         let (topic, queue) = self.find_subscription(topic_name, name)?;
         if let Some(topic) = self.topics.by_id.get_mut(&topic) {
-            topic.subscriptions.remove(&name_key(name));
+            topic.subscriptions.remove(name);
         }
         self.topics.subscriptions.remove(&queue);
         rows.delete(keys::subscription(queue));

@@ -69,7 +69,7 @@ pub(crate) struct TopicCounters {
 pub(crate) struct Topic {
     pub(crate) definition: TopicDefinition,
     pub(crate) counters: TopicCounters,
-    /// Its subscriptions by name key. Each is identified by the queue that holds its copies.
+    /// Its subscriptions by name. Each is identified by the queue that holds its copies.
     pub(crate) subscriptions: BTreeMap<String, QueueId>,
 }
 

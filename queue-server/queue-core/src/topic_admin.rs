@@ -5,7 +5,7 @@ use machine::{Context, Layout, Rows};
 use crate::ids::TopicId;
 use crate::keys;
 use crate::limits::TOPICS_MAX;
-use crate::names::{is_queue_name, name_key};
+use crate::names::is_queue_name;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
@@ -41,7 +41,7 @@ impl QueueMachine {
             TopicCommand::Redrive { queue, options } => {
                 self.start_redrive(context, queue, options, rows)
             }
-            TopicCommand::StopRedrive { queue } => self.stop_redrive(context, queue, rows),
+            TopicCommand::StopRedrive { queue, id } => self.stop_redrive(context, queue, &id, rows),
         }
     }
 
@@ -58,7 +58,7 @@ impl QueueMachine {
         Refusal::TopicExists.unless(self.topic_id(&name).is_none())?;
         Refusal::TooManyTopics.unless(self.topics.by_id.len() < TOPICS_MAX)?;
         let id = TopicId(self.assign_id(rows)?.0);
-        self.topics.names.insert(name_key(&name), id);
+        self.topics.names.insert(name.clone(), id);
         let definition =
             TopicDefinition { name, attributes, created: context.now, modified: context.now };
         let topic = Topic::new(definition);
@@ -98,7 +98,7 @@ impl QueueMachine {
         let is_unused =
             self.topics.by_id.get(&id).is_none_or(|topic| topic.subscriptions.is_empty());
         Refusal::TopicHasSubscriptions.unless(is_unused)?;
-        self.topics.names.remove(&name_key(name));
+        self.topics.names.remove(name);
         self.topics.by_id.remove(&id);
         rows.delete(keys::topic(id));
         rows.delete(keys::topic_counters(id));

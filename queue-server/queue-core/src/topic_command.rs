@@ -100,7 +100,7 @@ pub enum TopicCommand {
     /// `Done`. Ticks move them.
     ///
     /// Refuses: `QueueMissing`, `HeadersOutOfRange`, `GroupOutOfRange`, `RedriveRunning`,
-    /// `RateOutOfRange`, `RedriveToItself`, `RedriveTargetMissing`.
+    /// `RateOutOfRange`, `RedriveToItself`, `RedriveTargetMissing`, `RedriveIdOutOfRange`.
     #[layout(tag = 27)]
     Redrive {
         /// The queue.
@@ -115,14 +115,18 @@ pub enum TopicCommand {
     StopRedrive {
         /// The queue.
         queue: QueueId,
+        /// The id of the redrive; empty: the one that runs.
+        id: String,
     },
 }
 
 /// A message to publish.
-#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
 pub struct Publication {
-    /// The body.
+    /// The body, followed by the attributes; see [`crate::append_attributes`].
     pub body: Bytes,
+    /// Size of the attributes at the end of the body.
+    pub attribute_bytes: u32,
     /// The headers.
     pub headers: Vec<Header>,
     /// Tags, for topics that filter by tags.

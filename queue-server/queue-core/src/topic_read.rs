@@ -6,7 +6,7 @@ use crate::address::BlockedReason;
 use crate::ids::{QueueId, TopicId};
 use crate::key_pairs::Secret;
 use crate::limits::LIST_MAX;
-use crate::names::name_key;
+use crate::names::matches_search;
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
 use crate::queue_machine::QueueMachine;
@@ -97,18 +97,17 @@ impl QueueMachine {
     /// The id of the topic `name`.
     #[must_use]
     pub fn topic_id(&self, name: &str) -> Option<TopicId> {
-        self.topics.names.get(&name_key(name)).copied()
+        self.topics.names.get(name).copied()
     }
 
     /// Topics with `search` in their names, without the first `offset`.
     #[must_use]
     pub fn topics(&self, search: &str, offset: usize, limit: usize) -> TopicList {
-        let search = name_key(search);
         let found: Vec<TopicId> = self
             .topics
             .names
             .iter()
-            .filter(|(name, _)| name.contains(&search))
+            .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
         let named = |id: &TopicId| Some((*id, self.topics.by_id.get(id)?.definition.name.clone()));
@@ -126,11 +125,10 @@ impl QueueMachine {
         limit: usize,
     ) -> SubscriptionList {
         let Some(topic) = self.topics.by_id.get(&topic) else { return SubscriptionList::default() };
-        let search = name_key(search);
         let found: Vec<QueueId> = topic
             .subscriptions
             .iter()
-            .filter(|(name, _)| name.contains(&search))
+            .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
         let named = |id: &QueueId| Some((*id, self.topics.subscriptions.get(id)?.name.clone()));
@@ -141,7 +139,7 @@ impl QueueMachine {
     /// The queue that holds the messages of a subscription.
     #[must_use]
     pub fn subscription_queue(&self, topic: TopicId, name: &str) -> Option<QueueId> {
-        self.topics.by_id.get(&topic)?.subscriptions.get(&name_key(name)).copied()
+        self.topics.by_id.get(&topic)?.subscriptions.get(name).copied()
     }
 
     /// The status of a topic.

@@ -20,7 +20,7 @@ use crate::due_work::WorkOutcome;
 use crate::event::{EventKind, NewEvent};
 use crate::ids::{DeliveryNumber, QueueId};
 use crate::message::MessageRow;
-use crate::names::name_key;
+use crate::names::stored_name;
 use crate::outbox_record::{OutboxRecord, TransferRecord};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -57,7 +57,7 @@ pub(crate) struct LeavingMessage {
 ///
 /// Source: FNV-1a (Fowler, Noll, Vo), 32 bits, folded to 16.
 pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
-    let hash = name_key(name)
+    let hash = stored_name(name)
         .bytes()
         .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     let [a, b, c, d] = hash.to_be_bytes();

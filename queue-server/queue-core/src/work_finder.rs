@@ -4,12 +4,14 @@
 //! large purge never delays a lease or a delayed message. A tick that is lost or repeated does no
 //! harm.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use machine::{Layout, RowSource, StoreFailure, TimestampMs, prefix_end};
 
 use crate::due_work::DueWork;
 use crate::event::NewEvent;
-use crate::ids::MessageId;
+use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::leases::Lease;
 use crate::limits::{
@@ -26,9 +28,12 @@ pub(crate) fn find_due_work(
     rows: &dyn RowSource,
     now: TimestampMs,
 ) -> Result<Vec<DueWork>, StoreFailure> {
-    let mut due: Vec<(TimestampMs, &Queue)> = machine
-        .queues
-        .values()
+    let ids = machine.due_queues.range(..=(now, QueueId(u32::MAX)));
+    let mut queues: Vec<&Queue> = ids.filter_map(|(_, id)| machine.queues.get(id)).collect();
+    queues.sort_unstable_by_key(|queue| queue.id);
+    let mut due: Vec<(TimestampMs, &Queue)> = queues
+        .iter()
+        .copied()
         .filter_map(|queue| Some((queue.next_timer().filter(|due| *due <= now)?, queue)))
         .collect();
     due.sort_unstable_by_key(|(due, queue)| (*due, queue.id));
@@ -47,11 +52,11 @@ pub(crate) fn find_due_work(
         finder.add_forwards(queue)?;
         finder.add_dedup_windows(queue)?;
     }
-    for queue in machine.queues.values().filter(|queue| queue.needs_erasing()) {
+    for queue in queues.iter().copied().filter(|queue| queue.needs_erasing()) {
         finder.add_erasing(queue)?;
     }
     let has_due_events = |queue: &&Queue| queue.events.next_due().is_some_and(|due| due <= now);
-    for queue in machine.queues.values().filter(has_due_events) {
+    for queue in queues.iter().copied().filter(has_due_events) {
         finder.add_events(queue)?;
     }
     Ok(finder.items)
@@ -339,8 +344,8 @@ impl WorkFinder<'_> {
             &from,
             &prefix_end(&from),
             &mut |key, _| match keys::read_dedup_window(key) {
-                Ok((until, id)) => {
-                    items.push(DueWork::DedupWindow { queue: queue.id, until, id });
+                Ok((until, number)) => {
+                    items.push(DueWork::DedupWindow { queue: queue.id, until, number });
                     items.len() < room && is_due(until)
                 }
                 Err(error) => {
@@ -396,8 +401,18 @@ impl WorkFinder<'_> {
 }
 
 impl Queue {
+    /// Updates the entry of this queue in [`QueueMachine::due_queues`].
+    pub(crate) fn index_due(&mut self, due_queues: &mut BTreeSet<(TimestampMs, QueueId)>) {
+        let due = self.next_due();
+        if due != self.indexed_due {
+            self.indexed_due.map(|former| due_queues.remove(&(former, self.id)));
+            due_queues.extend(due.map(|due| (due, self.id)));
+            self.indexed_due = due;
+        }
+    }
+
     /// When the queue has to be visited next. `TimestampMs(0)`: now.
-    pub(crate) fn next_due(&self) -> Option<TimestampMs> {
+    fn next_due(&self) -> Option<TimestampMs> {
         let next = self.next_timer().into_iter().chain(self.events.next_due()).min();
         if self.needs_erasing() { Some(TimestampMs(0)) } else { next }
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
-use queue_core::limits::BATCH_MAX;
+use queue_core::limits::{BATCH_MAX, QUEUES_MAX};
 use queue_core::{Attributes, Command, NewMessage, QueueId, QueueMachine};
 
 struct Counting;
@@ -43,6 +43,8 @@ const READY_BYTES_MAX: usize = 64 * 1024;
 const MESSAGES_PER_BYTE: usize = 128;
 /// Memory with a million delayed messages. Units: bytes.
 const DELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Memory of an empty queue. Units: bytes.
+const QUEUE_BYTES_MAX: usize = 3 * 1024;
 const MILLION: usize = 1_000_000;
 
 /// Fills a queue with `count` messages. Returns the memory of a state machine that is loaded from
@@ -62,8 +64,11 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
     while left > 0 {
         let batch = left.min(BATCH_MAX);
         let body = Bytes::from_static(b"x");
-        let new =
-            |_| NewMessage { body: body.clone(), delay_ms: delay_ms(), ..NewMessage::default() };
+        let new = |_| NewMessage {
+            body: body.clone(),
+            delay_ms: Some(delay_ms()),
+            ..NewMessage::default()
+        };
         run(&Command::Send { queue: QUEUE, messages: (0..batch).map(new).collect() });
         left -= batch;
     }
@@ -76,10 +81,24 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
     bytes
 }
 
+/// The memory of a state machine with as many empty queues as it may have.
+fn bytes_of_queues() -> usize {
+    let mut store = MemoryStore::default();
+    let mut host: Host<QueueMachine> = store.host(GroupId(7)).expect("empty store");
+    for index in (1..).take(QUEUES_MAX) {
+        let name = format!("celery-worker-{index}-pidbox");
+        let create = Command::CreateQueue { name, attributes: Attributes::default() };
+        store.run(&mut host, LogIndex(index), TimestampMs(1), &create).expect("it is applied");
+    }
+    drop(host);
+    let before = HELD.load(Ordering::Relaxed);
+    let host: Host<QueueMachine> = store.host(GroupId(7)).expect("rows are valid");
+    assert_eq!(host.machine().queue_names().count(), QUEUES_MAX, "all were created");
+    HELD.load(Ordering::Relaxed) - before
+}
+
 fn check(what: &str, count: usize, bytes: usize, most: usize) {
-    eprintln!(
-        "{count} {what} messages: the machine holds {bytes} bytes, at most {most} are allowed"
-    );
+    eprintln!("{count} {what}: the machine holds {bytes} bytes, at most {most} are allowed");
     assert!(bytes <= most, "too much memory is used");
 }
 
@@ -89,13 +108,14 @@ fn main() {
     let ready = if has_argument("huge") { 10 * MILLION } else { size };
     let few = bytes_of(ready / 10, || 0);
     let many = bytes_of(ready, || 0);
-    check("ready", ready / 10, few, READY_BYTES_MAX);
-    check("ready", ready, many, few + ready / MESSAGES_PER_BYTE);
+    check("ready messages", ready / 10, few, READY_BYTES_MAX);
+    check("ready messages", ready, many, few + ready / MESSAGES_PER_BYTE);
+    check("queues", QUEUES_MAX, bytes_of_queues(), QUEUES_MAX * QUEUE_BYTES_MAX);
     // A linear congruential generator: the delays must only be spread, and equal in each run.
     let mut seed = 1_u64;
     let bytes = bytes_of(size, || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         1 + (seed >> 20) % YEAR_MS
     });
-    check("delayed", size, bytes, DELAYED_BYTES_MAX / (MILLION / size));
+    check("delayed messages", size, bytes, DELAYED_BYTES_MAX / (MILLION / size));
 }

@@ -359,6 +359,7 @@ fn read(
     let mut notifications = Vec::with_capacity(deliveries.len());
     for (delivery, stored) in deliveries.iter().zip(stored) {
         let Some((stored, body)) = stored else { continue };
+        let (body, _) = stored.split_body(body);
         let (message, tags) = match stored.published {
             Some(published) => (published.id.0, published.tags),
             None => (stored.id.0, Vec::new()),

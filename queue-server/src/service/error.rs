@@ -97,6 +97,8 @@ pub(crate) enum ServiceRefusal {
          of other partitions: move the queue to another group first"
     )]
     PartitionsUnusable = 35,
+    #[error("several names differ from this one only in the case of letters: use the exact name")]
+    NameAmbiguous = 36,
 }
 
 const _: () = assert!(Refusal::QueueMigrated.number() == MOVED);
@@ -321,9 +323,11 @@ const fn code_of_machine(refusal: Refusal) -> Code {
         | Refusal::TooManyLanes
         | Refusal::TooManyDedupIds
         | Refusal::TooManyHalves
+        | Refusal::TooMuchMetadata
         | Refusal::TooManyTopics
         | Refusal::TooManySubscriptions => Code::ResourceExhausted,
         Refusal::StaleReceipt
+        | Refusal::MetadataChanged
         | Refusal::HalfSettled
         | Refusal::RewindOff
         | Refusal::RewindPositionChanged

@@ -30,7 +30,8 @@ use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::receive::ReturnMessagesRequest;
+use super::queues::GetAttributesRequest;
+use super::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use super::{QueueService, ServiceState};
 
 /// How long a call waits for a leader.
@@ -120,6 +121,7 @@ macro_rules! leader_calls {
 leader_calls! {
     CreateQueueRequest -> CreateQueueReply: create_queue_in, id request;
     GetQueueRequest -> GetQueueReply: get_queue_in on Queue queue;
+    GetAttributesRequest -> QueueAttributes: get_attributes_in on Queue queue;
     SetQueueAttributesRequest -> SetQueueAttributesReply: set_queue_in on Queue queue, id request;
     DeleteQueueRequest -> DeleteQueueReply: delete_queue_in on Queue queue, id request;
     PurgeQueueRequest -> PurgeQueueReply: purge_queue_in on Queue queue, id request;
@@ -131,10 +133,12 @@ leader_calls! {
         // The queue's default wait has the same upper limit.
         Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::WAIT_MS_MAX).into())
     };
+    FindReceiveRequest -> bool: find_receive_in on Queue queue;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
     AckRequest -> AckReply: ack_in on Queue queue, id request;
     ExtendRequest -> ExtendReply: extend_in on Queue queue, id request;
     ReleaseRequest -> ReleaseReply: release_in on Queue queue, id request;
+    SettleRequest -> SettleReply: settle_in on Queue queue, id request;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half_in on Queue queue, id request;
     QueryHalfRequest -> QueryHalfReply: query_half_in on Queue queue, id request, wait |call| {
         Duration::from_millis(call.wait_ms.into())

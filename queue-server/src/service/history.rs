@@ -245,7 +245,7 @@ impl QueueService {
         call: StopRedriveRequest,
     ) -> ServiceResult<StopRedriveReply> {
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
-        let command = Command::Topic(TopicCommand::StopRedrive { queue });
+        let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
         propose_change(group, request, &command).await?;
         Ok(StopRedriveReply {})
     }
@@ -263,8 +263,12 @@ impl QueueService {
         call: GetRedriveRequest,
     ) -> ServiceResult<GetRedriveReply> {
         let (queue, _) = self.queue_in(group, &call.queue, None).await?;
-        let redrive = group.read(|view| view.machine.redrive_status(queue).map(convert::redrive));
-        let none = || GetRedriveReply { none: true, ..GetRedriveReply::default() };
-        Ok(redrive.await?.unwrap_or_else(none))
+        let jobs = group
+            .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
+        let mut jobs = jobs.await?.into_iter();
+        Ok(match jobs.next() {
+            Some(last) => GetRedriveReply { earlier: jobs.collect(), ..last },
+            None => GetRedriveReply { none: true, ..GetRedriveReply::default() },
+        })
     }
 }

@@ -6,7 +6,7 @@
 use futures::future::try_join_all;
 use machine::GroupId;
 use proto::queue::v1::*;
-use queue_core::{NameKind, QueueId, QueueMachine, TopicId, split_partition_name};
+use queue_core::{NameKind, QueueId, QueueMachine, TopicId, matches_search, split_partition_name};
 use replica::Group;
 
 use super::QueueService;
@@ -33,9 +33,8 @@ pub(super) fn page<T>(
     name: impl Fn(&T) -> &str,
     (after, limit): (&str, usize),
 ) -> (Vec<T>, String) {
-    let after = after.to_ascii_lowercase();
-    items.retain(|item| after.is_empty() || name(item).to_ascii_lowercase() > after);
-    items.sort_by_key(|item| name(item).to_ascii_lowercase());
+    items.retain(|item| name(item) > after);
+    items.sort_by(|one, other| name(one).cmp(name(other)));
     let has_more = items.len() > limit;
     items.truncate(limit);
     let next = items.last().filter(|_| has_more).map(|last| name(last).to_owned());
@@ -88,10 +87,10 @@ impl QueueService {
     ) -> ServiceResult<ListQueuesReply> {
         let limit = page_limit(call.limit)?;
         let found = group.read(|view| {
-            all(|offset| {
-                let page = view.machine.queues(&call.search, offset, usize::MAX);
-                (page.total, page.queues)
-            })
+            let queues = view.machine.queue_names().filter(|(_, name)| {
+                name.starts_with(&call.prefix) && matches_search(name, &call.search)
+            });
+            queues.map(|(queue, name)| (queue, name.to_owned())).collect()
         });
         let names = queue_names(group.id(), found.await?);
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
@@ -187,12 +186,12 @@ mod tests {
         loop {
             let (shown, next) = page(left.clone(), |name| name, (&after, 10));
             left.retain(|name| !shown.contains(name));
-            left.insert(0, format!("a-new-one-{}", listed.len()));
+            left.insert(0, format!("A-new-one-{}", listed.len()));
             listed.extend(shown);
             if next.is_empty() {
                 break;
             }
-            after = next.to_lowercase();
+            after = next;
         }
         assert_eq!(listed, names(0..30));
         assert_eq!(page(left, |name| name, ("zzz", 10)), (Vec::new(), String::new()));

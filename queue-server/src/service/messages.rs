@@ -1,13 +1,13 @@
-//! Send, and what becomes of leases: acknowledge, extend, release.
+//! Sends, and the calls that end or change leases: acknowledge, extend, release, settle.
 
 use machine::RequestId;
-use proto::partitions::{messages_by_partition, receipts_by_partition};
+use proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
 use proto::queue::v1::*;
 use queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
 use replica::{Group, Receipt};
 
 use super::QueueService;
-use super::convert::{new_message, receipt_result};
+use super::convert::{new_message, receipt_result, settlement};
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{NamedCall, propose};
 use super::message_spans::SendSpans;
@@ -15,11 +15,11 @@ use super::request_counters::CountedRequest;
 
 /// A call about received messages.
 trait SettleCall: NamedCall {
-    fn receipts(&self) -> &[u64];
+    fn receipts(&self) -> Vec<u64>;
 
-    /// The same call about some of the receipts, in a partition. Its request id belongs to one
-    /// group only.
-    fn for_partition(&self, queue: String, receipts: Vec<u64>) -> Self;
+    /// The same call about the receipts at some indexes, in a partition. Its request id belongs to
+    /// one group only.
+    fn for_partition(&self, queue: String, indexes: &[usize]) -> Self;
 
     fn results(reply: Self::Reply) -> Vec<ReceiptResult>;
 }
@@ -27,11 +27,12 @@ trait SettleCall: NamedCall {
 macro_rules! settle_calls {
     ($($request:ident { $($field:ident)* } -> $reply:ident;)*) => {$(
         impl SettleCall for $request {
-            fn receipts(&self) -> &[u64] {
-                &self.receipts
+            fn receipts(&self) -> Vec<u64> {
+                self.receipts.clone()
             }
 
-            fn for_partition(&self, queue: String, receipts: Vec<u64>) -> Self {
+            fn for_partition(&self, queue: String, indexes: &[usize]) -> Self {
+                let receipts = pick(&self.receipts, indexes);
                 Self { request: None, queue, receipts, $($field: self.$field),* }
             }
 
@@ -48,6 +49,24 @@ settle_calls! {
     ReleaseRequest { delay_ms failed } -> ReleaseReply;
 }
 
+impl SettleCall for SettleRequest {
+    fn receipts(&self) -> Vec<u64> {
+        self.settlements.iter().map(|settlement| settlement.receipt).collect()
+    }
+
+    fn for_partition(&self, queue: String, indexes: &[usize]) -> Self {
+        Self { request: None, queue, settlements: pick(&self.settlements, indexes) }
+    }
+
+    fn results(reply: SettleReply) -> Vec<ReceiptResult> {
+        reply.results
+    }
+}
+
+fn pick<T: Copy>(items: &[T], indexes: &[usize]) -> Vec<T> {
+    indexes.iter().filter_map(|index| items.get(*index).copied()).collect()
+}
+
 impl QueueService {
     pub(super) async fn send(&self, call: SendRequest) -> ServiceResult<SendReply> {
         let partitions = self.partitions(&call.queue)?;
@@ -60,7 +79,7 @@ impl QueueService {
     }
 
     /// The partition that takes messages: one in the group of the request id, or the one to which
-    /// the messages belong, or the next in turn whose group has a leader.
+    /// the messages or the idempotency key belong, or the next in turn whose group has a leader.
     ///
     /// Refuses: `SeveralPartitions`.
     async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {
@@ -69,7 +88,10 @@ impl QueueService {
             return Ok(self.partition_where(&call.queue, 0, is_of_request).await.unwrap_or(0));
         }
         let has_leader = |group: &Group<QueueMachine>| group.leader().is_some();
-        let turn = self.partition_where(&call.queue, self.next_partition(), has_leader).await;
+        let turn = match call.idempotency_key.as_str() {
+            "" => self.partition_where(&call.queue, self.next_partition(), has_leader).await,
+            key => partition_of_key(key, partitions),
+        };
         let mut shares =
             messages_by_partition(&call.messages, partitions, turn.unwrap_or(0)).into_keys();
         let partition = shares.next().unwrap_or(0);
@@ -93,45 +115,55 @@ impl QueueService {
         );
         let mut messages: Vec<_> = call.messages.into_iter().map(new_message).collect();
         let spans = SendSpans::start(&call.queue, &mut messages);
-        let command = Command::Send { queue, messages };
+        let command = match call.idempotency_key {
+            key if key.is_empty() => Command::Send { queue, messages },
+            key => Command::SendWithKey { queue, key, messages },
+        };
         let applied = propose(group, request, &command).await;
         spans.end(self.node().replica(), group.id(), applied.as_ref().ok().map(|it| it.receipt));
         let applied = applied?;
         match applied.reply {
-            Reply::Sent { ids, duplicates, .. } => Ok(SendReply {
+            Reply::Sent { ids, duplicates, sequences, .. } => Ok(SendReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
                 durability: Some(durability(applied.receipt)),
                 duplicates,
+                sequences,
             }),
             other => Err(other.into()),
         }
     }
 
     pub(super) async fn ack(&self, call: AckRequest) -> ServiceResult<AckReply> {
-        Ok(AckReply { results: self.settle(call).await? })
+        Ok(AckReply { results: self.settle_by_partition(call).await? })
     }
 
     pub(super) async fn extend(&self, call: ExtendRequest) -> ServiceResult<ExtendReply> {
-        Ok(ExtendReply { results: self.settle(call).await? })
+        Ok(ExtendReply { results: self.settle_by_partition(call).await? })
     }
 
     pub(super) async fn release(&self, call: ReleaseRequest) -> ServiceResult<ReleaseReply> {
-        Ok(ReleaseReply { results: self.settle(call).await? })
+        Ok(ReleaseReply { results: self.settle_by_partition(call).await? })
+    }
+
+    pub(super) async fn settle(&self, call: SettleRequest) -> ServiceResult<SettleReply> {
+        Ok(SettleReply { results: self.settle_by_partition(call).await? })
     }
 
     /// Settles each receipt in the partition that gave it out.
-    async fn settle<C: SettleCall>(&self, call: C) -> ServiceResult<Vec<ReceiptResult>> {
+    async fn settle_by_partition<C: SettleCall>(
+        &self,
+        call: C,
+    ) -> ServiceResult<Vec<ReceiptResult>> {
         let queue = call.target().1;
         let partitions = self.partitions(queue)?;
         if partitions == 1 {
             return Ok(C::results(self.at_leader(call).await?));
         }
-        let mut results = vec![ReceiptResult::default(); call.receipts().len()];
+        let receipts = call.receipts();
+        let mut results = vec![ReceiptResult::default(); receipts.len()];
         let mut is_first = true;
-        for (partition, positions) in receipts_by_partition(call.receipts(), partitions) {
-            let receipt = |position: &usize| call.receipts().get(*position).copied();
-            let receipts = positions.iter().filter_map(receipt).collect();
-            let share = call.for_partition(partition_address(queue, partition), receipts);
+        for (partition, positions) in receipts_by_partition(&receipts, partitions) {
+            let share = call.for_partition(partition_address(queue, partition), &positions);
             let settled = self.at_leader(share).await;
             let settled =
                 settled.map_err(|error| if is_first { error } else { error.after_change() })?;
@@ -153,7 +185,7 @@ impl QueueService {
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
         self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
         let command = Command::Ack { queue, receipts: numbers(&call.receipts) };
-        Ok(AckReply { results: settle_in(group, request, command, &call.receipts).await? })
+        Ok(AckReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
     pub(super) async fn extend_in(
@@ -165,14 +197,14 @@ impl QueueService {
         let lease_ms = match call.lease_ms {
             0 => {
                 let status = group.look(|machine| machine.status(queue))?;
-                // Of a queue that is gone the state machine says so.
+                // If the queue is gone, the state machine refuses the command.
                 let attributes = status.map(|status| status.attributes).unwrap_or_default();
                 u64::from(attributes.visibility_timeout_s) * 1_000
             }
             lease_ms => lease_ms,
         };
         let command = Command::Extend { queue, receipts: numbers(&call.receipts), lease_ms };
-        Ok(ExtendReply { results: settle_in(group, request, command, &call.receipts).await? })
+        Ok(ExtendReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
     pub(super) async fn release_in(
@@ -184,7 +216,25 @@ impl QueueService {
         let (delay_ms, failed) = (call.delay_ms, call.failed);
         let command =
             Command::Release { queue, receipts: numbers(&call.receipts), delay_ms, failed };
-        Ok(ReleaseReply { results: settle_in(group, request, command, &call.receipts).await? })
+        Ok(ReleaseReply { results: propose_settle(group, request, command, &call.receipts).await? })
+    }
+
+    /// Refuses: `ValueMissing`, a settlement has no action.
+    pub(super) async fn settle_in(
+        &self,
+        group: &Group<QueueMachine>,
+        call: SettleRequest,
+    ) -> ServiceResult<SettleReply> {
+        let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
+        let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
+        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        if call.settlements.iter().any(|it| it.action() != SettleAction::SetLease) {
+            self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
+        }
+        let command = Command::Settle { queue, settlements };
+        Ok(SettleReply {
+            results: propose_settle(group, request, command, &call.receipts()).await?,
+        })
     }
 }
 
@@ -193,7 +243,7 @@ fn numbers(receipts: &[u64]) -> Vec<DeliveryNumber> {
 }
 
 /// Returns a result for each receipt.
-async fn settle_in(
+async fn propose_settle(
     group: &Group<QueueMachine>,
     request: RequestId,
     command: Command,

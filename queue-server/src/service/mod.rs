@@ -18,7 +18,7 @@
 //! - batches: sends, receives and acknowledgements take many messages and have a result for each
 //! - long polls: a receive waits for `wait_ms`; dropping its future cancels it, and messages that
 //!   were received meanwhile return to the queue
-//! - repeats: a call with a request id of a session is applied once
+//! - repeats: a call with a request id of a session, or with an idempotency key, is applied once
 
 mod api_keys;
 mod audit_log;
@@ -36,6 +36,7 @@ mod lists;
 mod message_spans;
 mod messages;
 mod migrations;
+mod name_matching;
 mod operations;
 pub(crate) mod overview;
 pub(crate) mod pages;
@@ -50,6 +51,8 @@ mod request_ids;
 mod router;
 #[cfg(test)]
 pub(crate) mod test_node;
+#[cfg(test)]
+mod tests;
 mod topics;
 mod waiters;
 
@@ -68,6 +71,7 @@ pub(crate) use self::forwarding::ForwardedCalls;
 #[cfg(test)]
 pub(crate) use self::key_ring::pair;
 pub(crate) use self::key_ring::{KeyRing, read_operator};
+pub(crate) use self::name_matching::choose_spelling;
 pub(crate) use self::operations::ServiceOperation;
 pub(crate) use self::permissions::RequiredPermission;
 pub(crate) use self::receive::Undelivered;

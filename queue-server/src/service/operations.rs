@@ -53,6 +53,7 @@ operations! {
     AckRequest -> AckReply: ack;
     ExtendRequest -> ExtendReply: extend;
     ReleaseRequest -> ReleaseReply: release;
+    SettleRequest -> SettleReply: settle;
     PeekRequest -> PeekReply: peek;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half;
     QueryHalfRequest -> QueryHalfReply: query_half;
@@ -146,7 +147,7 @@ impl QueueService {
 
     /// Refuses: `QueueNotFound`. Any caller may learn this of a queue on which it has a permission.
     pub(crate) async fn check_queue_exists(&self, queue: &str) -> ServiceResult<()> {
-        self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await.map(drop)
+        self.queue_attributes(queue).await.map(drop)
     }
 
     /// As [`Self::check_queue_exists`], of a topic.

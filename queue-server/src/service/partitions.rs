@@ -232,7 +232,7 @@ impl QueueService {
         attributes: &QueueAttributes,
     ) -> ServiceResult<()> {
         let (queue, attributes) = (partition_name(queue, partition), Some(attributes.clone()));
-        let call = SetQueueAttributesRequest { request: None, queue, attributes };
+        let call = SetQueueAttributesRequest { queue, attributes, ..Default::default() };
         self.at_leader(call).await.map(drop)
     }
 
@@ -428,23 +428,33 @@ fn add_counters(one: QueueCounters, other: QueueCounters) -> QueueCounters {
 
 /// Merges the redrives of the partitions into one for the queue.
 pub(super) fn merge_redrive(partitions: Vec<GetRedriveReply>) -> GetRedriveReply {
-    let add = |one: GetRedriveReply, other: GetRedriveReply| {
-        if one.none || other.none {
-            return if one.none { other } else { one };
-        }
-        GetRedriveReply {
-            none: false,
-            ended: one.ended && other.ended,
-            dry_run: one.dry_run,
-            scanned: one.scanned + other.scanned,
-            matched: one.matched + other.matched,
-            moved: one.moved + other.moved,
-            blocked: if one.blocked.is_empty() { other.blocked } else { one.blocked },
-            started_ms: one.started_ms.min(other.started_ms),
-            stalled: one.stalled + other.stalled,
-        }
-    };
-    partitions.into_iter().reduce(add).unwrap_or_default()
+    partitions.into_iter().reduce(add_redrives).unwrap_or_default()
+}
+
+fn add_redrives(one: GetRedriveReply, other: GetRedriveReply) -> GetRedriveReply {
+    if one.none || other.none {
+        return if one.none { other } else { one };
+    }
+    // A partition that was added later lacks the oldest ones.
+    let mut others = other.earlier.into_iter();
+    let earlier =
+        one.earlier.into_iter().map(|job| others.next().into_iter().fold(job, add_redrives));
+    let ended = one.ended && other.ended;
+    GetRedriveReply {
+        ended,
+        scanned: one.scanned + other.scanned,
+        matched: one.matched + other.matched,
+        moved: one.moved + other.moved,
+        blocked: if one.blocked.is_empty() { other.blocked } else { one.blocked },
+        started_ms: one.started_ms.min(other.started_ms),
+        stalled: one.stalled + other.stalled,
+        rate: one.rate + other.rate,
+        visible_at_start: one.visible_at_start + other.visible_at_start,
+        stopped: one.stopped || other.stopped,
+        failed: one.failed || other.failed,
+        earlier: earlier.collect(),
+        ..one
+    }
 }
 
 /// Merges the results for half messages, taking each from the partition that holds it.

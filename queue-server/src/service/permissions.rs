@@ -149,6 +149,7 @@ requests! {
     AckRequest: Receive on queue, id all;
     ExtendRequest: Receive on queue, id all;
     ReleaseRequest: Receive on queue, id all;
+    SettleRequest: Receive on queue, id all;
     PeekRequest: Manage on queue;
     ConfirmHalfRequest: Send on queue, id all;
     QueryHalfRequest: Send on queue, id all_but_wait;

@@ -14,6 +14,13 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{propose, propose_change, request_id};
 use super::partitions::{check_partitions, merge_queue};
 
+/// Reads the attributes of a queue. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct GetAttributesRequest {
+    #[prost(string, tag = "1")]
+    pub(super) queue: String,
+}
+
 impl QueueService {
     pub(super) async fn locate(&self, call: LocateRequest) -> ServiceResult<LocateReply> {
         let (kind, name) = match call.topic.as_str() {
@@ -143,6 +150,26 @@ impl QueueService {
         })
     }
 
+    /// The attributes of a queue as its leader has applied them. Unlike `GetQueue` this needs no
+    /// round of Raft and reads no rows, so it may precede every send. It checks no permission.
+    ///
+    /// Refuses: `QueueNotFound`.
+    pub(crate) async fn queue_attributes(&self, queue: &str) -> ServiceResult<QueueAttributes> {
+        self.at_leader(GetAttributesRequest { queue: queue.to_owned() }).await
+    }
+
+    pub(super) async fn get_attributes_in(
+        &self,
+        group: &Group<QueueMachine>,
+        GetAttributesRequest { queue: name }: GetAttributesRequest,
+    ) -> ServiceResult<QueueAttributes> {
+        let (queue, request) = self.queue_in(group, &name, None).await?;
+        match group.look(|machine| machine.attributes(queue).cloned())? {
+            Some(attributes) => Ok(wire_attributes(&attributes)),
+            None => Err(self.queue_missing(group, &name, request).await),
+        }
+    }
+
     /// Replies with the attributes of the first partition, which has those of all.
     pub(super) async fn set_queue_attributes(
         &self,
@@ -157,7 +184,12 @@ impl QueueService {
         call: SetQueueAttributesRequest,
     ) -> ServiceResult<SetQueueAttributesReply> {
         let request = request_id(call.request, group.id())?;
-        let changes = self.attribute_changes(call.attributes.as_ref()).await?;
+        let mut changes = self.attribute_changes(call.attributes.as_ref()).await?;
+        changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
+        // The first partition decides, and the others follow it.
+        if split_partition_name(&call.queue).1.is_none_or(|partition| partition == 0) {
+            changes.expected_metadata = call.expected_metadata;
+        }
         let name = stored_name(&call.queue).to_owned();
         propose_change(group, request, &Command::SetQueueAttributes { name, changes }).await?;
         let status = group.look(|machine| machine.status(machine.queue_id(&call.queue)?));

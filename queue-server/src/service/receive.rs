@@ -1,7 +1,7 @@
 //! Receive: messages under leases, with a long poll.
 //!
-//! The leader of the queue's group waits, for it applies every message first. A receive that would
-//! find nothing is not proposed.
+//! The leader of the queue's group waits, because it applies every message first. A receive that
+//! would find nothing is not proposed.
 
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use machine::{GroupId, RequestId, StoreFailure};
 use proto::limits::{BODY_BYTES_PER_CALL_MAX, MESSAGES_PER_CALL_MAX, WAIT_MS_MAX, WIRE_BYTES_MAX};
 use proto::partitions::partition_of_receipt;
-use proto::queue::v1::{self as wire, GetQueueRequest, Message, ReceiveReply, ReceiveRequest};
-use queue_core::limits::PARTITIONS_MAX;
+use proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
+use queue_core::limits::{DEDUP_ID_BYTES_MAX, PARTITIONS_MAX};
 use queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
     partition_address,
@@ -63,7 +63,8 @@ impl ReplyRoom {
 /// here.
 pub(crate) struct Undelivered {
     service: QueueService,
-    /// `None`: they stay leased, for a repeat of the call under its request id.
+    /// `None`: they stay leased, for a repeat of the call under its request id or its
+    /// idempotency key.
     queue: Option<String>,
     messages: Vec<Message>,
 }
@@ -109,6 +110,15 @@ pub(super) struct ReturnMessagesRequest {
     receipts: Vec<u64>,
 }
 
+/// Whether a receive with this idempotency key would repeat an earlier one. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct FindReceiveRequest {
+    #[prost(string, tag = "1")]
+    pub(super) queue: String,
+    #[prost(string, tag = "2")]
+    key: String,
+}
+
 /// What one receive waits for.
 struct QueueSource<'a> {
     group: &'a Group<QueueMachine>,
@@ -122,12 +132,12 @@ impl MessageSource for QueueSource<'_> {
         if !self.group.is_leader() {
             return Err(self.group.leader().into());
         }
-        // An earlier attempt may be applied while this one waits: the messages that it took are
-        // ready for nobody else.
+        // An earlier attempt may be applied while this one waits: the messages that it took do not
+        // count as ready.
         if !self.is_valid || !self.group.is_new(self.request) {
             return Ok(ReadyMessages::Propose);
         }
-        // That the queue is gone, the state machine says under the request id.
+        // If the queue is gone, the state machine refuses the command under the request id.
         let ready = self.group.look(|machine| machine.ready(self.queue))?;
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
     }
@@ -176,14 +186,13 @@ impl QueueService {
                 return Err(ServiceRefusal::WaitTooLong.into());
             }
             Some(wait_ms) => wait_ms,
-            None => {
-                let queue = self.at_leader(GetQueueRequest { queue: call.queue.clone() }).await?;
-                let wait_s = queue.attributes.and_then(|attributes| attributes.poll_wait_s);
-                wait_s.unwrap_or(0) * 1_000
-            }
+            None => self.queue_attributes(&call.queue).await?.poll_wait_s.unwrap_or(0) * 1_000,
         };
         let until = Instant::now() + Duration::from_millis(wait_ms.into());
         let now = |partition| ReceiveRequest { wait_ms: Some(0), ..from(partition) };
+        if let Some(partition) = self.partition_of_repeat(&call, partitions).await? {
+            return self.at_leader(now(partition)).await;
+        }
         let mut turn = self.next_partition();
         while let Some(partition) = self.ready_partition(&call.queue, turn, until).await? {
             let reply = self.at_leader(now(partition)).await?;
@@ -204,6 +213,34 @@ impl QueueService {
             }
         }
         Ok(ReceiveReply::default())
+    }
+
+    /// The partition that gave leases to an earlier receive with the same idempotency key.
+    async fn partition_of_repeat(
+        &self,
+        call: &ReceiveRequest,
+        partitions: u32,
+    ) -> ServiceResult<Option<u32>> {
+        if call.idempotency_key.is_empty() {
+            return Ok(None);
+        }
+        for partition in 0..partitions {
+            let queue = partition_address(&call.queue, partition);
+            let key = call.idempotency_key.clone();
+            if self.at_leader(FindReceiveRequest { queue, key }).await? {
+                return Ok(Some(partition));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn find_receive_in(
+        &self,
+        group: &Group<QueueMachine>,
+        FindReceiveRequest { queue, key }: FindReceiveRequest,
+    ) -> ServiceResult<bool> {
+        let (queue, _) = self.queue_in(group, &queue, None).await?;
+        is_repeated_receive(group, queue, &key).await
     }
 
     /// The partition that a request id is about. A repeat goes to the one that gave the leases;
@@ -239,8 +276,8 @@ impl QueueService {
         None
     }
 
-    /// Runs in a task of its own: a waiter must be polled, and whoever waits for this reply may be
-    /// busy with others.
+    /// Runs in a task of its own: a waiter must be polled, and the caller's task may be busy
+    /// with other calls.
     pub(super) async fn receive_in(
         &self,
         group: &Group<QueueMachine>,
@@ -249,7 +286,8 @@ impl QueueService {
         let (mut reply, replied) = oneshot::channel();
         let (service, group) = (self.clone(), group.clone());
         tokio::spawn(async move {
-            let is_repeatable = call.request.is_some_and(|request| request.session != 0);
+            let is_repeatable = call.request.is_some_and(|request| request.session != 0)
+                || !call.idempotency_key.is_empty();
             let queue = (!is_repeatable).then(|| call.queue.clone());
             let received = {
                 let cancelled = pin!(reply.closed());
@@ -282,23 +320,36 @@ impl QueueService {
         {
             return read_messages(group, queue, &deliveries).await;
         }
-        // Of a queue that is gone the state machine says so.
-        let attributes = group.look(|machine| machine.status(queue).map(|found| found.attributes));
-        let attributes = attributes?.unwrap_or_default();
+        // If the queue is gone, the state machine refuses the command.
+        let attributes =
+            group.look(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
         let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
-        let is_valid = (1..=MESSAGES_PER_CALL_MAX).contains(&most);
+        let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
+        let is_valid =
+            (1..=MESSAGES_PER_CALL_MAX).contains(&most) && key.len() <= DEDUP_ID_BYTES_MAX;
         let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
         let until = Instant::now() + wait;
         let count = call.messages_max.min(fitting(&attributes));
-        let command = Command::Receive { queue, count, lease_ms: call.lease_ms };
+        let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
+        let command = if key.is_empty() {
+            Command::Receive { queue, count, lease_ms }
+        } else {
+            Command::ReceiveWithKey { queue, key, count, lease_ms }
+        };
         let source = QueueSource { group, queue, request, is_valid };
         let waiter = self.waiters().join(group.id(), queue);
         loop {
-            let reservation = tokio::select! {
-                reservation = waiter.reserve(&source, count, until) => reservation?,
-                () = &mut cancelled => None,
-            };
-            let Some(reservation) = reservation else { break };
+            // A repeat takes no ready messages, so it waits for none.
+            let mut reservation = None;
+            if !std::mem::take(&mut is_repeat) {
+                reservation = tokio::select! {
+                    reservation = waiter.reserve(&source, count, until) => reservation?,
+                    () = &mut cancelled => None,
+                };
+                if reservation.is_none() {
+                    break;
+                }
+            }
             let began = std::time::Instant::now();
             let received = propose(group, request, &command).await;
             drop(reservation);
@@ -331,6 +382,14 @@ impl QueueService {
     }
 }
 
+async fn is_repeated_receive(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    key: &str,
+) -> ServiceResult<bool> {
+    Ok(group.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await??)
+}
+
 async fn return_messages(
     group: &Group<QueueMachine>,
     queue: QueueId,
@@ -347,7 +406,7 @@ pub(super) fn fitting(attributes: &Attributes) -> u32 {
 }
 
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
-/// Errors: `Unknown`, for the leases stand.
+/// Errors: `Unknown`, because the leases exist.
 async fn read_messages(
     group: &Group<QueueMachine>,
     queue: QueueId,

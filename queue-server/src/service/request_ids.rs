@@ -79,7 +79,7 @@ mod tests {
         let send = |queue: &str, messages| SendRequest {
             queue: queue.to_owned(),
             messages,
-            request: None,
+            ..SendRequest::default()
         };
         let receive = |messages_max, wait_ms| ReceiveRequest {
             queue: queue(),

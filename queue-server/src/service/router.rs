@@ -17,7 +17,7 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::node::Node;
 
 /// Time for a read of the directory that is up to date, or for a change of it.
-const DIRECTORY_MAX: Duration = Duration::from_secs(3);
+pub(super) const DIRECTORY_MAX: Duration = Duration::from_secs(3);
 /// Redirects that one lookup follows.
 const MOVES_FOLLOWED_MAX: usize = 8;
 

@@ -111,7 +111,7 @@ async fn bad_input_is_refused_with_a_number_and_changes_nothing() {
         "a name that is taken",
     );
     refused(
-        client.create_queue("1q", QueueAttributes::default()).await.map(drop),
+        client.create_queue("a q", QueueAttributes::default()).await.map(drop),
         "a name out of rule",
     );
     refused(client.send("none", body(1)).await.map(drop), "an unknown queue");

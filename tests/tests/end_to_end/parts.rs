@@ -196,7 +196,7 @@ async fn every_node_serves_the_whole_to_callers_who_know_nothing_of_parts() {
         }
         for number in 0..6 {
             let messages = vec![message(number)];
-            node.send(SendRequest { queue: queue(), messages, request: None })
+            node.send(SendRequest { queue: queue(), messages, ..Default::default() })
                 .await
                 .expect("it is sent");
         }

@@ -87,8 +87,9 @@ async fn serves_whole(grpc: &str) {
     for half in [false, false, true, true] {
         let message =
             NewMessage { body: Bytes::from_static(b"hello"), half, ..NewMessage::default() };
-        let sent =
-            node.send(SendRequest { queue: queue(), messages: vec![message], request: None }).await;
+        let sent = node
+            .send(SendRequest { queue: queue(), messages: vec![message], ..Default::default() })
+            .await;
         let ids = sent.expect("it is sent").into_inner().ids;
         halves.extend(ids.into_iter().filter(|_| half));
     }

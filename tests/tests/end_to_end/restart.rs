@@ -19,7 +19,7 @@ async fn messages_leases_and_delays_survive_a_kill_of_every_node() {
         body: Bytes::from_static(text.as_bytes()),
         ..NewMessage::default()
     };
-    let delayed = NewMessage { delay_ms: 3_600_000, ..plain("later") };
+    let delayed = NewMessage { delay_ms: Some(3_600_000), ..plain("later") };
     client
         .send("kept", vec![plain("leased"), plain("visible"), delayed])
         .await

@@ -51,6 +51,7 @@ fn of_queues() -> Vec<Row> {
         "Ack" "r" AckRequest { queue: name(), receipts: vec![1], ..AckRequest::default() };
         "Extend" "r" ExtendRequest { queue: name(), receipts: vec![1], ..ExtendRequest::default() };
         "Release" "r" ReleaseRequest { queue: name(), receipts: vec![1], ..ReleaseRequest::default() };
+        "Settle" "r" SettleRequest { queue: name(), ..SettleRequest::default() };
         "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..ConsumeRequest::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
         "QueryHalf" "s" QueryHalfRequest { queue: name(), messages_max: 1, ..QueryHalfRequest::default() };
@@ -390,7 +391,7 @@ impl Requests {
     async fn send(&mut self, sequence: u64, body: &'static [u8]) -> Result<Vec<u64>, u16> {
         let message = NewMessage { body: body.into(), ..NewMessage::default() };
         let (request, queue) = (self.id(sequence), self.queue.clone());
-        let send = SendRequest { request, queue, messages: vec![message] };
+        let send = SendRequest { request, queue, messages: vec![message], ..Default::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Send", send).await?;
         Ok(SendReply::decode(reply).expect("it is an answer").ids)
     }

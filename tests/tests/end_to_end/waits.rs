@@ -78,7 +78,7 @@ async fn next(waiting: &mut Waiting) -> Result<Vec<Message>, Error> {
 }
 
 fn message(delay_ms: u64) -> NewMessage {
-    NewMessage { body: Bytes::from_static(b"x"), delay_ms, ..NewMessage::default() }
+    NewMessage { body: Bytes::from_static(b"x"), delay_ms: Some(delay_ms), ..NewMessage::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +97,8 @@ async fn waiting_receives_leave_room_for_other_calls_on_their_connection() {
     }
     until_asked(&node, WAITING_MIN).await;
     let message = proto::queue::v1::NewMessage { body: "x".into(), ..Default::default() };
-    let send = SendRequest { queue: QUEUE.to_owned(), messages: vec![message], request: None };
+    let send =
+        SendRequest { queue: QUEUE.to_owned(), messages: vec![message], ..Default::default() };
     let sent = timeout(SOON, client.clone().send(send)).await;
     sent.expect("no receive holds up the send").expect("it is sent");
     let (mut received, mut refused) = (0, 0);
@@ -166,7 +167,7 @@ async fn a_repeat_that_waits_beside_its_first_attempt_is_given_what_that_one_too
             queue: QUEUE.to_owned(),
             messages_max: 1,
             wait_ms: Some(10_000),
-            lease_ms: None,
+            ..ReceiveRequest::default()
         };
         let mut raw = raw.clone();
         waiting.spawn(async move {

@@ -36,7 +36,8 @@ pub(crate) async fn produce(run: Arc<Run>, me: u64, mut caller: Caller) {
             numbers.push(number);
             messages.push(message(&mut caller, number, group));
         }
-        let delays: Vec<u64> = messages.iter().map(|message| message.delay_ms).collect();
+        let delays: Vec<u64> =
+            messages.iter().map(|message| message.delay_ms.unwrap_or(0)).collect();
         let command = Command::Send { queue: run.queue(line), messages };
         let mut answered = caller.call(&run, &command).await;
         if answered.is_none() && line == Line::Plain {
@@ -69,7 +70,7 @@ fn message(caller: &mut Caller, number: Number, group: Option<u64>) -> NewMessag
     let is_delayed = group.is_none() && caller.dice.random_range(0..3) == 0;
     NewMessage {
         body: Bytes::from(body),
-        delay_ms: if is_delayed { caller.dice.random_range(200..3_000) } else { 0 },
+        delay_ms: is_delayed.then(|| caller.dice.random_range(200..3_000)),
         group: group.map(|group| group.to_string()).unwrap_or_default(),
         dedup_id: if group.is_none() { number.to_string() } else { String::new() },
         ..NewMessage::default()

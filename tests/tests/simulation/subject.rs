@@ -120,7 +120,7 @@ impl Subject {
             Command::Send { queue, mut messages } => {
                 for message in &mut messages {
                     if has(Bug::CutsDelays) {
-                        message.delay_ms /= 2;
+                        message.delay_ms = message.delay_ms.map(|delay_ms| delay_ms / 2);
                     }
                     if has(Bug::ForgetsGroups) {
                         message.group.clear();

@@ -155,7 +155,7 @@ impl NodeState {
         let ids = (1..).map(|at| request.sequence * 1000 + at).take(call.messages.len()).collect();
         let durability =
             Some(Durability { group: request.group, term: 1, index: request.sequence, copies: 2 });
-        Ok(SendReply { ids, durability, duplicates: Vec::new() })
+        Ok(SendReply { ids, durability, ..SendReply::default() })
     }
 
     async fn exchange(&self, call: Call) -> Result<Reply, Silence> {
@@ -344,6 +344,10 @@ impl Queue for Fake {
     }
 
     async fn release(&self, _: Request<ReleaseRequest>) -> Result<Response<ReleaseReply>, Status> {
+        no_road()
+    }
+
+    async fn settle(&self, _: Request<SettleRequest>) -> Result<Response<SettleReply>, Status> {
         no_road()
     }
 

@@ -10,7 +10,7 @@ use crate::test_group::{GROUP, START, TestGroup, policy, released};
 
 fn groups(count: DeadLetterCount, limit: u32) -> (TestGroup, QueueId, QueueId) {
     let mut test = TestGroup::new();
-    let dead = test.create("Dead", Attributes::default());
+    let dead = test.create("dead", Attributes::default());
     let queue = test.create("orders", policy("dead", count, limit));
     (test, queue, dead)
 }
@@ -93,8 +93,16 @@ fn dead_letter_keeps_id_and_body_and_names_its_origin() {
     assert_eq!((row.sent, row.enqueued), (START, moved));
     let attempts = queue_core::DeliveryAttempts { failed: 1, ..attempts };
     let (name, reason) = ("orders".to_owned(), Some(DeadLetterCount::Failed));
-    let origin =
-        Origin { group: GROUP, queue, name, enqueued: START, attempts, reason, redriven: 0 };
+    let origin = Origin {
+        group: GROUP,
+        queue,
+        name,
+        enqueued: START,
+        attempts,
+        reason,
+        redriven: 0,
+        is_redriven: false,
+    };
     assert_eq!(row.origin, Some(origin));
     assert_eq!(test.ack(dead, &[delivery.receipt]), [None]);
     assert_eq!(

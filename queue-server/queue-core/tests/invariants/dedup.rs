@@ -2,7 +2,8 @@
 
 use machine::Machine as _;
 use queue_core::{
-    AttributeChanges, Attributes, Command, MessageId, MigrationPhase, NewMessage, QueueId, Reply,
+    AttributeChanges, Attributes, Command, MessageId, MigrationPhase, NewMessage, PeekState,
+    QueueId, Reply,
 };
 
 use crate::migrations::{FAR, carry, phase, settle, start};
@@ -127,4 +128,36 @@ fn full_queue_accepts_a_duplicate() {
     });
     let first = send(&mut test, queue, &["a"]).0;
     assert_eq!(send(&mut test, queue, &["a"]), (first, vec![0]));
+}
+
+#[test]
+fn ids_are_compared_within_the_queue_or_within_a_message_group() {
+    for (dedup_per_group, expected, count) in [(false, [1, 1, 1], 1), (true, [1, 2, 1], 2)] {
+        let attributes =
+            Attributes { dedup_window_s: 60, dedup_per_group, ..Attributes::default() };
+        let (mut test, queue) = TestGroup::with_queue(attributes);
+        let new = |group: &str| NewMessage {
+            group: group.to_owned(),
+            dedup_id: "id".to_owned(),
+            ..message("x", 0)
+        };
+        for _ in 0..2 {
+            let reply =
+                test.run(&Command::Send { queue, messages: ["a", "b", "a"].map(new).into() });
+            let Reply::Sent { sequences, .. } = reply else { panic!("unexpected reply {reply:?}") };
+            assert_eq!(sequences, expected);
+        }
+        let stored = test.peek(queue, PeekState::Visible);
+        let first = &stored[0].message;
+        assert_eq!((stored.len(), first.dedup_id.as_str(), first.sequence), (count, "id", 1));
+    }
+}
+
+#[test]
+fn purge_forgets_the_ids() {
+    let (mut test, queue) = test();
+    send(&mut test, queue, &["a"]);
+    test.run(&Command::Purge { queue });
+    assert_eq!(send(&mut test, queue, &["a"]).1, [0_u32; 0]);
+    assert_eq!(send(&mut test, queue, &["a"]).1, [0]);
 }

@@ -2,9 +2,9 @@
 
 use machine::Machine as _;
 use queue_core::limits::DELAY_MS_MAX;
-use queue_core::{Attributes, Command, Reply};
+use queue_core::{Attributes, Command, NewMessage, Reply};
 
-use crate::test_group::TestGroup;
+use crate::test_group::{TestGroup, message};
 
 #[test]
 fn every_delay_ends_and_none_early() {
@@ -138,4 +138,18 @@ fn purge_of_many_delays_writes_few_rows_and_erases_in_steps() {
     assert_eq!(test.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
     while test.tick() > 0 {}
     assert_eq!(rows_of(&test, SPANS), 0);
+}
+
+#[test]
+fn message_without_a_delay_of_its_own_has_that_of_the_queue() {
+    let attributes = Attributes { delay_s: 900, ..Attributes::default() };
+    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let at_once = NewMessage { delay_ms: Some(0), ..message("at once", 0) };
+    let messages = vec![message("default", 0), message("own", 1), at_once];
+    test.run(&Command::Send { queue, messages });
+    for (ms, expected) in [(0, "at once"), (899_999, "own"), (1, "default")] {
+        test.pass(ms);
+        test.tick();
+        assert_eq!(test.take(queue, 9, 3_600_000), [expected]);
+    }
 }

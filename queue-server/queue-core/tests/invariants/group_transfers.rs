@@ -90,7 +90,7 @@ fn fail_one(test: &mut TestGroup, queue: QueueId) {
 fn dead_letter_moves_to_another_group_with_body_and_origin() {
     let (mut near, queue) = TestGroup::with_queue(policy_far(1));
     let mut there = TestGroup::of(FAR);
-    let dead = there.create("Dead", Attributes::default());
+    let dead = there.create("dead", Attributes::default());
     let id = near.send(queue, &[("poison", 0)])[0];
     fail_one(&mut near, queue);
     assert_eq!(
@@ -552,7 +552,7 @@ impl Pair {
                     filter,
                     messages_max: None,
                     rate: Some(3),
-                    is_dry: false,
+                    ..RedriveOptions::default()
                 };
                 self.near.topic(TopicCommand::Redrive { queue: self.dead, options: order });
             }

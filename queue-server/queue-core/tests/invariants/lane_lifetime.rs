@@ -192,7 +192,7 @@ fn redrive_covers_all_lanes_and_keeps_their_order() {
         filter: RedriveFilter::default(),
         messages_max: None,
         rate: None,
-        is_dry: false,
+        ..RedriveOptions::default()
     };
     assert_eq!(test.topic(TopicCommand::Redrive { queue: dead, options: order }), Reply::Done);
     test.tick();

@@ -173,7 +173,7 @@ fn receipts_of_other_queues_are_stale() {
     let receipt = test.receive(queue, 1, 60_000)[0].receipt;
     test.receive(other, 1, 60_000);
     assert_eq!(test.ack(other, &[receipt]), [STALE]);
-    assert_eq!(test.run(&Command::DeleteQueue { name: "ORDERS".to_owned() }), Reply::Done);
+    assert_eq!(test.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
     let again = test.create("orders", Attributes::default());
     test.send(again, &[("c", 0)]);
     let new = test.receive(again, 1, 60_000)[0].receipt;

@@ -1,6 +1,6 @@
 //! Tests of the queue state machine: each command with its refusals, the binary formats, and random
-//! histories that are compared with a simple reference model. They use only commands, replies, reads
-//! and rows.
+//! histories that are compared with a simple reference model. They use only commands, replies,
+//! reads and rows.
 
 mod backlog;
 mod dead_letters;
@@ -8,10 +8,13 @@ mod dedup;
 mod delays;
 mod golden;
 mod golden_topics;
+mod group_batches;
 mod group_transfers;
 mod id_fencing;
+mod idempotency;
 mod lane_lifetime;
 mod leases;
+mod message_attributes;
 mod message_traces;
 mod migrations;
 mod ordering;
@@ -26,6 +29,7 @@ mod reference_model;
 mod refusals;
 mod retention;
 mod rewinds;
+mod settlements;
 mod test_group;
 mod topic_refusals;
 mod topics;

@@ -391,7 +391,7 @@ fn search_pages_through_every_state() {
     assert_eq!(search(&test, queue, PeekState::Leased, &all), ["held 1", "held 2", "held 3"]);
     assert_eq!(search(&test, queue, PeekState::Delayed, &all), ["parked", "late"]);
     let from = SearchFilter {
-        origin: Some("ORDERS".into()),
+        origin: Some("orders".into()),
         reason: Some(DeadLetterCount::Failed),
         ..all.clone()
     };

@@ -77,7 +77,7 @@ pub(crate) fn start(test: &mut TestGroup, to: GroupId) -> Reply {
 }
 
 pub(crate) fn phase(test: &TestGroup) -> Option<MigrationPhase> {
-    test.machine().outgoing_migration("ORDERS").map(|outgoing| outgoing.phase)
+    test.machine().outgoing_migration("orders").map(|outgoing| outgoing.phase)
 }
 
 /// Continues until the source has reached a phase.
@@ -112,7 +112,7 @@ fn grouped(body: &'static str) -> NewMessage {
 }
 
 fn here(test: &TestGroup) -> QueueId {
-    test.machine().queue_id("Orders").expect("the queue exists")
+    test.machine().queue_id("orders").expect("the queue exists")
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn source_redirects_after_the_cutover() {
         Command::Ack { queue, receipts: vec![receipt] },
         Command::Purge { queue },
         Command::DeleteQueue { name: "orders".to_owned() },
-        Command::CreateQueue { name: "Orders".to_owned(), attributes: Attributes::default() },
+        Command::CreateQueue { name: "orders".to_owned(), attributes: Attributes::default() },
         Command::MigrateQueue { name: "orders".to_owned(), to: FAR },
     ];
     for command in &moved {
@@ -209,9 +209,9 @@ fn source_redirects_after_the_cutover() {
         near.run(&Command::CancelMigration { name: "orders".to_owned() }),
         Reply::Refused(Refusal::MigrationCutOver)
     );
-    let (_, machine) = (near.machine().migrated_to("ORDERS"), there.machine());
+    let (_, machine) = (near.machine().migrated_to("orders"), there.machine());
     assert_eq!(
-        (near.machine().migrated_to("ORDERS"), machine.queue_id("orders")),
+        (near.machine().migrated_to("orders"), machine.queue_id("orders")),
         (Some(FAR), None),
         "not open yet"
     );
@@ -370,7 +370,7 @@ fn purge_drops_messages_that_have_not_arrived_yet() {
 #[test]
 fn rejected_or_cancelled_migration_leaves_the_queue() {
     let (mut near, queue, mut there) = groups(Attributes::default());
-    there.create("ORDERS", Attributes::default());
+    there.create("orders", Attributes::default());
     send(&mut near, queue, vec![message("a", 0)]);
     start(&mut near, FAR);
     settle(&mut near, &mut there);
@@ -593,7 +593,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
                 .expect("rows can be read");
             store.commit(&outcome.rows);
         }
-        let place = host.machine().location("ORDERS").expect("it has a position");
+        let place = host.machine().location("orders").expect("it has a position");
         assert_eq!(place.group, expected);
         assert!(place.epoch > 1, "commands with the old id are refused");
         let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
@@ -603,7 +603,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
 
 /// All records of a migration in their order, including those for the directory.
 fn migration_records(near: &mut TestGroup, there: &mut TestGroup) -> Vec<String> {
-    let mut said = Vec::new();
+    let mut records = Vec::new();
     loop {
         for test in [&*near, &*there] {
             for status in test.host.outbox_status() {
@@ -611,18 +611,18 @@ fn migration_records(near: &mut TestGroup, there: &mut TestGroup) -> Vec<String>
                     .host
                     .outbox_records(status.target, 1 << 20, &test.store)
                     .expect("rows can be read");
-                said.extend(
+                records.extend(
                     records
                         .iter()
                         .map(|record| hex(&record.bytes))
-                        .filter(|word| !said.contains(word))
+                        .filter(|word| !records.contains(word))
                         .collect::<Vec<_>>(),
                 );
             }
         }
         let carried = carry(near, there, 1 << 20, true) | carry(there, near, 1 << 20, true);
         if !carried && !tick_once(near) {
-            return said;
+            return records;
         }
     }
 }
@@ -650,7 +650,7 @@ fn format_of_migration_records_and_rows_is_stable() {
     assert_eq!(row(&there, 0x2d).map(|row| plain(&row)), Some(plain(&incoming)));
     let row = |count| {
         format!(
-            "01 070000100000000{count} {now} {now} 00000001 00000000 00 00 04 00000000 00000000"
+            "01 070000100000000{count} {now} {now} 00000001 00000000 00000000 00 00 04 00000000 00000000 00000000 0000000000000000"
         )
     };
     let totals = format!(
@@ -660,22 +660,22 @@ fn format_of_migration_records_and_rows_is_stable() {
     let golden = [
         format!(
             "02 0000000000000004 00000006 6f7264657273 0000000005f5e100 00000000 0000001e 00010000 00054600 00000000
-             0000003c 000000 {now} {now} 0000000000000000 0000000000000001"
+             0000003c 000000 00000000 00 00 00000000 {now} {now} 0000000000000000 0000000000000001"
         ),
         "03 0000000000000004 00000006 6f7264657273 00000002".to_owned(),
-        "06 00000002 00000001 00000001 64 0000018bcfe65260 0700001000000001".to_owned(),
-        format!("07 00000002 03 0000100000000001 0000018bcfe65260 00000001 00000000 {now} 00 {} 00000001 78", row(1)),
-        format!("08 00000002 0000100000100000 0000000000000001 {totals}"),
+        "06 00000002 00000001 0000018bcfe65260 0000000000000000 01 01 00000000 00000001 64 01 0700001000000001 0000000000000000".to_owned(),
+        format!("07 00000002 03 0000100000000001 0000018bcfe65260 00000001 00000000 {now} 0000ea60 00 {} 00000001 78", row(1)),
+        format!("08 00000002 0000100000100000 0000000000000001 {totals} 0000000000000001 0000018bcfe65260 0000000000000001 0000000000000000"),
         "01 00000006 6f7264657273 00000009 0000018bcfe56801".to_owned(),
         format!("07 00000002 01 00000000 00000000 0000000000000000 {} 00000001 79", row(2)),
         "09 00000002".to_owned(),
     ];
-    let mut said = migration_records(&mut near, &mut there);
+    let mut records = migration_records(&mut near, &mut there);
     let mut golden: Vec<String> = golden.iter().map(|word| plain(word)).collect();
     // Records that two groups send at the same time have no order.
-    said.sort();
+    records.sort();
     golden.sort();
-    assert_eq!(said, golden);
+    assert_eq!(records, golden);
 }
 
 fn plain(text: &str) -> String {

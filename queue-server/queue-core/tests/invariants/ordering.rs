@@ -148,7 +148,7 @@ fn blocked_dead_letter_blocks_its_message_group() {
 #[test]
 fn delayed_message_is_ordered_by_the_end_of_its_delay() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    let late = NewMessage { delay_ms: 5_000, ..of("late", (4, "", "g")) };
+    let late = NewMessage { delay_ms: Some(5_000), ..of("late", (4, "", "g")) };
     send(&mut test, queue, vec![late, of("now", (4, "", "g"))]);
     test.pass(5_000);
     test.tick();
@@ -179,7 +179,7 @@ fn lane_is_removed_with_its_last_message_and_positions_are_not_reused() {
 fn purge_and_retention_apply_to_all_lanes() {
     let attributes = Attributes { retention_s: 60, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
-    let later = NewMessage { delay_ms: 90_000, ..of("later", (2, "t", "")) };
+    let later = NewMessage { delay_ms: Some(90_000), ..of("later", (2, "t", "")) };
     send(
         &mut test,
         queue,

@@ -50,7 +50,7 @@ fn recreated_partition_rejects_old_receipts() {
 #[test]
 fn name_of_a_partition_ends_with_its_number() {
     let mut test = TestGroup::new();
-    for name in ["orders.0", "orders.64", "orders.x", "1.1", ".1"] {
+    for name in ["orders.0", "orders.64", "orders.x", "a b.1", ".1"] {
         let command =
             Command::CreateQueue { name: name.to_owned(), attributes: Attributes::default() };
         assert_eq!(test.run(&command), Reply::Refused(Refusal::NameInvalid), "{name}");

@@ -1,7 +1,9 @@
 //! Queues are created, changed and deleted by name.
 
-use queue_core::{AttributeChanges, Attributes, Command, Reply};
+use queue_core::limits::{METADATA_BYTES_MAX, METADATA_BYTES_PER_QUEUE_MAX};
+use queue_core::{AttributeChanges, Attributes, Command, Refusal, Reply};
 
+use crate::migrations::{FAR, settle, start};
 use crate::test_group::TestGroup;
 
 #[test]
@@ -14,7 +16,7 @@ fn deleted_queue_is_gone_at_once_and_erased_later() {
     let deliveries = test.receive(queue, 3, 60_000);
     test.release(queue, deliveries[0].receipt, 0, true);
     test.release(queue, deliveries[2].receipt, 70_000, true);
-    assert_eq!(test.run(&Command::DeleteQueue { name: "Orders".to_owned() }), Reply::Done);
+    assert_eq!(test.run(&Command::DeleteQueue { name: "orders".to_owned() }), Reply::Done);
     assert_eq!((test.machine().status(queue), test.machine().queue_id("orders")), (None, None));
     assert!(!test.machine().has_ready(queue));
     assert!(test.tick() > 0);
@@ -29,7 +31,7 @@ fn recreated_queue_is_a_new_queue() {
     let (mut test, first) = TestGroup::with_queue(Attributes::default());
     let old = test.send(first, &[("old", 0)])[0];
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
-    let second = test.create("ORDERS", Attributes::default());
+    let second = test.create("orders", Attributes::default());
     let new = test.send(second, &[("new", 0)])[0];
     assert!(second > first && new > old, "ids are not used twice");
     test.tick();
@@ -51,7 +53,7 @@ fn set_attributes_changes_only_the_given_ones() {
     test.pass(5);
     let changes = AttributeChanges { visibility_timeout_s: Some(9), ..AttributeChanges::default() };
     assert_eq!(
-        test.run(&Command::SetQueueAttributes { name: "ORDERS".to_owned(), changes }),
+        test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes }),
         Reply::Done
     );
     let status = test.status(queue);
@@ -75,4 +77,69 @@ fn purge_keeps_leased_messages_until_their_lease_ends() {
         (test.counts(queue), test.status(queue).totals.purged, test.remains()),
         ((0, 0, 0), 2, 0)
     );
+}
+
+#[test]
+fn names_are_case_sensitive() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let others = ["Orders", "orders.fifo", "orders.fifo.1"];
+    let others = others.map(|name| test.create(name, Attributes::default()));
+    assert_eq!(test.machine().queue_id("ORDERS"), None);
+    test.run(&Command::DeleteQueue { name: "Orders".to_owned() });
+    let left: Vec<_> = test.machine().queue_names().map(|(id, _)| id).collect();
+    assert_eq!(left, [queue, others[1], others[2]]);
+}
+
+fn metadata(entries: &[(&str, Option<&str>)]) -> AttributeChanges {
+    let entries = entries.iter().map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned)));
+    AttributeChanges { metadata: entries.collect(), ..AttributeChanges::default() }
+}
+
+#[test]
+fn metadata_changes_by_key_together_with_the_other_attributes() {
+    let (mut test, _) = TestGroup::with_queue(Attributes::default());
+    test.set(metadata(&[("a", Some("1")), ("b", Some("2")), ("empty", Some(""))]));
+    for (expected_a, delay_s, reply) in [
+        ("", 5, Reply::Refused(Refusal::MetadataChanged)),
+        ("1", 901, Reply::Refused(Refusal::DefaultDelayOutOfRange)),
+        ("1", 7, Reply::Done),
+        ("1", 9, Reply::Refused(Refusal::MetadataChanged)),
+    ] {
+        let expected = [("a", expected_a), ("missing", "")];
+        let expected_metadata = expected.map(|(key, it)| (key.to_owned(), it.to_owned())).into();
+        let changes = metadata(&[("a", Some("3")), ("b", None), ("missing", None)]);
+        let changes = AttributeChanges { delay_s: Some(delay_s), expected_metadata, ..changes };
+        assert_eq!(test.set(changes), reply, "{delay_s}");
+    }
+    let mut there = TestGroup::of(FAR);
+    start(&mut test, FAR);
+    settle(&mut test, &mut there);
+    let queue = there.machine().queue_id("orders").expect("it has migrated");
+    let expected = Attributes { delay_s: 7, ..Attributes::default() };
+    let expected = expected.changed(metadata(&[("a", Some("3")), ("empty", Some(""))]));
+    assert_eq!(there.status(queue).attributes, expected);
+}
+
+#[test]
+fn metadata_is_limited_for_a_queue_and_for_its_group() {
+    let (mut test, _) = TestGroup::with_queue(Attributes::default());
+    let value = "v".repeat(METADATA_BYTES_PER_QUEUE_MAX - 1);
+    let many = (0..257).map(|key: u32| (key.to_string(), Some(String::new()))).collect();
+    for changes in [
+        metadata(&[("", Some("v"))]),
+        metadata(&[(&"k".repeat(1_025), Some("v"))]),
+        metadata(&[("kk", Some(&value))]),
+        AttributeChanges { metadata: many, ..AttributeChanges::default() },
+    ] {
+        assert_eq!(test.set(changes), Reply::Refused(Refusal::MetadataOutOfRange));
+    }
+    let attributes = Attributes::default().changed(metadata(&[("k", Some(&value))]));
+    for number in 0..METADATA_BYTES_MAX / METADATA_BYTES_PER_QUEUE_MAX {
+        let create =
+            Command::CreateQueue { name: number.to_string(), attributes: attributes.clone() };
+        assert!(matches!(test.run_fast(&create), Reply::Created { .. }));
+    }
+    assert_eq!(test.set(metadata(&[("k", Some(""))])), Reply::Refused(Refusal::TooMuchMetadata));
+    test.run_fast(&Command::DeleteQueue { name: "0".to_owned() });
+    assert_eq!(test.set(metadata(&[("k", Some(&value))])), Reply::Done);
 }

@@ -9,8 +9,8 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, EventKind,
     MessageId, PeekState, QueueId, QueueMachine, RedriveFilter, RedriveJob, RedriveOptions,
-    RedriveState, Refusal, Reply, SubscriptionAttributes, TopicAttributes, TopicCommand, TopicId,
-    TransactionPolicy,
+    RedriveState, Refusal, Reply, SettleAction, Settlement, SubscriptionAttributes,
+    TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
 };
 
 use crate::random_steps::{DEAD_LETTERS, NAMED, NAMES, Step, TAGS, steps};
@@ -22,7 +22,7 @@ use crate::topics::{address, publication, pushed, to_queue, with_tags};
 struct History {
     test: TestGroup,
     model: Model,
-    receipts: Vec<DeliveryNumber>,
+    receipts: Vec<(DeliveryNumber, MessageId)>,
     commands: Vec<(TimestampMs, Command)>,
     prepared: Option<Command>,
     /// Half messages that were sent.
@@ -87,7 +87,7 @@ impl History {
 
     /// The receipt of the delivery `pick` deliveries ago, from any queue.
     fn receipt(&self, pick: usize) -> DeliveryNumber {
-        self.receipts.iter().rev().nth(pick).copied().unwrap_or_default()
+        self.receipts.iter().rev().nth(pick).copied().unwrap_or_default().0
     }
 
     fn step(&mut self, step: &Step) {
@@ -172,10 +172,25 @@ impl History {
         self.check();
     }
 
-    /// Transactions, rewinds and redrives.
+    /// Idempotency keys, settlements, transactions, rewinds and redrives.
     fn other_step(&mut self, step: &Step) {
         let now = self.test.now;
         match step {
+            Step::Configure(name, group_batches, dedup_per_group, delay_s) => {
+                let changes = AttributeChanges {
+                    group_batches: Some(*group_batches),
+                    dedup_per_group: Some(*dedup_per_group),
+                    delay_s: Some(*delay_s),
+                    ..AttributeChanges::default()
+                };
+                self.set(*name, changes);
+            }
+            Step::SendWithKey(name, key, messages) => self.on(*name, |history, at| {
+                let expected = history.model.send_with_key(at, key, messages, now);
+                let (queue, key, messages) = (history.id(at), (*key).to_owned(), messages.clone());
+                (history.run(Command::SendWithKey { queue, key, messages }), expected)
+            }),
+            Step::Settle(pick, action) => self.settle(*pick, *action),
             Step::Confirm(name, picks, is_commit) => self.on(*name, |history, at| {
                 let picked = |pick: &usize| {
                     history.halves.iter().rev().nth(*pick).copied().unwrap_or_default()
@@ -203,13 +218,33 @@ impl History {
             Step::Redrive { to_orders, is_dry, rate } => {
                 let to = to_orders.then(|| address("orders"));
                 let (filter, messages_max) = (RedriveFilter::default(), None);
-                let order =
-                    RedriveOptions { to, filter, messages_max, rate: *rate, is_dry: *is_dry };
+                let order = RedriveOptions {
+                    to,
+                    filter,
+                    messages_max,
+                    rate: *rate,
+                    is_dry: *is_dry,
+                    ..RedriveOptions::default()
+                };
                 self.command_redrive(|queue| TopicCommand::Redrive { queue, options: order });
             }
-            Step::StopRedrive => self.command_redrive(|queue| TopicCommand::StopRedrive { queue }),
+            Step::StopRedrive => {
+                self.command_redrive(|queue| TopicCommand::StopRedrive { queue, id: String::new() })
+            }
             other => panic!("{other:?} has no arm"),
         }
+    }
+
+    fn settle(&mut self, pick: usize, action: SettleAction) {
+        let Some((receipt, message)) = self.receipts.iter().rev().nth(pick).copied() else {
+            return;
+        };
+        let made_it = |queue: &Queue| u64::from(queue.id.0) == receipt.0 >> 44 && !queue.is_deleted;
+        let Some(at) = self.model.queues.iter().position(made_it) else { return };
+        let settlement = Settlement { receipt, message, action };
+        let reply = self.run(Command::Settle { queue: self.id(at), settlements: vec![settlement] });
+        let results = vec![self.model.settle(at, settlement, self.test.now).err()];
+        assert_eq!(reply, Reply::Settled { results }, "{settlement:?}");
     }
 
     /// A copy is added to the queue of each matching subscription.
@@ -254,7 +289,7 @@ impl History {
         let has_letters = self.model.named("letters").is_some();
         let transaction = Some(TransactionPolicy { first_query_s: 2, max_queries: 2 });
         let attributes = match name {
-            0 if has_letters => policy("LETTERS", DeadLetterCount::Failed, 2),
+            0 if has_letters => policy("letters", DeadLetterCount::Failed, 2),
             2 if has_letters => policy("letters", DeadLetterCount::Received, 2),
             3 if has_letters => policy("letters", DeadLetterCount::Age, 300),
             1 => Attributes { max_messages: 4, ..Attributes::default() },
@@ -263,17 +298,19 @@ impl History {
         };
         let retention_s = if name == 3 { 400 } else { 60 };
         let rewind_s = if [0, 2, 4].contains(&name) { 40 } else { 0 };
-        let attributes =
-            Attributes { retention_s, rewind_s, trace: true, dedup_window_s: 10, ..attributes };
+        let attributes = Attributes {
+            retention_s,
+            rewind_s,
+            trace: true,
+            dedup_window_s: 10,
+            group_batches: name.is_multiple_of(2),
+            ..attributes
+        };
         let id = self.test.create(NAMES[name], attributes.clone());
         let command =
             Command::CreateQueue { name: NAMES[name].to_owned(), attributes: attributes.clone() };
         self.commands.push((self.test.now, command));
-        let mut known = attributes;
-        if let Some(policy) = &mut known.dead_letter {
-            policy.queue = policy.queue.to_ascii_lowercase();
-        }
-        assert_eq!(self.model.create(NAMES[name], known), id);
+        assert_eq!(self.model.create(NAMES[name], attributes), id);
     }
 
     fn set(&mut self, name: usize, changes: AttributeChanges) {
@@ -347,19 +384,25 @@ impl History {
             );
             for delivery in deliveries {
                 let of_queue = |receipt: &&DeliveryNumber| receipt.0 >> 44 == u64::from(queue.0);
-                let last = self.receipts.iter().rev().find(of_queue).copied().unwrap_or_default();
+                let last = self
+                    .receipts
+                    .iter()
+                    .map(|(receipt, _)| receipt)
+                    .rfind(of_queue)
+                    .copied()
+                    .unwrap_or_default();
                 assert!(delivery.receipt > last, "delivery numbers only grow");
                 assert!(
                     !self.model.acked.contains(&delivery.id),
                     "an acked message is never received again"
                 );
-                self.receipts.push(delivery.receipt);
+                self.receipts.push((delivery.receipt, delivery.id));
             }
         }
         (reply, self.model.receive(at, count as usize, lease_ms, now))
     }
 
-    /// Applies a tick item by item, so that the model can be told how far a redrive came. Returns
+    /// Applies a tick item by item, so that the model can follow a redrive. Returns
     /// how many items did something.
     fn apply_tick(&mut self, command: &Command) -> u32 {
         let Command::Tick { items } = command else { panic!("a tick is proposed: {command:?}") };

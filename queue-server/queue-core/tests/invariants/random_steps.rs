@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::sample::select;
-use queue_core::NewMessage;
+use queue_core::{NewMessage, SettleAction};
 
 /// Queues with names, then those of subscriptions to the topic `news`.
 pub(crate) const NAMES: [&str; 8] =
@@ -24,7 +24,12 @@ pub(crate) enum Step {
     Retain(usize, u32),
     Keep(usize, u32),
     Window(usize, u32),
+    /// Sets `group_batches`, `dedup_per_group` and `delay_s`.
+    Configure(usize, bool, bool, u32),
     Send(usize, Vec<NewMessage>),
+    SendWithKey(usize, &'static str, Vec<NewMessage>),
+    /// Settles a delivery in the queue that made it.
+    Settle(usize, SettleAction),
     Publish(Vec<usize>),
     Receive(usize, u32, u64),
     Ack(usize, Vec<usize>),
@@ -66,7 +71,8 @@ fn messages() -> impl Strategy<Value = NewMessage> + Clone {
     (delays(), order, dedup_id).prop_map(|(delay_ms, (priority, tenant, group), dedup_id)| {
         NewMessage {
             body: Bytes::from_static(b"x"),
-            delay_ms,
+            attribute_bytes: 0,
+            delay_ms: (delay_ms > 0).then_some(delay_ms),
             headers: Vec::new(),
             priority,
             tenant: tenant.to_owned(),
@@ -80,8 +86,9 @@ fn messages() -> impl Strategy<Value = NewMessage> + Clone {
 /// Mostly messages that a transactional queue accepts.
 fn transactional_queue() -> impl Strategy<Value = Vec<NewMessage>> {
     let delay = prop_oneof![30 => Just(0_u64), 1 => Just(1_u64)];
-    let transaction = (messages(), delay, prop_oneof![3 => Just(true), 1 => Just(false)])
-        .prop_map(|(message, delay_ms, is_half)| NewMessage { delay_ms, is_half, ..message });
+    let transaction = (messages(), delay, prop_oneof![3 => Just(true), 1 => Just(false)]).prop_map(
+        |(message, delay_ms, is_half)| NewMessage { delay_ms: Some(delay_ms), is_half, ..message },
+    );
     proptest::collection::vec(transaction, 1..5)
 }
 
@@ -89,7 +96,11 @@ fn transactional_queue() -> impl Strategy<Value = Vec<NewMessage>> {
 fn settling() -> impl Strategy<Value = Step> {
     let queue = 0..NAMES.len();
     let lease = prop_oneof![Just(1_000_u64), 1_u64..20_000, Just(90_000_u64)];
+    let actions = [SettleAction::Ack, SettleAction::AckLate, SettleAction::AckLate];
+    let actions = select([&actions[..], &[0, 5_000].map(SettleAction::SetLease)].concat());
     prop_oneof![
+        8 => (0_usize..6, actions).prop_map(|(pick, action)| Step::Settle(pick, action)),
+        3 => (queue.clone(), 1_u32..5).prop_map(|(queue, count)| Step::Receive(queue, count, 0)),
         16 => (queue.clone(), 1_u32..5, lease.clone()).prop_map(|(q, count, lease)| Step::Receive(q, count, lease)),
         10 => (queue.clone(), proptest::collection::vec(0_usize..12, 1..4)).prop_map(|(q, picks)| Step::Ack(q, picks)),
         2 => (queue.clone(), 0_usize..12, lease).prop_map(|(q, pick, lease)| Step::Extend(q, pick, lease)),
@@ -134,7 +145,12 @@ fn passing() -> impl Strategy<Value = Step> {
 fn sending() -> impl Strategy<Value = Step> {
     let queue = 0..NAMED;
     let keep = prop_oneof![Just(0_u32), Just(20_u32), Just(60_u32)];
+    let settings = (0..TRANSACTIONAL, any::<bool>(), any::<bool>(), select(vec![0_u32, 0, 2]));
+    let keyed =
+        (queue.clone(), select(vec!["a", "b"]), proptest::collection::vec(messages(), 1..3));
     prop_oneof![
+        2 => settings.prop_map(|(q, batches, scope, delay_s)| Step::Configure(q, batches, scope, delay_s)),
+        4 => keyed.prop_map(|(queue, key, sent)| Step::SendWithKey(queue, key, sent)),
         2 => queue.clone().prop_map(Step::Create),
         1 => queue.clone().prop_map(Step::Delete),
         1 => (queue.clone(), 60_u32..120).prop_map(|(queue, retention_s)| Step::Retain(queue, retention_s)),

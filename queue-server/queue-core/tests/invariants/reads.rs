@@ -25,7 +25,7 @@ fn list_searches_names_and_counts_all_matches() {
         test.create(name, Attributes::default());
     }
     let table: [(&str, usize, usize, usize, &[&str]); 5] = [
-        ("", 0, 50, 4, &["mails", "OrderBook", "Orders-eu", "orders-us"]),
+        ("", 0, 50, 4, &["OrderBook", "Orders-eu", "mails", "orders-us"]),
         ("ORDERS", 0, 50, 2, &["Orders-eu", "orders-us"]),
         ("order", 1, 1, 3, &["Orders-eu"]),
         ("order", 9, 1, 3, &[]),
@@ -105,9 +105,9 @@ fn oldest_visible_message_shows_the_lag() {
 fn dead_letter_queue_lists_its_sources() {
     let mut test = TestGroup::new();
     test.create("dead", Attributes::default());
-    let second = test.create("b", policy("DEAD", DeadLetterCount::Failed, 1));
+    let second = test.create("b", policy("dead", DeadLetterCount::Failed, 1));
     let first = test.create("a", policy("dead", DeadLetterCount::Received, 1));
-    assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "Dead"), [first, second]);
+    assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [first, second]);
     assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "a"), []);
     let away = queue_core::DeadLetterPolicy {
         group: Some(machine::GroupId(8)),
@@ -116,7 +116,7 @@ fn dead_letter_queue_lists_its_sources() {
         limit: 1,
     };
     let far = test.create("far", Attributes { dead_letter: Some(away), ..Attributes::default() });
-    assert_eq!(test.machine().dead_letter_sources(GROUP, machine::GroupId(8), "DEAD"), [far]);
+    assert_eq!(test.machine().dead_letter_sources(GROUP, machine::GroupId(8), "dead"), [far]);
     assert_eq!(test.machine().dead_letter_sources(GROUP, GROUP, "dead"), [first, second]);
 }
 

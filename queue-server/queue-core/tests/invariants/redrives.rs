@@ -5,10 +5,11 @@ use machine::Layout as _;
 use queue_core::limits::{BATCH_MAX, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX};
 use queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, DueWork, Header, NewMessage, PeekState,
-    QueueAddress, QueueId, RedriveFilter, RedriveJob, RedriveOptions, RedriveState, Reply,
+    QueueAddress, QueueId, RedriveFilter, RedriveJob, RedriveOptions, RedriveState, Refusal, Reply,
     TopicCommand,
 };
 
+use crate::migrations::{FAR, settle};
 use crate::test_group::{START, TestGroup, message, policy};
 
 fn order(to: Option<&str>) -> RedriveOptions {
@@ -18,7 +19,7 @@ fn order(to: Option<&str>) -> RedriveOptions {
         filter: RedriveFilter::default(),
         messages_max: None,
         rate: None,
-        is_dry: false,
+        ..RedriveOptions::default()
     }
 }
 
@@ -109,7 +110,7 @@ fn redrive_moves_messages_that_match_the_whole_filter() {
         (RedriveFilter { sent_before: Some(START.plus(10)), ..all.clone() }, vec!["a"]),
         (RedriveFilter { sent_from: Some(START.plus(10)), ..all.clone() }, vec!["b", "c"]),
         (RedriveFilter { reason: Some(DeadLetterCount::Received), ..all.clone() }, vec!["c"]),
-        (RedriveFilter { origin: Some("ORDERS".into()), ..all.clone() }, vec!["a", "b"]),
+        (RedriveFilter { origin: Some("orders".into()), ..all.clone() }, vec!["a", "b"]),
         (RedriveFilter { failed_min: 1, ..all.clone() }, vec!["a", "b", "c"]),
         (RedriveFilter { received_min: 2, ..all.clone() }, vec![]),
         (
@@ -124,7 +125,7 @@ fn redrive_moves_messages_that_match_the_whole_filter() {
             start(
                 &mut test,
                 dead,
-                RedriveOptions { filter: filter.clone(), is_dry, ..order(Some("Target")) },
+                RedriveOptions { filter: filter.clone(), is_dry, ..order(Some("target")) },
             );
             test.tick();
             let it = job(&test, dead);
@@ -259,7 +260,7 @@ fn stopped_redrive_moves_nothing_and_another_can_start() {
     test.run(&tick);
     let late = machine::Machine::due(test.machine(), &test.store, test.now.plus(1_000));
     let late = late.expect("rows can be read").expect("it is due again");
-    assert_eq!(test.topic(TopicCommand::StopRedrive { queue }), Reply::Done);
+    assert_eq!(test.topic(TopicCommand::StopRedrive { queue, id: String::new() }), Reply::Done);
     test.pass(1_000);
     assert_eq!(test.run(&late), Reply::Ticked { moved: 0, readied: vec![] });
     assert_eq!((job(&test, queue).state, job(&test, queue).moved), (RedriveState::Stopped, 4));
@@ -297,7 +298,7 @@ fn missing_or_full_source_blocks_only_its_own_messages() {
                 queue_core::AttributeChanges { max_messages: Some(9), ..Default::default() };
             test.run(&Command::SetQueueAttributes { name: "orders".into(), changes });
         } else {
-            test.create("Orders", Attributes::default());
+            test.create("orders", Attributes::default());
         }
         test.pass(1);
         test.tick();
@@ -383,4 +384,42 @@ fn redrive_checks_the_filter_again() {
     assert_eq!(Command::from_bytes(&command.to_bytes()).as_ref(), Ok(&command));
     test.run(&command);
     assert_eq!((job(&test, dead).moved, test.counts(dead)), (0, (3, 0, 0)));
+}
+
+#[test]
+fn queue_remembers_ten_redrives_by_their_ids() {
+    let (mut test, [dead, ..]) = dead_letter_queue();
+    let named = |id: &str| RedriveOptions { id: id.to_owned(), is_dry: true, ..order(None) };
+    let stop = |id: &str| TopicCommand::StopRedrive { queue: dead, id: id.to_owned() };
+    let too_long = TopicCommand::Redrive { queue: dead, options: named(&"i".repeat(129)) };
+    assert_eq!(test.topic(too_long), Reply::Refused(Refusal::RedriveIdOutOfRange));
+    for id in 0..12 {
+        start(&mut test, dead, named(&id.to_string()));
+        start(&mut test, dead, named(&id.to_string()));
+        assert_eq!(test.topic(stop("other")), Reply::Refused(Refusal::RedriveMissing));
+        assert_eq!(test.topic(stop(&id.to_string())), Reply::Done);
+    }
+    start(&mut test, dead, named("2"));
+    let jobs = test.machine().redrives_of(dead);
+    let jobs: Vec<_> =
+        jobs.map(|it| (it.options.id.clone(), it.state, it.visible_at_start)).collect();
+    let expected = (2..12).rev().map(|id: u32| (id.to_string(), RedriveState::Stopped, 3));
+    assert_eq!(jobs, expected.collect::<Vec<_>>());
+    test.run(&Command::DeleteQueue { name: "dead".into() });
+    assert_eq!(test.machine().redrives_of(dead).count(), 0);
+}
+
+#[test]
+fn redrive_fails_if_its_target_is_missing_and_it_must_not_wait() {
+    let remote = QueueAddress { group: Some(FAR), queue: "orders".to_owned() };
+    for to in [None, order(Some("orders")).to, Some(remote)] {
+        let (mut test, [dead, ..]) = dead_letter_queue();
+        let options = RedriveOptions { to, fail_if_target_missing: true, ..order(None) };
+        start(&mut test, dead, options);
+        test.run(&Command::DeleteQueue { name: "orders".into() });
+        settle(&mut test, &mut TestGroup::of(FAR));
+        let it = job(&test, dead);
+        let expected = (RedriveState::Failed, Some(BlockedReason::QueueMissing), 3);
+        assert_eq!((it.state, it.blocked, it.moved + test.counts(dead).0), expected, "{it:?}");
+    }
 }

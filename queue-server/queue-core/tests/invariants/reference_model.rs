@@ -10,7 +10,8 @@ use machine::TimestampMs;
 use queue_core::limits::QUERY_INTERVAL_MS_MAX;
 use queue_core::{
     Attributes, DeadLetterCount, DeliveryAttempts, DeliveryNumber, EventKind, LeasedMessage,
-    MessageCounts, MessageId, NewMessage, QueueId, QueueTotals, Refusal, Reply, TransactionCheck,
+    MessageCounts, MessageId, NewMessage, QueueId, QueueTotals, Refusal, Reply, SettleAction,
+    Settlement, TransactionCheck,
 };
 
 use lanes::{Lanes, Order, plain};
@@ -82,8 +83,11 @@ pub(crate) struct Queue {
     /// The same for retained messages.
     stale_done: BTreeSet<Order>,
     lanes: Lanes,
-    /// Deduplication ids: until when, and the message.
-    seen: BTreeMap<String, (TimestampMs, MessageId)>,
+    /// By message group, if that counts, and deduplication id: until when, the message, and its
+    /// sequence number.
+    seen: BTreeMap<(String, String), (TimestampMs, MessageId, u64)>,
+    /// By idempotency key: until when, and the reply.
+    sends: BTreeMap<String, (TimestampMs, Reply)>,
     pub(crate) role: Role,
     /// Failed forwards since the last successful one, and when the next is tried.
     pub(crate) held_back: (u32, TimestampMs),
@@ -148,45 +152,75 @@ impl Queue {
         message
     }
 
-    /// The message that is received next.
-    fn next(&self) -> Option<usize> {
-        let is_out =
-            |message: &Message| matches!(message.state, State::Held { .. } | State::Parked { .. });
-        let is_blocked = |order: &Order| {
-            !order.2.is_empty() && self.messages.iter().any(|it| it.order == *order && is_out(it))
+    /// Whether a message waits for a leased one of its message group.
+    fn is_blocked(&self, message: &Message) -> bool {
+        let blocks = |it: &Message| {
+            let is_earlier = it.seq < message.seq && !it.is_purged && !it.is_expired;
+            it.order == message.order
+                && matches!(it.state, State::Held { .. } | State::Parked { .. })
+                && (is_earlier || !self.attributes.group_batches)
         };
-        let may_go =
-            |message: &Message| message.state == State::Visible && !is_blocked(&message.order);
-        let waiting = self.messages.iter().enumerate().filter(|(_, message)| may_go(message));
-        waiting
-            .min_by_key(|(_, message)| (self.lanes.turn(&message.order), message.seq))
-            .map(|(at, _)| at)
+        !message.order.2.is_empty() && self.messages.iter().any(blocks)
     }
 
-    /// The message that was sent with the same deduplication id.
-    fn former(&self, message: &NewMessage, now: TimestampMs) -> Option<MessageId> {
-        let is_deduplicated = self.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty();
-        let seen =
-            self.seen.get(&message.dedup_id).filter(|(until, _)| is_deduplicated && now < *until);
-        seen.map(|(_, id)| *id)
-    }
-
-    fn remember(&mut self, message: &NewMessage, id: MessageId, now: TimestampMs) {
-        if self.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty() {
-            let until = now.plus(u64::from(self.attributes.dedup_window_s) * 1_000);
-            self.seen.insert(message.dedup_id.clone(), (until, id));
+    /// The messages that are received next: one, or a batch of its message group.
+    fn next(&self) -> Vec<usize> {
+        let is_ready = |it: &Message| it.state == State::Visible && !self.is_blocked(it);
+        let ready = || self.messages.iter().enumerate().filter(|(_, it)| is_ready(it));
+        let first = ready().min_by_key(|(_, it)| (self.lanes.turn(&it.order), it.seq));
+        let Some((at, first)) = first else { return Vec::new() };
+        if first.order.2.is_empty() || !self.attributes.group_batches {
+            return vec![at];
         }
+        let batch = ready().filter(|(_, it)| it.order == first.order);
+        batch.map(|(at, it)| (it.seq, at)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// `None`: the message is not deduplicated.
+    fn dedup_key(&self, message: &NewMessage) -> Option<(String, String)> {
+        let group = if self.attributes.dedup_per_group { message.group.as_str() } else { "" };
+        let is_deduplicated = self.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty();
+        is_deduplicated.then(|| (group.to_owned(), message.dedup_id.clone()))
+    }
+
+    /// The message that was sent with the same deduplication id, and its sequence number.
+    fn former(&self, message: &NewMessage, now: TimestampMs) -> Option<(MessageId, u64)> {
+        let seen = self.seen.get(&self.dedup_key(message)?).filter(|(until, ..)| now < *until);
+        seen.map(|(_, id, sequence)| (*id, *sequence))
     }
 
     /// The messages that are not duplicates.
     fn new_ones<'a>(&self, messages: &'a [NewMessage], now: TimestampMs) -> Vec<&'a NewMessage> {
         let mut fresh = BTreeSet::new();
-        let mut is_new = |message: &&NewMessage| {
-            let remembers = self.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty();
-            !remembers
-                || (self.former(message, now).is_none() && fresh.insert(message.dedup_id.clone()))
+        let is_new = |message: &&NewMessage| {
+            let key = self.dedup_key(message);
+            key.is_none_or(|key| self.former(message, now).is_none() && fresh.insert(key))
         };
-        messages.iter().filter(|message| is_new(message)).collect()
+        messages.iter().filter(is_new).collect()
+    }
+
+    /// When a new message becomes visible. `None`: at once.
+    fn due(&self, message: &NewMessage, order: &Order, now: TimestampMs) -> Option<TimestampMs> {
+        let delay_ms = message.delay_ms.unwrap_or(u64::from(self.attributes.delay_s) * 1_000);
+        let keeps_order = self.attributes.group_batches && !order.2.is_empty();
+        let earlier = self.messages.iter().filter_map(|it| match it.state {
+            State::Delayed { until } if keeps_order && it.order == *order => Some(until.max(now)),
+            _ => None,
+        });
+        earlier.chain((delay_ms > 0).then(|| now.plus(delay_ms))).max()
+    }
+
+    /// Acks the message at this index.
+    fn consume(&mut self, at: usize) {
+        let message = &self.messages[at];
+        self.totals.acked += 1;
+        let is_dropped = message.is_purged || message.is_expired || self.is_forgotten(message);
+        if self.attributes.rewind_s == 0 || is_dropped {
+            self.remove(at);
+        } else {
+            let message = &mut self.messages[at];
+            (message.state, message.attempts) = (State::Done, DeliveryAttempts::default());
+        }
     }
 
     fn is_spent(&self, attempts: &DeliveryAttempts) -> bool {
@@ -312,6 +346,7 @@ impl Model {
             stale_done: BTreeSet::new(),
             lanes: Lanes::new(),
             seen: BTreeMap::new(),
+            sends: BTreeMap::new(),
             role: Role::Named,
             held_back: (0, TimestampMs(0)),
             sent: 0,
@@ -348,41 +383,73 @@ impl Model {
             return Reply::Refused(Refusal::QueueFull);
         }
         let policy = queue.attributes.transaction;
-        if policy.is_some() && new.iter().any(|message| message.delay_ms > 0) {
+        if policy.is_some() && new.iter().any(|message| message.delay_ms.is_some_and(|ms| ms > 0)) {
             return Reply::Refused(Refusal::DelayInTransaction);
         }
         if policy.is_none() && new.iter().any(|message| message.is_half) {
             return Reply::Refused(Refusal::NotTransactional);
         }
         let (mut ids, mut first_seq, mut duplicates) = (Vec::new(), 0, Vec::new());
+        let mut sequences = Vec::new();
         for (index, message) in (0..).zip(messages) {
-            if let Some(id) = self.queues[at].former(message, now) {
+            if let Some((id, sequence)) = self.queues[at].former(message, now) {
                 self.log(self.queues[at].id, id, &[EventKind::Duplicate]);
                 ids.push(id);
+                sequences.push(sequence);
                 duplicates.push(index);
                 continue;
             }
             let (id, seq) = self.store(at, message, now);
             first_seq = if first_seq == 0 { seq } else { first_seq };
             ids.push(id);
+            let queue = &mut self.queues[at];
+            let sequence = if message.group.is_empty() { 0 } else { queue.sent };
+            sequences.push(sequence);
+            let until = now.plus(u64::from(queue.attributes.dedup_window_s) * 1_000);
+            let key = queue.dedup_key(message);
+            queue.seen.extend(key.map(|key| (key, (until, id, sequence))));
         }
-        Reply::Sent { ids, first_seq, duplicates }
+        if sequences.iter().all(|sequence| *sequence == 0) {
+            sequences.clear();
+        }
+        Reply::Sent { ids, first_seq, duplicates, sequences }
+    }
+
+    pub(crate) fn send_with_key(
+        &mut self,
+        at: usize,
+        key: &str,
+        messages: &[NewMessage],
+        now: TimestampMs,
+    ) -> Reply {
+        match self.queues[at].sends.get(key).filter(|(until, _)| now < *until) {
+            Some((_, Reply::Sent { ids, .. })) if ids.len() != messages.len() => {
+                return Reply::Refused(Refusal::IdempotencyKeyReused);
+            }
+            Some((_, first)) => return first.clone(),
+            None => {}
+        }
+        let reply = self.send(at, messages, now);
+        if matches!(reply, Reply::Sent { .. }) {
+            self.queues[at].sends.insert(key.to_owned(), (now.plus(300_000), reply.clone()));
+        }
+        reply
     }
 
     /// Adds a new message. Returns its id and position, 0 if it has none yet.
     fn store(&mut self, at: usize, message: &NewMessage, now: TimestampMs) -> (MessageId, u64) {
         let queue = &mut self.queues[at];
         let id = queue.id_of_next(7);
-        queue.remember(message, id, now);
         let order = (message.priority, message.tenant.clone(), message.group.clone());
         queue.open(&order);
-        let enqueued = now.plus(message.delay_ms);
+        let due = queue.due(message, &order, now);
+        let enqueued = due.unwrap_or(now);
         let (seq, state, kinds): (_, _, &[EventKind]) = if message.is_half {
             queue.totals.half_sent += 1;
             let first_s = queue.attributes.transaction.map_or(0, |policy| policy.first_query_s);
             let next = now.plus(u64::from(first_s) * 1_000);
             (0, State::Half { next, queries: 0, is_spent: false }, &[EventKind::HalfSent])
-        } else if message.delay_ms == 0 {
+        } else if due.is_none() {
             (queue.next_seq(&order), State::Visible, &[EventKind::Sent])
         } else {
             (0, State::Delayed { until: enqueued }, &[EventKind::Sent, EventKind::Delayed])
@@ -402,7 +469,13 @@ impl Model {
     ) -> Reply {
         let queue = &mut self.queues[at];
         let mut deliveries = Vec::new();
-        while let Some(at) = queue.next().filter(|_| deliveries.len() < count) {
+        let mut batch = Vec::new();
+        while deliveries.len() < count {
+            if batch.is_empty() {
+                batch = queue.next();
+                batch.reverse();
+            }
+            let Some(at) = batch.pop() else { break };
             queue.delivered += 1;
             let message = &mut queue.messages[at];
             queue.lanes.serve(&message.order, queue.delivered + 1);
@@ -429,8 +502,66 @@ impl Model {
         let id = queue.id;
         for delivery in &deliveries {
             self.log(id, delivery.id, &[EventKind::Received]);
+            if lease_ms == 0 {
+                self.expire_at_once(at, delivery);
+            }
         }
         if deliveries.is_empty() { Reply::Empty } else { Reply::Received { deliveries } }
+    }
+
+    /// Ends a lease of no duration. A dead letter waits for a tick.
+    fn expire_at_once(&mut self, at: usize, delivery: &LeasedMessage) {
+        let queue = &mut self.queues[at];
+        let attempts =
+            DeliveryAttempts { failed: delivery.attempts.failed + 1, ..delivery.attempts };
+        let parked = State::Parked { receipt: delivery.receipt, until: delivery.deadline };
+        let (state, kinds): (_, &[EventKind]) = if queue.is_spent(&attempts) {
+            (parked, &[EventKind::LeaseEnded])
+        } else {
+            (State::Visible, &[EventKind::LeaseEnded, EventKind::Visible])
+        };
+        let message = queue.messages.iter_mut().find(|it| it.id == delivery.id);
+        let message = message.expect("it was just received");
+        (message.state, message.attempts) = (state, attempts);
+        let queue = queue.id;
+        self.log(queue, delivery.id, kinds);
+    }
+
+    pub(crate) fn settle(
+        &mut self,
+        at: usize,
+        Settlement { receipt, message: id, action }: Settlement,
+        now: TimestampMs,
+    ) -> Result<(), Refusal> {
+        let queue = &mut self.queues[at];
+        if queue.find(receipt, now).is_some() {
+            match action {
+                SettleAction::Ack | SettleAction::AckLate => self.ack(at, &[receipt], now),
+                SettleAction::SetLease(0) => self.release(at, receipt, (0, false), now),
+                SettleAction::SetLease(lease_ms) => self.extend(at, receipt, lease_ms, now),
+            };
+            return Ok(());
+        }
+        let is_it = |it: &Message| it.id == id && !it.is_purged && !it.is_expired;
+        let found = queue.messages.iter().position(is_it).ok_or(Refusal::MessageMissing)?;
+        let Message { state, attempts, .. } = queue.messages[found];
+        match state {
+            State::Held { receipt: own, .. } | State::Parked { receipt: own, .. }
+                if own == receipt => {}
+            State::Visible if attempts.received > 0 => {}
+            State::Held { .. } | State::Parked { .. } if attempts.received > 1 => {
+                return Err(Refusal::ReceivedAgain);
+            }
+            _ => return Err(Refusal::MessageMissing),
+        }
+        if action != SettleAction::AckLate {
+            return Err(Refusal::LeaseExpired);
+        }
+        queue.consume(found);
+        let queue = queue.id;
+        self.acked.insert(id);
+        self.log(queue, id, &[EventKind::Acked]);
+        Ok(())
     }
 
     pub(crate) fn ack(
@@ -444,18 +575,9 @@ impl Model {
             let queue = &mut self.queues[at];
             let found = queue.find(*receipt, now);
             if let Some(at) = found {
-                let message = &queue.messages[at];
-                let id = message.id;
+                let id = queue.messages[at].id;
                 self.acked.insert(id);
-                queue.totals.acked += 1;
-                let is_dropped =
-                    message.is_purged || message.is_expired || queue.is_forgotten(message);
-                if queue.attributes.rewind_s == 0 || is_dropped {
-                    queue.remove(at);
-                } else {
-                    let message = &mut queue.messages[at];
-                    (message.state, message.attempts) = (State::Done, DeliveryAttempts::default());
-                }
+                queue.consume(at);
                 let queue = queue.id;
                 self.log(queue, id, &[EventKind::Acked]);
             }
@@ -666,6 +788,7 @@ impl Model {
     pub(crate) fn purge(&mut self, at: usize) -> Reply {
         let queue = &mut self.queues[at];
         queue.forget_all();
+        queue.seen.clear();
         let (held, dropped): (Vec<Message>, Vec<Message>) = queue
             .messages
             .drain(..)

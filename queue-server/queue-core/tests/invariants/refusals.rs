@@ -35,7 +35,7 @@ fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
     let broken = Attributes {
         max_messages: 0,
         polling_wait_s: 31,
-        visibility_timeout_s: 0,
+        visibility_timeout_s: 43_201,
         max_message_bytes: 1_023,
         retention_s: 59,
         rewind_s: 61,
@@ -43,6 +43,8 @@ fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
         dead_letter: Some(dead_letter_queue(own_name, 0)),
         transaction: Some(TransactionPolicy { first_query_s: 0, max_queries: 1 }),
         trace: true,
+        delay_s: 901,
+        ..Attributes::default()
     };
     let corrections: [(Correction, Refusal); 7] = [
         (|_| {}, Refusal::MaxMessagesOutOfRange),
@@ -64,6 +66,11 @@ fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
     ladder.push((with(dead_letter_queue(own_name, 1_000)), Refusal::DeadLetterQueueIsItself));
     ladder.push((with(dead_letter_queue("nobody", 1_000)), Refusal::DeadLetterQueueMissing));
     ladder.push((corrected.clone(), Refusal::DedupWindowOutOfRange));
+    corrected.dedup_window_s = 0;
+    corrected.transaction = Some(TransactionPolicy { first_query_s: 1, max_queries: 1 });
+    ladder.push((corrected.clone(), Refusal::DelayInTransaction));
+    corrected.transaction = None;
+    ladder.push((corrected, Refusal::DefaultDelayOutOfRange));
     ladder
 }
 
@@ -79,6 +86,8 @@ fn changes(attributes: Attributes) -> AttributeChanges {
         dead_letter: Some(attributes.dead_letter),
         transaction: Some(attributes.transaction),
         trace: Some(attributes.trace),
+        delay_s: Some(attributes.delay_s),
+        ..AttributeChanges::default()
     }
 }
 
@@ -96,27 +105,27 @@ fn create_is_refused_in_precedence() {
     };
     let worst = attribute_ladder("new").swap_remove(0).0;
     refused(&mut test, &create("1 bad name", worst.clone()), Refusal::NameInvalid);
-    refused(&mut test, &create("ORDERS", worst), Refusal::QueueExists);
+    refused(&mut test, &create("orders", worst), Refusal::QueueExists);
     let ladder = attribute_ladder("new");
     for (attributes, refusal) in ladder.clone() {
-        refused(&mut test, &create("New", attributes), refusal);
+        refused(&mut test, &create("new", attributes), refusal);
     }
     for transaction in broken_transactions() {
         let attributes = Attributes { transaction: Some(transaction), ..Attributes::default() };
-        refused(&mut test, &create("New", attributes), Refusal::TransactionOutOfRange);
+        refused(&mut test, &create("new", attributes), Refusal::TransactionOutOfRange);
     }
     let worst = Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
     test.insert_rows([(vec![0x10], [vec![1], QUEUE_ID_MAX.to_be_bytes().to_vec()].concat())]);
-    refused(&mut test, &create("New", worst.clone()), Refusal::NumbersExhausted);
+    refused(&mut test, &create("new", worst.clone()), Refusal::NumbersExhausted);
 
     let mut test = TestGroup::new();
     for number in 0..QUEUES_MAX {
         test.run_fast(&create(&format!("q{number}"), Attributes::default()));
     }
-    refused(&mut test, &create("New", ladder[8].0.clone()), Refusal::DeadLetterQueueMissing);
-    refused(&mut test, &create("New", worst), Refusal::TooManyQueues);
+    refused(&mut test, &create("new", ladder[8].0.clone()), Refusal::DeadLetterQueueMissing);
+    refused(&mut test, &create("new", worst), Refusal::TooManyQueues);
     test.run(&Command::DeleteQueue { name: "q5".to_owned() });
-    test.create("New", policy("Q6", DeadLetterCount::Failed, 1_000));
+    test.create("new", policy("q6", DeadLetterCount::Failed, 1_000));
 }
 
 #[test]
@@ -130,14 +139,14 @@ fn set_attributes_and_delete_are_refused_in_precedence() {
     refused(&mut test, &set("1 bad name", ladder[0].0.clone()), Refusal::NameInvalid);
     refused(&mut test, &set("nobody", ladder[0].0.clone()), Refusal::QueueMissing);
     for (attributes, refusal) in ladder {
-        refused(&mut test, &set("Orders", attributes), refusal);
+        refused(&mut test, &set("orders", attributes), refusal);
     }
     for transaction in broken_transactions() {
         let changes = AttributeChanges {
             transaction: Some(Some(transaction)),
             ..AttributeChanges::default()
         };
-        let set = Command::SetQueueAttributes { name: "Orders".to_owned(), changes };
+        let set = Command::SetQueueAttributes { name: "orders".to_owned(), changes };
         refused(&mut test, &set, Refusal::TransactionOutOfRange);
     }
     refused(&mut test, &Command::DeleteQueue { name: String::new() }, Refusal::NameInvalid);
@@ -155,7 +164,7 @@ fn send_is_refused_in_precedence() {
     let (unnamed, long) = (vec![header("", 1)], vec![header("h", 2_049)]);
     let new = |body: &Bytes, delay_ms, headers: &[Header]| NewMessage {
         body: body.clone(),
-        delay_ms,
+        delay_ms: Some(delay_ms),
         headers: headers.to_vec(),
         ..NewMessage::default()
     };
@@ -266,8 +275,7 @@ fn receive_is_refused_in_precedence() {
     let table = [
         (receive(NOWHERE, 0, 0), Refusal::CountOutOfRange),
         (receive(NOWHERE, 129, 0), Refusal::CountOutOfRange),
-        (receive(NOWHERE, 1, 0), Refusal::QueueMissing),
-        (receive(queue, 1, 0), Refusal::LeaseOutOfRange),
+        (receive(NOWHERE, 1, LEASE_MS_MAX + 1), Refusal::QueueMissing),
         (receive(queue, 1, LEASE_MS_MAX + 1), Refusal::LeaseOutOfRange),
         (receive(queue, 128, LEASE_MS_MAX), Refusal::TooManyLeased),
     ];

@@ -9,9 +9,9 @@ use machine::{
     SystemCommand, TimestampMs,
 };
 use queue_core::{
-    Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, LeasedMessage,
-    MessageCounts, MessageId, MessageView, NewMessage, PeekState, QueueId, QueueMachine,
-    QueueStatus, Refusal, Reply, SearchFilter, TopicCommand,
+    AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
+    LeasedMessage, MessageCounts, MessageId, MessageView, NewMessage, PeekState, QueueId,
+    QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, TopicCommand,
 };
 
 /// The group of all tests.
@@ -128,6 +128,11 @@ impl TestGroup {
         queue
     }
 
+    /// Changes the attributes of the queue `orders`.
+    pub(crate) fn set(&mut self, changes: AttributeChanges) -> Reply {
+        self.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes })
+    }
+
     /// Sends bodies, each with its delay.
     pub(crate) fn send(
         &mut self,
@@ -226,6 +231,7 @@ impl TestGroup {
 }
 
 pub(crate) fn message(body: &'static str, delay_ms: u64) -> NewMessage {
+    let delay_ms = (delay_ms > 0).then_some(delay_ms);
     NewMessage { body: Bytes::from_static(body.as_bytes()), delay_ms, ..NewMessage::default() }
 }
 

@@ -48,17 +48,17 @@ fn create_topic_is_refused_in_precedence() {
     let less = TopicAttributes { max_message_bytes: 1_048_576, ..bad };
     let good = TopicAttributes { retention_s: 86_400, ..less };
     let create = |text: &str, attributes| TopicCommand::Create { name: name(text), attributes };
-    refused(&mut test, create("1", bad), Refusal::NameInvalid);
-    refused(&mut test, create("News", bad), Refusal::MaxMessageBytesOutOfRange);
-    refused(&mut test, create("News", less), Refusal::RetentionOutOfRange);
-    refused(&mut test, create("News", good), Refusal::TopicExists);
+    refused(&mut test, create("a b", bad), Refusal::NameInvalid);
+    refused(&mut test, create("news", bad), Refusal::MaxMessageBytesOutOfRange);
+    refused(&mut test, create("news", less), Refusal::RetentionOutOfRange);
+    refused(&mut test, create("news", good), Refusal::TopicExists);
     for number in 1..TOPICS_MAX {
         test.run_fast(&Command::Topic(create(&format!("t{number}"), good)));
     }
-    refused(&mut test, create("News", good), Refusal::TopicExists);
+    refused(&mut test, create("news", good), Refusal::TopicExists);
     refused(&mut test, create("more", good), Refusal::TooManyTopics);
     use_up_ids(&mut test);
-    refused(&mut test, create("News", good), Refusal::NumbersExhausted);
+    refused(&mut test, create("news", good), Refusal::NumbersExhausted);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn set_and_delete_topic_are_refused_in_precedence() {
     refused(&mut test, set("nobody", 1_024, 60), Refusal::TopicMissing);
     refused(&mut test, TopicCommand::Delete { name: name("") }, Refusal::NameInvalid);
     refused(&mut test, TopicCommand::Delete { name: name("nobody") }, Refusal::TopicMissing);
-    refused(&mut test, TopicCommand::Delete { name: name("NEWS") }, Refusal::TopicHasSubscriptions);
+    refused(&mut test, TopicCommand::Delete { name: name("news") }, Refusal::TopicHasSubscriptions);
 }
 
 /// Attributes of a subscription that violate all rules, corrected one by one.
@@ -140,12 +140,12 @@ fn subscribe_is_refused_in_precedence() {
         };
         let ladder = ladder(filter);
         let (worst, groups, good_groups) = (&ladder[0].0, &ladder[1].0, &ladder[2].0);
-        refused(&mut test, make("1", "s", worst), Refusal::NameInvalid);
-        refused(&mut test, make("nobody", "1", worst), Refusal::NameInvalid);
+        refused(&mut test, make("a b", "s", worst), Refusal::NameInvalid);
+        refused(&mut test, make("nobody", "a b", worst), Refusal::NameInvalid);
         refused(&mut test, make("nobody", "s", worst), Refusal::DeadLetterQueueMissing);
         refused(&mut test, make("nobody", "s", groups), Refusal::GroupOutOfRange);
         refused(&mut test, make("nobody", "s", good_groups), Refusal::TopicMissing);
-        refused(&mut test, make("news", "First", good_groups), Refusal::SubscriptionExists);
+        refused(&mut test, make("news", "first", good_groups), Refusal::SubscriptionExists);
         for (attributes, refusal) in &ladder {
             refused(&mut test, make("news", "s", attributes), *refusal);
         }
@@ -184,7 +184,7 @@ fn set_subscription_and_unsubscribe_are_refused_in_precedence() {
     refused(&mut test, set("nobody", "s", &ladder[2].0), Refusal::TopicMissing);
     refused(&mut test, set("news", "x", &ladder[2].0), Refusal::SubscriptionMissing);
     for (attributes, refusal) in &ladder {
-        refused(&mut test, set("news", "S", attributes), *refusal);
+        refused(&mut test, set("news", "s", attributes), *refusal);
     }
     let end = |topic: &str, text: &str| TopicCommand::Unsubscribe {
         topic: name(topic),
@@ -205,6 +205,7 @@ fn publish_is_refused_in_precedence() {
     let bad_headers = vec![Header { name: String::new(), value: String::new() }];
     let worst = Publication {
         body: Bytes::new(),
+        attribute_bytes: 0,
         headers: bad_headers,
         tags: vec![String::new()],
         routing_key: ".".repeat(16),
@@ -280,10 +281,10 @@ fn redrive_and_stop_are_refused_in_precedence() {
         filter: RedriveFilter { header, ..RedriveFilter::default() },
         messages_max: None,
         rate: Some(rate),
-        is_dry: false,
+        ..RedriveOptions::default()
     };
     let redrive = |queue, order| TopicCommand::Redrive { queue, options: order };
-    let stop = |queue| TopicCommand::StopRedrive { queue };
+    let stop = |queue| TopicCommand::StopRedrive { queue, id: String::new() };
     refused(
         &mut test,
         redrive(QueueId(99), order(header(""), meta("orders"), 0)),
@@ -299,14 +300,14 @@ fn redrive_and_stop_are_refused_in_precedence() {
         redrive(queue, order(header("h"), meta("orders"), 0)),
         Refusal::GroupOutOfRange,
     );
-    refused(&mut test, redrive(queue, order(None, address("ORDERS"), 0)), Refusal::RateOutOfRange);
-    let too_fast = order(None, address("ORDERS"), REDRIVE_RATE_MAX + 1);
+    refused(&mut test, redrive(queue, order(None, address("orders"), 0)), Refusal::RateOutOfRange);
+    let too_fast = order(None, address("orders"), REDRIVE_RATE_MAX + 1);
     refused(&mut test, redrive(queue, too_fast), Refusal::RateOutOfRange);
-    let none = RedriveOptions { messages_max: Some(0), ..order(None, address("ORDERS"), 1) };
+    let none = RedriveOptions { messages_max: Some(0), ..order(None, address("orders"), 1) };
     refused(&mut test, redrive(queue, none), Refusal::RateOutOfRange);
     refused(
         &mut test,
-        redrive(queue, order(None, address("ORDERS"), REDRIVE_RATE_MAX)),
+        redrive(queue, order(None, address("orders"), REDRIVE_RATE_MAX)),
         Refusal::RedriveToItself,
     );
     refused(

@@ -42,12 +42,7 @@ pub(crate) fn with_tags(
 
 pub(crate) fn publication(body: &'static str, tags: &[&str]) -> Publication {
     let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
-    Publication {
-        body: Bytes::from_static(body.as_bytes()),
-        headers: vec![],
-        tags,
-        routing_key: String::new(),
-    }
+    Publication { body: Bytes::from_static(body.as_bytes()), tags, ..Publication::default() }
 }
 
 pub(crate) fn create_topic(
@@ -90,7 +85,7 @@ fn change(test: &mut TestGroup, name: &str, changes: SubscriptionChanges) {
 
 fn with_topic() -> (TestGroup, TopicId) {
     let mut test = TestGroup::new();
-    let topic = create_topic(&mut test, "News", TopicAttributes::default());
+    let topic = create_topic(&mut test, "news", TopicAttributes::default());
     (test, topic)
 }
 
@@ -98,7 +93,7 @@ fn with_topic() -> (TestGroup, TopicId) {
 fn each_matching_subscription_gets_a_copy() {
     let (mut test, topic) = with_topic();
     let all = subscribe(&mut test, "news", "all", pushed());
-    let red = subscribe(&mut test, "NEWS", "red", with_tags(&["red", "pink"], pushed()));
+    let red = subscribe(&mut test, "news", "red", with_tags(&["red", "pink"], pushed()));
     let reply = publish(&mut test, topic, &[("a", &[]), ("b", &["red"]), ("c", &["blue", "pink"])]);
     let Reply::Published { ids, copies, readied } = reply else {
         panic!("unexpected reply {reply:?}")
@@ -112,7 +107,7 @@ fn each_matching_subscription_gets_a_copy() {
     let published = row.published.expect("a copy contains the id of the published message");
     assert_eq!(
         (published.topic.as_str(), published.topic_id, published.id, row.sent),
-        ("News", topic, ids[2], START)
+        ("news", topic, ids[2], START)
     );
     assert_eq!(published.tags, ["blue", "pink"]);
     assert_eq!(
@@ -179,7 +174,7 @@ fn missing_or_full_queue_delays_forwarded_messages() {
         let (mut test, topic) = with_topic();
         let small = Attributes { max_messages: 1, ..Attributes::default() };
         let orders = test.create("orders", small);
-        let copies = subscribe(&mut test, "news", "all", to_queue("ORDERS"));
+        let copies = subscribe(&mut test, "news", "all", to_queue("orders"));
         if is_full {
             test.send(orders, &[("old", 0)]);
         } else {
@@ -204,7 +199,7 @@ fn missing_or_full_queue_delays_forwarded_messages() {
                 queue_core::AttributeChanges { max_messages: Some(9), ..Default::default() };
             test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
         } else {
-            test.create("Orders", Attributes::default());
+            test.create("orders", Attributes::default());
         }
         test.pass(8_000);
         test.tick();
@@ -354,7 +349,7 @@ fn new_endpoint_receives_waiting_messages() {
     }));
     change(
         &mut test,
-        "ALL",
+        "all",
         SubscriptionChanges { endpoint, filters: Some(vec![]), ..SubscriptionChanges::default() },
     );
     assert_eq!(test.machine().pushable(), []);
@@ -373,11 +368,11 @@ fn unsubscribe_drops_waiting_messages() {
     publish(&mut test, topic, &[("a", &[]), ("b", &[])]);
     test.receive(copies, 1, 60_000);
     let unsubscribe =
-        TopicCommand::Unsubscribe { topic: "news".to_owned(), name: "Web".to_owned() };
+        TopicCommand::Unsubscribe { topic: "news".to_owned(), name: "web".to_owned() };
     assert_eq!(test.topic(unsubscribe), Reply::Done);
     test.tick();
     assert_eq!((test.remains(), test.machine().status(copies)), (0, None));
-    assert_eq!(test.topic(TopicCommand::Delete { name: "NEWS".to_owned() }), Reply::Done);
+    assert_eq!(test.topic(TopicCommand::Delete { name: "news".to_owned() }), Reply::Done);
     let rows =
         test.store.rows().filter(|(key, _)| key.first().is_some_and(|kind| *kind > 0x10)).count();
     assert_eq!((rows, test.machine().topic_id("news")), (0, None), "nothing is left");
@@ -391,18 +386,18 @@ fn unsubscribe_drops_waiting_messages() {
 fn reads_show_topics_and_subscriptions() {
     let (mut test, topic) = with_topic();
     create_topic(&mut test, "events", TopicAttributes::default());
-    test.create("News", Attributes::default());
-    let web = subscribe(&mut test, "news", "Web", pushed());
+    test.create("news", Attributes::default());
+    let web = subscribe(&mut test, "news", "web", pushed());
     let all = subscribe(&mut test, "news", "all", to_queue("news"));
     publish(&mut test, topic, &[("a", &[]), ("b", &[])]);
     let machine = test.machine();
     let topics = machine.topics("EW", 0, 9);
-    assert_eq!((topics.total, topics.topics), (1, vec![(topic, "News".to_owned())]));
+    assert_eq!((topics.total, topics.topics), (1, vec![(topic, "news".to_owned())]));
     assert_eq!((machine.topics("", 1, 9).total, machine.topics("", 1, 9).topics.len()), (2, 1));
     let list = machine.subscriptions(topic, "", 0, 9);
     assert_eq!(
         (list.total, list.subscriptions),
-        (2, vec![(all, "all".to_owned()), (web, "Web".to_owned())])
+        (2, vec![(all, "all".to_owned()), (web, "web".to_owned())])
     );
     let status = machine.topic_status(topic).expect("it exists");
     assert_eq!(
@@ -412,10 +407,10 @@ fn reads_show_topics_and_subscriptions() {
     let subscription = machine.subscription_status(web).expect("it exists");
     assert_eq!(
         (subscription.topic, subscription.name.as_str(), subscription.counts.visible),
-        (topic, "Web", 2)
+        (topic, "web", 2)
     );
     assert_eq!(machine.oldest_visible(&test.store, web), Ok(Some(START)));
-    assert_eq!(machine.subscription_queue(topic, "WEB"), Some(web));
+    assert_eq!(machine.subscription_queue(topic, "web"), Some(web));
     let pushable = machine.pushable();
     assert_eq!(pushable.iter().map(|it| (it.queue, it.ready)).collect::<Vec<_>>(), [(web, 2)]);
     assert_eq!(machine.queues("", 0, 9).total, 1, "the queues of subscriptions have no names");

@@ -29,6 +29,9 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
         ServiceError::Refused { .. } if error.is(ServiceRefusal::PermissionDenied) => {
             codes::PERMISSION_DENIED.into()
         }
+        ServiceError::Refused { text, .. } if error.is(ServiceRefusal::NameAmbiguous) => {
+            codes::REQUEST.because(text)
+        }
         ServiceError::Refused { number, .. } => refusal_error((*number).into()),
     }
 }

@@ -21,6 +21,8 @@ pub(crate) const PARAMS_MAX: usize = 256;
 /// Bytes of a parameter's name.
 pub(crate) const PARAM_NAME_BYTES_MAX: usize = 128;
 
+/// Characters of the name of a new queue, topic or subscription.
+pub(crate) const NAME_CHARS_MAX: usize = 64;
 /// `maxMsgHeapNum`.
 pub(crate) const HEAP_MESSAGES: RangeInclusive<u64> = 1_000_000..=1_000_000_000;
 /// `visibilityTimeout`, seconds.

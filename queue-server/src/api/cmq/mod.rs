@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::queue::v1::*;
-use queue_core::{NameKind, Refusal, is_queue_name, split_partition_name};
+use queue_core::{NameKind, Refusal, is_queue_name, partition_address, split_partition_name};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -95,6 +95,20 @@ impl Cmq {
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 
+    /// The queue or topic that a call means. CMQ ignores the case of names and the service does
+    /// not: see [`QueueService::match_name`].
+    pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
+        let (name, partition) = split_partition_name(name);
+        let found = timeout(ANSWER_MAX, self.service.match_name(kind, name)).await;
+        let found =
+            found.map_err(|_| codes::THROTTLED.because("the name was not found in time"))?;
+        let name = found.map_err(|error| error_of(&error, kind))?;
+        Ok(match partition {
+            Some(partition) => partition_address(&name, partition),
+            None => name,
+        })
+    }
+
     /// Errors: `QUEUE_MISSING`.
     pub(crate) async fn check_exists(&self, queue: &str) -> CmqResult<()> {
         check_whole_queue(queue)?;
@@ -120,12 +134,12 @@ impl Cmq {
         check_queue(&queue)?;
         let message = |body| NewMessage {
             body,
-            delay_ms: u64::from(delay_s) * 1_000,
+            delay_ms: (delay_s > 0).then(|| u64::from(delay_s) * 1_000),
             half: is_half,
             ..NewMessage::default()
         };
         let messages = bodies.into_iter().map(message).collect();
-        let call = SendRequest { request: None, queue, messages };
+        let call = SendRequest { queue, messages, ..SendRequest::default() };
         Ok(self.call(caller, NameKind::Queue, call).await?.ids)
     }
 
@@ -140,11 +154,11 @@ impl Cmq {
         check_queue(&queue)?;
         let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
         let call = ReceiveRequest {
-            request: None,
             queue,
             messages_max: u32::try_from(count).unwrap_or(u32::MAX),
             wait_ms: wait_s.map(millis),
             lease_ms: lease_s.map(|seconds| u64::from(seconds) * 1_000),
+            ..ReceiveRequest::default()
         };
         let within = Duration::from_secs(wait_s.unwrap_or(POLL_S_MAX)) + ANSWER_MAX;
         let gone = async {
@@ -236,11 +250,17 @@ impl Cmq {
         queues: &[String],
     ) -> CmqResult<Vec<TransactionQuery>> {
         let until = Instant::now() + CHECKS_WAIT;
+        let mut exact_names = Vec::with_capacity(queues.len());
+        for queue in queues {
+            // If this fails, so does the query below, and the other queues are still served.
+            let exact = self.exact_name(NameKind::Queue, queue).await;
+            exact_names.push(exact.unwrap_or_else(|_| queue.clone()));
+        }
         loop {
             let (mut found, mut failed) = (Vec::new(), None);
-            for queue in queues {
+            for (queue, exact) in queues.iter().zip(&exact_names) {
                 let call = QueryHalfRequest {
-                    queue: queue.clone(),
+                    queue: exact.clone(),
                     messages_max: CHECKS_MAX,
                     ..QueryHalfRequest::default()
                 };
@@ -281,4 +301,13 @@ fn check_queue(name: &str) -> CmqResult<()> {
 
 pub(crate) fn check_whole_queue(name: &str) -> CmqResult<()> {
     CmqError::unless(is_queue_name(name), codes::QUEUE_NAME)
+}
+
+/// Whether CMQ may create something with this name: at most 64 letters, digits, `-` and `_`, a
+/// letter first. It can use the other names of the service, too.
+///
+/// Source: CMQ documentation 406/5832 (letters, digits, `-`). Tencent's Go SDK also accepts `_`.
+pub(crate) fn is_new_name(name: &str) -> bool {
+    let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
+    starts_with_letter && name.len() <= NAME_CHARS_MAX && !name.contains('.') && is_queue_name(name)
 }

@@ -2,12 +2,15 @@
 //!
 //! Names are case-insensitive: a Java SDK sends `ClearSUbscriptionFIlterTags`.
 
+use proto::queue::v1::ListSubscriptionsRequest;
+use queue_core::limits::SUBSCRIPTIONS_PER_TOPIC_MAX;
 use queue_core::{NameKind, Right};
 
 use super::answers::Fields;
+use super::form::Parameter;
 use super::params::Params;
 use crate::api::cmq::{Cmq, CmqResult, Connected, codes, error_of};
-use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation};
+use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation, choose_spelling};
 
 /// An action of CMQ's API.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +45,7 @@ macro_rules! actions {
 
         impl ActionCall<'_> {
             /// Runs an action whose permission was checked.
-            pub(super) async fn run(&self, action: Action) -> CmqResult<Fields> {
+            async fn run(&self, action: Action) -> CmqResult<Fields> {
                 match action.name {
                     $(stringify!($name) => Box::pin(self.$method()).await,)*
                     other => Err(codes::ACTION.about(other)),
@@ -119,6 +122,28 @@ impl Action {
         found.copied().ok_or_else(|| codes::ACTION.about(name))
     }
 
+    /// Replaces the names in the parameters by the exact ones, checks the permission on these, and
+    /// runs the action.
+    pub(super) async fn execute(
+        self,
+        cmq: &Cmq,
+        caller: &Caller,
+        mut pairs: Vec<Parameter>,
+        client: Connected,
+    ) -> CmqResult<Fields> {
+        for name in [self.on].into_iter().chain(self.target()) {
+            let kind = if name == "topicName" { NameKind::Topic } else { NameKind::Queue };
+            if let Some(value) = value_mut(&mut pairs, name) {
+                *value = cmq.exact_name(kind, value).await?;
+            }
+        }
+        self.authorize(caller, &Params::new(&pairs))?;
+        if self.on == "topicName" && self.right == Some(Right::Manage) {
+            match_subscription(cmq, caller, &mut pairs).await?;
+        }
+        ActionCall { params: Params::new(&pairs), cmq, caller, client }.run(self).await
+    }
+
     /// Checks the permission before the other parameters are read. The TCP SDK requests a route
     /// before it sends and before it receives, so any permission is enough for that.
     pub(super) fn authorize(self, caller: &Caller, params: &Params<'_>) -> CmqResult<()> {
@@ -155,6 +180,27 @@ impl Action {
             _ => None,
         }
     }
+}
+
+/// The value that [`Params`] reads for a name: the last one.
+fn value_mut<'a>(pairs: &'a mut [Parameter], name: &str) -> Option<&'a mut String> {
+    let pair = pairs.iter_mut().rfind(|(key, _)| key == name && !name.is_empty());
+    pair.map(|(_, value)| value)
+}
+
+/// Replaces the name of a subscription by the exact one.
+async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter]) -> CmqResult<()> {
+    let topic = Params::new(pairs).required("topicName")?.to_owned();
+    let Some(name) = value_mut(pairs, "subscriptionName") else { return Ok(()) };
+    let limit = u32::try_from(SUBSCRIPTIONS_PER_TOPIC_MAX).unwrap_or(u32::MAX);
+    let call =
+        ListSubscriptionsRequest { topic, search: name.clone(), after: String::new(), limit };
+    // The action reports a missing topic, after the errors of its parameters.
+    if let Ok(found) = cmq.call(caller, NameKind::Topic, call).await {
+        let names = found.subscriptions.into_iter().map(|found| found.name).collect();
+        *name = choose_spelling(name, names).map_err(|error| error_of(&error, NameKind::Topic))?;
+    }
+    Ok(())
 }
 
 impl ActionCall<'_> {

@@ -4,7 +4,7 @@
 //! ```text
 //!  request ─> body ─> form ─> action ─> key, signature, time, permission ─> replay cache ─> rate limit
 //!                                                                                              │
-//!  JSON, always with HTTP 200 <─────────────────────────────────────────── ActionCall::run <───┘
+//!  JSON, always with HTTP 200 <─────────────────────────────────────────── Action::execute <───┘
 //! ```
 
 mod actions;
@@ -39,7 +39,7 @@ use tls::Budget;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
-use self::actions::{Action, ActionCall};
+use self::actions::Action;
 use self::answers::Fields;
 use self::body::{BodyBuffers, RequestBody};
 use self::form::Parameter;
@@ -63,7 +63,7 @@ pub(crate) struct CmqHttp {
     unread: Budget,
 }
 
-/// An authorized request.
+/// An authenticated request.
 struct SignedCall {
     action: Action,
     pairs: Vec<Parameter>,
@@ -86,7 +86,7 @@ impl CmqHttp {
             .with_state(Arc::new(self))
     }
 
-    /// Errors, in this order: method, form, action, key, signature, time, permission.
+    /// Errors, in this order: method, form, action, key, signature, time.
     fn authenticate(&self, parts: &Parts, body: &[u8]) -> CmqResult<SignedCall> {
         CmqError::unless(
             matches!(parts.method, Method::GET | Method::POST),
@@ -112,7 +112,6 @@ impl CmqHttp {
         check_time(timestamp)?;
         let caller = Caller::with_key(&self.keys, credentials).map_err(|_| codes::SIGNATURE)?;
         let caller = caller.with_protocol("cmq-http");
-        action.authorize(&caller, &params)?;
         let name =
             action.is_change.then(|| replay_cache::RequestKey::new(id, &signature, timestamp));
         Ok(SignedCall { action, pairs, caller, name })
@@ -143,9 +142,7 @@ impl CmqHttp {
         let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
         let SignedCall { action, pairs, caller, .. } = call;
         tokio::spawn(async move {
-            let params = Params::new(&pairs);
-            let call = ActionCall { params, cmq: &cmq, caller: &caller, client };
-            let outcome = call.run(action).instrument(span).await;
+            let outcome = action.execute(&cmq, &caller, pairs, client).instrument(span).await;
             run.end(&text(outcome, &id));
         });
         let answer = wait(answer).await;

@@ -13,6 +13,7 @@ use super::params::PageParameters;
 use crate::api::cmq::{
     CmqError, CmqResult, HEAP_MESSAGES, MESSAGE_BYTES, POLL_S_MAX, QUERY_COUNT, QUERY_INTERVAL_S,
     RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S, check_whole_queue, codes,
+    is_new_name,
 };
 
 /// Seconds of Unix time to which a queue can be rewound.
@@ -33,7 +34,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn create_queue(&self) -> CmqResult<Fields> {
         let (queue, attributes) = (self.params.required("queueName")?, self.attributes()?);
-        check_whole_queue(queue)?;
+        CmqError::unless(is_new_name(queue), codes::QUEUE_NAME)?;
         let call = CreateQueueRequest {
             queue: queue.to_owned(),
             attributes: Some(attributes),
@@ -49,7 +50,8 @@ impl ActionCall<'_> {
         let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
         loop {
             let search = page.search.clone();
-            let call = ListQueuesRequest { search, after, limit: NAMES_AT_ONCE };
+            let call =
+                ListQueuesRequest { search, after, limit: NAMES_AT_ONCE, ..Default::default() };
             let reply = self.call(NameKind::Queue, call).await?;
             items.extend(reply.queues.into_iter().map(queue_item));
             total = reply.total.max(total);
@@ -78,7 +80,7 @@ impl ActionCall<'_> {
 
     async fn set_attributes(&self, queue: &str, attributes: QueueAttributes) -> CmqResult<()> {
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        let call = SetQueueAttributesRequest { request: None, queue, attributes };
+        let call = SetQueueAttributesRequest { queue, attributes, ..Default::default() };
         self.call(NameKind::Queue, call).await.map(drop)
     }
 
@@ -147,9 +149,9 @@ impl ActionCall<'_> {
             retention_s: params.small("msgRetentionSeconds", &RETENTION_S)?,
             rewind_s: params.small("rewindSeconds", &REWIND_S)?,
             dead_letter: self.dead_letter()?,
-            dedup_window_s: None,
             transaction: self.transaction()?,
             trace: params.flag("trace")?,
+            ..QueueAttributes::default()
         })
     }
 

@@ -189,6 +189,33 @@ async fn queues_are_created_shown_changed_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn names_ignore_the_case_and_grants_apply_to_the_exact_name() {
+    let api = Api::start().await;
+    let subscribe = "Action=Subscribe&topicName=NEWS&protocol=queue&endpoint=ORDERS";
+    api.check(&[
+        ("Action=CreateQueue&queueName=orders", json!({})),
+        ("Action=CreateQueue&queueName=ORange", json!({})),
+        ("Action=GetQueueAttributes&queueName=Orders", json!({ "queueName": "orders" })),
+        ("Action=CreateTopic&topicName=News", json!({})),
+        (
+            "Action=CreateTopic&topicName=news",
+            json!({ "code": 4460, "message": "(4460)topic is already existed, case insensitive" }),
+        ),
+        (&format!("{subscribe}&subscriptionName=All"), json!({})),
+        (
+            "Action=GetSubscriptionAttributes&topicName=news&subscriptionName=ALL",
+            json!({ "endpoint": "orders" }),
+        ),
+    ])
+    .await;
+    // The key may send to `or*`.
+    for (queue, expected) in [("ORDERS", 1), ("orange", 0)] {
+        api.call("AKIDsend", &format!("Action=SendMessage&queueName={queue}&msgBody=x")).await;
+        assert_eq!(api.visible(queue).await, expected, "{queue}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn messages_are_sent_received_and_deleted() {
     let api = Api::start().await;
     let no_message = json!({ "code": 7000, "message": "(10200)no message" });

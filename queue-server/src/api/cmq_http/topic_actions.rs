@@ -15,6 +15,7 @@ use super::queue_actions::part;
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, ENDPOINT_BYTES_MAX, MESSAGE_BYTES, ROUTING_KEY_BYTES_MAX,
     ROUTING_KEY_DOTS_MAX, TAG_CHARS_MAX, TAGS_MAX, TOPIC_RETENTION_S, TopicMessages, codes,
+    is_new_name,
 };
 
 /// Names of one page that is read from the service.
@@ -56,6 +57,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn create_topic(&self) -> CmqResult<Fields> {
         let topic = self.topic()?;
+        CmqError::unless(is_new_name(&topic), codes::TOPIC_NAME)?;
         let filter = match self.params.number("filterType", &(1..=2))? {
             Some(2) => FilterKind::Routing,
             _ => FilterKind::Tags,
@@ -129,6 +131,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn subscribe(&self) -> CmqResult<Fields> {
         let (topic, name) = self.subscription()?;
+        CmqError::unless(is_new_name(&name), codes::SUBSCRIPTION_NAME)?;
         self.params.required("protocol")?;
         self.params.required("endpoint")?;
         let (mut subscription, filters) = (subscription(&self.params)?, filters(&self.params)?);

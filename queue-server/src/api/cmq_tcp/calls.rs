@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use proto::queue::v1::Message;
-use queue_core::{Right, is_queue_name};
+use queue_core::{NameKind, Right, is_queue_name};
 
 use super::wire::{self, Envelope};
 use super::{cmd, result};
@@ -70,12 +70,13 @@ impl ClientCalls {
         }
     }
 
-    /// Counts a call and checks its permission. Errors: the connection has to log in again, if the
-    /// key pair was revoked.
-    fn authorize(&self, right: Right, on: &str) -> CmqResult<()> {
+    /// Counts a call, and checks its permission on the queue or topic that `on` means. Returns the
+    /// exact name of that. Errors: the connection has to log in again, if the key pair was revoked.
+    async fn authorize(&self, right: Right, kind: NameKind, on: &str) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
-        let authorized = self.caller.authorize(&RequiredPermission::one(right, on));
-        authorized.map_err(|error: ServiceError| {
+        let name = self.cmq.exact_name(kind, on).await?;
+        let authorized = self.caller.authorize(&RequiredPermission::one(right, &name));
+        authorized.map(|()| name).map_err(|error: ServiceError| {
             let is_revoked = error.is(ServiceRefusal::KeyWrong);
             let code = if is_revoked { codes::NOT_LOGGED_IN } else { codes::PERMISSION_DENIED };
             code.into()
@@ -101,17 +102,17 @@ impl ClientCalls {
     async fn send_messages(
         &self,
         request: &Envelope,
-        messages: OutgoingMessages,
+        mut messages: OutgoingMessages,
     ) -> CmqResult<Envelope> {
-        self.authorize(Right::Send, &messages.queue)?;
+        messages.queue = self.authorize(Right::Send, NameKind::Queue, &messages.queue).await?;
         check_bodies(&messages.bodies)?;
         Ok(Envelope { msgids: self.cmq.send(&self.caller, messages).await?, ..reply_to(request) })
     }
 
     async fn pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.pull.as_ref().ok_or_else(missing)?;
-        self.authorize(Right::Receive, &pull.queue_name)?;
-        let poll = poll(&pull.queue_name, 1, pull.poll_wait_seconds, pull.visible_timeout);
+        let queue = self.authorize(Right::Receive, NameKind::Queue, &pull.queue_name).await?;
+        let poll = poll(&queue, 1, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         let first = received.first().ok_or(codes::NO_MESSAGE)?;
         Ok(Envelope { pull_rsp: Some(message(first)), ..reply_to(request) })
@@ -119,11 +120,11 @@ impl ClientCalls {
 
     async fn batch_pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.batch_pull.as_ref().ok_or_else(missing)?;
-        self.authorize(Right::Receive, &pull.queue_name)?;
+        let queue = self.authorize(Right::Receive, NameKind::Queue, &pull.queue_name).await?;
         let count =
             usize::try_from(pull.num_msg).ok().filter(|count| (1..=BATCH_MAX).contains(count));
         let count = count.ok_or_else(|| codes::OUT_OF_RANGE.about("numOfMsg"))?;
-        let poll = poll(&pull.queue_name, count, pull.poll_wait_seconds, pull.visible_timeout);
+        let poll = poll(&queue, count, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         CmqError::unless(!received.is_empty(), codes::NO_MESSAGE)?;
         let list = received.iter().map(message).collect();
@@ -132,21 +133,20 @@ impl ClientCalls {
 
     async fn delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.delete.as_ref().ok_or_else(missing)?;
-        self.authorize(Right::Receive, &delete.queue_name)?;
-        let results =
-            self.cmq.delete(&self.caller, &delete.queue_name, &[delete.receipt_handle]).await?;
+        let queue = self.authorize(Right::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let results = self.cmq.delete(&self.caller, &queue, &[delete.receipt_handle]).await?;
         results.into_iter().flatten().next().map_or_else(|| Ok(reply_to(request)), Err)
     }
 
     async fn batch_delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.batch_delete.as_ref().ok_or_else(missing)?;
-        self.authorize(Right::Receive, &delete.queue_name)?;
+        let queue = self.authorize(Right::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
         CmqError::unless(
             (1..=BATCH_MAX).contains(&handles.len()),
             codes::BATCH_SIZE.about("receiptHandle"),
         )?;
-        let results = self.cmq.delete(&self.caller, &delete.queue_name, handles).await?;
+        let results = self.cmq.delete(&self.caller, &queue, handles).await?;
         let errors = handles
             .iter()
             .zip(results)
@@ -180,10 +180,10 @@ impl ClientCalls {
     async fn publish_messages(
         &self,
         request: &Envelope,
-        messages: TopicMessages,
+        mut messages: TopicMessages,
     ) -> CmqResult<Envelope> {
+        messages.topic = self.authorize(Right::Send, NameKind::Topic, &messages.topic).await?;
         let TopicMessages { topic, bodies, tags, routing_key: key } = &messages;
-        self.authorize(Right::Send, topic)?;
         CmqError::unless(is_queue_name(topic), codes::TOPIC_NAME)?;
         check_bodies(bodies)?;
         CmqError::unless(tags.len() <= TAGS_MAX, codes::MESSAGE_TAGS)?;
@@ -200,7 +200,7 @@ impl ClientCalls {
 
     async fn confirm(&self, request: &Envelope) -> CmqResult<Envelope> {
         let confirm = request.confirm.as_ref().ok_or_else(missing)?;
-        self.authorize(Right::Send, &confirm.queue_name)?;
+        let queue = self.authorize(Right::Send, NameKind::Queue, &confirm.queue_name).await?;
         CmqError::unless(
             (1..=BATCH_MAX).contains(&confirm.item.len()),
             codes::BATCH_SIZE.about("item"),
@@ -209,7 +209,7 @@ impl ClientCalls {
         CmqError::unless(are_known, codes::OUT_OF_RANGE.about("state"))?;
         let decisions: Vec<(u64, bool)> =
             confirm.item.iter().map(|item| (item.msg_id, item.state == 1)).collect();
-        let results = self.cmq.confirm(&self.caller, &confirm.queue_name, &decisions).await?;
+        let results = self.cmq.confirm(&self.caller, &queue, &decisions).await?;
         let item =
             confirm.item.iter().zip(results).map(|(item, error)| confirmed(item, error)).collect();
         let reply = wire::ConfirmReply { queue_name: confirm.queue_name.clone(), item };

@@ -46,13 +46,13 @@ pub(super) async fn redrive(
     Json(form): Json<RedriveForm>,
 ) -> Result<Json<Value>, ConsoleError> {
     let call = StartRedriveRequest {
-        request: None,
         filter: Some(form.filter.filter()),
         queue: form.queue,
         target: form.target,
         messages_max: form.messages_max,
         rate: form.rate,
         dry_run: form.is_dry,
+        ..StartRedriveRequest::default()
     };
     console.call(call).await?;
     Ok(Json(json!({"is_started": true})))
@@ -62,7 +62,7 @@ pub(super) async fn stop_redrive(
     Extension(console): Extension<Arc<ConsoleCall>>,
     Json(QueueForm { queue }): Json<QueueForm>,
 ) -> Result<Json<Value>, ConsoleError> {
-    console.call(StopRedriveRequest { request: None, queue }).await?;
+    console.call(StopRedriveRequest { queue, ..StopRedriveRequest::default() }).await?;
     Ok(Json(json!({"is_stopped": true})))
 }
 

@@ -96,11 +96,11 @@ impl ConsumeStream {
             }
             let batch = u32::try_from(MESSAGES_PER_CALL_MAX).unwrap_or(u32::MAX);
             let receive = ReceiveRequest {
-                request: None,
                 queue: self.queue.clone(),
                 messages_max: self.credits.min(batch),
                 wait_ms: Some(RECEIVE_MS),
                 lease_ms: self.lease_ms,
+                ..ReceiveRequest::default()
             };
             let (service, caller) = (self.service.clone(), self.caller.clone());
             let mut received = std::pin::pin!(service.call_leader(&caller, receive));

@@ -77,6 +77,7 @@ rpcs! { Queue
         ack(AckRequest) -> AckReply;
         extend(ExtendRequest) -> ExtendReply;
         release(ReleaseRequest) -> ReleaseReply;
+        settle(SettleRequest) -> SettleReply;
     }
     open_session { open_session(OpenSessionRequest) -> OpenSessionReply; }
     => {

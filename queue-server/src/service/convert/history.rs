@@ -65,6 +65,8 @@ pub(crate) fn redrive_order(
         messages_max: (call.messages_max > 0).then_some(call.messages_max),
         rate: (call.rate > 0).then_some(call.rate),
         is_dry: call.dry_run,
+        id: call.id.clone(),
+        fail_if_target_missing: call.fail_if_target_missing,
     })
 }
 
@@ -79,6 +81,13 @@ pub(crate) fn redrive(job: &RedriveJob) -> wire::GetRedriveReply {
         blocked: blocked_text(job.blocked),
         started_ms: job.started.0,
         stalled: job.blocked_messages,
+        id: job.options.id.clone(),
+        target: job.options.to.as_ref().map(|to| to.queue.clone()).unwrap_or_default(),
+        rate: job.options.rate.unwrap_or(0),
+        visible_at_start: job.visible_at_start,
+        stopped: job.state == RedriveState::Stopped,
+        failed: job.state == RedriveState::Failed,
+        earlier: Vec::new(),
     }
 }
 

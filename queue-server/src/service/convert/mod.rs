@@ -9,7 +9,7 @@ pub(crate) use history::{
 };
 pub(crate) use queue::{
     blocked_text, changes, counters, delivered_message, new_message, peek_state, peeked_message,
-    receipt_result, wire_attributes,
+    receipt_result, settlement, wire_attributes,
 };
 pub(crate) use topic::{
     SetFields, filter_kind, publication, subscription, subscription_attributes,

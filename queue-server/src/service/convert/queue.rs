@@ -1,18 +1,45 @@
 //! Conversion of queues and their messages.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use proto::queue::v1::{self as wire, MessageState, PeekedMessage};
 use queue_core::limits::PRIORITY_DEFAULT;
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, DeadLetterCount, DeadLetterPolicy,
-    DeliveryAttempts, Header, LeasedMessage, MessageCounts, MessageRow, MessageView, NewMessage,
-    PeekState, QueueTotals, Refusal, TransactionPolicy,
+    DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
+    MessageId, MessageRow, MessageView, NewMessage, NotifyFormat, PeekState, QueueTotals, Refusal,
+    SettleAction, Settlement, TransactionPolicy, append_attributes,
 };
+
+/// The body for a command, and the size of the attributes at its end.
+pub(super) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) -> (Bytes, u32) {
+    let convert = |wire::MessageAttribute { name, data_type, value }| MessageAttribute {
+        name,
+        data_type,
+        value,
+    };
+    append_attributes(body, attributes.into_iter().map(convert).collect())
+}
+
+/// `None`: it has no action.
+pub(crate) fn settlement(wire: &wire::Settlement) -> Option<Settlement> {
+    let action = match wire.action() {
+        wire::SettleAction::Unspecified => return None,
+        wire::SettleAction::Ack => SettleAction::Ack,
+        wire::SettleAction::AckLate => SettleAction::AckLate,
+        wire::SettleAction::SetLease => SettleAction::SetLease(wire.lease_ms),
+    };
+    let (receipt, message) = (DeliveryNumber(wire.receipt), MessageId(wire.message_id));
+    Some(Settlement { receipt, message, action })
+}
 
 pub(crate) fn new_message(message: wire::NewMessage) -> NewMessage {
     let headers = message.headers.into_iter().map(|(name, value)| Header { name, value });
+    let (body, attribute_bytes) = stored_body(message.body, message.attributes);
     NewMessage {
-        body: message.body,
+        body,
+        attribute_bytes,
         delay_ms: message.delay_ms,
         headers: headers.collect(),
         priority: message
@@ -35,6 +62,12 @@ const fn wire_count(count: DeadLetterCount) -> wire::DeadLetterCount {
 
 /// A message as it is stored, without receipt and lease.
 fn stored_message(stored: MessageRow, attempts: DeliveryAttempts, body: Bytes) -> wire::Message {
+    let (body, attributes) = stored.split_body(body);
+    let convert = |MessageAttribute { name, data_type, value }| wire::MessageAttribute {
+        name,
+        data_type,
+        value,
+    };
     let origin = stored.origin.map(|origin| wire::Origin {
         queue: origin.name,
         queue_id: origin.queue.0,
@@ -43,11 +76,13 @@ fn stored_message(stored: MessageRow, attempts: DeliveryAttempts, body: Bytes) -
         times_failed: origin.attempts.failed,
         reason: origin.reason.map_or(wire::DeadLetterCount::Unspecified, wire_count).into(),
         times_redriven: origin.redriven,
+        redriven: origin.is_redriven,
     });
     let published = stored.published.map(|published| wire::Published {
         topic: published.topic,
         id: published.id.0,
         tags: published.tags,
+        json_format: published.format == NotifyFormat::Json,
     });
     wire::Message {
         id: stored.id.0,
@@ -64,6 +99,9 @@ fn stored_message(stored: MessageRow, attempts: DeliveryAttempts, body: Bytes) -
         tenant: stored.tenant,
         group: stored.group,
         published,
+        attributes: attributes.into_iter().map(convert).collect(),
+        dedup_id: stored.dedup_id,
+        sequence: stored.sequence,
     }
 }
 
@@ -188,6 +226,11 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
             (policy.first_query_s > 0).then_some(wanted)
         }),
         trace: wire.trace,
+        delay_s: wire.delay_s,
+        group_batches: wire.group_batches,
+        dedup_per_group: wire.dedup_per_group,
+        metadata: wire.metadata.iter().map(|(key, it)| (key.clone(), Some(it.clone()))).collect(),
+        expected_metadata: BTreeMap::new(),
     })
 }
 
@@ -210,5 +253,9 @@ pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes 
             queries_max: policy.max_queries,
         }),
         trace: Some(attributes.trace),
+        delay_s: Some(attributes.delay_s),
+        group_batches: Some(attributes.group_batches),
+        dedup_per_group: Some(attributes.dedup_per_group),
+        metadata: attributes.metadata.entries().clone(),
     }
 }

@@ -11,7 +11,7 @@ use queue_core::{
     TopicChanges, TopicStatus,
 };
 
-use super::queue::{blocked_text, counters};
+use super::queue::{blocked_text, counters, stored_body};
 
 pub(crate) const fn filter_kind(kind: WireFilter) -> FilterKind {
     match kind {
@@ -63,8 +63,10 @@ pub(crate) fn topic_summary(status: TopicStatus, group: GroupId) -> wire::TopicN
 
 pub(crate) fn publication(message: wire::NewPublication) -> Publication {
     let header = |(name, value): (String, String)| Header { name, value };
+    let (body, attribute_bytes) = stored_body(message.body, message.attributes);
     Publication {
-        body: message.body,
+        body,
+        attribute_bytes,
         headers: message.headers.into_iter().map(header).collect(),
         tags: message.tags,
         routing_key: message.routing_key,

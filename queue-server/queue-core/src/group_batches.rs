@@ -1,0 +1,45 @@
+//! Group batches: in a queue with this attribute, one receive takes several consecutive messages of
+//! a message group, as the FIFO queues of SQS do.
+//!
+//! ```text
+//!  one message group:   visible visible │ leased visible leased visible
+//!                       can be received │ wait for the first leased message
+//! ```
+//!
+//! A message is delivered if no earlier one of its group is leased. Each lane stores how many
+//! messages that applies to. The number depends on the lane, its leases and the ready set, so it is
+//! computed after each command, for the lanes that have changed.
+
+use crate::lanes::lane_of;
+use crate::queue::Queue;
+
+impl Queue {
+    /// Follows the attribute after it was set or loaded. A change looks at every lane and lease.
+    pub(crate) fn apply_group_batches(&mut self) {
+        let is_on = self.definition.attributes.group_batches;
+        if is_on == self.lanes.has_batches() {
+            return;
+        }
+        self.lanes.set_batches(is_on);
+        let leases = self.leases.iter().map(|(delivery, lease)| (lease.seq, delivery));
+        self.batch_leases = leases.filter(|(seq, _)| self.is_in_batch_lane(*seq)).collect();
+        self.update_group_batches();
+    }
+
+    /// Whether the message at `seq` belongs to a message group that is delivered in batches.
+    pub(crate) fn is_in_batch_lane(&self, seq: u64) -> bool {
+        self.lanes.has_batches() && self.is_message_group(lane_of(seq))
+    }
+
+    /// Computes how many messages each changed lane can deliver.
+    pub(crate) fn update_group_batches(&mut self) {
+        while let Some(lane) = self.lanes.next_outdated_batch() {
+            // A leased message below the floor was dropped, and holds up nothing.
+            let (from, to) = self.visible_span(lane, 0);
+            let first_leased = self.batch_leases.range(from.min(to)..to).next();
+            let count =
+                first_leased.map_or(u64::MAX, |(seq, _)| self.index.count_ready((from, *seq)));
+            self.lanes.set_batch_max(lane, Some(count));
+        }
+    }
+}

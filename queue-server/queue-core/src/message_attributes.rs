@@ -1,0 +1,87 @@
+//! Message attributes: typed values that may be binary and as large as a body.
+//!
+//! ```text
+//!  stored body:   the message's own body | encoded attributes
+//!                                        └─ `attribute_bytes` in the command and in the row
+//! ```
+//!
+//! They are stored after the body, so rows stay small, and they follow the body to other queues and
+//! groups. The proposer appends them: a stored body has to be a slice of its log entry.
+
+use bytes::Bytes;
+use machine::{Layout, Writer};
+
+use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, MESSAGE_ATTRIBUTES_MAX};
+use crate::message::MessageRow;
+use crate::refusal::Refusal;
+
+/// A typed value of a message.
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+pub struct MessageAttribute {
+    /// Its name.
+    pub name: String,
+    /// Its type; not interpreted.
+    pub data_type: String,
+    /// Its value.
+    pub value: Bytes,
+}
+
+/// Appends attributes to a body. Returns the body for a command, and its `attribute_bytes`.
+#[must_use]
+pub fn append_attributes(body: Bytes, attributes: Vec<MessageAttribute>) -> (Bytes, u32) {
+    if attributes.is_empty() {
+        return (body, 0);
+    }
+    let encoded = attributes.to_bytes();
+    let mut out = Writer::with_capacity(body.len().saturating_add(encoded.len()));
+    out.raw(&body);
+    out.raw(&encoded);
+    (out.finish(), u32::try_from(encoded.len()).unwrap_or(u32::MAX))
+}
+
+/// The size of a message's own body, and its attributes. `None`: they do not decode.
+fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAttribute>>) {
+    if attribute_bytes == 0 {
+        return (stored.len(), Some(Vec::new()));
+    }
+    let Some(end) =
+        stored.len().checked_sub(usize::try_from(attribute_bytes).unwrap_or(usize::MAX))
+    else {
+        return (0, None);
+    };
+    (end, Vec::from_bytes(&stored.slice(end..)).ok())
+}
+
+/// Checks a body with its attributes. Their names, types and values count towards `bytes_max`, as
+/// in SQS.
+///
+/// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
+pub(crate) fn check_body(
+    stored: &Bytes,
+    attribute_bytes: u32,
+    bytes_max: u32,
+) -> Result<(), Refusal> {
+    let (body_bytes, attributes) = decode(stored, attribute_bytes);
+    let sizes = attributes.iter().flatten();
+    let sizes = sizes.flat_map(|it| [it.name.len(), it.data_type.len(), it.value.len()]);
+    let bytes = sizes.fold(body_bytes, usize::saturating_add);
+    Refusal::BodyEmpty.unless(body_bytes > 0)?;
+    Refusal::BodyTooLarge.unless(u32::try_from(bytes).is_ok_and(|bytes| bytes <= bytes_max))?;
+    let fits = |attribute: &MessageAttribute| {
+        (1..=ATTRIBUTE_NAME_BYTES_MAX).contains(&attribute.name.len())
+            && attribute.data_type.len() <= ATTRIBUTE_NAME_BYTES_MAX
+    };
+    Refusal::HeadersOutOfRange.unless(
+        attributes.is_some_and(|all| all.len() <= MESSAGE_ATTRIBUTES_MAX && all.iter().all(fits)),
+    )
+}
+
+impl MessageRow {
+    /// Splits the stored body of this message into its own body and its attributes.
+    #[must_use]
+    pub fn split_body(&self, mut stored: Bytes) -> (Bytes, Vec<MessageAttribute>) {
+        let (body_bytes, attributes) = decode(&stored, self.attribute_bytes);
+        stored.truncate(body_bytes);
+        (stored, attributes.unwrap_or_default())
+    }
+}

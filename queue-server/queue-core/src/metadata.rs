@@ -1,0 +1,71 @@
+//! The metadata of a queue: texts that clients store with it, such as tags and policies. The state
+//! machine does not interpret them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use machine::{DecodeError, Layout, Reader, Writer};
+
+use crate::limits::{METADATA_BYTES_PER_QUEUE_MAX, METADATA_KEY_BYTES_MAX, METADATA_KEYS_MAX};
+
+/// Keys and their values. Clones share them, since attributes are cloned for every receive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metadata {
+    entries: Arc<BTreeMap<String, String>>,
+    bytes: usize,
+}
+
+impl From<BTreeMap<String, String>> for Metadata {
+    fn from(entries: BTreeMap<String, String>) -> Self {
+        let sizes = entries.iter().map(|(key, value)| key.len().saturating_add(value.len()));
+        let bytes = sizes.fold(0, usize::saturating_add);
+        Self { entries: Arc::new(entries), bytes }
+    }
+}
+
+impl Layout for Metadata {
+    fn encode(&self, out: &mut Writer) {
+        self.entries().encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+        BTreeMap::<String, String>::decode(input).map(Self::from)
+    }
+}
+
+impl Metadata {
+    /// The keys and their values.
+    #[must_use]
+    pub fn entries(&self) -> &BTreeMap<String, String> {
+        &self.entries
+    }
+
+    /// Size of all keys and values.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.entries.len() <= METADATA_KEYS_MAX
+            && self.bytes <= METADATA_BYTES_PER_QUEUE_MAX
+            && self.entries.keys().all(|key| (1..=METADATA_KEY_BYTES_MAX).contains(&key.len()))
+    }
+
+    /// Whether the keys have the expected values. A missing key has the empty value.
+    pub(crate) fn matches(&self, expected: &BTreeMap<String, String>) -> bool {
+        let value_of = |key: &String| self.entries.get(key).map_or("", String::as_str);
+        expected.iter().all(|(key, value)| value_of(key) == value.as_str())
+    }
+
+    /// This metadata with keys set, or removed by `None`.
+    pub(crate) fn changed(&self, changes: BTreeMap<String, Option<String>>) -> Self {
+        let mut entries = self.entries().clone();
+        for (key, value) in changes {
+            match value {
+                Some(value) => entries.insert(key, value),
+                None => entries.remove(&key),
+            };
+        }
+        entries.into()
+    }
+}

@@ -1,0 +1,88 @@
+//! Group batches: a message of a message group is delivered if no earlier one is leased or delayed.
+
+use queue_core::{AttributeChanges, Attributes, Command, NewMessage, QueueId, Reply};
+
+use crate::migrations::{FAR, settle, start};
+use crate::test_group::{TestGroup, message};
+
+/// The first letter of each body is its message group. Returns their sequence numbers.
+fn send(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) -> Vec<u64> {
+    let new = |body: &&'static str| NewMessage { group: body[..1].to_owned(), ..message(body, 0) };
+    match test.run(&Command::Send { queue, messages: bodies.iter().map(new).collect() }) {
+        Reply::Sent { sequences, .. } => sequences,
+        other => panic!("unexpected reply {other:?}"),
+    }
+}
+
+fn queue_of(bodies: &[&'static str]) -> (TestGroup, QueueId) {
+    let attributes = Attributes { group_batches: true, ..Attributes::default() };
+    let (mut test, queue) = TestGroup::with_queue(attributes);
+    send(&mut test, queue, bodies);
+    (test, queue)
+}
+
+#[test]
+fn receive_takes_a_batch_of_one_group_and_then_of_the_next() {
+    let (mut test, queue) = queue_of(&["a1", "b1", "a2", "b2", "a3", "b3", "c1"]);
+    assert_eq!(test.machine().ready(queue), Some(7));
+    assert_eq!(test.take(queue, 5, 1_000), ["a1", "a2", "a3", "b1", "b2"]);
+    assert_eq!(test.take(queue, 5, 1_000), ["c1"], "b3 waits for b1 and b2");
+}
+
+#[test]
+fn only_messages_before_the_first_leased_one_are_delivered_again() {
+    let (mut test, queue) = queue_of(&["a1", "a2", "a3", "a4"]);
+    let first = test.receive(queue, 3, 60_000);
+    test.release(queue, first[2].receipt, 0, false);
+    assert_eq!(test.receive(queue, 9, 60_000), []);
+    test.release(queue, first[0].receipt, 0, false);
+    let again = test.receive(queue, 9, 60_000);
+    assert_eq!((again.len(), again[0].id), (1, first[0].id));
+    test.ack(queue, &[first[1].receipt]);
+    assert!(!test.machine().has_ready(queue));
+    test.ack(queue, &[again[0].receipt]);
+    assert_eq!(test.take(queue, 9, 60_000), ["a3", "a4"]);
+}
+
+#[test]
+fn purged_message_does_not_block_its_group() {
+    let (mut test, queue) = queue_of(&["a1", "a2"]);
+    test.receive(queue, 1, 60_000);
+    test.run(&Command::Purge { queue });
+    send(&mut test, queue, &["a3"]);
+    assert_eq!(test.take(queue, 9, 60_000), ["a3"]);
+}
+
+#[test]
+fn shorter_default_delay_keeps_the_order_of_a_group() {
+    let (mut test, queue) = queue_of(&["c1"]);
+    test.set(AttributeChanges { delay_s: Some(5), ..AttributeChanges::default() });
+    send(&mut test, queue, &["a1"]);
+    test.set(AttributeChanges { delay_s: Some(0), ..AttributeChanges::default() });
+    send(&mut test, queue, &["a2", "b1"]);
+    assert_eq!(test.take(queue, 9, 60_000), ["c1", "b1"]);
+    test.pass(5_000);
+    send(&mut test, queue, &["a3"]);
+    test.tick();
+    send(&mut test, queue, &["a4"]);
+    assert_eq!(test.take(queue, 9, 60_000), ["a1", "a2", "a3", "a4"]);
+}
+
+#[test]
+fn partly_returned_batch_keeps_its_order_through_a_migration() {
+    let (mut near, queue) = queue_of(&["a1", "a2", "a3", "a4", "a5"]);
+    let first = near.receive(queue, 4, 1_000);
+    // The lease of a1 becomes the newest, and a3 is visible between leased messages.
+    near.release(queue, first[0].receipt, 0, false);
+    near.release(queue, first[2].receipt, 0, false);
+    assert_eq!(near.take(queue, 9, 1_000), ["a1"]);
+    let mut there = TestGroup::of(FAR);
+    start(&mut near, FAR);
+    settle(&mut near, &mut there);
+    let queue = there.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(send(&mut there, queue, &["a6"]), [6], "sequence numbers continue");
+    assert_eq!(there.counts(queue), (3, 3, 0));
+    there.pass(1_000);
+    there.tick();
+    assert_eq!(there.take(queue, 9, 1_000), ["a1", "a2", "a3", "a4", "a5", "a6"]);
+}

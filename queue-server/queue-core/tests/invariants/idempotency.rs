@@ -1,0 +1,120 @@
+//! Idempotency keys: a repeated send or receive gets the first reply, without a session.
+
+use queue_core::SettleAction::{Ack, SetLease};
+use queue_core::{Attributes, Command, LeasedMessage, NewMessage, QueueId, Refusal, Reply};
+
+use crate::migrations::{self, FAR, start};
+use crate::settlements::settle;
+use crate::test_group::{TestGroup, message};
+
+fn send(test: &mut TestGroup, queue: QueueId, key: &str, messages: &[NewMessage]) -> Reply {
+    test.run(&Command::SendWithKey { queue, key: key.to_owned(), messages: messages.to_vec() })
+}
+
+fn receive(test: &mut TestGroup, queue: QueueId, key: &str) -> Vec<LeasedMessage> {
+    let key = key.to_owned();
+    match test.run(&Command::ReceiveWithKey { queue, key, count: 2, lease_ms: Some(1_000) }) {
+        Reply::Received { deliveries } => deliveries,
+        Reply::Empty => Vec::new(),
+        other => panic!("unexpected reply {other:?}"),
+    }
+}
+
+#[test]
+fn repeated_send_stores_nothing_for_five_minutes_even_after_a_purge() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    let batch = [message("a", 0), message("b", 5)];
+    let first = send(&mut test, queue, "k", &batch);
+    assert!(matches!(first, Reply::Sent { .. }));
+    test.run(&Command::Purge { queue });
+    test.pass(299_999);
+    test.tick();
+    assert_eq!((send(&mut test, queue, "k", &batch), test.counts(queue)), (first, (0, 0, 0)));
+    let reused = send(&mut test, queue, "k", &batch[..1]);
+    assert_eq!(reused, Reply::Refused(Refusal::IdempotencyKeyReused));
+    test.pass(1);
+    test.tick();
+    assert_eq!(test.remains(), 0, "the key is erased");
+    send(&mut test, queue, "k", &batch);
+    assert_eq!(test.counts(queue), (1, 0, 1));
+}
+
+#[test]
+fn refused_send_is_not_remembered() {
+    let attributes = Attributes { max_messages: 1, ..Attributes::default() };
+    let (mut test, queue) = TestGroup::with_queue(attributes);
+    let one = [message("a", 0)];
+    let too_long = send(&mut test, queue, &"k".repeat(129), &one);
+    assert_eq!(too_long, Reply::Refused(Refusal::DedupIdOutOfRange));
+    let first = send(&mut test, queue, &"k".repeat(128), &one);
+    assert_eq!(send(&mut test, queue, "other", &one), Reply::Refused(Refusal::QueueFull));
+    assert_eq!(send(&mut test, queue, &"k".repeat(128), &one), first, "although it is full");
+    test.run(&Command::Purge { queue });
+    send(&mut test, queue, "other", &one);
+    assert_eq!(test.counts(queue), (1, 0, 0));
+}
+
+#[test]
+fn keys_and_purged_deduplication_ids_keep_their_meaning_through_a_migration() {
+    for dedup_window_s in [60, 300, 86_400] {
+        let attributes = Attributes { dedup_window_s, ..Attributes::default() };
+        let (mut near, queue) = TestGroup::with_queue(attributes);
+        let fifo = |id: &str| {
+            [NewMessage { group: "g".to_owned(), dedup_id: id.to_owned(), ..message("x", 0) }]
+        };
+        let purged = send(&mut near, queue, "purged", &fifo("purged"));
+        near.run(&Command::Purge { queue });
+        let kept = send(&mut near, queue, "kept", &fifo("kept"));
+        let delivery = receive(&mut near, queue, "kept");
+        let mut there = TestGroup::of(FAR);
+        near.pass(1);
+        start(&mut near, FAR);
+        migrations::settle(&mut near, &mut there);
+        let queue = there.machine().queue_id("orders").expect("it has migrated");
+        assert_eq!(send(&mut there, queue, "purged", &fifo("purged")), purged);
+        assert_eq!(send(&mut there, queue, "kept", &fifo("kept")), kept);
+        assert_eq!(receive(&mut there, queue, "kept")[0].receipt, delivery[0].receipt);
+        for (id, expected) in [("kept", (vec![0], vec![2])), ("purged", (vec![], vec![3]))] {
+            let reply = send(&mut there, queue, &format!("new-{id}"), &fifo(id));
+            let Reply::Sent { duplicates, sequences, .. } = reply else { panic!("{reply:?}") };
+            assert_eq!((duplicates, sequences), expected, "{id}");
+        }
+        there.run(&Command::DeleteQueue { name: "orders".to_owned() });
+        there.tick();
+        assert_eq!(there.remains(), 0);
+    }
+}
+
+#[test]
+fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
+    let first = receive(&mut test, queue, "k");
+    for _ in 0..2 {
+        test.pass(999);
+        test.tick();
+        assert_eq!(test.machine().is_repeated_receive(&test.store, queue, "k"), Ok(true));
+        let restarted =
+            |it: &LeasedMessage| LeasedMessage { deadline: test.now.plus(1_000), ..*it };
+        let expected: Vec<_> = first.iter().map(restarted).collect();
+        assert_eq!(receive(&mut test, queue, "k"), expected);
+    }
+    assert_eq!(test.machine().is_repeated_receive(&test.store, queue, "other"), Ok(false));
+    assert_eq!(receive(&mut test, queue, "other").len(), 1);
+    assert_eq!(test.status(queue).totals.received, 3);
+}
+
+#[test]
+fn receive_is_new_if_a_lease_has_ended_or_was_changed() {
+    for action in [Some(Ack), Some(SetLease(0)), Some(SetLease(5_000)), None] {
+        let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+        test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
+        let first = receive(&mut test, queue, "k");
+        match action {
+            Some(action) => assert_eq!(settle(&mut test, queue, first[1], action), None),
+            None => test.pass(1_000),
+        }
+        let second = receive(&mut test, queue, "k");
+        assert!(second[0].receipt > first[1].receipt, "{action:?}");
+    }
+}

@@ -1,0 +1,155 @@
+//! Settlements: what a receipt can still do after its lease has ended, and leases of no duration.
+
+use queue_core::SettleAction::{Ack, AckLate, SetLease};
+use queue_core::limits::LEASE_MS_MAX;
+use queue_core::{
+    Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, QueueId, Refusal, Reply,
+    SettleAction, Settlement,
+};
+
+use crate::migrations::{self, FAR, start};
+use crate::test_group::{TestGroup, policy};
+
+pub(crate) fn settle(
+    test: &mut TestGroup,
+    queue: QueueId,
+    delivery: LeasedMessage,
+    action: SettleAction,
+) -> Option<Refusal> {
+    let settlements = vec![Settlement { receipt: delivery.receipt, message: delivery.id, action }];
+    match test.run(&Command::Settle { queue, settlements }) {
+        Reply::Settled { results } => results[0],
+        other => panic!("unexpected reply {other:?}"),
+    }
+}
+
+fn received(attributes: Attributes, lease_ms: u64) -> (TestGroup, QueueId, LeasedMessage) {
+    let (mut test, queue) = TestGroup::with_queue(attributes);
+    test.send(queue, &[("a", 0)]);
+    let delivery = test.receive(queue, 1, lease_ms)[0];
+    (test, queue, delivery)
+}
+
+fn expire(test: &mut TestGroup) {
+    test.pass(1_000);
+    test.tick();
+}
+
+#[test]
+fn result_depends_on_what_happened_since_the_receive() {
+    type History = fn(&mut TestGroup, QueueId, LeasedMessage);
+    let [expired, again, missing] =
+        [Refusal::LeaseExpired, Refusal::ReceivedAgain, Refusal::MessageMissing].map(Some);
+    // The results of `Ack`, `AckLate` and `SetLease`.
+    let table: [(&str, History, [Option<Refusal>; 3]); 8] = [
+        ("leased", |test, _, _| test.pass(999), [None; 3]),
+        ("expired, no tick", |test, _, _| test.pass(1_000), [expired, None, expired]),
+        ("expired", |test, _, _| expire(test), [expired, None, expired]),
+        (
+            "released",
+            |test, queue, it| drop(test.release(queue, it.receipt, 5, false)),
+            [expired, None, expired],
+        ),
+        (
+            "received again",
+            |test, queue, _| {
+                expire(test);
+                test.receive(queue, 1, 1_000);
+            },
+            [again; 3],
+        ),
+        (
+            "expired twice",
+            |test, queue, _| {
+                expire(test);
+                test.receive(queue, 1, 1_000);
+                expire(test);
+            },
+            [expired, None, expired],
+        ),
+        ("acked", |test, queue, it| drop(test.ack(queue, &[it.receipt])), [missing; 3]),
+        (
+            "purged",
+            |test, queue, _| {
+                expire(test);
+                test.run(&Command::Purge { queue });
+            },
+            [missing; 3],
+        ),
+    ];
+    for (name, history, results) in table {
+        for (action, expected) in [Ack, AckLate, SetLease(5)].into_iter().zip(results) {
+            let (mut test, queue, delivery) = received(Attributes::default(), 1_000);
+            history(&mut test, queue, delivery);
+            let before = test.machine().clone();
+            assert_eq!(settle(&mut test, queue, delivery, action), expected, "{name}: {action:?}");
+            if expected.is_some() {
+                assert_eq!(test.machine(), &before, "{name}: {action:?}");
+            } else if action != SetLease(5) {
+                assert_eq!((test.remains(), test.status(queue).totals.acked), (0, 1), "{name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn settlement_does_not_touch_another_message() {
+    let (mut test, queue, delivery) = received(Attributes::default(), 1_000);
+    let waiting = test.send(queue, &[("b", 0)])[0];
+    for id in [waiting, MessageId(0)] {
+        let result = settle(&mut test, queue, LeasedMessage { id, ..delivery }, AckLate);
+        assert_eq!((result, test.counts(queue)), (Some(Refusal::MessageMissing), (1, 1, 0)));
+    }
+}
+
+#[test]
+fn lease_ends_at_most_twelve_hours_after_the_receive() {
+    let (mut test, queue, delivery) = received(Attributes::default(), 1_000);
+    test.pass(500);
+    test.run(&Command::Extend { queue, receipts: vec![delivery.receipt], lease_ms: 5_000 });
+    test.pass(2_500);
+    for (lease_ms, expected) in [
+        (LEASE_MS_MAX + 1, Some(Refusal::LeaseOutOfRange)),
+        (LEASE_MS_MAX - 2_999, Some(Refusal::LeaseTooLong)),
+        (LEASE_MS_MAX - 3_000, None),
+        (10, None),
+        (LEASE_MS_MAX - 2_999, Some(Refusal::LeaseTooLong)),
+        (0, None),
+    ] {
+        assert_eq!(settle(&mut test, queue, delivery, SetLease(lease_ms)), expected, "{lease_ms}");
+    }
+    let again = test.receive(queue, 1, 1_000)[0];
+    assert_eq!((again.attempts.received, again.attempts.failed), (2, 0));
+    assert_eq!(settle(&mut test, queue, again, SetLease(LEASE_MS_MAX)), None, "a new receive");
+}
+
+#[test]
+fn lease_of_no_duration_counts_and_leaves_the_message_visible() {
+    let mut test = TestGroup::new();
+    let dead = test.create("dead", Attributes::default());
+    let attributes = policy("dead", DeadLetterCount::Received, 2);
+    let queue = test.create("orders", Attributes { visibility_timeout_s: 0, ..attributes });
+    test.send(queue, &[("a", 0), ("b", 0)]);
+    let reply = test.run(&Command::Receive { queue, count: 9, lease_ms: None });
+    let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+    assert_eq!((deliveries.len(), test.counts(queue)), (2, (2, 0, 0)), "each is returned once");
+    let read = test.machine().delivered(&test.store, queue, &deliveries).expect("rows can be read");
+    assert!(read.iter().all(Option::is_some));
+    assert_eq!(settle(&mut test, queue, deliveries[0], AckLate), None);
+    assert_eq!(test.receive(queue, 9, 0)[0].attempts.received, 2);
+    assert_eq!(test.receive(queue, 9, 0), []);
+    test.tick();
+    assert_eq!(test.take(dead, 9, 1_000), ["b"]);
+}
+
+#[test]
+fn late_ack_finds_its_message_after_a_migration() {
+    let (mut near, _, delivery) = received(Attributes::default(), 1_000);
+    let mut there = TestGroup::of(FAR);
+    expire(&mut near);
+    start(&mut near, FAR);
+    migrations::settle(&mut near, &mut there);
+    let queue = there.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(settle(&mut there, queue, delivery, AckLate), None);
+    assert_eq!(there.counts(queue), (0, 0, 0));
+}

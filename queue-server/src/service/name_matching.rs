@@ -1,0 +1,64 @@
+//! Finds queues and topics for protocols whose names are not case-sensitive.
+
+use queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
+
+use super::QueueService;
+use super::error::{ServiceError, ServiceRefusal, ServiceResult};
+use super::router::DIRECTORY_MAX;
+
+impl QueueService {
+    /// The queue or topic that a name means if the case is ignored: the one with exactly this name,
+    /// else the only one that differs in case alone. If there is none, the name is returned as it
+    /// is. Checks no permission.
+    ///
+    /// An exact name is found in this node's copies, without waiting.
+    ///
+    /// Refuses: `NameAmbiguous`.
+    pub(crate) async fn match_name(&self, kind: NameKind, name: &str) -> ServiceResult<String> {
+        if !is_queue_name(name) {
+            return Ok(name.to_owned());
+        }
+        let directory = self.router().directory()?;
+        let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
+        let known = directory.look(spellings).map_err(ServiceError::not_applied)?;
+        if known == [name] || self.exists_locally(kind, name)? {
+            return Ok(name.to_owned());
+        }
+        let known = directory.read_via_leader(DIRECTORY_MAX, |view| spellings(view.machine)).await;
+        // The directory keeps the names of deleted queues and topics.
+        let mut existing = Vec::new();
+        for spelling in known.map_err(ServiceError::not_applied)? {
+            let found = match kind {
+                NameKind::Queue => self.check_queue_exists(&spelling).await,
+                NameKind::Topic => self.check_topic_exists(&spelling).await,
+            };
+            match found {
+                Ok(()) => existing.push(spelling),
+                Err(error) if error.is(ServiceRefusal::QueueNotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        choose_spelling(name, existing)
+    }
+
+    fn exists_locally(&self, kind: NameKind, name: &str) -> ServiceResult<bool> {
+        let exists = |machine: &QueueMachine| match kind {
+            NameKind::Queue => machine.queue_id(name).is_some(),
+            NameKind::Topic => machine.topic_id(name).is_some(),
+        };
+        let route = self.router().resolve_locally(kind, name)?;
+        Ok(route.is_some_and(|route| route.group.look(exists).unwrap_or(false)))
+    }
+}
+
+/// `name` if it exists, else the only existing name that differs in case alone, else `name`.
+///
+/// Refuses: `NameAmbiguous`.
+pub(crate) fn choose_spelling(name: &str, mut existing: Vec<String>) -> ServiceResult<String> {
+    existing.retain(|other| other.eq_ignore_ascii_case(name));
+    if existing.is_empty() || existing.iter().any(|other| other == name) {
+        return Ok(name.to_owned());
+    }
+    let only = existing.pop().filter(|_| existing.is_empty());
+    Ok(only.ok_or(ServiceRefusal::NameAmbiguous)?)
+}

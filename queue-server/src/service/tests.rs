@@ -1,0 +1,128 @@
+//! Requests that combine several features, on a real node.
+
+use proto::queue::v1::*;
+use queue_core::{NameKind, Refusal};
+
+use super::test_node::TestNode;
+use super::{Caller, ServiceOperation, ServiceRefusal};
+
+impl TestNode {
+    async fn run<O: ServiceOperation>(&self, operation: O) -> O::Reply {
+        let reply = self.service.call(&Caller::keyless("test"), operation).await;
+        reply.unwrap_or_else(|error| panic!("{} fails: {error}", O::NAME))
+    }
+
+    async fn create(&self, queue: &str, attributes: QueueAttributes, parts: u32) {
+        let (queue, attributes) = (queue.to_owned(), Some(attributes));
+        self.run(CreateQueueRequest { request: None, queue, attributes, parts }).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
+    let node = TestNode::start().await;
+    for (name, parts, group) in [("1.fifo", 1, "g"), ("2.fifo", 3, "g"), ("standard", 3, "")] {
+        let attributes = QueueAttributes { group_batches: Some(true), ..Default::default() };
+        node.create(name, attributes, parts).await;
+        let (data_type, value) = ("Binary".to_owned(), vec![0, 255].into());
+        let message = NewMessage {
+            body: "body".into(),
+            group: group.to_owned(),
+            attributes: vec![MessageAttribute { name: "n".to_owned(), data_type, value }],
+            ..NewMessage::default()
+        };
+        let (queue, key) = (|| name.to_owned(), || "key".to_owned());
+        let messages = vec![message.clone(); 2];
+        let send = SendRequest { request: None, queue: queue(), messages, idempotency_key: key() };
+        let (sent, repeat) = (node.run(send.clone()).await, node.run(send).await);
+        assert_eq!((&repeat.ids, &repeat.sequences), (&sent.ids, &sent.sequences), "{name}");
+
+        let receive = ReceiveRequest {
+            queue: queue(),
+            messages_max: 9,
+            idempotency_key: key(),
+            ..Default::default()
+        };
+        let received = node.run(receive.clone()).await.messages;
+        let settlement = |message: &Message| Settlement {
+            receipt: message.receipt,
+            message_id: message.id,
+            action: SettleAction::AckLate.into(),
+            lease_ms: 0,
+        };
+        let settlements: Vec<_> = received.iter().map(settlement).collect();
+        let repeat = node.run(receive).await.messages;
+        assert_eq!(repeat.iter().map(settlement).collect::<Vec<_>>(), settlements, "{name}");
+        assert_eq!(received.iter().map(|it| it.id).collect::<Vec<_>>(), sent.ids, "{name}");
+        assert_eq!(
+            (&received[1].body, &received[1].attributes),
+            (&message.body, &message.attributes)
+        );
+        assert_eq!(received[1].sequence, if group.is_empty() { 0 } else { 2 });
+
+        let settle = SettleRequest { request: None, queue: queue(), settlements };
+        for expected in [0, u32::from(Refusal::MessageMissing.number())] {
+            let results = node.run(settle.clone()).await.results;
+            assert_eq!(results.iter().map(|it| it.refusal).collect::<Vec<_>>(), [expected; 2]);
+        }
+        let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
+        assert_eq!(counters.map(|it| (it.sent, it.received, it.acked)), Some((2, 2, 2)), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
+    let node = TestNode::start().await;
+    let entry = |key: &str| (key.to_owned(), "v".to_owned());
+    let with = |key| QueueAttributes { metadata: [entry(key)].into(), ..Default::default() };
+    node.create("q", with("old"), 2).await;
+    let queue = || "q".to_owned();
+    let set = SetQueueAttributesRequest {
+        request: None,
+        queue: queue(),
+        attributes: Some(with("new")),
+        remove_metadata: vec!["old".to_owned()],
+        expected_metadata: [entry("old")].into(),
+    };
+    node.run(set.clone()).await;
+    let repeat = node.service.call(&Caller::keyless("test"), set).await;
+    assert_eq!(repeat, Err(Refusal::MetadataChanged.into()));
+    let metadata = node.service.queue_attributes("q").await.map(|it| it.metadata);
+    assert_eq!(metadata, Ok(with("new").metadata));
+
+    for id in ["first", "second"] {
+        let id = id.to_owned();
+        node.run(StartRedriveRequest { queue: queue(), id, rate: 4, ..Default::default() }).await;
+        let ended = async {
+            while !node.run(GetRedriveRequest { queue: queue() }).await.ended {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(30), ended).await.expect("it ends");
+    }
+    let last = node.run(GetRedriveRequest { queue: queue() }).await;
+    let jobs = [&last].into_iter().chain(&last.earlier).map(|job| (job.id.as_str(), job.rate));
+    assert_eq!(jobs.collect::<Vec<_>>(), [("second", 4), ("first", 4)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
+    let node = TestNode::start().await;
+    for name in ["orders", "Orders", "Mails", "mails", "other"] {
+        node.create(name, QueueAttributes::default(), 1).await;
+    }
+    node.run(DeleteQueueRequest { request: None, queue: "mails".to_owned() }).await;
+    for (name, expected) in [
+        ("orders", Ok("orders")),
+        ("Orders", Ok("Orders")),
+        ("ORDERS", Err(ServiceRefusal::NameAmbiguous.into())),
+        ("mails", Ok("Mails")),
+        ("MAILS", Ok("Mails")),
+        ("Missing", Ok("Missing")),
+    ] {
+        let found = node.service.match_name(NameKind::Queue, name).await;
+        assert_eq!(found, expected.map(str::to_owned), "{name}");
+    }
+    let listed = node.run(ListQueuesRequest { prefix: "o".to_owned(), ..Default::default() }).await;
+    assert_eq!(listed.queues.iter().map(|it| &it.queue).collect::<Vec<_>>(), ["orders", "other"]);
+}
