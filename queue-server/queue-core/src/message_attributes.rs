@@ -28,7 +28,11 @@ pub struct MessageAttribute {
 
 /// Appends attributes to a body. Returns the body for a command, and its `attribute_bytes`.
 #[must_use]
-pub fn append_attributes(body: Bytes, attributes: Vec<MessageAttribute>) -> (Bytes, u32) {
+pub fn append_attributes(
+    body: Bytes,
+    attributes: impl IntoIterator<Item = MessageAttribute>,
+) -> (Bytes, u32) {
+    let attributes: Vec<MessageAttribute> = attributes.into_iter().collect();
     if attributes.is_empty() {
         return (body, 0);
     }

@@ -239,7 +239,7 @@ fn redrive_ends_when_the_other_group_has_accepted_everything() {
     near.send(dead, &[("a", 0), ("b", 0), ("c", 0)]);
     let to = Some(far("orders"));
     let filter = RedriveFilter::default();
-    let order = RedriveOptions { to, filter, messages_max: None, rate: None, is_dry: false };
+    let order = RedriveOptions { to, filter, ..RedriveOptions::default() };
     assert_eq!(near.topic(TopicCommand::Redrive { queue: dead, options: order }), Reply::Done);
     near.tick();
     settle(&mut near, &mut there);
@@ -460,7 +460,7 @@ fn messages_are_forwarded_to_another_group_and_redriven_back() {
     settle(&mut near, &mut there);
     let to = Some(QueueAddress { group: Some(GROUP), queue: "home".to_owned() });
     let filter = RedriveFilter::default();
-    let order = RedriveOptions { to, filter, messages_max: None, rate: None, is_dry: false };
+    let order = RedriveOptions { to, filter, ..RedriveOptions::default() };
     assert_eq!(there.topic(TopicCommand::Redrive { queue: orders, options: order }), Reply::Done);
     there.tick();
     assert_eq!(there.store.bodies().count(), 0);

@@ -172,7 +172,10 @@ fn rolled_back_message_still_counts_for_deduplication() {
     let ids = send(&mut test, queue, transaction());
     decide(&mut test, queue, &ids, false);
     let again = test.run(&Command::Send { queue, messages: transaction() });
-    assert_eq!(again, Reply::Sent { ids: ids.clone(), first_seq: 0, duplicates: vec![0] });
+    assert_eq!(
+        again,
+        Reply::Sent { ids: ids.clone(), first_seq: 0, duplicates: vec![0], sequences: vec![] }
+    );
     assert_eq!(test.status(queue).counts.half, 0, "a rolled back message does not return");
     let reply = test.run(&Command::Confirm { queue, ids: ids.clone(), is_commit: true });
     assert_eq!(reply, Reply::Settled { results: vec![Some(Refusal::HalfSettled)] });

@@ -603,7 +603,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
 
 /// All records of a migration in their order, including those for the directory.
 fn migration_records(near: &mut TestGroup, there: &mut TestGroup) -> Vec<String> {
-    let mut records = Vec::new();
+    let mut seen = Vec::new();
     loop {
         for test in [&*near, &*there] {
             for status in test.host.outbox_status() {
@@ -611,18 +611,18 @@ fn migration_records(near: &mut TestGroup, there: &mut TestGroup) -> Vec<String>
                     .host
                     .outbox_records(status.target, 1 << 20, &test.store)
                     .expect("rows can be read");
-                records.extend(
+                seen.extend(
                     records
                         .iter()
                         .map(|record| hex(&record.bytes))
-                        .filter(|word| !records.contains(word))
+                        .filter(|word| !seen.contains(word))
                         .collect::<Vec<_>>(),
                 );
             }
         }
         let carried = carry(near, there, 1 << 20, true) | carry(there, near, 1 << 20, true);
         if !carried && !tick_once(near) {
-            return records;
+            return seen;
         }
     }
 }

@@ -229,7 +229,10 @@ impl History {
                 self.command_redrive(|queue| TopicCommand::Redrive { queue, options: order });
             }
             Step::StopRedrive => {
-                self.command_redrive(|queue| TopicCommand::StopRedrive { queue, id: String::new() })
+                self.command_redrive(|queue| TopicCommand::StopRedrive {
+                    queue,
+                    id: String::new(),
+                });
             }
             other => panic!("{other:?} has no arm"),
         }

@@ -19,7 +19,7 @@ pub(super) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) 
         data_type,
         value,
     };
-    append_attributes(body, attributes.into_iter().map(convert).collect())
+    append_attributes(body, attributes.into_iter().map(convert))
 }
 
 /// `None`: it has no action.
