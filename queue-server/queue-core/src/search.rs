@@ -129,28 +129,36 @@ impl QueueMachine {
         after: Option<SearchCursor>,
         limit: usize,
     ) -> Result<SearchPage, StoreFailure> {
-        self.candidates(rows, queue, (state, filter), after, limit)?.search(rows, filter, limit)
+        let mut candidates = SearchCandidates::default();
+        while self.add_candidates(rows, queue, (state, filter), after, limit, &mut candidates)? {}
+        candidates.search(rows, filter, limit)
     }
 
-    /// The first half of [`Self::search`]: reads the rows of messages. Only this half needs the
-    /// state machine.
-    pub fn candidates(
+    /// One step of the first half of [`Self::search`]: reads the rows of the next messages, at most
+    /// as many as a receive does. Only this half needs the state machine, and entries may be applied
+    /// between its steps. Returns whether another step is needed.
+    pub fn add_candidates(
         &self,
         rows: &dyn RowSource,
         queue: QueueId,
         (state, filter): (PeekState, &SearchFilter),
         after: Option<SearchCursor>,
         limit: usize,
-    ) -> Result<SearchCandidates, StoreFailure> {
-        let Some(queue) = self.live(queue) else { return Ok(SearchCandidates::default()) };
+        candidates: &mut SearchCandidates,
+    ) -> Result<bool, StoreFailure> {
+        candidates.is_full = false;
+        let Some(queue) = self.live(queue) else { return Ok(false) };
         let matches_all = *filter == SearchFilter::default();
         let rows_max = if matches_all { limit.clamp(1, LIST_MAX) } else { SEARCH_ROWS_MAX };
-        let mut messages = self.read_after(rows, queue, (state, after), rows_max)?;
+        let step = rows_max.saturating_sub(candidates.messages.len()).min(LIST_MAX);
+        let after = candidates.messages.last().map(|(cursor, _)| *cursor).or(after);
+        let mut messages = self.read_after(rows, queue, (state, after), step)?;
         for (_, view) in &mut messages {
             view.take_if(|view| !filter.matches(view));
         }
-        let is_full = messages.len() >= rows_max;
-        Ok(SearchCandidates { messages, is_full })
+        candidates.is_full = messages.len() >= step;
+        candidates.messages.append(&mut messages);
+        Ok(candidates.is_full && candidates.messages.len() < rows_max)
     }
 
     /// The next messages in `state`, at most `rows_max`.

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use machine::{RequestId, StoreFailure, TimestampMs};
 use proto::queue::v1::*;
 use queue_core::limits::{LANES_MAX, REWIND_POSITIONS_MAX};
-use queue_core::{Command, MessageId, QueueMachine, Refusal, Reply, SearchPage, TopicCommand};
+use queue_core::{
+    Command, MessageId, QueueMachine, Refusal, Reply, SearchCandidates, SearchPage, TopicCommand,
+};
 use replica::{Group, View};
 use tokio::time::{Instant, timeout_at};
 
@@ -59,11 +61,18 @@ impl QueueService {
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
         let (queue, _) = self.queue_in(group, &call.queue, None).await?;
-        let candidates = group.read(|view| {
-            view.machine.candidates(view.rows, queue, (wanted, &filter), after, limit)
-        });
-        // Entries are applied while bodies are read.
-        let (candidates, rows) = (candidates.await?, group.rows());
+        let mut candidates = SearchCandidates::default();
+        let mut step = |view: &View<'_, QueueMachine>| {
+            let selection = (wanted, &filter);
+            view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut candidates)
+        };
+        // Entries are applied between the steps, and while bodies are read.
+        let mut has_more = group.read(&mut step).await??;
+        while has_more {
+            tokio::task::yield_now().await;
+            has_more = group.read_stale(&mut step)??;
+        }
+        let rows = group.rows();
         let read = |found: SearchPage| -> Result<SearchReply, StoreFailure> {
             let mut messages = Vec::with_capacity(found.messages.len());
             for peeked in found.messages {
@@ -74,7 +83,7 @@ impl QueueService {
             let next = found.next.map_or_else(Bytes::new, convert::write_cursor);
             Ok(SearchReply { messages, next })
         };
-        Ok(candidates.and_then(|found| found.search(rows, &filter, limit)).and_then(read)?)
+        Ok(candidates.search(rows, &filter, limit).and_then(read)?)
     }
 
     /// Replies for the partition that knows something about the message.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use machine::{BodyRef, MemoryStore, RowSource, StoreFailure, TimestampMs};
 use queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageId, NewMessage, PeekState, QueueId, Reply,
-    SearchFilter,
+    SearchCandidates, SearchFilter,
 };
 
 use crate::test_group::{GROUP, START, TestGroup, message, policy};
@@ -172,9 +172,37 @@ fn search_reads_bodies_without_the_state_machine() {
     let filter =
         SearchFilter { body_contains: Some(Bytes::from_static(b"tw")), ..SearchFilter::default() };
     let selection = (PeekState::Visible, &filter);
-    let candidates = test.machine().candidates(&RowsOnly(&test.store), queue, selection, None, 9);
-    let found = candidates.expect("no body is read").search(&test.store, &filter, 9);
+    let (rows, mut candidates) = (RowsOnly(&test.store), SearchCandidates::default());
+    let has_more = test.machine().add_candidates(&rows, queue, selection, None, 9, &mut candidates);
+    assert!(!has_more.expect("no body is read"));
+    let found = candidates.search(&test.store, &filter, 9);
     assert_eq!(found.expect("bodies can be read").messages.len(), 1);
+}
+
+#[test]
+fn search_reads_in_steps_and_skips_nothing_if_entries_are_applied_between_them() {
+    let (mut test, queue) = TestGroup::with_queue(Attributes::default());
+    for _ in 0..11 {
+        let mut messages = vec![message("hay", 0); 99];
+        messages.push(message("needle", 0));
+        test.run(&Command::Send { queue, messages });
+    }
+    let body_contains = Some(Bytes::from_static(b"needle"));
+    let filter = SearchFilter { body_contains, ..SearchFilter::default() };
+    let (selection, mut candidates) = ((PeekState::Visible, &filter), SearchCandidates::default());
+    let mut steps = 1;
+    while test
+        .machine()
+        .add_candidates(&test.store, queue, selection, None, 20, &mut candidates)
+        .expect("rows can be read")
+    {
+        steps += 1;
+        test.run(&Command::Receive { queue, count: 10, lease_ms: None });
+    }
+    assert_eq!(steps, 8, "1,000 rows, at most 128 in a step");
+    let first = candidates.search(&test.store, &filter, 20).expect("bodies can be read");
+    let rest = test.machine().search(&test.store, queue, selection, first.next, 20);
+    assert_eq!((first.messages.len(), rest.expect("rows can be read").messages.len()), (10, 1));
 }
 
 /// Pages through a queue by 100 messages, and calls `between` after each page. Returns the ids.
