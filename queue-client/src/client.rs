@@ -122,7 +122,7 @@ impl Client {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
             let parts = self.parts(queue).await?;
             if parts > 1 {
-                return self.send_spread((queue, parts), messages).await;
+                return self.send_partitioned((queue, parts), messages).await;
             }
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             self.run(call, CallTarget::Queue(queue)).await
@@ -136,7 +136,7 @@ impl Client {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(WAIT_MS_MAX)));
         match self.parts(queue).await? {
             1 => self.receive_from(queue, receive).await,
-            parts => self.receive_spread((queue, parts), receive).await,
+            parts => self.receive_partitioned((queue, parts), receive).await,
         }
     }
 
@@ -201,9 +201,9 @@ impl Client {
         &self,
         queue: &str,
         receipts: &[u64],
-        how: Release,
+        options: Release,
     ) -> Result<Vec<ReceiptResult>, Error> {
-        let (delay_ms, failed) = (millis(how.delay), how.failed);
+        let (delay_ms, failed) = (millis(options.delay), options.failed);
         let make =
             |queue, receipts| ReleaseRequest { request: None, queue, receipts, delay_ms, failed };
         self.settle(queue, receipts, make, |reply| reply.results).await
@@ -230,7 +230,8 @@ impl Client {
     /// The number of partitions. Errors: the queue cannot be located; a repeated call handles that
     /// itself.
     pub(crate) async fn parts(&self, queue: &str) -> Result<u32, Error> {
-        let parts = ClientState::parts_of(&self.state, queue, Instant::now() + self.timeout).await;
+        let parts =
+            ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;
         if self.repeats.is_some() { Ok(parts.unwrap_or(1)) } else { parts }
     }
 
@@ -257,11 +258,11 @@ impl Client {
     pub(crate) async fn run<V: RetryableRequest>(
         &self,
         call: V,
-        home: CallTarget<'_>,
+        target: CallTarget<'_>,
     ) -> Result<V::Reply, Error> {
         let mut options = CallOptions::until(Instant::now() + self.timeout);
         options.repeats = self.repeats;
-        RetryLoop::new(&self.state, call, home, options).run().await
+        RetryLoop::new(&self.state, call, target, options).run().await
     }
 }
 

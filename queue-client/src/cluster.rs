@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Only one call at a time searches for the leader of a group. When a leader dies, all its callers
-//! need the next one, and asking all nodes at once would delay the election.
+//! need the next one, and calling all nodes at once would delay the election.
 //!
 //! A known leader is a guess that the next reply confirms or corrects.
 
@@ -20,21 +20,21 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::config::ClientConfig;
 use crate::error::Error;
-use crate::limits::{NODES_MAX, SEARCH_EVERY, SUSPECT_FOR};
+use crate::limits::{LEADER_SEARCH_INTERVAL, NODES_MAX, SUSPECT_DURATION};
 use crate::node::Node;
 
 /// Nodes and leaders.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     config: ClientConfig,
-    known: Mutex<Known>,
+    known: Mutex<Topology>,
     /// Notified when a leader is found.
     found: Notify,
 }
 
 #[derive(Debug)]
-struct Known {
-    /// The configured nodes, then those that other nodes have named.
+struct Topology {
+    /// The configured nodes, then those learned from redirects.
     nodes: Vec<Arc<Node>>,
     configured: usize,
     leaders: BTreeMap<u32, Arc<Node>>,
@@ -49,13 +49,15 @@ struct Known {
 impl Cluster {
     /// The configured nodes. Errors: `NotApplied`, an address is invalid, or none is given.
     pub(crate) fn new(config: &ClientConfig) -> Result<Self, Error> {
-        let dial = |address: &String| Node::new(address, config).map(Arc::new);
-        let nodes = config.nodes.iter().take(NODES_MAX).map(dial).collect::<Result<Vec<_>, _>>()?;
+        let connect = |address: &String| Node::new(address, config).map(Arc::new);
+        let nodes =
+            config.nodes.iter().take(NODES_MAX).map(connect).collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err(Error::NotApplied { reason: "no node is configured".to_owned() });
         }
         let (leaders, suspects, searches) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let known = Known { configured: nodes.len(), nodes, leaders, suspects, searches, turn: 0 };
+        let known =
+            Topology { configured: nodes.len(), nodes, leaders, suspects, searches, turn: 0 };
         Ok(Self { config: config.clone(), known: Mutex::new(known), found: Notify::new() })
     }
 
@@ -68,17 +70,17 @@ impl Cluster {
     /// next node that has not failed.
     pub(crate) async fn pick(&self, group: Option<u32>) -> Arc<Node> {
         let Some(group) = group else { return self.known.lock().next() };
-        let line = {
+        let search = {
             let mut known = self.known.lock();
             if let Some(leader) = known.leader(group) {
                 return leader;
             }
-            known.line(group)
+            known.search_lock(group)
         };
         let turn = async {
-            let mut next = line.lock().await;
+            let mut next = search.lock().await;
             sleep_until(*next).await;
-            *next = Instant::now() + SEARCH_EVERY;
+            *next = Instant::now() + LEADER_SEARCH_INTERVAL;
         };
         tokio::select! {
             () = turn => {}
@@ -118,8 +120,8 @@ impl Cluster {
         }
     }
 
-    /// `node` did not answer for `group` and named `leader`. Returns false if that node has failed
-    /// recently.
+    /// `node` did not answer for `group` and redirected to `leader`. Returns false if that node has
+    /// failed recently.
     pub(crate) fn failed(&self, group: u32, node: &Arc<Node>, leader: Option<&str>) -> bool {
         let mut known = self.known.lock();
         let is_suspected = leader.is_some_and(|leader| known.is_suspected(leader));
@@ -138,11 +140,14 @@ impl Cluster {
 
     /// `node` did not respond: it is skipped for a while, even if others name it as the leader.
     pub(crate) fn suspect(&self, node: &Node) {
-        self.known.lock().suspects.insert(node.address().to_owned(), Instant::now() + SUSPECT_FOR);
+        self.known
+            .lock()
+            .suspects
+            .insert(node.address().to_owned(), Instant::now() + SUSPECT_DURATION);
     }
 }
 
-impl Known {
+impl Topology {
     fn leader(&self, group: u32) -> Option<Arc<Node>> {
         self.leaders
             .get(&group)
@@ -157,21 +162,21 @@ impl Known {
     /// The next node in turn; a failed one only if all have failed.
     fn next(&mut self) -> Arc<Node> {
         let count = self.nodes.len();
-        let ahead =
+        let is_available =
             |step: &usize| !self.is_suspected(self.nodes[(self.turn + step) % count].address());
-        let place = (self.turn + (0..count).find(ahead).unwrap_or(0)) % count;
-        self.turn = place + 1;
-        Arc::clone(&self.nodes[place])
+        let index = (self.turn + (0..count).find(is_available).unwrap_or(0)) % count;
+        self.turn = index + 1;
+        Arc::clone(&self.nodes[index])
     }
 
     /// The lock for searching the leader of `group`.
-    fn line(&mut self, group: u32) -> Arc<tokio::sync::Mutex<Instant>> {
+    fn search_lock(&mut self, group: u32) -> Arc<tokio::sync::Mutex<Instant>> {
         let new = || Arc::new(tokio::sync::Mutex::new(Instant::now()));
         Arc::clone(self.searches.entry(group).or_insert_with(new))
     }
 
-    /// The node at `address`. If there are too many, a new one replaces the node that was named
-    /// first: clusters replace nodes while clients run. `None`: the address is invalid, or all
+    /// The node at `address`. If there are too many, a new one replaces the oldest one that is not
+    /// configured: clusters replace nodes while clients run. `None`: the address is invalid, or all
     /// nodes are configured ones.
     fn find(&mut self, address: &str, config: &ClientConfig) -> Option<Arc<Node>> {
         if let Some(node) = self.nodes.iter().find(|node| node.address() == address) {

@@ -116,33 +116,33 @@ impl Consumer {
         E: Display + Send + 'static,
     {
         let handler = Arc::new(handler);
-        let places = Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS)));
+        let slots = Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS)));
         let mut work = JoinSet::new();
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
         let end = loop {
-            let Some(mut free) = self.free_places(&places, stop.clone()).await else {
+            let Some(mut free) = self.free_slots(&slots, stop.clone()).await else {
                 break Ok(());
             };
-            let asked = Instant::now();
+            let requested = Instant::now();
             match self.poll(free.len(), stop.clone()).await {
-                Ok(messages) if has_ended(&stop) => {
-                    self.give_back(&messages).await;
+                Ok(messages) if is_stopped(&stop) => {
+                    self.release_unprocessed(&messages).await;
                     break Ok(());
                 }
                 Ok(messages) => {
                     backoff.reset();
-                    for (message, place) in messages.into_iter().zip(free.drain(..)) {
+                    for (message, slot) in messages.into_iter().zip(free.drain(..)) {
                         let (consumer, handler) = (self.clone(), Arc::clone(&handler));
                         work.spawn(async move {
-                            consumer.work_on((message, asked), handler).await;
-                            drop(place);
+                            consumer.process((message, requested), handler).await;
+                            drop(slot);
                         });
                     }
                 }
-                Err(error) if is_for_good(&error) => break Err(error),
+                Err(error) if is_permanent(&error) => break Err(error),
                 Err(error) => {
                     let pause = backoff.pause(rand::random());
-                    tracing::warn!(queue = %self.queue, %error, ?pause, "no messages could be received");
+                    tracing::warn!(queue = %self.queue, %error, ?pause, "receive failed");
                     sleep_or_stop(pause, stop.clone()).await;
                 }
             }
@@ -153,21 +153,21 @@ impl Consumer {
     }
 
     /// At least one free slot, and as many more as there are; `None` once stopped.
-    async fn free_places(
+    async fn free_slots(
         &self,
-        places: &Arc<Semaphore>,
+        slots: &Arc<Semaphore>,
         mut stop: watch::Receiver<bool>,
     ) -> Option<Vec<OwnedSemaphorePermit>> {
         let first = tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return None,
-            place = Arc::clone(places).acquire_owned() => place.ok()?,
+            slot = Arc::clone(slots).acquire_owned() => slot.ok()?,
         };
         let mut free = vec![first];
         while free.len() < RECEIVE_MESSAGES_MAX
-            && let Ok(place) = Arc::clone(places).try_acquire_owned()
+            && let Ok(slot) = Arc::clone(slots).try_acquire_owned()
         {
-            free.push(place);
+            free.push(slot);
         }
         Some(free)
     }
@@ -184,18 +184,18 @@ impl Consumer {
     }
 
     /// Releases messages that arrived while stopping, without counting a failure.
-    async fn give_back(&self, messages: &[Message]) {
+    async fn release_unprocessed(&self, messages: &[Message]) {
         let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
         if receipts.is_empty() {
             return;
         }
         if let Err(error) = self.client.release(&self.queue, &receipts, Release::default()).await {
-            tracing::warn!(queue = %self.queue, %error, "messages come back when their leases end");
+            tracing::warn!(queue = %self.queue, %error, "release failed; the messages are redelivered when their leases expire");
         }
     }
 
     /// `requested`: when the receive call was made. The lease may have started at any time since.
-    async fn work_on<H, W, E>(&self, (message, asked): (Message, Instant), handler: Arc<H>)
+    async fn process<H, W, E>(&self, (message, requested): (Message, Instant), handler: Arc<H>)
     where
         H: Fn(Delivery) -> W + Send + Sync + 'static,
         W: Future<Output = Result<(), E>> + Send + 'static,
@@ -208,24 +208,24 @@ impl Consumer {
         // In a task of its own, so that a panic ends only the work on this message.
         let handled = async move { handler(Delivery { message, lease: Lease(lease) }).await };
         work.spawn(handled.instrument(span.clone()));
-        let mut is_over = false;
+        let mut is_lease_refused = false;
         let result = tokio::select! {
             result = work.join_next() => result,
-            end = self.keep_alive(receipt, asked) => {
-                is_over = end == End::Told;
+            end = self.keep_alive(receipt, requested) => {
+                is_lease_refused = end == LeaseLoss::Refused;
                 lost.send_replace(true);
                 work.join_next().await
             }
         };
-        if is_over {
-            tracing::warn!(queue = %self.queue, id, receipt, "the lease was lost before the work was done");
+        if is_lease_refused {
+            tracing::warn!(queue = %self.queue, id, receipt, "the lease was lost while the message was processed");
             return;
         }
         let failure = match result {
             Some(Ok(Ok(()))) => None,
             Some(Ok(Err(error))) => Some(error.to_string()),
             Some(Err(error)) => Some(error.to_string()),
-            None => Some("the work vanished".to_owned()),
+            None => Some("the handler was cancelled".to_owned()),
         };
         if failure.is_some() {
             traces::set_failed(&span);
@@ -233,18 +233,18 @@ impl Consumer {
         let answer = match &failure {
             None => self.client.ack(&self.queue, &[receipt]).instrument(span).await,
             Some(reason) => {
-                tracing::warn!(queue = %self.queue, id, receipt, reason, "the work on a message failed");
-                let how = Release { delay: self.retry_pause(times_failed), failed: true };
-                self.client.release(&self.queue, &[receipt], how).instrument(span).await
+                tracing::warn!(queue = %self.queue, id, receipt, reason, "the message handler failed");
+                let options = Release { delay: self.retry_pause(times_failed), failed: true };
+                self.client.release(&self.queue, &[receipt], options).instrument(span).await
             }
         };
         match answer.as_deref().map(refusal) {
             Ok(None) => {}
             Ok(Some(text)) => {
-                tracing::warn!(queue = %self.queue, id, receipt, text, "the lease was over already");
+                tracing::warn!(queue = %self.queue, id, receipt, text, "the lease had already expired");
             }
             Err(error) => {
-                tracing::warn!(queue = %self.queue, id, receipt, %error, "the message may come back");
+                tracing::warn!(queue = %self.queue, id, receipt, %error, "acknowledgement failed; the message may be redelivered");
             }
         }
     }
@@ -271,15 +271,15 @@ impl Consumer {
     ///
     /// The time counts from the receive request: its reply may be a repeated one, or may have
     /// waited while this process was suspended.
-    async fn keep_alive(&self, receipt: u64, asked: Instant) -> End {
+    async fn keep_alive(&self, receipt: u64, requested: Instant) -> LeaseLoss {
         let lease = self.config.lease;
-        let (mut due, mut over) = (asked + lease / 2, Instant::now() + lease);
+        let (mut due, mut over) = (requested + lease / 2, Instant::now() + lease);
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
         loop {
             sleep_until(due).await;
             let now = Instant::now();
             if now >= over {
-                return End::Presumed;
+                return LeaseLoss::TimedOut;
             }
             let client = self.client.with_timeout(over - now);
             match client.extend(&self.queue, &[receipt], lease).await.as_deref().map(refusal) {
@@ -287,8 +287,8 @@ impl Consumer {
                     (due, over) = (now + lease / 2, now + lease);
                     backoff.reset();
                 }
-                Ok(Some(_)) => return End::Told,
-                Err(error) if error.is_no_to_the_call() => return End::Told,
+                Ok(Some(_)) => return LeaseLoss::Refused,
+                Err(error) if error.is_call_refused() => return LeaseLoss::Refused,
                 Err(error) => {
                     tracing::warn!(queue = %self.queue, receipt, %error, "a lease could not be extended");
                     due = over.min(Instant::now() + backoff.pause(rand::random()));
@@ -300,12 +300,12 @@ impl Consumer {
 
 /// How a lease was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum LeaseLoss {
     /// The queue refused to extend it.
-    Told,
+    Refused,
     /// The queue did not answer until the lease expired. The outcome is still reported, in case the
     /// lease holds.
-    Presumed,
+    TimedOut,
 }
 
 /// The refusal for the only receipt of a call.
@@ -314,11 +314,11 @@ fn refusal(results: &[ReceiptResult]) -> Option<&str> {
 }
 
 /// Whether further receive calls would fail in the same way.
-fn is_for_good(error: &Error) -> bool {
-    error.is_no_to_the_call() && !matches!(error, Error::Refused { number: TOO_MANY_LEASED, .. })
+fn is_permanent(error: &Error) -> bool {
+    error.is_call_refused() && !matches!(error, Error::Refused { number: TOO_MANY_LEASED, .. })
 }
 
-fn has_ended(stop: &watch::Receiver<bool>) -> bool {
+fn is_stopped(stop: &watch::Receiver<bool>) -> bool {
     *stop.borrow() || stop.has_changed().is_err()
 }
 

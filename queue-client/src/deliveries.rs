@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::node::{Node, until_answer};
+use crate::node::{Node, reply_before};
 use crate::requests::RetryableRequest;
 use crate::retry_loop::CallTarget;
 use crate::session::SessionKind;
@@ -42,7 +42,7 @@ struct Credits {
     /// Credits that the server has left.
     open: u32,
     /// Granted, but not sent yet.
-    kept: u32,
+    withheld: u32,
 }
 
 impl Credits {
@@ -54,15 +54,15 @@ impl Credits {
 
     /// Adds credits. Returns the credits to send now.
     fn grant(&mut self, credits: u32) -> u32 {
-        self.kept = self.kept.saturating_add(credits);
+        self.withheld = self.withheld.saturating_add(credits);
         self.due()
     }
 
     fn due(&mut self) -> u32 {
-        if self.kept < self.open {
+        if self.withheld < self.open {
             return 0;
         }
-        let due = std::mem::take(&mut self.kept);
+        let due = std::mem::take(&mut self.withheld);
         self.open = self.open.saturating_add(due);
         due
     }
@@ -70,7 +70,7 @@ impl Credits {
     /// The credits could not be sent.
     fn take_back(&mut self, credits: u32) {
         self.open = self.open.saturating_sub(credits);
-        self.kept = self.kept.saturating_add(credits);
+        self.withheld = self.withheld.saturating_add(credits);
     }
 }
 
@@ -107,10 +107,10 @@ impl Deliveries {
     pub async fn grant(&self, credits: u32) -> Result<(), Error> {
         let ended = |_| Error::NotApplied { reason: "the stream has ended".to_owned() };
         // Reserved first, so that a caller that gives up here loses no credits.
-        let place = self.grants.reserve().await.map_err(ended)?;
+        let permit = self.grants.reserve().await.map_err(ended)?;
         let due = self.credits.lock().grant(credits);
         if due > 0 {
-            place.send(more(due));
+            permit.send(more(due));
         }
         Ok(())
     }
@@ -149,7 +149,7 @@ impl RetryableRequest for Open {
     type Reply = Deliveries;
     const SESSION: Option<SessionKind> = None;
 
-    fn identify(&mut self, _: RequestId) {}
+    fn set_request_id(&mut self, _: RequestId) {}
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<Deliveries, Status> {
         let (grants, requests) = mpsc::channel(GRANTS_WAITING_MAX);
@@ -157,8 +157,8 @@ impl RetryableRequest for Open {
         grants.try_send(self.0.clone()).map_err(gone)?;
         // Without a deadline: the stream lasts as long as it is read.
         let mut queues = node.queues();
-        let replies = until_answer(queues.consume(ReceiverStream::new(requests)), until).await?;
-        let credits = Mutex::new(Credits { open: self.0.credits, kept: 0 });
+        let replies = reply_before(queues.consume(ReceiverStream::new(requests)), until).await?;
+        let credits = Mutex::new(Credits { open: self.0.credits, withheld: 0 });
         Ok(Deliveries { grants, replies, credits })
     }
 }
@@ -171,7 +171,7 @@ mod tests {
     /// credits were sent.
     fn grants_sent(window: u32, messages: u32, granted: u32) -> u32 {
         let (mut credits, mut server, mut grants_sent) =
-            (Credits { open: window, kept: 0 }, window, 0);
+            (Credits { open: window, withheld: 0 }, window, 0);
         for number in 0..messages {
             assert!(
                 server > 0,

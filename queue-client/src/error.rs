@@ -1,4 +1,4 @@
-//! The error type of the client. Each variant says whether the call may have been applied.
+//! The error type of the client. Each variant shows whether the call may have been applied.
 
 use proto::outcome::{NAME_UNKNOWN, PERMISSION_DENIED, SESSION_REFUSALS};
 use proto::queue::v1::RequestId;
@@ -6,7 +6,8 @@ use proto::queue::v1::RequestId;
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The cluster rejected the call for good. Nothing changed, and a repeat would be rejected too.
+    /// The cluster rejected the call permanently. Nothing changed, and a repeat would be rejected
+    /// too.
     #[error("refused ({number}): {text}")]
     Refused {
         /// The refusal's number; proto/README.md lists the ranges.
@@ -40,7 +41,7 @@ impl Error {
     /// Other refusals concern the caller, for example an unknown key pair or a lack of free
     /// sessions. They can end without a change to the queue.
     #[must_use]
-    pub const fn is_no_to_the_call(&self) -> bool {
+    pub const fn is_call_refused(&self) -> bool {
         let Self::Refused { number, .. } = self else { return false };
         *number < SESSION_REFUSALS || matches!(*number, NAME_UNKNOWN | PERMISSION_DENIED)
     }

@@ -32,7 +32,7 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Half messages whose confirmation is overdue, each once in an interval; none if the wait
+    /// Half messages with an overdue confirmation, each once in an interval; none if the wait
     /// ended.
     pub async fn query_half(
         &self,
@@ -73,7 +73,7 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.messages)
     }
 
-    /// Names of the queues whose dead letters go to `queue`.
+    /// Names of the queues that send their dead letters to `queue`.
     pub async fn dead_letter_sources(&self, queue: &str) -> Result<Vec<String>, Error> {
         let mut page = ListDeadLetterSourcesRequest {
             queue: queue.to_owned(),

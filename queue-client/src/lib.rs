@@ -6,7 +6,7 @@
 //!  your code ──────────┘                        └─ Node      one connection, one multiplexed stream
 //! ```
 //!
-//! Every [`Error`] says whether the call may have been applied. A request that may have been
+//! Every [`Error`] shows whether the call may have been applied. A request that may have been
 //! applied is only repeated under the same id.
 
 mod backoff;

@@ -41,16 +41,16 @@ pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 pub const BACKOFF_CAP: Duration = Duration::from_secs(2);
 
 /// Age at which a queue's number of partitions is refreshed, so that consumers find new ones.
-pub const PARTS_KNOWN_FOR: Duration = Duration::from_secs(3);
+pub const PARTITION_COUNT_TTL: Duration = Duration::from_secs(3);
 /// A partition that does not answer a receive within this time is skipped.
-pub const PART_PATIENCE: Duration = Duration::from_secs(2);
-/// Longest pause of a consumer whose messages were received by others.
-pub const PART_PAUSE_CAP: Duration = Duration::from_millis(200);
+pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest pause of a consumer after other consumers received the messages first.
+pub const PARTITION_BACKOFF_CAP: Duration = Duration::from_millis(200);
 
 /// Time for which a failed node is skipped: followers may still name it as the leader.
-pub const SUSPECT_FOR: Duration = Duration::from_millis(300);
+pub const SUSPECT_DURATION: Duration = Duration::from_millis(300);
 /// Interval of tries while the leader of a group is unknown.
-pub const SEARCH_EVERY: Duration = Duration::from_millis(4);
+pub const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(4);
 
 /// HTTP/2 window of one call; large enough that message bodies rarely wait for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -61,6 +61,6 @@ const _: () = assert!(STREAM_BACKLOG <= wire::SESSION_WINDOW);
 const _: () = assert!(wire::BODY_BYTES_PER_CALL_MAX < CALL_BYTES_MAX);
 const _: () = assert!(SEND_BYTES_SOFT <= wire::BODY_BYTES_PER_CALL_MAX);
 const _: () = assert!(wire::BODY_BYTES_PER_CALL_MAX <= PRODUCER_BYTES_MAX as usize);
-const _: () = assert!(SEARCH_EVERY.as_millis() < BACKOFF_FIRST.as_millis());
+const _: () = assert!(LEADER_SEARCH_INTERVAL.as_millis() < BACKOFF_FIRST.as_millis());
 const _: () = assert!(SEND_MESSAGES_MAX <= PRODUCER_MESSAGES_MAX);
 const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);

@@ -25,7 +25,7 @@ use crate::limits::{CALL_BYTES_MAX, STREAM_BACKLOG};
 #[derive(Debug)]
 pub(crate) struct MultiplexedStream {
     calls: mpsc::Sender<ExchangeRequest>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<PendingCalls>,
 }
 
 impl MultiplexedStream {
@@ -33,7 +33,7 @@ impl MultiplexedStream {
     pub(crate) async fn open(mut client: QueueClient<Authorized>) -> Result<Self, Status> {
         let (calls, backlog) = mpsc::channel(STREAM_BACKLOG);
         let replies = client.exchange(ReceiverStream::new(backlog)).await?.into_inner();
-        let waiting = Arc::new(Waiting::default());
+        let waiting = Arc::new(PendingCalls::default());
         tokio::spawn(read(replies, Arc::clone(&waiting)));
         Ok(Self { calls, waiting })
     }
@@ -79,16 +79,16 @@ impl MultiplexedStream {
 
 /// Calls that wait for a reply.
 #[derive(Debug, Default)]
-struct Waiting(Mutex<Calls>);
+struct PendingCalls(Mutex<CallTable>);
 
 #[derive(Debug, Default)]
-struct Calls {
+struct CallTable {
     last: u64,
     open: HashMap<u64, oneshot::Sender<Result<Reply, Status>>>,
     is_broken: bool,
 }
 
-impl Waiting {
+impl PendingCalls {
     /// Registers a call; `None` once the stream has ended.
     fn register(&self) -> Option<(u64, oneshot::Receiver<Result<Reply, Status>>)> {
         let mut calls = self.0.lock();
@@ -124,7 +124,7 @@ impl Waiting {
 
 /// Unregisters a call when its caller is gone.
 struct Registration<'a> {
-    waiting: &'a Waiting,
+    waiting: &'a PendingCalls,
     correlation: u64,
 }
 
@@ -135,7 +135,7 @@ impl Drop for Registration<'_> {
 }
 
 /// Delivers replies until the stream ends.
-async fn read(mut replies: Streaming<ExchangeReply>, waiting: Arc<Waiting>) {
+async fn read(mut replies: Streaming<ExchangeReply>, waiting: Arc<PendingCalls>) {
     loop {
         match replies.message().await {
             Ok(Some(reply)) => waiting.answer(reply),

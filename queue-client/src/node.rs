@@ -43,13 +43,13 @@ impl Node {
         let (scheme, host) = address.split_once("://").unwrap_or(("", address));
         if scheme == "https" && config.tls.is_none() {
             return Err(Error::NotApplied {
-                reason: format!("{address} asks for TLS, and no authority is configured"),
+                reason: format!("{address} requires TLS; set ClientConfig::tls"),
             });
         }
         // The connector decides about TLS, not the scheme.
         let endpoint = Endpoint::from_shared(format!("http://{host}"))
             .map_err(|error| Error::NotApplied {
-                reason: format!("{address} is no address: {error}"),
+                reason: format!("{address} is not a valid address: {error}"),
             })?
             .connect_timeout(config.connect_timeout)
             .tcp_nodelay(true)
@@ -59,10 +59,10 @@ impl Node {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX);
-        let way = Connector::new(config.tls.clone());
+        let connector = Connector::new(config.tls.clone());
         let credentials =
-            CallCredentials::new(config.credentials.as_ref(), address, !way.is_plain());
-        let channel = InterceptedService::new(way.channel(&endpoint), credentials);
+            CallCredentials::new(config.credentials.as_ref(), address, !connector.is_plain());
+        let channel = InterceptedService::new(connector.channel(&endpoint), credentials);
         let queues = QueueClient::new(channel.clone())
             .max_decoding_message_size(WIRE_BYTES_MAX)
             .max_encoding_message_size(WIRE_BYTES_MAX);
@@ -113,9 +113,9 @@ impl Node {
 
     /// Makes a call on the stream, which is opened if necessary.
     pub(crate) async fn exchange(&self, call: Call, until: Instant) -> Result<Reply, Status> {
-        let stream = timeout_at(until, self.stream())
-            .await
-            .unwrap_or_else(|_| Err(outcome::not_applied("no stream in time", Hint::default())))?;
+        let stream = timeout_at(until, self.stream()).await.unwrap_or_else(|_| {
+            Err(outcome::not_applied("timed out while opening the stream", Hint::default()))
+        })?;
         stream.call(call, until).await
     }
 
@@ -124,7 +124,7 @@ impl Node {
         if let Some(stream) = slot.as_ref().filter(|stream| !stream.is_broken()) {
             return Ok(Arc::clone(stream));
         }
-        // Whatever the error, no call was sent yet.
+        // No call was sent yet, so no outcome is unknown.
         let stream =
             MultiplexedStream::open(self.queues()).await.map_err(
                 |status| match outcome::outcome_of(&status) {
@@ -139,17 +139,17 @@ impl Node {
 }
 
 /// A request with a deadline, which the server observes too.
-pub(crate) fn until_request<T>(message: T, until: Instant) -> Request<T> {
+pub(crate) fn with_deadline<T>(message: T, until: Instant) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(until.saturating_duration_since(Instant::now()));
     request
 }
 
 /// The reply to a separate call, or its failure with an outcome.
-pub(crate) async fn until_answer<T>(
+pub(crate) async fn reply_before<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
     until: Instant,
 ) -> Result<T, Status> {
-    let late = |_| Err(outcome::unknown("no answer in time", Hint::default()));
-    timeout_at(until, call).await.unwrap_or_else(late).map(Response::into_inner)
+    let timed_out = |_| Err(outcome::unknown("no answer in time", Hint::default()));
+    timeout_at(until, call).await.unwrap_or_else(timed_out).map(Response::into_inner)
 }

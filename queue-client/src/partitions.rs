@@ -4,16 +4,14 @@
 //! |---|---|
 //! | send | by message group or deduplication id; otherwise in turn |
 //! | ack, extend, release | the one that issued the receipt |
-//! | receive | in turn; if it is empty, any node is asked which partition has messages |
+//! | receive | in turn; if it is empty, any node reports a partition with messages |
 //!
-//! The client knows all leaders, so a partitioned queue needs no additional hop.
+//! The client calls the leaders directly, so a partitioned queue needs no additional hop.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::partitions::{
-    messages_by_partition, partition_address, receipts_by_partition as by_part,
-};
+use proto::partitions::{messages_by_partition, partition_address, receipts_by_partition};
 use proto::queue::v1::{
     FindReadyReply, FindReadyRequest, Message, NewMessage, ReceiptResult, RequestId, SendReply,
     SendRequest, SpreadQueueReply, SpreadQueueRequest,
@@ -24,8 +22,8 @@ use tonic::Status;
 use crate::backoff::Backoff;
 use crate::client::{Client, Receive, Release, receive_request};
 use crate::error::Error;
-use crate::limits::{BACKOFF_FIRST, PART_PATIENCE, PART_PAUSE_CAP};
-use crate::node::{Node, until_answer, until_request};
+use crate::limits::{BACKOFF_FIRST, PARTITION_BACKOFF_CAP, PARTITION_TIMEOUT};
+use crate::node::{Node, reply_before, with_deadline};
 use crate::queues::DIRECTORY;
 use crate::requests::RetryableRequest;
 use crate::retry_loop::{CallTarget, RetryLoop, is_cancelled};
@@ -44,49 +42,51 @@ impl Client {
     /// Sends to a partitioned queue, with one call for each partition concerned.
     ///
     /// Errors: as for [`Client::send`]; `Unknown` also if only some of the calls succeeded.
-    pub(crate) async fn send_spread(
+    pub(crate) async fn send_partitioned(
         &self,
         (queue, parts): (&str, u32),
         messages: Vec<NewMessage>,
     ) -> Result<SendReply, Error> {
-        let bound = messages_by_partition(&messages, parts, self.state().turn());
-        let is_free = messages
+        let by_partition = messages_by_partition(&messages, parts, self.state().turn());
+        let is_unkeyed = messages
             .iter()
             .all(|message| proto::partitions::partition_of_message(message, parts).is_none());
-        if let Some(request) = self.repeats().filter(|_| is_free || bound.len() > 1) {
-            if bound.len() > 1 {
-                let reason = "these were several Sends, each under an id of its own".to_owned();
+        if let Some(request) = self.repeats().filter(|_| is_unkeyed || by_partition.len() > 1) {
+            if by_partition.len() > 1 {
+                let reason =
+                    "the messages were sent in several calls, each with its own request id"
+                        .to_owned();
                 return Err(Error::Unknown { request, reason });
             }
-            // Only the group of the request id knows which partition it chose.
+            // Only the group of the request id has stored which partition it chose.
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             return self.run(call, CallTarget::Queue(queue)).await;
         }
         let count = messages.len();
-        let sends = bound.into_iter().map(|(part, places)| {
+        let sends = by_partition.into_iter().map(|(part, indexes)| {
             let messages =
-                places.iter().filter_map(|place| messages.get(*place).cloned()).collect();
+                indexes.iter().filter_map(|index| messages.get(*index).cloned()).collect();
             async move {
                 let address = partition_address(queue, part);
                 let call =
                     SendRequest { queue: address.clone(), messages, ..SendRequest::default() };
                 let sent = self.run(call, CallTarget::Queue(&address)).await?;
-                Ok((places, sent))
+                Ok((indexes, sent))
             }
         });
-        let mut whole = SendReply { ids: vec![0; count], ..SendReply::default() };
-        for (places, sent) in together(join_all(sends).await)? {
-            let duplicates = sent.duplicates.iter().filter_map(|at| places.get(*at as usize));
-            whole.duplicates.extend(duplicates.filter_map(|place| u32::try_from(*place).ok()));
-            for (place, id) in places.iter().zip(sent.ids) {
-                if let Some(slot) = whole.ids.get_mut(*place) {
+        let mut combined = SendReply { ids: vec![0; count], ..SendReply::default() };
+        for (indexes, sent) in combine(join_all(sends).await)? {
+            let duplicates = sent.duplicates.iter().filter_map(|at| indexes.get(*at as usize));
+            combined.duplicates.extend(duplicates.filter_map(|index| u32::try_from(*index).ok()));
+            for (index, id) in indexes.iter().zip(sent.ids) {
+                if let Some(slot) = combined.ids.get_mut(*index) {
                     *slot = id;
                 }
             }
-            whole.durability = whole.durability.or(sent.durability);
+            combined.durability = combined.durability.or(sent.durability);
         }
-        whole.duplicates.sort_unstable();
-        Ok(whole)
+        combined.duplicates.sort_unstable();
+        Ok(combined)
     }
 
     /// Settles receipts, each in its partition. `make` builds the call for some of them.
@@ -104,49 +104,49 @@ impl Client {
                 .await
                 .map(results);
         }
-        let bound = by_part(receipts, parts);
+        let by_partition = receipts_by_partition(receipts, parts);
         // Settling is idempotent. Only a single call can be the one that a request id repeats.
-        let client = if bound.len() == 1 { self.clone() } else { self.repeating_none() };
+        let client = if by_partition.len() == 1 { self.clone() } else { self.repeating_none() };
         let (client, make) = (&client, &make);
-        let calls = bound.into_iter().map(|(part, places)| async move {
+        let calls = by_partition.into_iter().map(|(part, indexes)| async move {
             let address = partition_address(queue, part);
             let receipts =
-                places.iter().filter_map(|place| receipts.get(*place).copied()).collect();
+                indexes.iter().filter_map(|index| receipts.get(*index).copied()).collect();
             let settled =
                 client.run(make(address.clone(), receipts), CallTarget::Queue(&address)).await?;
-            Ok((places, results(settled)))
+            Ok((indexes, results(settled)))
         });
-        let mut whole = vec![ReceiptResult::default(); receipts.len()];
-        for (places, results) in together(join_all(calls).await)? {
-            for (place, result) in places.into_iter().zip(results) {
-                if let Some(slot) = whole.get_mut(place) {
+        let mut combined = vec![ReceiptResult::default(); receipts.len()];
+        for (indexes, results) in combine(join_all(calls).await)? {
+            for (index, result) in indexes.into_iter().zip(results) {
+                if let Some(slot) = combined.get_mut(index) {
                     *slot = result;
                 }
             }
         }
-        Ok(whole)
+        Ok(combined)
     }
 
     /// Receives from a partitioned queue: from the next partition in turn, or from one that has
     /// messages.
-    pub(crate) async fn receive_spread(
+    pub(crate) async fn receive_partitioned(
         &self,
         (queue, parts): (&str, u32),
         receive: Receive,
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + receive.wait;
         if self.repeats().is_some() {
-            // Only the group of the request id knows its reply.
+            // Only the group of the request id has stored the reply.
             let (call, options) = (receive_request(queue, &receive), self.options(until));
             return Ok(RetryLoop::new(self.state(), call, CallTarget::Queue(queue), options)
                 .run()
                 .await?
                 .messages);
         }
-        let mut pause = Backoff::new(BACKOFF_FIRST, PART_PAUSE_CAP);
+        let mut pause = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
         let mut part = self.state().turn() % parts;
         while Instant::now() < until {
-            match self.ask_part((queue, part), &receive).await {
+            match self.receive_from_partition((queue, part), &receive).await {
                 Ok(messages) if !messages.is_empty() => return Ok(messages),
                 Err(error @ Error::Refused { .. }) => return Err(error),
                 Ok(_) | Err(_) => {}
@@ -161,32 +161,32 @@ impl Client {
         if is_cancelled(receive.cancel.as_ref()) {
             return Ok(Vec::new());
         }
-        self.ask_all((queue, parts), part, &receive).await
+        self.receive_from_each_partition((queue, parts), part, &receive).await
     }
 
     /// Receives from every partition, starting with `first`. Before an empty reply, every leader
-    /// must confirm that it has no messages: a node's view may lag. Errors: a leader did not answer
+    /// must confirm that it has no messages: a node's view may lag. Errors: a leader did not reply
     /// within the call's time, or the wait was cancelled.
-    async fn ask_all(
+    async fn receive_from_each_partition(
         &self,
         (queue, parts): (&str, u32),
         first: u32,
         receive: &Receive,
     ) -> Result<Vec<Message>, Error> {
-        let mut pause = Backoff::new(BACKOFF_FIRST, PART_PAUSE_CAP);
+        let mut pause = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
         let deadline = self.options(Instant::now()).deadline;
         let is_late = || Instant::now() >= deadline || is_cancelled(receive.cancel.as_ref());
         loop {
-            let mut is_sure = true;
+            let mut have_all_replied = true;
             for step in 0..parts {
-                match self.ask_part((queue, (first + step) % parts), receive).await {
+                match self.receive_from_partition((queue, (first + step) % parts), receive).await {
                     Ok(messages) if !messages.is_empty() => return Ok(messages),
                     Err(error @ Error::Refused { .. }) => return Err(error),
                     Err(error) if is_late() => return Err(error),
-                    answer => is_sure &= answer.is_ok(),
+                    result => have_all_replied &= result.is_ok(),
                 }
             }
-            if is_sure {
+            if have_all_replied {
                 return Ok(Vec::new());
             }
             sleep(pause.pause(rand::random())).await;
@@ -195,34 +195,35 @@ impl Client {
 
     /// Receives from one partition without waiting. If the outcome is unknown, received messages
     /// are released.
-    async fn ask_part(
+    async fn receive_from_partition(
         &self,
         (queue, part): (&str, u32),
         receive: &Receive,
     ) -> Result<Vec<Message>, Error> {
         let address = partition_address(queue, part);
         let receive = Receive { wait: Duration::ZERO, cancel: None, ..receive.clone() };
-        let answer = self.with_timeout(PART_PATIENCE).receive_from(&address, receive.clone()).await;
-        match &answer {
+        let result =
+            self.with_timeout(PARTITION_TIMEOUT).receive_from(&address, receive.clone()).await;
+        match &result {
             // The partition was deleted, perhaps with the whole queue.
             Err(Error::Refused { .. }) => self.state().forget_queue(queue),
             Err(Error::Unknown { request, .. }) => {
                 let (client, request) = (self.clone(), *request);
                 tokio::spawn(async move {
-                    let given = client.repeating(request).receive_from(&address, receive).await;
+                    let received = client.repeating(request).receive_from(&address, receive).await;
                     let receipts: Vec<u64> =
-                        given.iter().flatten().map(|message| message.receipt).collect();
+                        received.iter().flatten().map(|message| message.receipt).collect();
                     if !receipts.is_empty()
                         && let Err(error) =
                             client.release(&address, &receipts, Release::default()).await
                     {
-                        tracing::warn!(queue = %address, %error, "messages come back when their leases end");
+                        tracing::warn!(queue = %address, %error, "release failed; the messages are redelivered when their leases expire");
                     }
                 });
             }
             Ok(_) | Err(Error::NotApplied { .. }) => {}
         }
-        answer
+        result
     }
 
     /// A partition that has messages, by the view of some node; waits for one. `None`: there is
@@ -243,15 +244,17 @@ impl Client {
 
 /// Combines the results of several calls. Errors: the first one, if no call was applied; otherwise
 /// `Unknown`, without a request id.
-fn together<T>(answers: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
-    let is_one = answers.len() == 1;
-    let may_be_done =
-        answers.iter().any(|answer| matches!(answer, Ok(_) | Err(Error::Unknown { .. })));
-    answers.into_iter().collect::<Result<Vec<T>, Error>>().map_err(|error| match error {
-        error if is_one || !may_be_done => error,
+fn combine<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
+    let is_one = results.len() == 1;
+    let may_be_applied =
+        results.iter().any(|result| matches!(result, Ok(_) | Err(Error::Unknown { .. })));
+    results.into_iter().collect::<Result<Vec<T>, Error>>().map_err(|error| match error {
+        error if is_one || !may_be_applied => error,
         error => Error::Unknown {
             request: RequestId::default(),
-            reason: format!("one part of the queue has not done it, others may have: {error}"),
+            reason: format!(
+                "the call failed in one partition and may have been applied in others: {error}"
+            ),
         },
     })
 }
@@ -260,12 +263,12 @@ fn together<T>(answers: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
 impl RetryableRequest for SpreadQueueRequest {
     type Reply = SpreadQueueReply;
     const SESSION: Option<SessionKind> = None;
-    const CHANGES: bool = true;
+    const IS_WRITE: bool = true;
 
-    fn identify(&mut self, _: RequestId) {}
+    fn set_request_id(&mut self, _: RequestId) {}
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<SpreadQueueReply, Status> {
-        until_answer(node.parts().spread_queue(until_request(self.clone(), until)), until).await
+        reply_before(node.parts().spread_queue(with_deadline(self.clone(), until)), until).await
     }
 }
 
@@ -273,13 +276,13 @@ impl RetryableRequest for FindReadyRequest {
     type Reply = FindReadyReply;
     const SESSION: Option<SessionKind> = None;
 
-    fn identify(&mut self, _: RequestId) {}
+    fn set_request_id(&mut self, _: RequestId) {}
 
-    fn shorten(&mut self, left: Duration) {
+    fn set_wait(&mut self, left: Duration) {
         self.wait_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
     }
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<FindReadyReply, Status> {
-        until_answer(node.parts().find_ready(until_request(self.clone(), until)), until).await
+        reply_before(node.parts().find_ready(with_deadline(self.clone(), until)), until).await
     }
 }

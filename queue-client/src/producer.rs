@@ -51,22 +51,22 @@ pub struct Sent {
 
 /// The result of a submitted message. The message is sent even if this is dropped.
 #[derive(Debug)]
-#[must_use = "a message is kept once its ticket says so"]
+#[must_use = "the message is stored only if this result is Ok"]
 pub struct SendResult(oneshot::Receiver<Result<Sent, Error>>);
 
 impl SendResult {
     /// Waits until the message is stored. Errors: as for [`Client::send`]. `Unknown` has no request
     /// id if the message was sent in a batch. With a `dedup_id` it can be submitted again.
     pub async fn sent(self) -> Result<Sent, Error> {
-        self.0.await.unwrap_or_else(|_| Err(unanswered()))
+        self.0.await.unwrap_or_else(|_| Err(ended_without_reply()))
     }
 }
 
-struct Waiting {
+struct PendingMessage {
     message: NewMessage,
-    ticket: oneshot::Sender<Result<Sent, Error>>,
+    reply: oneshot::Sender<Result<Sent, Error>>,
     /// Buffer space of the body, returned with the reply.
-    room: OwnedSemaphorePermit,
+    buffer_space: OwnedSemaphorePermit,
 }
 
 /// Sends to one queue. Clones share batches. Submitted messages are sent even after the last clone
@@ -74,23 +74,23 @@ struct Waiting {
 #[derive(Clone, Debug)]
 pub struct Producer {
     queue: Arc<str>,
-    waiting: mpsc::Sender<Waiting>,
-    room: Arc<Semaphore>,
+    pending: mpsc::Sender<PendingMessage>,
+    buffer_space: Arc<Semaphore>,
 }
 
 impl Producer {
     /// Starts a producer for `queue`. Requires a tokio runtime.
     #[must_use]
     pub fn new(client: &Client, queue: &str, config: ProducerConfig) -> Self {
-        let (waiting, messages) = mpsc::channel(PRODUCER_MESSAGES_MAX);
+        let (pending, messages) = mpsc::channel(PRODUCER_MESSAGES_MAX);
         let sends = Arc::new(Semaphore::new(config.sends_max.max(1)));
         let queue: Arc<str> = Arc::from(queue);
-        tokio::spawn(batch(
+        tokio::spawn(send_batches(
             BatchSender { client: client.clone(), queue: Arc::clone(&queue) },
             messages,
             sends,
         ));
-        Self { queue, waiting, room: Arc::new(Semaphore::new(PRODUCER_BYTES_MAX as usize)) }
+        Self { queue, pending, buffer_space: Arc::new(Semaphore::new(PRODUCER_BYTES_MAX as usize)) }
     }
 
     /// Sends a message and waits until it is stored. Errors: as for [`Client::send`].
@@ -107,10 +107,14 @@ impl Producer {
         traces::inject(&mut message.headers);
         // Larger bodies than the buffer are refused by the queue.
         let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(PRODUCER_BYTES_MAX);
-        let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.map_err(|_| ended())?;
-        let (ticket, answer) = oneshot::channel();
-        self.waiting.send(Waiting { message, ticket, room }).await.map_err(|_| ended())?;
-        Ok(SendResult(answer))
+        let buffer_space =
+            Arc::clone(&self.buffer_space).acquire_many_owned(bytes).await.map_err(|_| ended())?;
+        let (reply, result) = oneshot::channel();
+        self.pending
+            .send(PendingMessage { message, reply, buffer_space })
+            .await
+            .map_err(|_| ended())?;
+        Ok(SendResult(result))
     }
 }
 
@@ -118,8 +122,8 @@ fn ended() -> Error {
     Error::NotApplied { reason: "the producer has ended".to_owned() }
 }
 
-fn unanswered() -> Error {
-    unknown("the producer ended before the answer")
+fn ended_without_reply() -> Error {
+    unknown("the producer ended before the reply arrived")
 }
 
 /// The outcome of a message in a batch, without a request id of its own.
@@ -128,12 +132,16 @@ fn unknown(reason: &str) -> Error {
 }
 
 /// Sends batches until the last producer is dropped and the buffer is empty.
-async fn batch(outlet: BatchSender, mut messages: mpsc::Receiver<Waiting>, sends: Arc<Semaphore>) {
-    let turns = Arc::new(Semaphore::new(1));
-    let mut left_over = None;
-    let is_ordered = |waiting: &Waiting| !waiting.message.group.is_empty();
+async fn send_batches(
+    sender: BatchSender,
+    mut messages: mpsc::Receiver<PendingMessage>,
+    sends: Arc<Semaphore>,
+) {
+    let ordered_sends = Arc::new(Semaphore::new(1));
+    let mut next_first = None;
+    let is_ordered = |pending: &PendingMessage| !pending.message.group.is_empty();
     loop {
-        let first = match left_over.take() {
+        let first = match next_first.take() {
             Some(first) => first,
             None => match messages.recv().await {
                 Some(first) => first,
@@ -141,26 +149,29 @@ async fn batch(outlet: BatchSender, mut messages: mpsc::Receiver<Waiting>, sends
             },
         };
         // The permit first: messages that arrive while all calls are in flight join this batch.
-        let Ok(place) = Arc::clone(&sends).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&sends).acquire_owned().await else { return };
         // Only one call with message groups is in flight at a time, since a retry could overtake
         // the next one.
-        let turn =
-            if is_ordered(&first) { Arc::clone(&turns).acquire_owned().await.ok() } else { None };
+        let ordered_permit = if is_ordered(&first) {
+            Arc::clone(&ordered_sends).acquire_owned().await.ok()
+        } else {
+            None
+        };
         let mut bytes = first.message.body.len();
-        let mut taken = vec![first];
-        while taken.len() < SEND_MESSAGES_MAX {
+        let mut batch = vec![first];
+        while batch.len() < SEND_MESSAGES_MAX {
             let Ok(next) = messages.try_recv() else { break };
             bytes += next.message.body.len();
-            if bytes > SEND_BYTES_SOFT || turn.is_none() && is_ordered(&next) {
-                left_over = Some(next);
+            if bytes > SEND_BYTES_SOFT || ordered_permit.is_none() && is_ordered(&next) {
+                next_first = Some(next);
                 break;
             }
-            taken.push(next);
+            batch.push(next);
         }
-        let outlet = outlet.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
-            outlet.send(taken).await;
-            drop((place, turn));
+            sender.send(batch).await;
+            drop((permit, ordered_permit));
         });
     }
 }
@@ -174,55 +185,57 @@ struct BatchSender {
 
 impl BatchSender {
     /// Sends a batch, split by partition. A refusal by one partition does not delay the others.
-    async fn send(&self, batch: Vec<Waiting>) {
-        let bound = match self.client.parts(&self.queue).await {
+    async fn send(&self, batch: Vec<PendingMessage>) {
+        let partitions = match self.client.parts(&self.queue).await {
             // The same error occurs when sending.
-            Ok(1) | Err(_) => return self.send_share(batch).await,
+            Ok(1) | Err(_) => return self.send_to_partition(batch).await,
             Ok(parts) => batch
                 .iter()
-                .map(|waiting| partition_of_message(&waiting.message, parts))
+                .map(|pending| partition_of_message(&pending.message, parts))
                 .collect::<Vec<_>>(),
         };
-        let mut shares: BTreeMap<Option<u32>, Vec<Waiting>> = BTreeMap::new();
-        for (part, waiting) in bound.into_iter().zip(batch) {
-            shares.entry(part).or_default().push(waiting);
+        let mut by_partition: BTreeMap<Option<u32>, Vec<PendingMessage>> = BTreeMap::new();
+        for (part, pending) in partitions.into_iter().zip(batch) {
+            by_partition.entry(part).or_default().push(pending);
         }
-        join_all(shares.into_values().map(|share| self.send_share(share))).await;
+        join_all(by_partition.into_values().map(|batch| self.send_to_partition(batch))).await;
     }
 
-    async fn send_share(&self, batch: Vec<Waiting>) {
-        let messages = batch.iter().map(|waiting| waiting.message.clone()).collect();
+    async fn send_to_partition(&self, batch: Vec<PendingMessage>) {
+        let messages = batch.iter().map(|pending| pending.message.clone()).collect();
         match self.client.send(&self.queue, messages).await {
             // The queue refuses a whole batch for one invalid message. Each is sent alone, within
             // the timeout of one call.
             Err(Error::Refused { .. }) if batch.len() > 1 => {
                 let began = Instant::now();
-                for waiting in batch {
+                for pending in batch {
                     let client = self.client.since(began);
-                    let result = client.send(&self.queue, vec![waiting.message.clone()]).await;
-                    answer(vec![waiting], &result);
+                    let result = client.send(&self.queue, vec![pending.message.clone()]).await;
+                    send_results(vec![pending], &result);
                 }
             }
-            result => answer(batch, &result),
+            result => send_results(batch, &result),
         }
     }
 }
 
 /// Passes each sender its part of the reply.
-fn answer(batch: Vec<Waiting>, result: &Result<SendReply, Error>) {
+fn send_results(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
     let durability = result.as_ref().ok().and_then(|reply| reply.durability).unwrap_or_default();
-    let is_shared = batch.len() > 1;
-    for (place, waiting) in batch.into_iter().enumerate() {
+    let is_batched = batch.len() > 1;
+    for (index, pending) in batch.into_iter().enumerate() {
         let sent = match result {
-            Ok(reply) => {
-                reply.ids.get(place).map(|id| Sent { id: *id, durability }).ok_or_else(unanswered)
-            }
-            Err(Error::Unknown { reason, .. }) if is_shared => Err(unknown(reason)),
+            Ok(reply) => reply
+                .ids
+                .get(index)
+                .map(|id| Sent { id: *id, durability })
+                .ok_or_else(ended_without_reply),
+            Err(Error::Unknown { reason, .. }) if is_batched => Err(unknown(reason)),
             Err(error) => Err(error.clone()),
         };
         // Buffer space is returned before the sender continues. A sender that is gone needs no
         // reply.
-        drop(waiting.room);
-        let _ = waiting.ticket.send(sent);
+        drop(pending.buffer_space);
+        let _ = pending.reply.send(sent);
     }
 }

@@ -37,7 +37,7 @@ impl Client {
         self.run(CreateQueueRequest { request: None, queue, attributes, parts }, DIRECTORY).await
     }
 
-    /// Lists queues whose names contain `search`, by name. `after`: `next` of the previous page,
+    /// Lists queues with `search` in their name, in order. `after`: `next` of the previous page,
     /// empty for the first.
     pub async fn list_queues(
         &self,

@@ -3,8 +3,8 @@
 //! | kind | session | sent as | requests |
 //! |---|---|---|---|
 //! | read | none | own call | describe, list, search |
-//! | rare | `Shared` | own call | changes of queues, publish, confirm |
-//! | fast | `Shared` | multiplexed stream | send, ack, extend, release |
+//! | change | `Shared` | own call | changes of queues, publish, confirm |
+//! | multiplexed | `Shared` | multiplexed stream | send, ack, extend, release |
 //! | poll | `Poll` | own call, since cancelling it must end the wait at the node | receive, query half messages |
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use proto::queue::v1::*;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::node::{Node, until_answer, until_request};
+use crate::node::{Node, reply_before, with_deadline};
 use crate::session::SessionKind;
 
 /// A request that can be sent to any node, any number of times.
@@ -26,13 +26,13 @@ pub(crate) trait RetryableRequest: Clone + Send + Sync {
     /// The kind of session for its request id; `None`: it is idempotent by itself.
     const SESSION: Option<SessionKind>;
     /// Whether it may have been applied when there is no reply.
-    const CHANGES: bool = Self::SESSION.is_some();
+    const IS_WRITE: bool = Self::SESSION.is_some();
 
     /// Sets the request id.
-    fn identify(&mut self, request: RequestId);
+    fn set_request_id(&mut self, request: RequestId);
 
     /// Sets the rest of the wait.
-    fn shorten(&mut self, left: Duration) {
+    fn set_wait(&mut self, left: Duration) {
         let _ = left;
     }
 
@@ -50,41 +50,41 @@ macro_rules! read {
             type Reply = $reply;
             const SESSION: Option<SessionKind> = None;
 
-            fn identify(&mut self, _: RequestId) {}
+            fn set_request_id(&mut self, _: RequestId) {}
 
             async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
-                until_answer(node.$service().$method(until_request(self.clone(), until)), until)
+                reply_before(node.$service().$method(with_deadline(self.clone(), until)), until)
                     .await
             }
         }
     };
 }
 
-macro_rules! tell {
+macro_rules! change {
     ($request:ident, $service:ident.$method:ident, $reply:ident) => {
         impl RetryableRequest for $request {
             type Reply = $reply;
             const SESSION: Option<SessionKind> = Some(SessionKind::Shared);
 
-            fn identify(&mut self, request: RequestId) {
+            fn set_request_id(&mut self, request: RequestId) {
                 self.request = Some(request);
             }
 
             async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
-                until_answer(node.$service().$method(until_request(self.clone(), until)), until)
+                reply_before(node.$service().$method(with_deadline(self.clone(), until)), until)
                     .await
             }
         }
     };
 }
 
-macro_rules! fast {
+macro_rules! multiplexed {
     ($request:ident, $variant:ident, $reply:ident) => {
         impl RetryableRequest for $request {
             type Reply = $reply;
             const SESSION: Option<SessionKind> = Some(SessionKind::Shared);
 
-            fn identify(&mut self, request: RequestId) {
+            fn set_request_id(&mut self, request: RequestId) {
                 self.request = Some(request);
             }
 
@@ -115,29 +115,29 @@ read!(GetTopicRequest, topics.get_topic, GetTopicReply);
 read!(ListSubscriptionsRequest, topics.list_subscriptions, ListSubscriptionsReply);
 read!(GetSubscriptionRequest, topics.get_subscription, GetSubscriptionReply);
 
-tell!(CreateQueueRequest, queues.create_queue, CreateQueueReply);
-tell!(SetQueueAttributesRequest, queues.set_queue_attributes, SetQueueAttributesReply);
-tell!(DeleteQueueRequest, queues.delete_queue, DeleteQueueReply);
-tell!(PurgeQueueRequest, queues.purge_queue, PurgeQueueReply);
-tell!(ConfirmHalfRequest, queues.confirm_half, ConfirmHalfReply);
-tell!(RewindRequest, history.rewind, RewindReply);
-tell!(StartRedriveRequest, history.start_redrive, StartRedriveReply);
-tell!(StopRedriveRequest, history.stop_redrive, StopRedriveReply);
-tell!(MoveQueueRequest, moves.move_queue, MoveQueueReply);
-tell!(CancelMoveRequest, moves.cancel_move, CancelMoveReply);
+change!(CreateQueueRequest, queues.create_queue, CreateQueueReply);
+change!(SetQueueAttributesRequest, queues.set_queue_attributes, SetQueueAttributesReply);
+change!(DeleteQueueRequest, queues.delete_queue, DeleteQueueReply);
+change!(PurgeQueueRequest, queues.purge_queue, PurgeQueueReply);
+change!(ConfirmHalfRequest, queues.confirm_half, ConfirmHalfReply);
+change!(RewindRequest, history.rewind, RewindReply);
+change!(StartRedriveRequest, history.start_redrive, StartRedriveReply);
+change!(StopRedriveRequest, history.stop_redrive, StopRedriveReply);
+change!(MoveQueueRequest, moves.move_queue, MoveQueueReply);
+change!(CancelMoveRequest, moves.cancel_move, CancelMoveReply);
 
-tell!(CreateTopicRequest, topics.create_topic, CreateTopicReply);
-tell!(SetTopicAttributesRequest, topics.set_topic_attributes, SetTopicAttributesReply);
-tell!(DeleteTopicRequest, topics.delete_topic, DeleteTopicReply);
-tell!(SubscribeRequest, topics.subscribe, SubscribeReply);
-tell!(SetSubscriptionRequest, topics.set_subscription, SetSubscriptionReply);
-tell!(UnsubscribeRequest, topics.unsubscribe, UnsubscribeReply);
-tell!(PublishRequest, topics.publish, PublishReply);
+change!(CreateTopicRequest, topics.create_topic, CreateTopicReply);
+change!(SetTopicAttributesRequest, topics.set_topic_attributes, SetTopicAttributesReply);
+change!(DeleteTopicRequest, topics.delete_topic, DeleteTopicReply);
+change!(SubscribeRequest, topics.subscribe, SubscribeReply);
+change!(SetSubscriptionRequest, topics.set_subscription, SetSubscriptionReply);
+change!(UnsubscribeRequest, topics.unsubscribe, UnsubscribeReply);
+change!(PublishRequest, topics.publish, PublishReply);
 
-fast!(SendRequest, Send, SendReply);
-fast!(AckRequest, Ack, AckReply);
-fast!(ExtendRequest, Extend, ExtendReply);
-fast!(ReleaseRequest, Release, ReleaseReply);
+multiplexed!(SendRequest, Send, SendReply);
+multiplexed!(AckRequest, Ack, AckReply);
+multiplexed!(ExtendRequest, Extend, ExtendReply);
+multiplexed!(ReleaseRequest, Release, ReleaseReply);
 
 macro_rules! poll {
     ($request:ident, $method:ident, $reply:ident, $wait:expr) => {
@@ -145,17 +145,17 @@ macro_rules! poll {
             type Reply = $reply;
             const SESSION: Option<SessionKind> = Some(SessionKind::Poll);
 
-            fn identify(&mut self, request: RequestId) {
+            fn set_request_id(&mut self, request: RequestId) {
                 self.request = Some(request);
             }
 
-            fn shorten(&mut self, left: Duration) {
-                let shorten: fn(&mut Self, u32) = $wait;
-                shorten(self, u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
+            fn set_wait(&mut self, left: Duration) {
+                let set_wait: fn(&mut Self, u32) = $wait;
+                set_wait(self, u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
             }
 
             async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
-                until_answer(node.queues().$method(until_request(self.clone(), until)), until).await
+                reply_before(node.queues().$method(with_deadline(self.clone(), until)), until).await
             }
         }
     };

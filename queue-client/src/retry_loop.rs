@@ -1,4 +1,5 @@
-//! One call: retried at different nodes until it succeeds, fails for good, or its deadline passes.
+//! One call: retried at different nodes until it succeeds, fails permanently, or its deadline
+//! passes.
 //!
 //! ```text
 //!  locate the group ─> request id ─> choose a node ─> attempt ── reply ────────────────────────> Ok
@@ -45,7 +46,7 @@ pub(crate) enum CallTarget<'a> {
 }
 
 impl<'a> CallTarget<'a> {
-    /// The name whose group has to be located.
+    /// The queue or topic to locate.
     const fn name(self) -> Option<(NameKind, &'a str)> {
         match self {
             Self::Anywhere | Self::Group(_) => None,
@@ -103,7 +104,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         // A call without an id is simply made again.
         let request = options.repeats.filter(|_| V::SESSION.is_some());
         if let Some(request) = request {
-            call.identify(request);
+            call.set_request_id(request);
         }
         Self {
             state,
@@ -113,7 +114,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             request,
             permit: None,
             in_doubt: request.is_some(),
-            reason: "the deadline was over before the first try".to_owned(),
+            reason: "the deadline passed before the first attempt".to_owned(),
             has_reason: false,
             backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_CAP),
             tries: state.cluster.size(),
@@ -123,10 +124,10 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     pub(crate) async fn run(mut self) -> Result<V::Reply, Error> {
         while Instant::now() < self.options.deadline {
             let group = self.find_group().await?;
-            self.take_id(group).await?;
+            self.assign_request_id(group).await?;
             let node = self.pick(group).await?;
             let Some(result) = self.attempt(&node).await else {
-                if !V::CHANGES {
+                if !V::IS_WRITE {
                     break;
                 }
                 // The wait was cancelled; the node may have answered all the same.
@@ -161,26 +162,27 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         if let Some(request) = self.request.filter(|_| self.in_doubt) {
             if request.session == 0 {
                 // A node would treat it as a new call.
-                self.reason = "it had no request id to ask after it by".to_owned();
+                self.reason =
+                    "the call had no request id, so its outcome cannot be looked up".to_owned();
                 return Err(self.give_up_error());
             }
-            // Only this group knows the outcome, even if the queue has moved since.
+            // Only this group has stored the outcome, even if the queue has moved since.
             return Ok(Some(request.group));
         }
-        let Some((named, name)) = self.target.name() else {
+        let Some((kind, name)) = self.target.name() else {
             return Ok(if let CallTarget::Group(group) = self.target { Some(group) } else { None });
         };
-        self.state.group_of(named, name, self.options.deadline).await.map(Some)
+        self.state.group_of(kind, name, self.options.deadline).await.map(Some)
     }
 
     /// Ensures that the request has an id of `group`.
-    async fn take_id(&mut self, group: Option<u32>) -> Result<(), Error> {
+    async fn assign_request_id(&mut self, group: Option<u32>) -> Result<(), Error> {
         let (Some(kind), Some(group)) = (V::SESSION, group) else { return Ok(()) };
         if self.request.is_some_and(|request| request.group == group) {
             return Ok(());
         }
         let permit = self.state.permit(group, kind, self.options.deadline).await?;
-        self.call.identify(permit.request());
+        self.call.set_request_id(permit.request());
         self.request = Some(permit.request());
         self.permit = Some(permit);
         Ok(())
@@ -212,7 +214,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     /// Makes one attempt. `None`: the wait was cancelled.
     async fn attempt(&mut self, node: &Node) -> Option<Result<V::Reply, Status>> {
         let wait = self.options.wait_until.saturating_duration_since(Instant::now());
-        self.call.shorten(wait);
+        self.call.set_wait(wait);
         let until =
             (Instant::now() + wait + self.state.config.attempt_timeout).min(self.options.deadline);
         let Some(cancel) = &mut self.options.cancel else {
@@ -234,7 +236,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         result
     }
 
-    /// Evaluates a failure. Errors: the call fails for good.
+    /// Evaluates a failure. Errors: the call fails permanently.
     fn evaluate_failure(
         &mut self,
         group: Option<u32>,
@@ -253,8 +255,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 // The former group confirms that no attempt under this id was applied. The next
                 // group gets a new one.
                 (self.in_doubt, self.request, self.permit) = (false, None, None);
-                if let Some((named, name)) = self.target.name() {
-                    self.state.forget(named, name);
+                if let Some((kind, name)) = self.target.name() {
+                    self.state.forget(kind, name);
                 }
                 return Ok(Hint { retry_after: Some(BACKOFF_FIRST), ..Hint::default() });
             }
@@ -282,7 +284,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
             Outcome::NotApplied(hint) => hint,
             Outcome::Unknown(hint) => {
-                self.in_doubt |= V::CHANGES;
+                self.in_doubt |= V::IS_WRITE;
                 hint
             }
         };
@@ -290,7 +292,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             // A failure without hints comes from the connection, not from a response.
             self.state.cluster.suspect(node);
         }
-        // If the outcome is in doubt, only the first group knows it.
+        // If the outcome is in doubt, only the first group can report it.
         if hint.group.is_some() && hint.group != group && !self.in_doubt {
             self.change_group(hint.group);
         } else if let Some(group) = group
@@ -302,10 +304,10 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     }
 
     /// Another group is responsible. Names are located again; calls without a name go to the group
-    /// that was named.
+    /// in the hint.
     fn change_group(&mut self, group: Option<u32>) {
         match (self.target.name(), group) {
-            (Some((named, name)), _) => self.state.forget(named, name),
+            (Some((kind, name)), _) => self.state.forget(kind, name),
             (None, Some(group)) => self.target = CallTarget::Group(group),
             (None, None) => {}
         }
@@ -345,27 +347,27 @@ pub(crate) fn is_cancelled(cancel: Option<&watch::Receiver<bool>>) -> bool {
 /// recursive.
 impl ClientState {
     /// The group of `name`; located if unknown.
-    async fn group_of(&self, named: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
-        match self.route(named, name) {
+    async fn group_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
+        match self.route(kind, name) {
             Some(route) => Ok(route.group),
-            None => Ok(self.locate_and_cache(named, name, deadline).await?.group),
+            None => Ok(self.locate_and_cache(kind, name, deadline).await?.group),
         }
     }
 
     /// Locates a name and caches the result.
     async fn locate_and_cache(
         &self,
-        named: NameKind,
+        kind: NameKind,
         name: &str,
         deadline: Instant,
     ) -> Result<Route, Error> {
-        let route = self.locate(named, name, deadline).await?;
-        self.remember(named, name, route);
+        let route = self.locate(kind, name, deadline).await?;
+        self.remember(kind, name, route);
         Ok(route)
     }
 
     /// The number of partitions. An old value is returned and refreshed in the background.
-    pub(crate) async fn parts_of(
+    pub(crate) async fn partition_count(
         state: &Arc<Self>,
         queue: &str,
         deadline: Instant,
@@ -377,7 +379,7 @@ impl ClientState {
             let (state, queue) = (Arc::clone(state), queue.to_owned());
             tokio::spawn(async move {
                 if let Ok(route) = state.locate(NameKind::Queue, &queue, deadline).await {
-                    state.set_parts(&queue, route.parts);
+                    state.set_partition_count(&queue, route.parts);
                 }
             });
         }
@@ -418,12 +420,12 @@ impl ClientState {
 
     fn locate<'a>(
         &'a self,
-        named: NameKind,
+        kind: NameKind,
         name: &'a str,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Route, Error>> {
         async move {
-            let call = match named {
+            let call = match kind {
                 NameKind::Queue => LocateRequest { queue: name.to_owned(), topic: String::new() },
                 NameKind::Topic => LocateRequest { queue: String::new(), topic: name.to_owned() },
             };

@@ -83,7 +83,7 @@ impl Permit {
         RequestId { session, sequence: self.sequence, group, ..RequestId::default() }
     }
 
-    /// The group no longer knows the session: it is not used again.
+    /// The group has evicted the session: it is not used again.
     pub(crate) fn forget_session(mut self) {
         if std::mem::take(&mut self.is_poll) {
             // Idle sessions were used earlier, and a group forgets the least recently used first.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::config::ClientConfig;
 use crate::error::Error;
-use crate::limits::PARTS_KNOWN_FOR;
+use crate::limits::PARTITION_COUNT_TTL;
 use crate::session::Sessions;
 
 /// The shared state of a client.
@@ -52,20 +52,20 @@ impl ClientState {
     }
 
     /// The cached location.
-    pub(crate) fn route(&self, named: NameKind, name: &str) -> Option<Route> {
-        self.routes.lock().get(&(named, name.to_owned())).copied()
+    pub(crate) fn route(&self, kind: NameKind, name: &str) -> Option<Route> {
+        self.routes.lock().get(&(kind, name.to_owned())).copied()
     }
 
     /// Caches a location.
-    pub(crate) fn remember(&self, named: NameKind, name: &str, route: Route) {
-        self.routes.lock().insert((named, name.to_owned()), route);
+    pub(crate) fn remember(&self, kind: NameKind, name: &str, route: Route) {
+        self.routes.lock().insert((kind, name.to_owned()), route);
     }
 
     /// The cached number of partitions, and whether the caller should refresh it.
     pub(crate) fn parts(&self, queue: &str) -> Option<(u32, bool)> {
         let mut routes = self.routes.lock();
         let route = routes.get_mut(&(NameKind::Queue, queue.to_owned()))?;
-        let is_old = route.learned_at.elapsed() > PARTS_KNOWN_FOR;
+        let is_old = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
         if is_old {
             // Only one caller refreshes it.
             route.learned_at = Instant::now();
@@ -74,7 +74,7 @@ impl ClientState {
     }
 
     /// Updates the number of partitions.
-    pub(crate) fn set_parts(&self, queue: &str, parts: u32) {
+    pub(crate) fn set_partition_count(&self, queue: &str, parts: u32) {
         if let Some(route) = self.routes.lock().get_mut(&(NameKind::Queue, queue.to_owned())) {
             route.parts = parts;
         }
@@ -91,7 +91,7 @@ impl ClientState {
     }
 
     /// Removes a name from the cache.
-    pub(crate) fn forget(&self, named: NameKind, name: &str) {
-        self.routes.lock().remove(&(named, name.to_owned()));
+    pub(crate) fn forget(&self, kind: NameKind, name: &str) {
+        self.routes.lock().remove(&(kind, name.to_owned()));
     }
 }

@@ -18,7 +18,7 @@ use crate::retry_loop::CallTarget;
 pub struct SubscriptionChange {
     /// New endpoint, retry strategy and format. Its filters and dead-letter queue are ignored.
     pub subscription: Subscription,
-    /// New filters; an empty list lets all messages through.
+    /// New filters; an empty list matches all messages.
     pub filters: Option<Vec<String>>,
     /// New queue for undeliverable messages; empty: they are dropped.
     pub dead_letter_queue: Option<String>,
@@ -42,7 +42,7 @@ impl Client {
         self.run(call, DIRECTORY).await
     }
 
-    /// Lists topics whose names contain `search`, by name.
+    /// Lists topics with `search` in their name, in order.
     pub async fn list_topics(
         &self,
         search: &str,
@@ -91,7 +91,7 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await
     }
 
-    /// Lists subscriptions of a topic whose names contain `search`, by name.
+    /// Lists subscriptions of a topic with `search` in their name, in order.
     pub async fn list_subscriptions(
         &self,
         topic: &str,

@@ -99,7 +99,7 @@ fn signed(
 /// refused for another reason, such as this node's clock or key, it is published again.
 fn publish_result(merchant: AccountId, published: Result<(), Error>) -> Result<(), Error> {
     match published {
-        Err(no) if no.is_no_to_the_call() => {
+        Err(no) if no.is_call_refused() => {
             tracing::debug!(merchant = merchant.0, "the merchant has no webhook");
             Ok(())
         }

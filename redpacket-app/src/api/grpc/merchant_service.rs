@@ -86,7 +86,7 @@ async fn register(
     app.orders.open_merchant(merchant).await?;
     if !request.webhook_url.is_empty() {
         app.webhooks.subscribe(merchant, &request.webhook_url).await.map_err(|error| {
-            if error.is_no_to_the_call() {
+            if error.is_call_refused() {
                 Failure::from(RequestError::BadField)
             } else {
                 Failure::Unknown(error.to_string())
