@@ -383,14 +383,21 @@ mod tests {
         QueueLoad::new(vec![queue.clone(), queue], shape, Vec::new())
     }
 
+    /// Ends after more messages were confirmed than can be in flight, so some were delivered too.
+    async fn progress(load: &QueueLoad<MemoryQueue>) {
+        let target = load.messages().lock().confirmed() + 100;
+        while load.messages().lock().confirmed() < target {
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
     #[tokio::test]
     async fn every_message_is_accounted_for_and_a_lost_one_is_found() {
-        let measured = || sleep(Duration::from_millis(50));
         let correct = async {
             let load = load(0);
-            let sent = load.send("send", measured()).await;
+            let sent = load.send("send", progress(&load)).await;
             let received = load.drain("receive").await;
-            let (both, is_drained) = load.end_to_end(measured(), Duration::from_secs(5)).await;
+            let (both, is_drained) = load.end_to_end(progress(&load), Duration::from_secs(5)).await;
             assert!(is_drained && load.messages().lock().counts(Duration::ZERO, true).is_correct());
             for result in [&sent, &received, &both] {
                 assert!(result.operations > 0 && result.errors == 0, "{result:?}");
@@ -399,7 +406,8 @@ mod tests {
         };
         let lossy = async {
             let load = load(7);
-            let (_, is_drained) = load.end_to_end(measured(), Duration::from_millis(100)).await;
+            let (_, is_drained) =
+                load.end_to_end(progress(&load), Duration::from_millis(100)).await;
             let counts = load.messages().lock().counts(Duration::ZERO, is_drained);
             assert!(!is_drained && counts.lost == 1, "{counts:?}");
         };
