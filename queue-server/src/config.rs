@@ -29,7 +29,7 @@ pub struct Config {
     /// Address for gRPC: clients, operators and the other nodes.
     #[arg(long)]
     pub grpc: SocketAddr,
-    /// Address for HTTP: CMQ's API, health, readiness, metrics and the console.
+    /// Address for HTTP: the APIs of SQS and CMQ, health, readiness, metrics and the console.
     #[arg(long)]
     pub http: SocketAddr,
     /// Address for CMQ's TCP protocol.
@@ -117,7 +117,7 @@ pub struct Config {
 pub enum OpenListener {
     /// gRPC; nodes still need a certificate.
     Grpc,
-    /// CMQ's API, metrics, the console.
+    /// The APIs of SQS and CMQ, metrics, the console.
     Http,
     /// CMQ's TCP protocol.
     Tcp,

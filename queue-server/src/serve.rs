@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::{
-    CallAuthentication, Cmq, CmqHttp, Console, http_router, refuse_cross_site, serve_grpc,
+    CallAuthentication, Cmq, CmqHttp, Console, Sqs, http_router, refuse_cross_site, serve_grpc,
     serve_http, serve_tcp,
 };
 use crate::config::Config;
@@ -113,8 +113,9 @@ async fn serve(config: Config) -> Result<(), RunError> {
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
+    let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
     tokio::spawn(serve_tcp(tcp, tls_listeners.tcp.clone(), cmq, keys));
-    let mut pages = http_router(service.clone()).merge(cmq_http).merge(console);
+    let mut pages = sqs.in_front_of(http_router(service.clone()).merge(cmq_http).merge(console));
     // With --plain a proxy forwards requests to other host names.
     if config.http.ip().is_loopback() && !config.plain {
         pages = refuse_cross_site(pages);

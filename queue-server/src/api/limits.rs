@@ -61,7 +61,7 @@ pub(crate) const GRPC_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// it the client is disconnected.
 pub(crate) const GRPC_RESETS_WAITING_MAX: usize = GRPC_STREAMS_MAX as usize;
 
-/// CMQ over HTTP: bytes of responses that their clients have not read yet, on all connections.
+/// SQS, and CMQ over HTTP: bytes of responses that their clients have not read yet, of each API.
 /// Further responses are replaced by an error with an unknown outcome, and received messages are
 /// received again when their leases end.
 pub(crate) const HTTP_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -9,6 +9,7 @@ mod console;
 mod grpc;
 mod http;
 mod limits;
+mod sqs;
 
 pub(crate) use cmq::Cmq;
 pub(crate) use cmq_http::CmqHttp;
@@ -16,3 +17,4 @@ pub(crate) use cmq_tcp::serve_tcp;
 pub(crate) use console::Console;
 pub(crate) use grpc::{CallAuthentication, serve_grpc};
 pub(crate) use http::{http_router, refuse_cross_site, serve_http};
+pub(crate) use sqs::{Sqs, sqs_queue_request};

@@ -16,7 +16,7 @@ use super::rate_limits::{RateLimit, RateLimits};
 use crate::node::Node;
 
 /// The pair that samples of CMQ's SDKs use against a local server.
-const LOCAL: (&str, &str) = ("AKIDlocal", "local");
+pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 
 /// Characters of the operator's secret.
 const SECRET_CHARS_MIN: usize = 16;
@@ -25,6 +25,7 @@ pub(crate) struct KeyRing {
     directory: Option<Arc<Node>>,
     fixed: Vec<KeyPair>,
     rate_limits: RateLimits,
+    accepts_any_key: bool,
 }
 
 impl KeyRing {
@@ -36,12 +37,22 @@ impl KeyRing {
         has_local: bool,
         calls_per_s: u32,
     ) -> Self {
-        let local = has_local.then(|| pair(LOCAL.0, LOCAL.1, vec![Grant::everything()]));
+        let local = has_local.then(|| pair(LOCAL_KEY.0, LOCAL_KEY.1, vec![Grant::everything()]));
         Self {
             directory: Some(node),
             fixed: operator.into_iter().chain(local).collect(),
             rate_limits: RateLimits::new(calls_per_s),
+            accepts_any_key: false,
         }
+    }
+
+    /// Turns all checks of keys and signatures off, for `tercet dev`.
+    pub(crate) fn with_any_key(self, accepts_any_key: bool) -> Self {
+        Self { accepts_any_key, ..self }
+    }
+
+    pub(crate) const fn accepts_any_key(&self) -> bool {
+        self.accepts_any_key
     }
 
     pub(super) fn rate_limit(&self, id: &str) -> RateLimit {
@@ -88,7 +99,7 @@ impl KeyRing {
     /// These pairs and no others.
     #[cfg(test)]
     pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
-        Self { directory: None, fixed, rate_limits: RateLimits::default() }
+        Self { directory: None, fixed, rate_limits: RateLimits::default(), accepts_any_key: false }
     }
 
     #[cfg(test)]

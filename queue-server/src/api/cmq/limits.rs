@@ -14,8 +14,6 @@ pub(crate) const BATCH_BYTES_MAX: usize = 1_048_576;
 pub(crate) const REQUEST_BYTES_MAX: usize = BATCH_BYTES_MAX + 64 * 1024;
 /// Bytes of one request, encoded: percent-encoding may triple them.
 pub(crate) const ENCODED_BYTES_MAX: usize = 3 * REQUEST_BYTES_MAX;
-/// Bytes that are read of a request that is too large, before its connection is closed.
-pub(crate) const DRAIN_BYTES_MAX: usize = 4 * ENCODED_BYTES_MAX;
 /// Parameters of one request.
 pub(crate) const PARAMS_MAX: usize = 256;
 /// Bytes of a parameter's name.
@@ -70,5 +68,5 @@ pub(crate) const ENDPOINT_BYTES_MAX: usize = 500;
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(2_900);
 
 const _: () = assert!(PARAMS_MAX * PARAM_NAME_BYTES_MAX <= REQUEST_BYTES_MAX);
-const _: () = assert!(BATCH_BYTES_MAX < REQUEST_BYTES_MAX && ENCODED_BYTES_MAX < DRAIN_BYTES_MAX);
+const _: () = assert!(BATCH_BYTES_MAX < REQUEST_BYTES_MAX);
 const _: () = assert!(BATCH_MAX <= proto::limits::MESSAGES_PER_CALL_MAX);

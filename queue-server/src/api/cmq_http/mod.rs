@@ -9,13 +9,11 @@
 
 mod actions;
 mod answers;
-mod body;
 mod form;
 mod message_actions;
 mod params;
 mod queue_actions;
 mod replay_cache;
-mod response_body;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -41,16 +39,15 @@ use tracing::{Instrument as _, Span};
 
 use self::actions::Action;
 use self::answers::Fields;
-use self::body::{BodyBuffers, RequestBody};
 use self::form::Parameter;
 use self::params::Params;
 use self::replay_cache::{CLOCKS_APART_S_MAX, Replay, ReplayCache};
-use self::response_body::ResponseBody;
-pub(crate) use self::response_body::ResponseSlot;
 use self::signature::Signed;
 pub(crate) use self::signature::is_mac;
-use super::cmq::{Cmq, CmqError, CmqResult, Connected, codes};
-use super::http::PeerAddress;
+use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
+use super::http::{
+    BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
+};
 use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX};
 use crate::service::{Caller, KeyRing};
 
@@ -75,7 +72,13 @@ struct SignedCall {
 impl CmqHttp {
     pub(crate) fn new(cmq: Cmq, keys: Arc<KeyRing>) -> Self {
         let unread = Budget::new(HTTP_ANSWER_BYTES_MAX);
-        Self { cmq, keys, replay_cache: Arc::default(), buffers: BodyBuffers::default(), unread }
+        Self {
+            cmq,
+            keys,
+            replay_cache: Arc::default(),
+            buffers: BodyBuffers::new(ENCODED_BYTES_MAX),
+            unread,
+        }
     }
 
     /// The routes of the API.
@@ -196,7 +199,10 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let slot = parts.extensions.get::<ResponseSlot>().cloned().unwrap_or_default();
     let peer =
         parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0);
-    let whole = api.buffers.read(peer, body).await;
+    let whole = api.buffers.read(peer, body).await.map_err(|error| match error {
+        BodyReadError::AddressLimit => codes::THROTTLED.because(&error.to_string()),
+        BodyReadError::TooLarge | BodyReadError::Incomplete => codes::UNREADABLE.about("request"),
+    });
     let is_cut = whole.is_err();
     // The body no longer counts against the address once the signature was checked.
     let authenticated = whole

@@ -19,10 +19,9 @@ use tls::Budget;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
-use super::response_body::{ResponseBody, ResponseSlot};
 use super::{CmqHttp, now_s};
 use crate::api::cmq::Cmq;
-use crate::api::http::{PeerAddress, serve_connection};
+use crate::api::http::{PeerAddress, ResponseBody, ResponseSlot, serve_connection};
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, pair};
 

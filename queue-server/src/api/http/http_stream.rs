@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use tls::WriteTimeout;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::api::cmq_http::ResponseSlot;
+use super::ResponseSlot;
 use crate::api::limits::STALL_MAX;
 
 /// The stream.

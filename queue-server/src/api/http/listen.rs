@@ -16,8 +16,8 @@ use tls::{Acceptor, ConnectionLimiter};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
+use super::ResponseSlot;
 use super::http_stream::HttpStream;
-use crate::api::cmq_http::ResponseSlot;
 use crate::api::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, ROOM};
 
 /// The address of the client, as an extension of each request.

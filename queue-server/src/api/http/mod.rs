@@ -3,6 +3,8 @@
 mod http_stream;
 mod listen;
 mod metrics;
+mod request_body;
+mod response_body;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -15,6 +17,8 @@ use axum::routing::get;
 #[cfg(test)]
 pub(crate) use self::listen::serve as serve_connection;
 pub(crate) use self::listen::{PeerAddress, serve_http};
+pub(crate) use self::request_body::{BodyBuffers, BodyReadError, RequestBody};
+pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
 use crate::service::QueueService;
 
 /// The routes of a queue node's HTTP address.

@@ -22,14 +22,14 @@ impl ResponseSlot {
 }
 
 /// The body of a response.
-pub(super) struct ResponseBody {
+pub(crate) struct ResponseBody {
     bytes: Option<Bytes>,
     permit: Option<BudgetPermit>,
     slot: ResponseSlot,
 }
 
 impl ResponseBody {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         bytes: Bytes,
         permit: Option<BudgetPermit>,
         slot: ResponseSlot,

@@ -1,0 +1,173 @@
+//! The 23 actions of SQS, the permission that each needs, and what they share.
+
+use std::time::Duration;
+
+use proto::queue::v1::QueueAttributes;
+use queue_core::{Right, is_queue_name};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::ids::{ACCOUNT, arn};
+use super::request::SqsParams;
+use crate::service::{
+    Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
+};
+
+/// Time for a call to the service, apart from a long poll. SDKs wait 30 s or more.
+pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
+
+/// An authenticated call.
+pub(super) struct SqsCall<'a> {
+    pub(super) service: &'a QueueService,
+    pub(super) caller: &'a Caller,
+    pub(super) params: SqsParams<'a>,
+    /// Scheme, host and port as the caller sees them.
+    pub(super) endpoint: &'a str,
+    pub(super) region: &'a str,
+    /// The queue in the path of the request.
+    pub(super) path_queue: Option<&'a str>,
+    /// `X-Amzn-Trace-Id`, or empty.
+    pub(super) trace_header: &'a str,
+    /// The same for all attempts of the call, or empty.
+    pub(super) idempotency_key: &'a str,
+}
+
+/// Defines the dispatch for actions on a queue URL. `None`: any permission on the queue suffices.
+macro_rules! queue_actions {
+    ($($action:literal: $right:expr, $method:ident;)*) => {
+        impl SqsCall<'_> {
+            pub(super) fn is_queue_action(action: &str) -> bool {
+                matches!(action, $($action)|*)
+            }
+
+            async fn run_on_queue(&self, action: &str, queue: &str) -> SqsResult<Value> {
+                match action {
+                    $($action => {
+                        self.authorize($right, queue)?;
+                        self.$method(queue).await
+                    })*
+                    _ => Err(SqsError::invalid_action(action)),
+                }
+            }
+        }
+    };
+}
+
+queue_actions! {
+    "SendMessage": Some(Right::Send), send_message;
+    "SendMessageBatch": Some(Right::Send), send_message_batch;
+    "ReceiveMessage": Some(Right::Receive), receive_message;
+    "DeleteMessage": Some(Right::Receive), delete_message;
+    "DeleteMessageBatch": Some(Right::Receive), delete_message_batch;
+    "ChangeMessageVisibility": Some(Right::Receive), change_visibility;
+    "ChangeMessageVisibilityBatch": Some(Right::Receive), change_visibility_batch;
+    "GetQueueAttributes": None, get_queue_attributes;
+    "ListQueueTags": None, list_queue_tags;
+    "ListDeadLetterSourceQueues": None, list_dead_letter_sources;
+    "SetQueueAttributes": Some(Right::Manage), set_queue_attributes;
+    "PurgeQueue": Some(Right::Manage), purge_queue;
+    "DeleteQueue": Some(Right::Manage), delete_queue;
+    "TagQueue": Some(Right::Manage), tag_queue;
+    "UntagQueue": Some(Right::Manage), untag_queue;
+    "AddPermission": Some(Right::Manage), add_permission;
+    "RemovePermission": Some(Right::Manage), remove_permission;
+}
+
+impl SqsCall<'_> {
+    pub(super) async fn run(&self, action: &str) -> SqsResult<Value> {
+        match action {
+            "CreateQueue" if self.path_queue.is_none() => self.create_queue().await,
+            "ListQueues" if self.path_queue.is_none() => self.list_queues().await,
+            "GetQueueUrl" => self.get_queue_url().await,
+            "StartMessageMoveTask" => self.start_move_task().await,
+            "ListMessageMoveTasks" => self.list_move_tasks().await,
+            "CancelMessageMoveTask" => self.cancel_move_task().await,
+            _ if Self::is_queue_action(action) => {
+                let queue = self.queue_name()?;
+                let result = self.run_on_queue(action, queue).await;
+                // A missing queue goes before invalid parameters. Looking it up only now saves
+                // valid calls a round trip.
+                if result.as_ref().is_err_and(is_about_parameters) {
+                    self.attributes(queue).await?;
+                }
+                result
+            }
+            _ => Err(SqsError::invalid_action(action)),
+        }
+    }
+
+    /// The last segment of `QueueUrl`, with any host and account, or else of the request's path.
+    fn queue_name(&self) -> SqsResult<&str> {
+        let url = self.params.non_empty("QueueUrl")?.or(self.path_queue);
+        let url = url.ok_or_else(|| SqsError::missing("QueueUrl"))?;
+        let name = url.trim_end_matches('/').rsplit(['/', ':']).next();
+        name.filter(|name| is_queue_name(name)).ok_or_else(SqsError::no_queue)
+    }
+
+    pub(super) fn queue_url(&self, queue: &str) -> String {
+        format!("{}/{ACCOUNT}/{queue}", self.endpoint)
+    }
+
+    pub(super) fn queue_arn(&self, queue: &str) -> String {
+        arn("sqs", self.region, queue)
+    }
+
+    /// `None`: any permission on the name.
+    pub(super) fn authorize(&self, right: Option<Right>, name: &str) -> SqsResult<()> {
+        let (needed, text) = match right {
+            Some(right) => (RequiredPermission::one(right, name), format!("the {right:?}")),
+            None => (RequiredPermission::AnyOn(name), "a".to_owned()),
+        };
+        self.caller.authorize(&needed).map_err(|error| match SqsError::from(error) {
+            SqsError { kind: kind @ SqsErrorKind::AccessDenied, .. } => kind.because(format!(
+                "Access to the resource {name} is denied. The key pair {} needs {} permission on \
+                 it; see: tercet key grant",
+                self.caller.name(),
+                text.to_lowercase(),
+            )),
+            other => other,
+        })
+    }
+
+    /// Calls the service with the caller's permissions.
+    pub(super) async fn call<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
+        within(CALL_MAX, self.service.call(self.caller, request)).await
+    }
+
+    /// Reads without a check of permissions, because SQS demands less for reads than the service.
+    /// The action has made its own check.
+    pub(super) async fn read<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
+        let reader = Caller::keyless(self.caller.name()).with_protocol("sqs");
+        within(CALL_MAX, self.service.call(&reader, request)).await
+    }
+
+    /// As [`Self::read`], the attributes of a queue.
+    pub(super) async fn attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
+        Ok(within(CALL_MAX, Box::pin(self.service.queue_attributes(queue))).await?)
+    }
+}
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = ServiceResult<T>>,
+) -> ServiceResult<T> {
+    let late = |_| Err(ServiceError::unknown("the leader of the queue did not respond in time"));
+    timeout(limit, call).await.unwrap_or_else(late)
+}
+
+fn is_about_parameters(error: &SqsError) -> bool {
+    error.kind.wire().2 == axum::http::StatusCode::BAD_REQUEST
+        && error.kind != SqsErrorKind::QueueDoesNotExist
+}
+
+/// A queue is a FIFO queue by its name.
+pub(super) fn is_fifo(queue: &str) -> bool {
+    queue.ends_with(".fifo")
+}
+
+/// Whether `text` can be the id of a batch entry or the label of a permission.
+pub(super) fn is_label(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    (1..=80).contains(&text.len()) && text.bytes().all(is_allowed)
+}

@@ -1,0 +1,189 @@
+//! The errors of SQS and SNS, and the errors of the service in their terms.
+//!
+//! Codes, statuses and most texts are those of AWS, because clients compare them.
+
+use std::fmt::Display;
+
+use axum::http::StatusCode;
+use queue_core::Refusal;
+
+use crate::service::{ServiceError, ServiceRefusal};
+
+pub(super) type SqsResult<T> = Result<T, SqsError>;
+
+/// Characters of a caller's value that an error text repeats.
+const ECHO_CHARS_MAX: usize = 1_024;
+
+macro_rules! error_kinds {
+    ($($kind:ident: $json_type:literal, $code:literal, $status:ident;)*) => {
+        /// A kind of error.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum SqsErrorKind {
+            $($kind,)*
+        }
+
+        impl SqsErrorKind {
+            /// The `__type` of the JSON protocol, the code of the query protocol, and the status.
+            pub(super) const fn wire(self) -> (&'static str, &'static str, StatusCode) {
+                match self {
+                    $(Self::$kind => ($json_type, $code, StatusCode::$status),)*
+                }
+            }
+        }
+    };
+}
+
+error_kinds! {
+    QueueDoesNotExist: "QueueDoesNotExist", "AWS.SimpleQueueService.NonExistentQueue", BAD_REQUEST;
+    QueueNameExists: "QueueNameExists", "QueueAlreadyExists", BAD_REQUEST;
+    InvalidParameterValue: "InvalidParameterValueException", "InvalidParameterValue", BAD_REQUEST;
+    MissingParameter: "MissingRequiredParameterException", "MissingParameter", BAD_REQUEST;
+    InvalidAttributeName: "InvalidAttributeName", "InvalidAttributeName", BAD_REQUEST;
+    InvalidAttributeValue: "InvalidAttributeValue", "InvalidAttributeValue", BAD_REQUEST;
+    InvalidMessageContents: "InvalidMessageContents", "InvalidMessageContents", BAD_REQUEST;
+    ReceiptHandleIsInvalid: "ReceiptHandleIsInvalid", "ReceiptHandleIsInvalid", BAD_REQUEST;
+    EmptyBatchRequest: "EmptyBatchRequest", "AWS.SimpleQueueService.EmptyBatchRequest", BAD_REQUEST;
+    TooManyEntries: "TooManyEntriesInBatchRequest",
+        "AWS.SimpleQueueService.TooManyEntriesInBatchRequest", BAD_REQUEST;
+    EntryIdsNotDistinct: "BatchEntryIdsNotDistinct",
+        "AWS.SimpleQueueService.BatchEntryIdsNotDistinct", BAD_REQUEST;
+    InvalidEntryId: "InvalidBatchEntryId",
+        "AWS.SimpleQueueService.InvalidBatchEntryId", BAD_REQUEST;
+    BatchTooLong: "BatchRequestTooLong", "AWS.SimpleQueueService.BatchRequestTooLong", BAD_REQUEST;
+    OverLimit: "OverLimit", "OverLimit", FORBIDDEN;
+    RequestThrottled: "RequestThrottled", "RequestThrottled", FORBIDDEN;
+    UnsupportedOperation: "UnsupportedOperation",
+        "AWS.SimpleQueueService.UnsupportedOperation", BAD_REQUEST;
+    ResourceNotFound: "ResourceNotFoundException", "ResourceNotFoundException", NOT_FOUND;
+    InvalidAction: "UnknownOperationException", "InvalidAction", BAD_REQUEST;
+    MissingAction: "UnknownOperationException", "MissingAction", NOT_FOUND;
+    Serialization: "SerializationException", "SerializationException", BAD_REQUEST;
+    RequestTimeout: "RequestTimeoutException", "RequestTimeout", REQUEST_TIMEOUT;
+    SignatureDoesNotMatch: "InvalidSignatureException", "SignatureDoesNotMatch", FORBIDDEN;
+    InvalidClientTokenId: "UnrecognizedClientException", "InvalidClientTokenId", FORBIDDEN;
+    MissingAuthentication: "MissingAuthenticationTokenException",
+        "MissingAuthenticationToken", FORBIDDEN;
+    IncompleteSignature: "IncompleteSignatureException", "IncompleteSignature", BAD_REQUEST;
+    AccessDenied: "AccessDeniedException", "AccessDenied", FORBIDDEN;
+    InternalFailure: "InternalFailure", "InternalFailure", INTERNAL_SERVER_ERROR;
+    ServiceUnavailable: "InternalFailure", "ServiceUnavailable", SERVICE_UNAVAILABLE;
+}
+
+impl SqsErrorKind {
+    pub(super) fn because(self, message: impl Into<String>) -> SqsError {
+        SqsError { kind: self, message: message.into() }
+    }
+
+    /// SNS's code for the same error.
+    pub(super) fn sns_code(self) -> &'static str {
+        match self {
+            Self::InvalidParameterValue | Self::MissingParameter | Self::InvalidMessageContents => {
+                "InvalidParameter"
+            }
+            Self::ResourceNotFound => "NotFound",
+            Self::AccessDenied => "AuthorizationError",
+            _ => self.wire().1.trim_start_matches("AWS.SimpleQueueService."),
+        }
+    }
+
+    /// Whether the request is at fault, not the server.
+    pub(super) fn is_sender_fault(self) -> bool {
+        !self.wire().2.is_server_error()
+    }
+}
+
+/// The failure of a call, or of one entry of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SqsError {
+    pub(super) kind: SqsErrorKind,
+    pub(super) message: String,
+}
+
+impl SqsError {
+    /// `InvalidParameterValue` with a text of its own.
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        SqsErrorKind::InvalidParameterValue.because(message)
+    }
+
+    /// `InvalidParameterValue` in AWS's usual form.
+    pub(super) fn invalid_value(parameter: &str, value: impl Display, reason: &str) -> Self {
+        let value = value.to_string();
+        let value = echo(&value);
+        Self::invalid(format!(
+            "Value {value} for parameter {parameter} is invalid. Reason: {reason}"
+        ))
+    }
+
+    pub(super) fn missing(parameter: &str) -> Self {
+        SqsErrorKind::MissingParameter
+            .because(format!("The request must contain the parameter {parameter}."))
+    }
+
+    pub(super) fn no_queue() -> Self {
+        SqsErrorKind::QueueDoesNotExist.because("The specified queue does not exist.")
+    }
+
+    pub(super) fn unknown_key() -> Self {
+        SqsErrorKind::InvalidClientTokenId
+            .because("The security token included in the request is invalid.")
+    }
+
+    pub(super) fn invalid_action(action: &str) -> Self {
+        SqsErrorKind::InvalidAction
+            .because(format!("The action {} is not valid for this endpoint.", echo(action)))
+    }
+
+    /// Replaces the error of a missing queue.
+    pub(super) fn or_if_no_queue(self, other: impl FnOnce() -> Self) -> Self {
+        if self.kind == SqsErrorKind::QueueDoesNotExist { other() } else { self }
+    }
+}
+
+/// As much of a caller's value as an error text repeats.
+pub(super) fn echo(value: &str) -> &str {
+    value.char_indices().nth(ECHO_CHARS_MAX).map_or(value, |(end, _)| &value[..end])
+}
+
+/// The state machine's refusal with this number.
+pub(super) fn refusal_of(number: u32) -> Option<Refusal> {
+    Refusal::ALL.iter().copied().find(|refusal| u32::from(refusal.number()) == number)
+}
+
+/// SDKs repeat a call after 500 and 503. 500 means that it may have been applied, 503 that it was
+/// not.
+impl From<ServiceError> for SqsError {
+    fn from(error: ServiceError) -> Self {
+        use SqsErrorKind as Kind;
+        let kind = match &error {
+            ServiceError::RateLimited { .. } => Kind::RequestThrottled,
+            ServiceError::NotLeader { .. }
+            | ServiceError::Moved { .. }
+            | ServiceError::NotApplied { .. } => Kind::ServiceUnavailable,
+            ServiceError::Unknown { .. } => Kind::InternalFailure,
+            _ if error.is(ServiceRefusal::QueueNotFound) => return Self::no_queue(),
+            _ if error.is(ServiceRefusal::KeyWrong) => return Self::unknown_key(),
+            _ if error.is(ServiceRefusal::PermissionDenied) => Kind::AccessDenied,
+            _ if error.is(ServiceRefusal::DirectoryFull) => Kind::OverLimit,
+            _ if error.is(ServiceRefusal::SeveralPartitions) => Kind::UnsupportedOperation,
+            ServiceError::Refused { number, .. } => match refusal_of((*number).into()) {
+                Some(Refusal::QueueMissing | Refusal::TopicMissing) => return Self::no_queue(),
+                Some(Refusal::QueueMigrated | Refusal::QueueMigrating) => Kind::ServiceUnavailable,
+                Some(Refusal::QueueExists) => Kind::QueueNameExists,
+                Some(Refusal::SubscriptionMissing) => Kind::ResourceNotFound,
+                Some(
+                    Refusal::TooManyQueues
+                    | Refusal::QueueFull
+                    | Refusal::TooManyDelayed
+                    | Refusal::TooManyLeased
+                    | Refusal::TooManyLanes
+                    | Refusal::TooManyDedupIds
+                    | Refusal::TooManyTopics
+                    | Refusal::TooManySubscriptions
+                    | Refusal::NumbersExhausted,
+                ) => Kind::OverLimit,
+                _ => Kind::InvalidParameterValue,
+            },
+        };
+        kind.because(error.to_string())
+    }
+}

@@ -1,0 +1,243 @@
+//! Message attributes: their rules, their MD5, and their selection by a receive.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest as _, Md5};
+use proto::queue::v1::MessageAttribute;
+use serde_json::{Value, json};
+
+use super::errors::{SqsError, SqsResult, echo};
+use super::request::SqsParams;
+use super::response::is_xml_char;
+
+/// The only system attribute that a sender can set. It is stored as a header of this name.
+pub(super) const TRACE_HEADER: &str = "AWSTraceHeader";
+const ATTRIBUTES_MAX: usize = 10;
+/// Characters of a name, and of a data type.
+const NAME_CHARS_MAX: usize = 256;
+const NUMBER_DIGITS_MAX: usize = 38;
+
+/// `MessageAttributes`, in the order of their names.
+pub(super) fn parse_attributes(params: SqsParams<'_>) -> SqsResult<Vec<MessageAttribute>> {
+    let attributes = params.map("MessageAttributes")?;
+    if attributes.len() > ATTRIBUTES_MAX {
+        return Err(SqsError::invalid(format!(
+            "Number of message attributes [{}] exceeds the allowed maximum [{ATTRIBUTES_MAX}].",
+            attributes.len()
+        )));
+    }
+    let parse = |(name, value)| check_name(name).and_then(|()| parse_attribute(name, value));
+    attributes.into_iter().map(parse).collect()
+}
+
+/// `MessageSystemAttributes`.
+pub(super) fn parse_trace_header(params: SqsParams<'_>) -> SqsResult<Option<MessageAttribute>> {
+    let mut found = None;
+    for (name, value) in params.map("MessageSystemAttributes")? {
+        let attribute = parse_attribute(name, value)?;
+        if name != TRACE_HEADER || attribute.data_type != "String" {
+            return Err(SqsError::invalid(format!(
+                "Message system attribute '{}' is invalid. Only {TRACE_HEADER} of type String is \
+                 supported.",
+                echo(name)
+            )));
+        }
+        found = Some(attribute);
+    }
+    Ok(found)
+}
+
+fn check_name(name: &str) -> SqsResult<()> {
+    let is_allowed = |character: char| character.is_alphanumeric() || "_-.".contains(character);
+    let lowercase = name.to_ascii_lowercase();
+    let reason = if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) {
+        "must be 1 to 256 characters long"
+    } else if !name.chars().all(is_allowed) {
+        "can only contain alphanumeric characters, hyphens, underscores and dots"
+    } else if lowercase.starts_with("aws.") || lowercase.starts_with("amazon.") {
+        "must not start with 'AWS.' or 'Amazon.'"
+    } else if name.split('.').any(str::is_empty) {
+        "must not start or end with a dot, or have two dots in a row"
+    } else {
+        return Ok(());
+    };
+    Err(SqsError::invalid(format!("Message (user) attribute name '{}' {reason}.", echo(name))))
+}
+
+fn parse_attribute(name: &str, value: &Value) -> SqsResult<MessageAttribute> {
+    let invalid = |reason: &str| {
+        SqsError::invalid(format!("Message (user) attribute '{}' {reason}.", echo(name)))
+    };
+    let fields = SqsParams::of(name, value)?;
+    let data_type = fields.non_empty("DataType")?;
+    let data_type = data_type.ok_or_else(|| invalid("must contain a non-empty attribute type"))?;
+    let base_type = base_type(data_type);
+    if !["String", "Number", "Binary"].contains(&base_type)
+        || data_type.chars().count() > NAME_CHARS_MAX
+        || !data_type.chars().all(is_xml_char)
+    {
+        return Err(invalid(
+            "has an invalid type. It must be Binary, Number or String, optionally followed by a \
+             dot and a label, and at most 256 characters long",
+        ));
+    }
+    let field = if base_type == "Binary" { "BinaryValue" } else { "StringValue" };
+    let text = fields.non_empty(field)?;
+    let text = text
+        .ok_or_else(|| invalid(&format!("must contain a non-empty value of type '{base_type}'")))?;
+    let value = match base_type {
+        "Binary" => BASE64_STANDARD.decode(text).map_err(|_| invalid("is not valid Base64"))?,
+        "Number" if !is_number(text) => {
+            return Err(invalid("must be a number of at most 38 digits"));
+        }
+        _ if !text.chars().all(is_xml_char) => return Err(invalid("contains invalid characters")),
+        _ => text.into(),
+    };
+    Ok(MessageAttribute { name: name.into(), data_type: data_type.into(), value: value.into() })
+}
+
+/// A data type without its custom label.
+fn base_type(data_type: &str) -> &str {
+    data_type.split('.').next().unwrap_or_default()
+}
+
+fn is_number(text: &str) -> bool {
+    let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+    let digits: String = mantissa.chars().filter(char::is_ascii_digit).collect();
+    text.parse::<f64>().is_ok_and(f64::is_finite)
+        && digits.trim_matches('0').len() <= NUMBER_DIGITS_MAX
+}
+
+fn is_binary(attribute: &MessageAttribute) -> bool {
+    base_type(&attribute.data_type) == "Binary"
+}
+
+/// The size that counts against a queue's `MaximumMessageSize`.
+pub(super) fn message_bytes(body: &[u8], attributes: &[MessageAttribute]) -> usize {
+    let bytes = |it: &MessageAttribute| it.name.len() + it.data_type.len() + it.value.len();
+    body.len() + attributes.iter().map(bytes).sum::<usize>()
+}
+
+pub(super) fn body_md5(body: &[u8]) -> String {
+    format!("{:x}", Md5::digest(body))
+}
+
+/// The checksum that SDKs verify, of attributes in the order of their names. `None`: there are
+/// none.
+pub(super) fn attributes_md5(attributes: &[MessageAttribute]) -> Option<String> {
+    let mut md5 = Md5::new();
+    let add = |md5: &mut Md5, bytes: &[u8]| {
+        md5.update(u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
+        md5.update(bytes);
+    };
+    for attribute in attributes {
+        add(&mut md5, attribute.name.as_bytes());
+        add(&mut md5, attribute.data_type.as_bytes());
+        md5.update([if is_binary(attribute) { 2 } else { 1 }]);
+        add(&mut md5, &attribute.value);
+    }
+    (!attributes.is_empty()).then(|| format!("{:x}", md5.finalize()))
+}
+
+/// The attributes that `MessageAttributeNames` selects, in the order of their names.
+pub(super) fn select_attributes(
+    mut attributes: Vec<MessageAttribute>,
+    patterns: &[&str],
+) -> Vec<MessageAttribute> {
+    attributes.retain(|attribute| {
+        patterns.iter().any(|pattern| match pattern.strip_suffix(".*") {
+            Some(prefix) => attribute.name.starts_with(prefix),
+            None => ["All", "*", attribute.name.as_str()].contains(pattern),
+        })
+    });
+    // Messages of other protocols can have any order, and any bytes.
+    attributes.sort_by(|a, b| a.name.cmp(&b.name));
+    attributes.dedup_by(|a, b| a.name == b.name);
+    for attribute in attributes.iter_mut().filter(|attribute| !is_binary(attribute)) {
+        attribute.value = message_text(&attribute.value).into();
+    }
+    attributes
+}
+
+/// Stored bytes as a text of SQS. What is not valid there becomes U+FFFD.
+pub(super) fn message_text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).replace(|character| !is_xml_char(character), "\u{fffd}")
+}
+
+/// The value as a text: Base64 if it is binary.
+pub(super) fn value_text(attribute: &MessageAttribute) -> String {
+    if is_binary(attribute) {
+        BASE64_STANDARD.encode(&attribute.value)
+    } else {
+        message_text(&attribute.value)
+    }
+}
+
+pub(super) fn attributes_tree(attributes: &[MessageAttribute]) -> Value {
+    let entry = |attribute: &MessageAttribute| {
+        let field = if is_binary(attribute) { "BinaryValue" } else { "StringValue" };
+        let value = json!({"DataType": attribute.data_type, field: value_text(attribute)});
+        (attribute.name.clone(), value)
+    };
+    attributes.iter().map(entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(attributes: &Value) -> SqsResult<Vec<MessageAttribute>> {
+        parse_attributes(SqsParams::of("", &json!({"MessageAttributes": attributes}))?)
+    }
+
+    fn text(data_type: &str, value: &str) -> Value {
+        json!({"DataType": data_type, "StringValue": value})
+    }
+
+    #[test]
+    fn checksums_match_those_of_aws() {
+        let binary = json!({"DataType": "Binary", "BinaryValue": "AAH/"});
+        let trace = "Root=1-5759e988-bd862e3fe1be46a994272793;Parent=53995c3f42cd8ad8;Sampled=1";
+        for (attributes, expected) in [
+            (json!({}), None),
+            (json!({"a": text("String", "x")}), Some("a512aac9938034acb0b3c3d965944bf1")),
+            (
+                json!({"n": text("Number.int", "42"), "b": binary, "Z": text("String", "é")}),
+                Some("d4816f52df76c01a460a68c1c8151762"),
+            ),
+            (
+                json!({TRACE_HEADER: text("String", trace)}),
+                Some("5ae4d5d7636402d80f4eb6d213245a88"),
+            ),
+        ] {
+            let parsed = parse(&attributes).expect("they are valid");
+            assert_eq!(attributes_md5(&parsed).as_deref(), expected);
+            assert_eq!(attributes_tree(&parsed), attributes);
+        }
+        assert_eq!(body_md5("é".as_bytes()), "66ddcd97cfdeabb2f6fb8a999b4bc76f");
+    }
+
+    #[test]
+    fn names_types_and_values_are_validated() {
+        let (long, digits) = ("n".repeat(257), "1".repeat(39));
+        for (name, data_type, value, is_valid) in [
+            ("a.1-_ø", "String.x", "v", true),
+            (&long[1..], "Number", "-1.50e3", true),
+            ("a", "Number", &digits[1..], true),
+            ("a", "Number", &digits, false),
+            ("a", "Number", "NaN", false),
+            (&long, "String", "v", false),
+            ("aWs.a", "String", "v", false),
+            ("a.", "String", "v", false),
+            ("a..b", "String", "v", false),
+            ("a§", "String", "v", false),
+            ("a", "Strings", "v", false),
+            ("a", "Binary", "v", false),
+            ("a", "String", "", false),
+            ("a", "String", "\u{8}", false),
+        ] {
+            let parsed = parse(&json!({name: text(data_type, value)}));
+            assert_eq!(parsed.is_ok(), is_valid, "{name} {data_type} {value}: {parsed:?}");
+        }
+    }
+}

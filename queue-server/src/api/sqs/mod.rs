@@ -1,0 +1,335 @@
+//! The API of Amazon SQS, and the part of SNS that delivers to queues, for unmodified AWS clients.
+//!
+//! ```text
+//!  request ─> key id, time ─> body ─> signature ─> rate limit ─> JSON or query ─> parameter tree
+//!                                                                                      │
+//!  JSON or XML <── result tree or error <── service <── permission, validation <── action
+//! ```
+//!
+//! The two protocols differ only in `request.rs` and `response.rs`. The API shares the HTTP address
+//! with CMQ and the console; `docs/sqs.md` describes its behaviour.
+
+mod actions;
+mod batch;
+mod errors;
+mod ids;
+mod message_attributes;
+mod move_tasks;
+mod policy;
+mod queue_attributes;
+mod queues;
+mod receive;
+mod request;
+mod response;
+mod send;
+mod settle;
+mod signature;
+mod sns;
+mod tags;
+#[cfg(test)]
+mod tests;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::header::{CONNECTION, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderValue, Method};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use proto::credentials::Credentials;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use tls::Budget;
+use tracing::Instrument as _;
+
+use self::actions::SqsCall;
+use self::errors::{SqsError, SqsErrorKind, SqsResult};
+use self::queue_attributes::MESSAGE_BYTES_MAX;
+pub(crate) use self::queues::sqs_queue_request;
+use self::request::{FormPairs, SqsParams, has_parameter, json_tree, parse_form, query_tree};
+use self::response::{EncodedResponse, SqsProtocol};
+use self::signature::{ALGORITHM, SigV4, header};
+use super::http::{
+    BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
+};
+use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX};
+use crate::service::{Caller, KeyRing, QueueService};
+
+/// Bytes of a request. JSON encoders may write six bytes for one of a message.
+const REQUEST_BYTES_MAX: usize = 6 * MESSAGE_BYTES_MAX as usize + 64 * 1024;
+/// The region in ARNs if the request names none.
+const DEFAULT_REGION: &str = "us-east-1";
+const REGION_BYTES_MAX: usize = 64;
+const SNS_VERSION: &str = "2010-03-31";
+
+/// The state of the API.
+pub(crate) struct Sqs {
+    service: QueueService,
+    keys: Arc<KeyRing>,
+    has_tls: bool,
+    buffers: BodyBuffers,
+    unread: Budget,
+}
+
+/// What the encoding of a response depends on. It is completed as the request is decoded.
+struct ResponseFormat {
+    protocol: SqsProtocol,
+    action: String,
+    /// Otherwise the connection cannot carry another request.
+    is_body_read: bool,
+}
+
+impl Sqs {
+    /// `has_tls`: whether the HTTP address uses TLS.
+    pub(crate) fn new(service: QueueService, keys: Arc<KeyRing>, has_tls: bool) -> Self {
+        let buffers = BodyBuffers::new(REQUEST_BYTES_MAX);
+        Self { service, keys, has_tls, buffers, unread: Budget::new(HTTP_ANSWER_BYTES_MAX) }
+    }
+
+    /// Serves the requests of AWS clients, and passes all others to `others`.
+    pub(crate) fn in_front_of(self, others: Router) -> Router {
+        others.layer(from_fn_with_state(Arc::new(self), dispatch))
+    }
+
+    async fn serve(&self, parts: &Parts, body: Body) -> Response {
+        let request_id = ids::random_uuid();
+        let protocol = if parts.headers.contains_key("x-amz-target") {
+            SqsProtocol::Json
+        } else if header(parts, "accept") == "application/json" {
+            SqsProtocol::QueryAsJson
+        } else {
+            SqsProtocol::Query
+        };
+        let mut format = ResponseFormat { protocol, action: String::new(), is_body_read: false };
+        let result = self.run(parts, body, &mut format).await;
+        let mut encoded = format.protocol.encode(&format.action, result, &request_id);
+        let bytes = encoded.body.len();
+        let permit = self.unread.hold(if bytes < ANSWER_BYTES_COUNTED { 0 } else { bytes });
+        if permit.is_none() {
+            let error = SqsErrorKind::InternalFailure
+                .because("Too many responses are waiting for their clients. Try again.");
+            encoded = format.protocol.encode_error(error, &request_id);
+        }
+        let EncodedResponse { status, content_type, query_error, body } = encoded;
+        let slot = parts.extensions.get::<ResponseSlot>().cloned().unwrap_or_default();
+        let mut response = Response::new(Body::new(ResponseBody::new(body.into(), permit, slot)));
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        if !format.is_body_read {
+            headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        let texts = [("x-amzn-requestid", Some(request_id)), ("x-amzn-query-error", query_error)];
+        for (name, text) in texts {
+            if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
+                headers.insert(name, value);
+            }
+        }
+        response
+    }
+
+    async fn run(
+        &self,
+        parts: &Parts,
+        body: Body,
+        format: &mut ResponseFormat,
+    ) -> SqsResult<Value> {
+        let query = parse_form(parts.uri.query().unwrap_or_default().as_bytes())?;
+        let claimed = SigV4::parse(parts, &query);
+        let is_json = format.protocol == SqsProtocol::Json;
+        if !is_json && claimed.as_ref().is_ok_and(|claimed| claimed.service == "sns") {
+            format.protocol = SqsProtocol::Sns;
+        }
+        let region = claimed.as_ref().map(|claimed| claimed.region).ok();
+        let region = region.filter(|region| (1..=REGION_BYTES_MAX).contains(&region.len()));
+        let signature = match self.check_claims(claimed, parts) {
+            Ok(signature) => signature,
+            Err(error) => {
+                self.buffers.discard(body).await;
+                return Err(error);
+            }
+        };
+
+        let body = self.buffers.read(peer(parts), body).await.map_err(body_error)?;
+        format.is_body_read = true;
+        let body_hash = format!("{:x}", Sha256::digest(&body.bytes));
+        let caller = match &signature {
+            Some(signature) => self.authenticate(signature, (parts, &query), &body_hash)?,
+            None => Caller::keyless("dev"),
+        };
+        let caller = caller.with_protocol("sqs");
+        // The body no longer counts against its address once the signature was checked.
+        let (bytes, _held) = body.into_checked();
+        caller.count_call()?;
+
+        let tree = if is_json {
+            let target = header(parts, "x-amz-target");
+            target.strip_prefix("AmazonSQS.").unwrap_or(target).clone_into(&mut format.action);
+            json_tree(&bytes)?
+        } else {
+            let tree = query_tree([query.clone(), parse_form(&bytes)?].concat())?;
+            let params = SqsParams(&tree);
+            if params.text("Version")? == Some(SNS_VERSION) {
+                format.protocol = SqsProtocol::Sns;
+            }
+            let missing = || SqsErrorKind::MissingAction.because("The request has no Action.");
+            params.non_empty("Action")?.ok_or_else(missing)?.clone_into(&mut format.action);
+            tree
+        };
+        drop(bytes);
+        if !matches!(parts.method, Method::GET | Method::POST) {
+            return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));
+        }
+        let call = SqsCall {
+            service: &self.service,
+            caller: &caller,
+            params: SqsParams(&tree),
+            endpoint: &self.endpoint(parts),
+            region: region.unwrap_or(DEFAULT_REGION),
+            path_queue: queue_in_path(parts.uri.path()),
+            trace_header: header(parts, "x-amzn-trace-id"),
+            idempotency_key: &idempotency_key(parts, &caller, &body_hash),
+        };
+        let traceparent = proto::traces::header(&parts.headers);
+        let span = proto::remote_span!(traceparent, "sqs.call", otel.kind = "server");
+        if format.protocol == SqsProtocol::Sns {
+            Box::pin(call.run_sns(&format.action)).instrument(span).await
+        } else {
+            Box::pin(call.run(&format.action)).instrument(span).await
+        }
+    }
+
+    /// The checks before a body takes memory. `None`: the server accepts any key.
+    fn check_claims<'a>(
+        &self,
+        claimed: SqsResult<SigV4<'a>>,
+        parts: &Parts,
+    ) -> SqsResult<Option<SigV4<'a>>> {
+        if self.keys.accepts_any_key() {
+            return Ok(None);
+        }
+        let signature = claimed?;
+        self.keys.look(signature.key_id, |_, _| ()).ok_or_else(|| self.unknown_key())?;
+        signature.check_claims(parts, replica::system_wall_nanos() / 1_000_000_000)?;
+        Ok(Some(signature))
+    }
+
+    /// A node that has just started may not have its copy of the key pairs yet. SDKs repeat a call
+    /// after 503, but not after 403.
+    fn unknown_key(&self) -> SqsError {
+        if self.service.node().not_ready_reasons().is_empty() {
+            return SqsError::unknown_key();
+        }
+        SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")
+    }
+
+    /// A proxy that rewrites `Host` passes the signed one on as `X-Forwarded-Host`.
+    fn authenticate(
+        &self,
+        signature: &SigV4<'_>,
+        request: (&Parts, &FormPairs),
+        body_hash: &str,
+    ) -> SqsResult<Caller> {
+        let hosts = [header(request.0, "host"), forwarded(request.0, "x-forwarded-host")];
+        for host in hosts.into_iter().filter(|host| !host.is_empty()) {
+            let hash = signature.request_hash(request, host, body_hash);
+            let credentials = self.keys.look(signature.key_id, |pair, now| {
+                let mut secrets = pair.secrets(now);
+                let secret = secrets.find(|it| signature.is_signed_with(&hash, it.expose()))?;
+                Some(Credentials::new(signature.key_id, secret.expose()))
+            });
+            if let Some(credentials) = credentials.flatten() {
+                return Ok(Caller::with_key(&self.keys, credentials)?);
+            }
+        }
+        Err(SqsErrorKind::SignatureDoesNotMatch.because(
+            "The request signature we calculated does not match the signature you provided. Check \
+             your secret access key, and that no proxy changes the Host header.",
+        ))
+    }
+
+    /// Scheme, host and port as the caller sees them. The headers of a proxy need no trust, because
+    /// they affect only the caller's own response.
+    fn endpoint(&self, parts: &Parts) -> String {
+        let scheme = match forwarded(parts, "x-forwarded-proto") {
+            scheme @ ("http" | "https") => scheme,
+            _ if self.has_tls => "https",
+            _ => "http",
+        };
+        // A host name has at most 253 characters.
+        let is_host = |host: &&str| host.len() < 260 && host.parse::<Authority>().is_ok();
+        let hosts = [forwarded(parts, "x-forwarded-host"), header(parts, "host")];
+        format!("{scheme}://{}", hosts.into_iter().find(is_host).unwrap_or("localhost"))
+    }
+}
+
+/// Separates AWS's requests from those of CMQ, the console and probes.
+async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -> Response {
+    let (parts, body) = request.into_parts();
+    let query = parts.uri.query().unwrap_or_default().as_bytes();
+    if parts.headers.contains_key("x-amz-target")
+        || header(&parts, "authorization").starts_with(ALGORITHM)
+        || has_parameter(query, "X-Amz-Algorithm")
+        || queue_in_path(parts.uri.path()).is_some()
+    {
+        return sqs.serve(&parts, body).await;
+    }
+    if parts.uri.path() != "/" || has_parameter(query, "SecretId") {
+        return others.run(Request::from_parts(parts, body)).await;
+    }
+    // Only the form shows whether this is CMQ or an unsigned query.
+    let body = match sqs.buffers.read(peer(&parts), body).await {
+        Ok(RequestBody { bytes, .. }) => {
+            let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
+            if has("Action") && !has("SecretId") {
+                return sqs.serve(&parts, bytes.into()).await;
+            }
+            Body::from(bytes)
+        }
+        Err(error) => Body::from_stream(futures::stream::iter([Err::<Vec<u8>, _>(error)])),
+    };
+    others.run(Request::from_parts(parts, body)).await
+}
+
+/// The name in the path of a queue's URL: `/ACCOUNT/NAME`, or ElasticMQ's `/queue/NAME`.
+fn queue_in_path(path: &str) -> Option<&str> {
+    let (account, name) = path.trim_matches('/').split_once('/')?;
+    let is_account = account == "queue" || account.bytes().all(|byte| byte.is_ascii_digit());
+    (is_account && !name.contains('/')).then_some(name)
+}
+
+/// Identifies a call across the retries of an AWS SDK, which repeat its invocation id. Empty: the
+/// client sent none.
+fn idempotency_key(parts: &Parts, caller: &Caller, body_hash: &str) -> String {
+    let invocation = header(parts, "amz-sdk-invocation-id");
+    if invocation.is_empty() {
+        return String::new();
+    }
+    // The query protocol may have its parameters in the URI.
+    let uri = parts.uri.path_and_query().map_or("", |uri| uri.as_str());
+    let digest = Sha256::digest([caller.name(), invocation, uri, body_hash].join("\n"));
+    // Each key is stored for five minutes; 128 bits are enough.
+    format!("{digest:.32x}")
+}
+
+/// The first value of a header to which each proxy appends one.
+fn forwarded<'a>(parts: &'a Parts, name: &str) -> &'a str {
+    header(parts, name).split(',').next().unwrap_or_default().trim()
+}
+
+fn peer(parts: &Parts) -> IpAddr {
+    parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0)
+}
+
+fn body_error(error: BodyReadError) -> SqsError {
+    match error {
+        BodyReadError::TooLarge => send::too_long(MESSAGE_BYTES_MAX),
+        BodyReadError::Incomplete => SqsErrorKind::RequestTimeout.because(error.to_string()),
+        BodyReadError::AddressLimit => SqsErrorKind::RequestThrottled.because(error.to_string()),
+    }
+}

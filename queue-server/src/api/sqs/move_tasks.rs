@@ -1,0 +1,138 @@
+//! Message move tasks: redrives from a dead-letter queue.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use proto::queue::v1::*;
+use queue_core::{Refusal, Right};
+use serde_json::{Value, json};
+
+use super::actions::{SqsCall, is_fifo};
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::ids::{decode_json, queue_in_arn, random_uuid, uuid_of};
+
+impl SqsCall<'_> {
+    pub(super) async fn start_move_task(&self) -> SqsResult<Value> {
+        let source = self.source_queue(self.params.required("SourceArn")?).await?;
+        let sources = ListDeadLetterSourcesRequest { queue: source.into(), ..Default::default() };
+        if self.call(sources).await?.queues.is_empty() {
+            return Err(SqsError::invalid(
+                "Source queue must be configured as a Dead Letter Queue.",
+            ));
+        }
+        let target = match self.params.non_empty("DestinationArn")? {
+            Some(arn) => self.existing_queue("DestinationArn", arn, Right::Send).await?,
+            None => "",
+        };
+        if !target.is_empty() && is_fifo(target) != is_fifo(source) {
+            return Err(SqsError::invalid("The source and destination must be of the same type."));
+        }
+        let reason = "Must be between 1 and 500, if provided.";
+        let rate = self.params.number("MaxNumberOfMessagesPerSecond", 1..=500, reason)?;
+        // A retry of the SDK finds its own task instead of an error.
+        let id = match self.idempotency_key {
+            "" => random_uuid(),
+            key => uuid_of(key),
+        };
+        let request = StartRedriveRequest {
+            queue: source.to_owned(),
+            target: target.to_owned(),
+            rate: rate.unwrap_or(0),
+            id: id.clone(),
+            fail_if_target_missing: true,
+            ..Default::default()
+        };
+        match self.call(request).await {
+            Ok(_) => Ok(json!({"TaskHandle": self.task_handle(source, &id)})),
+            Err(error) if error == Refusal::RedriveRunning.into() => Err(SqsError::invalid(
+                "There is already a task running. Only one active task is allowed for a source \
+                 queue arn at a given time.",
+            )),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn list_move_tasks(&self) -> SqsResult<Value> {
+        let source = self.source_queue(self.params.required("SourceArn")?).await?;
+        let reason = "Must be between 1 and 10, if provided.";
+        let limit = self.params.number("MaxResults", 1..=10, reason)?.unwrap_or(1);
+        let tasks = self.tasks(source).await?;
+        let tasks = tasks.iter().take(limit as usize).map(|task| self.task_tree(source, task));
+        Ok(json!({"Results": tasks.collect::<Value>()}))
+    }
+
+    pub(super) async fn cancel_move_task(&self) -> SqsResult<Value> {
+        let handle = decode_json(self.params.required("TaskHandle")?).unwrap_or_default();
+        let (Some(id), Some(arn)) = (handle["taskId"].as_str(), handle["sourceArn"].as_str())
+        else {
+            return Err(SqsError::invalid("Value for parameter TaskHandle is invalid."));
+        };
+        let source = self.source_queue(arn).await?;
+        let request = StopRedriveRequest { request: None, queue: source.into(), id: id.into() };
+        match self.call(request).await {
+            Err(error) if error != Refusal::RedriveMissing.into() => return Err(error.into()),
+            _ => {}
+        }
+        match self.tasks(source).await?.iter().find(|task| task.id == id) {
+            Some(task) if task.stopped => {
+                Ok(json!({"ApproximateNumberOfMessagesMoved": task.moved}))
+            }
+            Some(_) => Err(SqsError::invalid("Only active tasks can be cancelled.")),
+            None => Err(SqsErrorKind::ResourceNotFound.because("Task does not exist.")),
+        }
+    }
+
+    async fn source_queue<'a>(&self, arn: &'a str) -> SqsResult<&'a str> {
+        self.existing_queue("SourceArn", arn, Right::Manage).await
+    }
+
+    async fn existing_queue<'a>(
+        &self,
+        parameter: &str,
+        arn: &'a str,
+        right: Right,
+    ) -> SqsResult<&'a str> {
+        let invalid = || SqsError::invalid_value(parameter, arn, "It is not the ARN of a queue.");
+        let queue = queue_in_arn(arn).ok_or_else(invalid)?;
+        self.authorize(Some(right), queue)?;
+        let missing = || {
+            SqsErrorKind::ResourceNotFound.because(format!(
+                "The resource that you specified for the {parameter} parameter doesn't exist."
+            ))
+        };
+        self.attributes(queue).await.map_err(|error| error.or_if_no_queue(missing))?;
+        Ok(queue)
+    }
+
+    /// Newest first.
+    async fn tasks(&self, source: &str) -> SqsResult<Vec<GetRedriveReply>> {
+        let mut last = self.call(GetRedriveRequest { queue: source.to_owned() }).await?;
+        let earlier = std::mem::take(&mut last.earlier);
+        Ok([last].into_iter().chain(earlier).filter(|task| !task.none && !task.dry_run).collect())
+    }
+
+    /// AWS's form, because tools take handles apart and build them.
+    fn task_handle(&self, source: &str, id: &str) -> String {
+        let (id, arn) = (json!(id), json!(self.queue_arn(source)));
+        BASE64_STANDARD.encode(format!(r#"{{"taskId":{id},"sourceArn":{arn}}}"#))
+    }
+
+    fn task_tree(&self, source: &str, task: &GetRedriveReply) -> Value {
+        let status = match task {
+            GetRedriveReply { ended: false, .. } => "RUNNING",
+            GetRedriveReply { stopped: true, .. } => "CANCELLED",
+            GetRedriveReply { failed: true, .. } => "FAILED",
+            _ => "COMPLETED",
+        };
+        json!({
+            "TaskHandle": (!task.ended).then(|| self.task_handle(source, &task.id)),
+            "Status": status,
+            "SourceArn": self.queue_arn(source),
+            "DestinationArn": (!task.target.is_empty()).then(|| self.queue_arn(&task.target)),
+            "MaxNumberOfMessagesPerSecond": (task.rate > 0).then_some(task.rate),
+            "ApproximateNumberOfMessagesMoved": task.moved,
+            "ApproximateNumberOfMessagesToMove": task.visible_at_start,
+            "FailureReason": task.failed.then_some(SqsErrorKind::QueueDoesNotExist.wire().1),
+            "StartedTimestamp": task.started_ms,
+        })
+    }
+}

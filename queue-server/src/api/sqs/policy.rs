@@ -1,0 +1,147 @@
+//! AddPermission and RemovePermission, which edit the attribute `Policy`. The policy is stored and
+//! returned, not enforced: access depends on the grants of key pairs alone.
+
+use proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
+use queue_core::Refusal;
+use serde_json::{Value, json};
+
+use super::actions::{SqsCall, is_label};
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::queue_attributes::{metadata_key, stored};
+use super::request::json_tree;
+
+const ACTIONS_MAX: usize = 7;
+/// Attempts to change a policy that others change at the same time.
+const ATTEMPTS_MAX: usize = 16;
+/// Actions that AWS does not grant to other accounts.
+const OWNER_ACTIONS: [&str; 9] = [
+    "AddPermission",
+    "CreateQueue",
+    "DeleteQueue",
+    "ListQueueTags",
+    "ListQueues",
+    "RemovePermission",
+    "SetQueueAttributes",
+    "TagQueue",
+    "UntagQueue",
+];
+
+impl SqsCall<'_> {
+    pub(super) async fn add_permission(&self, queue: &str) -> SqsResult<Value> {
+        let label = self.params.required("Label")?;
+        if !is_label(label) {
+            let reason = "Can only include alphanumeric characters, hyphens, or underscores. 1 to \
+                          80 in length.";
+            return Err(SqsError::invalid_value("Label", label, reason));
+        }
+        let (accounts, actions) =
+            (self.params.texts("AWSAccountIds")?, self.params.texts("Actions")?);
+        check_actions(&actions)?;
+        if accounts.is_empty() {
+            return Err(SqsError::invalid_value("PrincipalId", "[]", "Unable to verify."));
+        }
+        let principals = accounts.iter().map(|account| format!("arn:aws:iam::{account}:root"));
+        let statement = json!({
+            "Sid": label,
+            "Effect": "Allow",
+            "Principal": {"AWS": one_or_list(principals.collect())},
+            "Action": one_or_list(actions.iter().map(|action| format!("SQS:{action}")).collect()),
+            "Resource": self.queue_arn(queue),
+        });
+        self.replace_statement(queue, label, Some(statement)).await
+    }
+
+    pub(super) async fn remove_permission(&self, queue: &str) -> SqsResult<Value> {
+        self.replace_statement(queue, self.params.required("Label")?, None).await
+    }
+
+    /// Adds the statement with this label, or removes it.
+    async fn replace_statement(
+        &self,
+        queue: &str,
+        label: &str,
+        statement: Option<Value>,
+    ) -> SqsResult<Value> {
+        let key = metadata_key("Policy");
+        for _ in 0..ATTEMPTS_MAX {
+            let before = stored(&self.attributes(queue).await?, "Policy").to_owned();
+            let after = edit_policy(&before, &self.queue_arn(queue), label, statement.clone())?;
+            let mut request = SetQueueAttributesRequest {
+                queue: queue.to_owned(),
+                expected_metadata: [(key.clone(), before)].into(),
+                ..Default::default()
+            };
+            match after {
+                Some(policy) => {
+                    let metadata = [(key.clone(), policy)].into();
+                    request.attributes = Some(QueueAttributes { metadata, ..Default::default() });
+                }
+                None => request.remove_metadata.push(key.clone()),
+            }
+            match self.call(request).await {
+                Ok(_) => return Ok(Value::Null),
+                Err(error) if error == Refusal::MetadataChanged.into() => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(SqsErrorKind::ServiceUnavailable.because("The policy keeps changing. Try again."))
+    }
+}
+
+/// Returns the new policy. `None`: no statement is left.
+fn edit_policy(
+    policy: &str,
+    arn: &str,
+    label: &str,
+    statement: Option<Value>,
+) -> SqsResult<Option<String>> {
+    let mut policy = json_tree(policy.as_bytes())?;
+    if policy.is_empty() {
+        policy.insert("Version".to_owned(), "2008-10-17".into());
+        policy.insert("Id".to_owned(), format!("{arn}/SQSDefaultPolicy").into());
+    }
+    let mut statements = match policy.remove("Statement") {
+        Some(Value::Array(statements)) => statements,
+        single => Vec::from_iter(single),
+    };
+    match (statements.iter().position(|statement| statement["Sid"] == label), statement) {
+        (None, Some(statement)) => statements.push(statement),
+        (Some(position), None) => drop(statements.remove(position)),
+        (Some(_), Some(_)) => {
+            return Err(SqsError::invalid_value("Label", label, "Already exists."));
+        }
+        (None, None) => return Err(SqsError::invalid_value("Label", label, "can't find label.")),
+    }
+    if statements.is_empty() {
+        return Ok(None);
+    }
+    policy.insert("Statement".to_owned(), statements.into());
+    Ok(Some(Value::Object(policy).to_string()))
+}
+
+fn check_actions(actions: &[&str]) -> SqsResult<()> {
+    if actions.is_empty() {
+        return Err(SqsError::missing("Actions"));
+    }
+    if actions.len() > ACTIONS_MAX {
+        return Err(SqsErrorKind::OverLimit.because(format!(
+            "{} Actions were found, maximum allowed is {ACTIONS_MAX}.",
+            actions.len()
+        )));
+    }
+    for action in actions {
+        let reason = if OWNER_ACTIONS.contains(action) {
+            "Only the queue owner is allowed to invoke this action."
+        } else if ["*", "GetQueueUrl"].contains(action) || SqsCall::is_queue_action(action) {
+            continue;
+        } else {
+            "Please refer to the appropriate WSDL for a list of valid actions."
+        };
+        return Err(SqsError::invalid_value("ActionName", format!("SQS:{action}"), reason));
+    }
+    Ok(())
+}
+
+fn one_or_list(mut values: Vec<String>) -> Value {
+    if values.len() == 1 { values.pop().into() } else { values.into() }
+}

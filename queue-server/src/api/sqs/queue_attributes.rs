@@ -1,0 +1,352 @@
+//! The attributes of a queue in SQS's terms. Those that the state machine does not act on are kept
+//! in the queue's metadata, under `sqs:NAME`.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use proto::queue::v1::*;
+use queue_core::Right;
+use serde_json::{Value, json};
+
+use super::actions::{SqsCall, is_fifo};
+use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
+use super::ids::queue_in_arn;
+use super::request::{json_tree, scalar};
+
+pub(super) const MESSAGE_BYTES_MAX: u32 = 1_048_576;
+pub(super) const VISIBILITY_S_MAX: u32 = 43_200;
+pub(super) const DELAY_S_MAX: u32 = 900;
+pub(super) const WAIT_S_MAX: u32 = 20;
+const ALLOWED_SOURCES_MAX: usize = 10;
+
+const CONTENT_DEDUPLICATION: &str = "ContentBasedDeduplication";
+const THROUGHPUT_LIMIT: &str = "FifoThroughputLimit";
+const ALLOW_POLICY: &str = "RedriveAllowPolicy";
+const KMS_KEY: &str = "KmsMasterKeyId";
+const KMS_PERIOD: &str = "KmsDataKeyReusePeriodSeconds";
+const KMS_PERIOD_DEFAULT: &str = "300";
+const MANAGED_SSE: &str = "SqsManagedSseEnabled";
+
+/// Attributes by name, as the caller gave them.
+type GivenAttributes<'a> = BTreeMap<&'a str, String>;
+
+pub(super) fn metadata_key(attribute: &str) -> String {
+    format!("sqs:{attribute}")
+}
+
+/// An attribute from the metadata; empty if it is not set.
+pub(super) fn stored<'a>(attributes: &'a QueueAttributes, name: &str) -> &'a str {
+    attributes.metadata.get(&metadata_key(name)).map_or("", String::as_str)
+}
+
+pub(super) fn has_content_deduplication(attributes: &QueueAttributes) -> bool {
+    stored(attributes, CONTENT_DEDUPLICATION) == "true"
+}
+
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
+    text.to_ascii_lowercase().parse().ok()
+}
+
+/// A validated change of attributes.
+#[derive(Default)]
+pub(super) struct SqsAttributeChange {
+    set: QueueAttributes,
+    remove_metadata: Vec<String>,
+}
+
+impl SqsAttributeChange {
+    /// An empty value removes the attribute.
+    fn store(&mut self, name: &str, value: &str) {
+        if value.is_empty() {
+            self.remove_metadata.push(metadata_key(name));
+        } else {
+            self.set.metadata.insert(metadata_key(name), value.to_owned());
+        }
+    }
+
+    pub(super) fn applied_to(&self, mut base: QueueAttributes) -> QueueAttributes {
+        let set = self.set.clone();
+        base.metadata.retain(|key, _| !self.remove_metadata.contains(key));
+        base.metadata.extend(set.metadata);
+        QueueAttributes {
+            lease_s: set.lease_s.or(base.lease_s),
+            delay_s: set.delay_s.or(base.delay_s),
+            poll_wait_s: set.poll_wait_s.or(base.poll_wait_s),
+            retention_s: set.retention_s.or(base.retention_s),
+            message_bytes_max: set.message_bytes_max.or(base.message_bytes_max),
+            dedup_per_group: set.dedup_per_group.or(base.dedup_per_group),
+            dead_letter: set.dead_letter.or(base.dead_letter),
+            ..base
+        }
+    }
+
+    fn add(&mut self, queue: &str, name: &str, value: &str) -> SqsResult<()> {
+        let invalid = || invalid_attribute(name, "");
+        let number = |range: RangeInclusive<u32>| {
+            value.parse::<u32>().ok().filter(|number| range.contains(number)).ok_or_else(invalid)
+        };
+        let boolean = || parse_bool(value).ok_or_else(invalid);
+        match name {
+            "VisibilityTimeout" => self.set.lease_s = Some(number(0..=VISIBILITY_S_MAX)?),
+            "DelaySeconds" => self.set.delay_s = Some(number(0..=DELAY_S_MAX)?),
+            "ReceiveMessageWaitTimeSeconds" => self.set.poll_wait_s = Some(number(0..=WAIT_S_MAX)?),
+            "MessageRetentionPeriod" => self.set.retention_s = Some(number(60..=1_209_600)?),
+            "MaximumMessageSize" => {
+                self.set.message_bytes_max = Some(number(1_024..=MESSAGE_BYTES_MAX)?);
+            }
+            "RedrivePolicy" => self.set.dead_letter = Some(parse_redrive_policy(value)?),
+            ALLOW_POLICY => {
+                parse_allowed_sources(value)?;
+                self.store(name, value);
+            }
+            "Policy" => {
+                json_tree(value.as_bytes()).map_err(|_| invalid())?;
+                self.store(name, value);
+            }
+            KMS_KEY => self.store(name, value),
+            KMS_PERIOD => self.store(name, &number(60..=86_400)?.to_string()),
+            MANAGED_SSE => self.store(name, &boolean()?.to_string()),
+            "DeduplicationScope" | THROUGHPUT_LIMIT if !is_fifo(queue) => {
+                return Err(SqsErrorKind::InvalidAttributeName.because(format!(
+                    "You can specify the {name} only when FifoQueue is set to true."
+                )));
+            }
+            _ if !is_fifo(queue) => return Err(unknown_attribute(name)),
+            "FifoQueue" if boolean()? => {}
+            "FifoQueue" => {
+                return Err(invalid_attribute(name, "Modifying queue type is not supported."));
+            }
+            CONTENT_DEDUPLICATION => self.store(name, &boolean()?.to_string()),
+            "DeduplicationScope" if ["queue", "messageGroup"].contains(&value) => {
+                self.set.dedup_per_group = Some(value == "messageGroup");
+            }
+            THROUGHPUT_LIMIT if ["perQueue", "perMessageGroupId"].contains(&value) => {
+                self.store(name, value);
+            }
+            "DeduplicationScope" | THROUGHPUT_LIMIT => return Err(invalid()),
+            _ => return Err(unknown_attribute(name)),
+        }
+        Ok(())
+    }
+
+    /// Each kind of encryption switches the other off.
+    fn choose_encryption(&mut self) -> SqsResult<()> {
+        let has_key = !stored(&self.set, KMS_KEY).is_empty();
+        match (has_key, stored(&self.set, MANAGED_SSE) == "true") {
+            (true, true) => {
+                return Err(SqsErrorKind::InvalidAttributeName.because(
+                    "You can use one type of server-side encryption (SSE) at one time. You can \
+                     either enable KMS SSE or SQS SSE.",
+                ));
+            }
+            (true, false) => self.store(MANAGED_SSE, "false"),
+            (false, true) => self.store(KMS_KEY, ""),
+            (false, false) => {}
+        }
+        Ok(())
+    }
+}
+
+impl SqsCall<'_> {
+    pub(super) async fn get_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
+        let names = self.params.texts("AttributeNames")?;
+        let reply = self.read(GetQueueRequest { queue: queue.to_owned() }).await?;
+        let mut all = self.settings(queue, &reply.attributes.unwrap_or_default());
+        if all[KMS_KEY].is_empty() && all[KMS_PERIOD] == KMS_PERIOD_DEFAULT {
+            all.insert(KMS_PERIOD, String::new());
+        }
+        let counters = reply.counters.unwrap_or_default();
+        all.extend([
+            ("QueueArn", self.queue_arn(queue)),
+            ("CreatedTimestamp", (reply.created_ms / 1_000).to_string()),
+            ("LastModifiedTimestamp", (reply.modified_ms / 1_000).to_string()),
+            ("ApproximateNumberOfMessages", counters.visible.to_string()),
+            ("ApproximateNumberOfMessagesNotVisible", counters.leased.to_string()),
+            ("ApproximateNumberOfMessagesDelayed", counters.delayed.to_string()),
+        ]);
+        if let Some(name) = names.iter().find(|name| **name != "All" && !all.contains_key(**name)) {
+            return Err(unknown_attribute(name));
+        }
+        let wants_all = names.contains(&"All");
+        all.retain(|name, value| !value.is_empty() && (wants_all || names.contains(name)));
+        Ok(json!({"Attributes": all}))
+    }
+
+    pub(super) async fn set_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
+        let given = self.params.text_map("Attributes")?;
+        if given.is_empty() {
+            return Err(SqsError::missing("Attribute.Name"));
+        }
+        let current = self.attributes(queue).await?;
+        let SqsAttributeChange { set, remove_metadata } =
+            self.parse_change(queue, &given, &current).await?;
+        let (queue, attributes) = (queue.to_owned(), Some(set));
+        let request =
+            SetQueueAttributesRequest { queue, attributes, remove_metadata, ..Default::default() };
+        self.call(request).await?;
+        Ok(Value::Null)
+    }
+
+    /// The attributes that can be set on this queue. Those that are not set are empty.
+    fn settings(&self, queue: &str, attributes: &QueueAttributes) -> GivenAttributes<'static> {
+        let stored_or = |name: &'static str, default: &str| match stored(attributes, name) {
+            "" => (name, default.to_owned()),
+            value => (name, value.to_owned()),
+        };
+        let policy = attributes.dead_letter.as_ref();
+        let policy = policy.filter(|policy| policy.count() == DeadLetterCount::Received);
+        let policy = policy.filter(|policy| !policy.queue.is_empty()).map(|policy| {
+            let target = self.queue_arn(&policy.queue);
+            json!({"deadLetterTargetArn": target, "maxReceiveCount": policy.times_max}).to_string()
+        });
+        let mut settings = BTreeMap::from([
+            ("VisibilityTimeout", attributes.lease_s().to_string()),
+            ("DelaySeconds", attributes.delay_s().to_string()),
+            ("ReceiveMessageWaitTimeSeconds", attributes.poll_wait_s().to_string()),
+            ("MessageRetentionPeriod", attributes.retention_s().to_string()),
+            ("MaximumMessageSize", attributes.message_bytes_max().to_string()),
+            ("RedrivePolicy", policy.unwrap_or_default()),
+            stored_or(ALLOW_POLICY, ""),
+            stored_or("Policy", ""),
+            stored_or(KMS_KEY, ""),
+            stored_or(KMS_PERIOD, KMS_PERIOD_DEFAULT),
+            stored_or(MANAGED_SSE, "true"),
+        ]);
+        if is_fifo(queue) {
+            let scope = if attributes.dedup_per_group() { "messageGroup" } else { "queue" };
+            settings.extend([
+                ("FifoQueue", "true".to_owned()),
+                ("DeduplicationScope", scope.to_owned()),
+                stored_or(CONTENT_DEDUPLICATION, "false"),
+                stored_or(THROUGHPUT_LIMIT, "perQueue"),
+            ]);
+        }
+        settings
+    }
+
+    /// Refuses a CreateQueue that would change a given attribute of the existing queue.
+    pub(super) fn check_same_attributes(
+        &self,
+        queue: &str,
+        given: &GivenAttributes<'_>,
+        versions: [&QueueAttributes; 2],
+    ) -> SqsResult<()> {
+        let [current, wanted] = versions.map(|attributes| self.settings(queue, attributes));
+        // Policies are equal regardless of white space and the order of members.
+        let parsed = |settings: &GivenAttributes<'_>, name: &str| {
+            let text = settings.get(name).map_or("", String::as_str);
+            serde_json::from_str::<Value>(text).unwrap_or_else(|_| text.into())
+        };
+        match given.keys().find(|name| parsed(&current, name) != parsed(&wanted, name)) {
+            None => Ok(()),
+            Some(name) => Err(SqsErrorKind::QueueNameExists.because(format!(
+                "A queue already exists with the same name and a different value for attribute \
+                 {name}"
+            ))),
+        }
+    }
+
+    pub(super) async fn parse_change(
+        &self,
+        queue: &str,
+        given: &GivenAttributes<'_>,
+        current: &QueueAttributes,
+    ) -> SqsResult<SqsAttributeChange> {
+        let mut change = SqsAttributeChange::default();
+        for (name, value) in given {
+            change.add(queue, name, value)?;
+        }
+        change.choose_encryption()?;
+        let after = change.applied_to(current.clone());
+        if stored(&after, THROUGHPUT_LIMIT) == "perMessageGroupId" && !after.dedup_per_group() {
+            let reason = "perMessageGroupId requires the DeduplicationScope messageGroup.";
+            return Err(invalid_attribute(THROUGHPUT_LIMIT, reason));
+        }
+        if let (Some(policy), Some(text)) = (&change.set.dead_letter, given.get("RedrivePolicy"))
+            && !policy.queue.is_empty()
+        {
+            self.check_dead_letter_target(queue, &policy.queue, text).await?;
+        }
+        Ok(change)
+    }
+
+    async fn check_dead_letter_target(
+        &self,
+        source: &str,
+        target: &str,
+        policy: &str,
+    ) -> SqsResult<()> {
+        let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", policy, reason);
+        self.authorize(Some(Right::Send), target)?;
+        let missing = || invalid("Dead letter target does not exist.");
+        let attributes = self.attributes(target).await.map_err(|it| it.or_if_no_queue(missing))?;
+        if is_fifo(source) != is_fifo(target) {
+            return Err(invalid("Dead-letter queue must be same type of queue as the source."));
+        }
+        match parse_allowed_sources(stored(&attributes, ALLOW_POLICY))? {
+            Some(allowed) if !allowed.iter().any(|name| name == source) => Err(invalid(
+                "The RedriveAllowPolicy of the dead letter target does not allow this queue.",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// An empty text gives the policy without a queue, which removes the current one.
+fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
+    if text.is_empty() {
+        return Ok(DeadLetterPolicy::default());
+    }
+    let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", text, reason);
+    let policy = json_tree(text.as_bytes())
+        .map_err(|_| invalid("Redrive policy is not a valid JSON map."))?;
+    let member = |name: &str| {
+        policy.get(name).and_then(scalar).ok_or_else(|| {
+            invalid(&format!("Redrive policy does not contain mandatory attribute: {name}."))
+        })
+    };
+    let (target, count) = (member("deadLetterTargetArn")?, member("maxReceiveCount")?);
+    let times_max = count.parse::<u32>().ok().filter(|count| (1..=1_000).contains(count));
+    let times_max = times_max.ok_or_else(|| {
+        invalid(&format!(
+            "Invalid value for maxReceiveCount: {}, valid values are from 1 to 1000 both \
+             inclusive.",
+            echo(&count)
+        ))
+    })?;
+    let queue =
+        queue_in_arn(&target).ok_or_else(|| invalid("Invalid value for deadLetterTargetArn."))?;
+    Ok(DeadLetterPolicy { queue: queue.into(), count: DeadLetterCount::Received.into(), times_max })
+}
+
+/// The queues that a `RedriveAllowPolicy` admits as sources. `None`: all.
+fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let invalid = || {
+        let reason = "redrivePermission must be allowAll, denyAll or byQueue, and only byQueue has \
+                      sourceQueueArns, 1 to 10 of them.";
+        SqsError::invalid_value(ALLOW_POLICY, text, reason)
+    };
+    let policy = Value::Object(json_tree(text.as_bytes()).map_err(|_| invalid())?);
+    let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
+    match (policy["redrivePermission"].as_str(), arns.len()) {
+        (Some("allowAll"), 0) => Ok(None),
+        (Some("denyAll"), 0) | (Some("byQueue"), 1..=ALLOWED_SOURCES_MAX) => {
+            let name = |arn: &Value| arn.as_str().and_then(queue_in_arn).map(str::to_owned);
+            arns.iter().map(name).collect::<Option<Vec<_>>>().map(Some).ok_or_else(invalid)
+        }
+        _ => Err(invalid()),
+    }
+}
+
+fn unknown_attribute(name: &str) -> SqsError {
+    SqsErrorKind::InvalidAttributeName.because(format!("Unknown Attribute {}.", echo(name)))
+}
+
+fn invalid_attribute(name: &str, reason: &str) -> SqsError {
+    let separator = if reason.is_empty() { "" } else { " Reason: " };
+    SqsErrorKind::InvalidAttributeValue
+        .because(format!("Invalid value for the parameter {name}.{separator}{reason}"))
+}

@@ -1,0 +1,141 @@
+//! Queues: create, find, list, purge and delete.
+
+use proto::queue::v1::*;
+use queue_core::{Right, is_queue_name};
+use serde_json::{Value, json};
+
+use super::actions::{SqsCall, is_fifo};
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::ids::{page_start, page_token};
+use super::queue_attributes::{MESSAGE_BYTES_MAX, parse_bool};
+use super::tags::add_tags;
+
+const PAGE_MAX: u32 = 1_000;
+/// The deduplication interval of FIFO queues.
+const DEDUP_WINDOW_S: u32 = 300;
+
+/// Creates a queue with the defaults of SQS, where they differ from the service's.
+pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
+    let attributes = QueueAttributes {
+        message_bytes_max: Some(MESSAGE_BYTES_MAX),
+        group_batches: Some(is_fifo(name)),
+        dedup_window_s: is_fifo(name).then_some(DEDUP_WINDOW_S),
+        ..QueueAttributes::default()
+    };
+    CreateQueueRequest { queue: name.into(), attributes: Some(attributes), ..Default::default() }
+}
+
+impl SqsCall<'_> {
+    /// Succeeds for an existing queue if it has the given attributes.
+    pub(super) async fn create_queue(&self) -> SqsResult<Value> {
+        let queue = self.params.required("QueueName")?;
+        let given = self.params.text_map("Attributes")?;
+        let wants_fifo = given.get("FifoQueue").and_then(|text| parse_bool(text)) == Some(true);
+        if !is_queue_name(queue) || wants_fifo != is_fifo(queue) {
+            return Err(SqsError::invalid(if wants_fifo {
+                "The name of a FIFO queue can only include alphanumeric characters, hyphens, or \
+                 underscores, must end with .fifo suffix and be 1 to 80 in length."
+            } else {
+                "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in \
+                 length"
+            }));
+        }
+        self.authorize(Some(Right::Manage), queue)?;
+        let mut request = sqs_queue_request(queue);
+        let defaults = request.attributes.take().unwrap_or_default();
+        let change = self.parse_change(queue, &given, &defaults).await?;
+        let mut attributes = change.applied_to(defaults);
+        let tags_name = if self.params.has("tags") { "tags" } else { "Tags" };
+        add_tags(&mut attributes.metadata, self.params.text_map(tags_name)?, queue)?;
+        request.attributes = Some(attributes);
+        match self.call(request).await.map_err(SqsError::from) {
+            Err(SqsError { kind: SqsErrorKind::QueueNameExists, .. }) => {
+                let current = self.attributes(queue).await?;
+                let wanted = change.applied_to(current.clone());
+                self.check_same_attributes(queue, &given, [&current, &wanted])?;
+            }
+            created => drop(created?),
+        }
+        Ok(json!({"QueueUrl": self.queue_url(queue)}))
+    }
+
+    pub(super) async fn get_queue_url(&self) -> SqsResult<Value> {
+        let queue = self.params.required("QueueName")?;
+        if !is_queue_name(queue) {
+            return Err(SqsError::no_queue());
+        }
+        self.authorize(None, queue)?;
+        self.attributes(queue).await?;
+        Ok(json!({"QueueUrl": self.queue_url(queue)}))
+    }
+
+    pub(super) async fn list_queues(&self) -> SqsResult<Value> {
+        let prefix = self.params.text("QueueNamePrefix")?.unwrap_or_default();
+        let mut page = self.begin_page()?;
+        while let Some(after) = page.after.take() {
+            let (prefix, limit) = (prefix.to_owned(), PAGE_MAX);
+            let request = ListQueuesRequest { prefix, after, limit, ..Default::default() };
+            let reply = self.read(request).await?;
+            self.extend_page(&mut page, reply.queues, reply.next);
+        }
+        Ok(self.page_tree("QueueUrls", page))
+    }
+
+    pub(super) async fn list_dead_letter_sources(&self, queue: &str) -> SqsResult<Value> {
+        self.attributes(queue).await?;
+        let mut page = self.begin_page()?;
+        while let Some(after) = page.after.take() {
+            let request =
+                ListDeadLetterSourcesRequest { queue: queue.to_owned(), after, limit: PAGE_MAX };
+            let reply = self.read(request).await?;
+            self.extend_page(&mut page, reply.queues, reply.next);
+        }
+        Ok(self.page_tree("queueUrls", page))
+    }
+
+    fn begin_page(&self) -> SqsResult<QueueUrlPage> {
+        let reason = "MaxResults must be an integer between 1 and 1000.";
+        let limit = self.params.number("MaxResults", 1..=PAGE_MAX, reason)?;
+        Ok(QueueUrlPage {
+            names: Vec::new(),
+            limit: limit.unwrap_or(PAGE_MAX) as usize,
+            wants_token: limit.is_some(),
+            after: Some(page_start(self.params.non_empty("NextToken")?)?),
+        })
+    }
+
+    /// Adds the queues on which the caller has a permission.
+    fn extend_page(&self, page: &mut QueueUrlPage, queues: Vec<QueueName>, next: String) {
+        let names = queues.into_iter().map(|name| name.queue);
+        page.names.extend(names.filter(|name| self.authorize(None, name).is_ok()));
+        page.after = Some(next).filter(|next| !next.is_empty() && page.names.len() <= page.limit);
+    }
+
+    fn page_tree(&self, list_name: &str, mut page: QueueUrlPage) -> Value {
+        let has_token = page.wants_token && page.names.len() > page.limit;
+        page.names.truncate(page.limit);
+        let token = page.names.last().filter(|_| has_token).map(|last| page_token(last));
+        let urls: Value = page.names.iter().map(|name| self.queue_url(name)).collect();
+        json!({list_name: urls, "NextToken": token})
+    }
+
+    pub(super) async fn purge_queue(&self, queue: &str) -> SqsResult<Value> {
+        self.call(PurgeQueueRequest { request: None, queue: queue.to_owned() }).await?;
+        Ok(Value::Null)
+    }
+
+    pub(super) async fn delete_queue(&self, queue: &str) -> SqsResult<Value> {
+        self.call(DeleteQueueRequest { request: None, queue: queue.to_owned() }).await?;
+        Ok(Value::Null)
+    }
+}
+
+/// A page that is being collected. One name more than the limit shows that another page follows.
+struct QueueUrlPage {
+    names: Vec<String>,
+    limit: usize,
+    /// AWS returns a token only if `MaxResults` was given.
+    wants_token: bool,
+    /// Where the service's list continues. `None`: the page is complete.
+    after: Option<String>,
+}

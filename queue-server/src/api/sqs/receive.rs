@@ -1,0 +1,111 @@
+//! ReceiveMessage.
+
+use std::time::Duration;
+
+use proto::limits::WAIT_MS_MAX;
+use proto::queue::v1::{Message, ReceiveRequest};
+use queue_core::{Refusal, split_partition_name};
+use serde_json::{Value, json};
+
+use super::actions::{CALL_MAX, SqsCall, is_fifo, within};
+use super::errors::SqsResult;
+use super::ids::{ACCOUNT, ReceiptHandle, message_uuid, sequence_number};
+use super::message_attributes::{
+    TRACE_HEADER, attributes_md5, attributes_tree, body_md5, message_text, select_attributes,
+};
+use super::queue_attributes::{VISIBILITY_S_MAX, WAIT_S_MAX};
+use super::request::SqsParams;
+use super::send::parse_token;
+
+impl SqsCall<'_> {
+    /// If the client disconnects, this future is dropped and the service returns the messages.
+    pub(super) async fn receive_message(&self, queue: &str) -> SqsResult<Value> {
+        let params = self.params;
+        let reason = "Must be between 1 and 10, if provided.";
+        let messages_max = params.number("MaxNumberOfMessages", 1..=10, reason)?.unwrap_or(1);
+        let lease_ms = parse_visibility_ms(params)?;
+        let reason = "Must be >= 0 and <= 20, if provided.";
+        let wait_ms = params.number("WaitTimeSeconds", 0..=WAIT_S_MAX, reason)?.map(|s| s * 1_000);
+        let system_names =
+            [params.texts("MessageSystemAttributeNames")?, params.texts("AttributeNames")?]
+                .concat();
+        let names = params.texts("MessageAttributeNames")?;
+        let attempt =
+            if is_fifo(queue) { parse_token(params, "ReceiveRequestAttemptId")? } else { None };
+        let request = ReceiveRequest {
+            request: None,
+            queue: queue.to_owned(),
+            messages_max,
+            wait_ms,
+            lease_ms,
+            idempotency_key: attempt.unwrap_or_default().to_owned(),
+        };
+        let limit = CALL_MAX + Duration::from_millis(wait_ms.unwrap_or(WAIT_MS_MAX).into());
+        let messages = match within(limit, self.service.call(self.caller, request)).await {
+            Err(error) if is_fifo(queue) && error == Refusal::TooManyLeased.into() => Vec::new(),
+            received => received?.messages,
+        };
+        let tree = |message| self.message_tree(queue, message, &system_names, &names);
+        Ok(json!({"Messages": messages.into_iter().map(tree).collect::<Value>()}))
+    }
+
+    fn message_tree(
+        &self,
+        queue: &str,
+        message: Message,
+        system_names: &[&str],
+        names: &[&str],
+    ) -> Value {
+        let is_selected = |name: &str| system_names.iter().any(|it| ["All", name].contains(it));
+        let system_attributes: Value = self
+            .system_attributes(queue, &message)
+            .into_iter()
+            .filter(|(name, value)| !value.is_empty() && is_selected(name))
+            .collect();
+        let (body, attributes) = match self.notification(&message) {
+            Some(notification) => (notification, Vec::new()),
+            None => (message_text(&message.body), select_attributes(message.attributes, names)),
+        };
+        let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
+        json!({
+            "MessageId": message_uuid(message.id),
+            "ReceiptHandle": handle.encode(queue),
+            "MD5OfBody": body_md5(body.as_bytes()),
+            "Body": body,
+            "Attributes": system_attributes,
+            "MD5OfMessageAttributes": attributes_md5(&attributes),
+            "MessageAttributes": attributes_tree(&attributes),
+        })
+    }
+
+    /// Those that the message does not have are empty.
+    fn system_attributes(&self, queue: &str, message: &Message) -> Vec<(&'static str, String)> {
+        let origin = message.origin.as_ref().filter(|origin| !origin.redriven);
+        let earlier_receives = origin.map_or(0, |origin| origin.times_received);
+        let receives = message.times_received.saturating_add(earlier_receives);
+        let source = origin.map(|origin| self.queue_arn(split_partition_name(&origin.queue).0));
+        let group = if message.group.is_empty() { &message.tenant } else { &message.group };
+        let mut attributes = vec![
+            ("SenderId", ACCOUNT.to_owned()),
+            ("SentTimestamp", message.enqueued_ms.to_string()),
+            ("ApproximateFirstReceiveTimestamp", message.first_received_ms.to_string()),
+            ("ApproximateReceiveCount", receives.to_string()),
+            (TRACE_HEADER, message.headers.get(TRACE_HEADER).cloned().unwrap_or_default()),
+            ("DeadLetterQueueSourceArn", source.unwrap_or_default()),
+            ("MessageGroupId", group.clone()),
+        ];
+        if is_fifo(queue) {
+            let dedup_id =
+                if origin.is_some() { message_uuid(message.id) } else { message.dedup_id.clone() };
+            attributes.push(("MessageDeduplicationId", dedup_id));
+            attributes.push(("SequenceNumber", sequence_number(message.sequence)));
+        }
+        attributes
+    }
+}
+
+pub(super) fn parse_visibility_ms(params: SqsParams<'_>) -> SqsResult<Option<u64>> {
+    let reason = "Must be >= 0 and <= 43200, if provided.";
+    let seconds = params.number("VisibilityTimeout", 0..=VISIBILITY_S_MAX, reason)?;
+    Ok(seconds.map(|seconds| u64::from(seconds) * 1_000))
+}

@@ -1,0 +1,292 @@
+//! AWS Signature Version 4, in the `Authorization` header or presigned in the query string.
+//!
+//! Source: "Create a signed AWS API request" in the AWS IAM User Guide.
+
+use std::fmt::Write as _;
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::http::request::Parts;
+use hmac::{Hmac, Mac as _};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq as _;
+
+use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
+use super::request::FormPairs;
+
+pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+/// A signature is valid this long before and after its time. As at AWS, this holds for presigned
+/// URLs too, regardless of `X-Amz-Expires`.
+const VALID_S: u64 = 15 * 60;
+
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
+
+/// The signature of a request, and what it claims.
+#[derive(Debug)]
+pub(super) struct SigV4<'a> {
+    pub(super) key_id: &'a str,
+    pub(super) region: &'a str,
+    pub(super) service: &'a str,
+    /// `date/region/service/aws4_request`.
+    scope: &'a str,
+    timestamp: &'a str,
+    signed_headers: &'a str,
+    signature: &'a str,
+    is_presigned: bool,
+}
+
+/// The value of a header; empty if it is absent or not ASCII.
+pub(super) fn header<'a>(parts: &'a Parts, name: &str) -> &'a str {
+    parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn incomplete(message: impl Into<String>) -> SqsError {
+    SqsErrorKind::IncompleteSignature.because(message)
+}
+
+fn mismatch(message: impl Into<String>) -> SqsError {
+    SqsErrorKind::SignatureDoesNotMatch.because(message)
+}
+
+impl<'a> SigV4<'a> {
+    /// Errors: `MissingAuthentication`, `IncompleteSignature`.
+    pub(super) fn parse(parts: &'a Parts, query: &'a FormPairs) -> SqsResult<Self> {
+        let parameter = |wanted: &str| {
+            query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+        };
+        let authorization = header(parts, "authorization");
+        let is_presigned = authorization.is_empty();
+        let (algorithm, fields) = if is_presigned {
+            let missing = || {
+                SqsErrorKind::MissingAuthentication
+                    .because("Request is missing Authentication Token")
+            };
+            (parameter("X-Amz-Algorithm").ok_or_else(missing)?, "")
+        } else {
+            authorization.split_once(' ').unwrap_or((authorization, ""))
+        };
+        if algorithm != ALGORITHM {
+            return Err(incomplete(format!("The request must be signed with {ALGORITHM}.")));
+        }
+        let field = |name: &str| {
+            let value = if is_presigned {
+                parameter(&format!("X-Amz-{name}"))
+            } else {
+                let value = |field: &'a str| field.strip_prefix(name)?.strip_prefix('=');
+                fields.split([',', ' ']).find_map(value)
+            };
+            value.ok_or_else(|| incomplete(format!("Authorization requires '{name}' parameter.")))
+        };
+        let (key_id, scope) = field("Credential")?.split_once('/').unwrap_or_default();
+        let [_, region, service, "aws4_request"] = scope.split('/').collect::<Vec<_>>()[..] else {
+            return Err(incomplete("Credential must be keyid/date/region/service/aws4_request."));
+        };
+        let timestamp = if is_presigned { field("Date")? } else { header(parts, "x-amz-date") };
+        let (signed_headers, signature) = (field("SignedHeaders")?, field("Signature")?);
+        Ok(Self {
+            key_id,
+            region,
+            service,
+            scope,
+            timestamp,
+            signed_headers,
+            signature,
+            is_presigned,
+        })
+    }
+
+    /// Checks all that needs neither the secret nor the body.
+    pub(super) fn check_claims(&self, parts: &Parts, now_s: u64) -> SqsResult<()> {
+        let signed_s = parse_timestamp(self.timestamp).ok_or_else(|| {
+            incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")
+        })?;
+        // Without `x-amz-target` among them, the action of a signed request could be replaced.
+        let needed = [
+            ("host", true),
+            ("x-amz-date", !self.is_presigned),
+            ("x-amz-target", parts.headers.contains_key("x-amz-target")),
+        ];
+        for (name, is_needed) in needed {
+            if is_needed && !self.signed_headers.split(';').any(|signed| signed == name) {
+                return Err(incomplete(format!("'{name}' must be a 'SignedHeader'.")));
+            }
+        }
+        // The canonical request stays as small as the request.
+        if !self.signed_headers.split(';').is_sorted_by(|before, after| before < after) {
+            return Err(incomplete("SignedHeaders must be sorted and name each header once."));
+        }
+        if header(parts, "x-amz-content-sha256") == "UNSIGNED-PAYLOAD" {
+            return Err(mismatch("The body must be signed: UNSIGNED-PAYLOAD is not accepted."));
+        }
+        if !["sqs", "sns"].contains(&self.service) {
+            return Err(mismatch("Credential should be scoped to correct service: 'sqs'."));
+        }
+        if self.scope.split('/').next() != self.timestamp.get(..8) {
+            return Err(mismatch("Date in Credential scope does not match X-Amz-Date."));
+        }
+        let (timestamp, now) = (echo(self.timestamp), || format_timestamp(now_s));
+        if signed_s + VALID_S < now_s {
+            let (limit, now) = (format_timestamp(now_s - VALID_S), now());
+            return Err(mismatch(format!(
+                "Signature expired: {timestamp} is now earlier than {limit} ({now} - 15 min.)"
+            )));
+        }
+        if signed_s > now_s + VALID_S {
+            let (limit, now) = (format_timestamp(now_s + VALID_S), now());
+            return Err(mismatch(format!(
+                "Signature not yet current: {timestamp} is still later than {limit} ({now} + 15 \
+                 min.)"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The SHA-256 of the canonical request, if the client addressed `host`.
+    pub(super) fn request_hash(
+        &self,
+        (parts, query): (&Parts, &FormPairs),
+        host: &str,
+        body_hash: &str,
+    ) -> String {
+        let encode = |text: &str| utf8_percent_encode(text, ENCODED).to_string();
+        let mut pairs: Vec<(String, String)> = query
+            .iter()
+            .filter(|(name, _)| name != "X-Amz-Signature")
+            .map(|(name, value)| (encode(name), encode(value)))
+            .collect();
+        pairs.sort_unstable();
+        let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let path = utf8_percent_encode(parts.uri.path(), ENCODED_IN_PATH);
+        let mut request = format!("{}\n{path}\n{}\n", parts.method, pairs.join("&"));
+        for name in self.signed_headers.split(';') {
+            let values = parts.headers.get_all(name).iter().map(|value| {
+                let value = String::from_utf8_lossy(value.as_bytes());
+                value.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
+            });
+            let values = values.collect::<Vec<_>>().join(",");
+            let _ = writeln!(request, "{name}:{}", if name == "host" { host } else { &values });
+        }
+        let _ = write!(request, "\n{}\n{body_hash}", self.signed_headers);
+        format!("{:x}", Sha256::digest(request))
+    }
+
+    /// The signature that `secret` makes.
+    pub(super) fn sign(&self, request_hash: &str, secret: &str) -> String {
+        let mac = |key: &[u8], text: &str| {
+            let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
+            mac.chain_update(text).finalize().into_bytes()
+        };
+        let first_key = format!("AWS4{secret}").into_bytes();
+        let key = self.scope.split('/').fold(first_key, |key, part| mac(&key, part).to_vec());
+        let text = format!("{ALGORITHM}\n{}\n{}\n{request_hash}", self.timestamp, self.scope);
+        format!("{:x}", mac(&key, &text))
+    }
+
+    /// Compares in constant time.
+    pub(super) fn is_signed_with(&self, request_hash: &str, secret: &str) -> bool {
+        self.sign(request_hash, secret).as_bytes().ct_eq(self.signature.as_bytes()).into()
+    }
+}
+
+/// Seconds since the Unix epoch of `yyyymmddThhmmssZ`.
+fn parse_timestamp(text: &str) -> Option<u64> {
+    let [year, month, day_and_hour, minute, rest] =
+        [0..4, 4..6, 6..11, 11..13, 13..16].map(|range| text.get(range));
+    let text = format!("{}-{}-{}:{}:{}", year?, month?, day_and_hour?, minute?, rest?);
+    Some(humantime::parse_rfc3339(&text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+pub(super) fn format_timestamp(time_s: u64) -> String {
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time_s));
+    time.to_string().replace(['-', ':'], "")
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+
+    use super::super::request::parse_form;
+    use super::*;
+
+    const TIMESTAMP: &str = "20260102T030405Z";
+    const SIGNED_S: u64 = 1_767_323_045;
+    const AUTHORIZATION: &str = "AWS4-HMAC-SHA256 \
+        Credential=AKIDlocal/20260102/us-east-1/sqs/aws4_request, \
+        SignedHeaders=content-type;host;x-amz-date;x-amz-target, \
+        Signature=b4bcd945fae4c872e10ea3379a0b8913e203606c8cdb73643664c9b33428fb09";
+
+    fn post(authorization: &str) -> Parts {
+        let request = Request::post("/")
+            .header("content-type", "application/x-amz-json-1.0")
+            .header("x-amz-date", TIMESTAMP)
+            .header("x-amz-target", "AmazonSQS.GetQueueUrl")
+            .header("authorization", authorization);
+        request.body(()).expect("a request").into_parts().0
+    }
+
+    /// The expected values were computed by botocore.
+    #[test]
+    fn signatures_match_those_of_the_aws_sdk() {
+        let presigned = Request::get(
+            "/000000000001/q?Action=ReceiveMessage&Version=2012-11-05&\
+             MessageAttributeName.1=a%20b&X-Amz-Algorithm=AWS4-HMAC-SHA256&\
+             X-Amz-Credential=AKIDlocal%2F20260102%2Fus-east-1%2Fsqs%2Faws4_request&\
+             X-Amz-Date=20260102T030405Z&X-Amz-Expires=600&X-Amz-SignedHeaders=host&\
+             X-Amz-Signature=70cfc0874d5cca2f63e83fbd0c57621bc520b201b794fe61ab2a144188dddc39",
+        );
+        let table = [
+            (
+                post(AUTHORIZATION),
+                r#"{"QueueName":"q"}"#,
+                "f54054e00542e27cb7551aea34d6c084c7e643b2c4388ee22b15edf750504422",
+            ),
+            (
+                presigned.body(()).expect("a request").into_parts().0,
+                "",
+                "f395d9984b67d5e0cf79670ed1d37a5ad8ed43b232dc7220eb6eb061e1099019",
+            ),
+        ];
+        for (parts, body, expected) in table {
+            let query = parse_form(parts.uri.query().unwrap_or("").as_bytes()).expect("a query");
+            let signature = SigV4::parse(&parts, &query).expect("it is complete");
+            assert_eq!(signature.check_claims(&parts, SIGNED_S), Ok(()));
+            let body_hash = format!("{:x}", Sha256::digest(body));
+            let hash = signature.request_hash((&parts, &query), "127.0.0.1:8080", &body_hash);
+            assert_eq!(hash, expected);
+            assert!(signature.is_signed_with(&hash, "local"));
+            assert!(!signature.is_signed_with(&hash, "other"));
+        }
+    }
+
+    #[test]
+    fn claims_are_checked_before_the_body() {
+        use SqsErrorKind::{IncompleteSignature, SignatureDoesNotMatch};
+        let check = |authorization: &str, now_s| {
+            let (parts, query) = (post(authorization), Vec::new());
+            SigV4::parse(&parts, &query)?.check_claims(&parts, now_s)
+        };
+        for (from, to, expected) in [
+            ("us-east-1", "anywhere", None),
+            (", ", ",", None),
+            ("HMAC", "ECDSA", Some(IncompleteSignature)),
+            ("/aws4_request", "", Some(IncompleteSignature)),
+            ("Signature=", "S=", Some(IncompleteSignature)),
+            (";host", "", Some(IncompleteSignature)),
+            (";host", ";host;host", Some(IncompleteSignature)),
+            (";x-amz-date", "", Some(IncompleteSignature)),
+            (";x-amz-target", "", Some(IncompleteSignature)),
+            ("/sqs/", "/s3/", Some(SignatureDoesNotMatch)),
+            ("/20260102/", "/20260101/", Some(SignatureDoesNotMatch)),
+        ] {
+            let checked = check(&AUTHORIZATION.replace(from, to), SIGNED_S);
+            assert_eq!(checked.err().map(|error| error.kind), expected, "{from} -> {to}");
+        }
+        assert_eq!(check(AUTHORIZATION, SIGNED_S + 900), Ok(()));
+        assert_eq!(check(AUTHORIZATION, SIGNED_S - 900), Ok(()));
+        assert!(check(AUTHORIZATION, SIGNED_S - 901).is_err());
+        let expired = "Signature expired: 20260102T030405Z is now earlier than 20260102T030406Z \
+                       (20260102T031906Z - 15 min.)";
+        assert_eq!(check(AUTHORIZATION, SIGNED_S + 901), Err(mismatch(expired)));
+    }
+}

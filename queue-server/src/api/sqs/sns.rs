@@ -1,0 +1,339 @@
+//! The part of SNS that fans messages out to queues: standard topics with `sqs` subscriptions.
+//!
+//! A message is stored as it was published. The JSON notification of a subscription without
+//! `RawMessageDelivery` is built when the message is received.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use proto::queue::v1::subscription::Endpoint;
+use proto::queue::v1::*;
+use queue_core::{Refusal, is_queue_name};
+use serde_json::{Value, json};
+
+use super::actions::{SqsCall, is_fifo};
+use super::batch::{SqsBatch, check_batch_bytes, merge_results};
+use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
+use super::ids::{
+    ACCOUNT, arn, arn_resource, message_uuid, page_start, page_token, queue_in_arn, random_uuid,
+    uuid_of,
+};
+use super::message_attributes::{message_bytes, message_text, parse_attributes, value_text};
+use super::queue_attributes::parse_bool;
+use super::request::{SqsParams, json_tree};
+use super::send::parse_body;
+use crate::service::{ServiceError, ServiceRefusal};
+
+const PUBLICATION_BYTES_MAX: u32 = 262_144;
+const SUBJECT_CHARS_MAX: usize = 100;
+const PAGE: u32 = 100;
+/// The header that holds the subject of a message.
+const SUBJECT: &str = "Subject";
+const RAW: &str = "RawMessageDelivery";
+
+impl SqsCall<'_> {
+    pub(super) async fn run_sns(&self, action: &str) -> SqsResult<Value> {
+        let result = match action {
+            "CreateTopic" => self.create_topic().await,
+            "DeleteTopic" => self.delete_topic().await,
+            "ListTopics" => self.list_topics().await,
+            "GetTopicAttributes" => self.get_topic_attributes().await,
+            "Subscribe" => self.subscribe().await,
+            "Unsubscribe" => self.unsubscribe().await,
+            "ListSubscriptionsByTopic" => self.list_subscriptions().await,
+            "GetSubscriptionAttributes" => self.get_subscription_attributes().await,
+            "SetSubscriptionAttributes" => self.set_subscription_attributes().await,
+            "Publish" => self.publish().await,
+            "PublishBatch" => self.publish_batch().await,
+            _ => Err(SqsError::invalid_action(action)),
+        };
+        // The service has one error for a missing queue and a missing topic.
+        let missing = || SqsErrorKind::ResourceNotFound.because("Topic does not exist");
+        result.map_err(|error| error.or_if_no_queue(missing))
+    }
+
+    fn topic_arn(&self, topic: &str) -> String {
+        arn("sns", self.region, topic)
+    }
+
+    fn topic(&self) -> SqsResult<String> {
+        let arn = self.params.non_empty("TopicArn")?.or(self.params.non_empty("TargetArn")?);
+        let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|it| is_queue_name(it));
+        topic.map(str::to_owned).ok_or_else(|| invalid("TopicArn", "not the ARN of a topic"))
+    }
+
+    /// The topic and the name of a subscription.
+    fn subscription(&self) -> SqsResult<(String, String)> {
+        let resource = arn_resource("sns", self.params.required("SubscriptionArn")?);
+        match resource.and_then(|resource| resource.split_once(':')) {
+            Some((topic, name)) if is_queue_name(topic) => Ok((topic.into(), name.into())),
+            _ => Err(invalid("SubscriptionArn", "not the ARN of a subscription")),
+        }
+    }
+
+    /// Tags and attributes that do not affect delivery to queues are accepted and not stored.
+    async fn create_topic(&self) -> SqsResult<Value> {
+        let topic = self.params.required("Name")?;
+        let attributes = self.params.text_map("Attributes")?;
+        if is_fifo(topic) || attributes.get("FifoTopic").and_then(|it| parse_bool(it)) == Some(true)
+        {
+            return Err(invalid("Attributes", "FIFO topics are not supported"));
+        }
+        if !is_queue_name(topic) {
+            return Err(invalid("Topic Name", "use 1 to 80 letters, digits, '-' or '_'"));
+        }
+        let message_bytes_max = Some(PUBLICATION_BYTES_MAX);
+        let attributes = Some(TopicAttributes { message_bytes_max, ..Default::default() });
+        let request = CreateTopicRequest { topic: topic.into(), attributes, ..Default::default() };
+        ignore(self.call(request).await, &[Refusal::TopicExists])?;
+        Ok(json!({"TopicArn": self.topic_arn(topic)}))
+    }
+
+    /// Removes the subscriptions first. A missing topic is no error.
+    async fn delete_topic(&self) -> SqsResult<Value> {
+        let topic = self.topic()?;
+        let deleted = async {
+            // More than a topic can have.
+            let limit = 1_000;
+            let list =
+                ListSubscriptionsRequest { topic: topic.clone(), limit, ..Default::default() };
+            for SubscriptionName { name, .. } in self.call(list).await?.subscriptions {
+                let request = UnsubscribeRequest { request: None, topic: topic.clone(), name };
+                ignore(self.call(request).await, &[Refusal::SubscriptionMissing])?;
+            }
+            self.call(DeleteTopicRequest { request: None, topic: topic.clone() }).await
+        };
+        match deleted.await {
+            Err(error) if !error.is(ServiceRefusal::QueueNotFound) => Err(error.into()),
+            _ => Ok(Value::Null),
+        }
+    }
+
+    async fn list_topics(&self) -> SqsResult<Value> {
+        let mut after = page_start(self.params.non_empty("NextToken")?)?;
+        let mut names = Vec::new();
+        // A token must not reveal the name of a topic on which the caller has no permission.
+        while names.len() <= PAGE as usize {
+            let request = ListTopicsRequest { after, limit: PAGE, ..Default::default() };
+            let reply = self.read(request).await?;
+            let found = reply.topics.into_iter().map(|topic| topic.topic);
+            names.extend(found.filter(|name| self.authorize(None, name).is_ok()));
+            after = reply.next;
+            if after.is_empty() {
+                break;
+            }
+        }
+        let has_more = names.len() > PAGE as usize;
+        names.truncate(PAGE as usize);
+        let token = names.last().filter(|_| has_more).map(|last| page_token(last));
+        let topics = names.iter().map(|name| json!({"TopicArn": self.topic_arn(name)}));
+        Ok(json!({"Topics": topics.collect::<Value>(), "NextToken": token}))
+    }
+
+    async fn get_topic_attributes(&self) -> SqsResult<Value> {
+        let topic = self.topic()?;
+        self.authorize(None, &topic)?;
+        let reply = self.read(GetTopicRequest { topic }).await?;
+        Ok(json!({"Attributes": {
+            "TopicArn": self.topic_arn(&reply.topic),
+            "Owner": ACCOUNT,
+            "DisplayName": "",
+            "SubscriptionsConfirmed": reply.subscriptions,
+            "SubscriptionsPending": 0,
+            "SubscriptionsDeleted": 0,
+        }}))
+    }
+
+    /// The subscription's name derives from the queue's, so a second call finds the first one.
+    async fn subscribe(&self) -> SqsResult<Value> {
+        let topic = self.topic()?;
+        if self.params.required("Protocol")? != "sqs" {
+            return Err(invalid("Protocol", "only sqs is supported"));
+        }
+        let queue = queue_in_arn(self.params.required("Endpoint")?).filter(|it| !is_fifo(it));
+        let queue = queue.ok_or_else(|| invalid("Endpoint", "not the ARN of a standard queue"))?;
+        let format = parse_format(&self.params.text_map("Attributes")?)?;
+        let name = uuid_of(queue);
+        let subscription = Subscription {
+            endpoint: Some(Endpoint::Queue(queue.to_owned())),
+            format: format.unwrap_or(ContentFormat::Json).into(),
+            ..Default::default()
+        };
+        let request = SubscribeRequest {
+            request: None,
+            topic: topic.clone(),
+            name: name.clone(),
+            subscription: Some(subscription),
+        };
+        let arn = self.topic_arn(&format!("{topic}:{name}"));
+        if ignore(self.call(request).await, &[Refusal::SubscriptionExists])?.is_none() {
+            let current = self.call(GetSubscriptionRequest { topic, name }).await?.subscription;
+            if format.is_some_and(|format| format != current.unwrap_or_default().format()) {
+                let reason = "Subscription already exists with different attributes";
+                return Err(invalid("Attributes", reason));
+            }
+        }
+        Ok(json!({"SubscriptionArn": arn}))
+    }
+
+    async fn unsubscribe(&self) -> SqsResult<Value> {
+        let (topic, name) = self.subscription()?;
+        let request = UnsubscribeRequest { request: None, topic, name };
+        ignore(self.call(request).await, &[Refusal::SubscriptionMissing])?;
+        Ok(Value::Null)
+    }
+
+    async fn list_subscriptions(&self) -> SqsResult<Value> {
+        let (topic, after) = (self.topic()?, page_start(self.params.non_empty("NextToken")?)?);
+        let request = ListSubscriptionsRequest {
+            topic: topic.clone(),
+            after,
+            limit: PAGE,
+            ..Default::default()
+        };
+        let reply = self.call(request).await?;
+        let subscriptions = reply.subscriptions.into_iter().map(|found| {
+            self.subscription_tree(&topic, &found.name, &found.subscription.unwrap_or_default())
+        });
+        let token = (!reply.next.is_empty()).then(|| page_token(&reply.next));
+        Ok(json!({"Subscriptions": subscriptions.collect::<Value>(), "NextToken": token}))
+    }
+
+    async fn get_subscription_attributes(&self) -> SqsResult<Value> {
+        let (topic, name) = self.subscription()?;
+        let request = GetSubscriptionRequest { topic: topic.clone(), name: name.clone() };
+        let subscription = self.call(request).await?.subscription.unwrap_or_default();
+        let mut attributes = self.subscription_tree(&topic, &name, &subscription);
+        attributes[RAW] = (subscription.format() != ContentFormat::Json).into();
+        attributes["PendingConfirmation"] = false.into();
+        Ok(json!({"Attributes": attributes}))
+    }
+
+    async fn set_subscription_attributes(&self) -> SqsResult<Value> {
+        let (topic, name) = self.subscription()?;
+        // The query decoder reads `AttributeName` as SQS's list.
+        let attribute = self.params.texts("AttributeNames")?.pop().unwrap_or_default();
+        let value = self.params.text("AttributeValue")?.unwrap_or_default();
+        let format = parse_format(&[(attribute, value.to_owned())].into())?.unwrap_or_default();
+        let subscription = Some(Subscription { format: format.into(), ..Default::default() });
+        self.call(SetSubscriptionRequest { topic, name, subscription, ..Default::default() })
+            .await?;
+        Ok(Value::Null)
+    }
+
+    fn subscription_tree(&self, topic: &str, name: &str, subscription: &Subscription) -> Value {
+        let (protocol, endpoint) = match &subscription.endpoint {
+            Some(Endpoint::Queue(queue)) => ("sqs", self.queue_arn(queue)),
+            Some(Endpoint::Url(url)) if url.starts_with("https:") => ("https", url.clone()),
+            Some(Endpoint::Url(url)) => ("http", url.clone()),
+            None => ("", String::new()),
+        };
+        json!({
+            "SubscriptionArn": self.topic_arn(&format!("{topic}:{name}")),
+            "TopicArn": self.topic_arn(topic),
+            "Owner": ACCOUNT,
+            "Protocol": protocol,
+            "Endpoint": endpoint,
+        })
+    }
+
+    async fn publish(&self) -> SqsResult<Value> {
+        let message = parse_publication(self.params)?;
+        Ok(self.publish_all(vec![message]).await?.pop().unwrap_or_default())
+    }
+
+    async fn publish_batch(&self) -> SqsResult<Value> {
+        let batch = SqsBatch::parse(self.params, "PublishBatch")?;
+        let entries: Vec<_> = batch.entries.iter().copied().map(parse_publication).collect();
+        let messages: Vec<NewPublication> = entries.iter().flatten().cloned().collect();
+        let bytes = messages.iter().map(|it| message_bytes(&it.body, &it.attributes)).sum();
+        check_batch_bytes(bytes, PUBLICATION_BYTES_MAX)?;
+        let results = if messages.is_empty() { vec![] } else { self.publish_all(messages).await? };
+        Ok(batch.result(merge_results(entries, results.into_iter().map(Ok))))
+    }
+
+    /// As at AWS, messages without a subscriber are accepted and dropped.
+    async fn publish_all(&self, messages: Vec<NewPublication>) -> SqsResult<Vec<Value>> {
+        let count = messages.len();
+        let request = PublishRequest { request: None, topic: self.topic()?, messages };
+        let unmatched = [Refusal::NoSubscription, Refusal::NothingMatches];
+        let ids: Vec<String> = match ignore(self.call(request).await, &unmatched)? {
+            Some(reply) => reply.ids.into_iter().map(message_uuid).collect(),
+            None => (0..count).map(|_| random_uuid()).collect(),
+        };
+        Ok(ids.iter().map(|id| json!({"MessageId": id})).collect())
+    }
+
+    /// The body of a message that came through a subscription without raw delivery. It is not
+    /// signed.
+    pub(super) fn notification(&self, message: &Message) -> Option<String> {
+        let published = message.published.as_ref().filter(|published| published.json_format)?;
+        let time = UNIX_EPOCH + Duration::from_millis(message.enqueued_ms);
+        let mut notification = json!({
+            "Type": "Notification",
+            "MessageId": message_uuid(published.id),
+            "TopicArn": self.topic_arn(&published.topic),
+            "Message": message_text(&message.body),
+            "Timestamp": humantime::format_rfc3339_millis(time).to_string(),
+        });
+        if let Some(subject) = message.headers.get(SUBJECT) {
+            notification[SUBJECT] = json!(subject);
+        }
+        for attribute in &message.attributes {
+            notification["MessageAttributes"][&attribute.name] =
+                json!({"Type": attribute.data_type, "Value": value_text(attribute)});
+        }
+        Some(message_text(notification.to_string().as_bytes()))
+    }
+}
+
+fn parse_publication(params: SqsParams<'_>) -> SqsResult<NewPublication> {
+    let mut body = parse_body(params, "Message")?;
+    if params.text("MessageStructure")? == Some("json") {
+        let by_protocol = json_tree(&body).unwrap_or_default();
+        let by_protocol = SqsParams(&by_protocol);
+        if !by_protocol.has("default") {
+            return Err(invalid("Message Structure", "no JSON object with a default entry"));
+        }
+        body = parse_body(by_protocol, if by_protocol.has("sqs") { "sqs" } else { "default" })?;
+    }
+    let attributes = parse_attributes(params)?;
+    let mut message = NewPublication { body, attributes, ..Default::default() };
+    if let Some(subject) = params.text(SUBJECT)? {
+        if !(1..=SUBJECT_CHARS_MAX).contains(&subject.chars().count()) {
+            return Err(invalid(SUBJECT, "it must have 1 to 100 characters"));
+        }
+        message.headers.insert(SUBJECT.to_owned(), subject.to_owned());
+    }
+    Ok(message)
+}
+
+/// Other attributes, such as a filter policy, are refused: ignoring them would change what a queue
+/// receives.
+fn parse_format(attributes: &BTreeMap<&str, String>) -> SqsResult<Option<ContentFormat>> {
+    if let Some(name) = attributes.keys().find(|name| **name != RAW) {
+        let reason = format!("'{}' is not supported, only {RAW} is", echo(name));
+        return Err(invalid("Attributes", &reason));
+    }
+    match attributes.get(RAW).map(|text| parse_bool(text)) {
+        None => Ok(None),
+        Some(Some(true)) => Ok(Some(ContentFormat::Simplified)),
+        Some(Some(false)) => Ok(Some(ContentFormat::Json)),
+        Some(None) => Err(invalid(RAW, "it must be true or false")),
+    }
+}
+
+/// `None`: the call met one of these refusals.
+fn ignore<T>(
+    result: Result<T, ServiceError>,
+    refusals: &[Refusal],
+) -> Result<Option<T>, ServiceError> {
+    match result {
+        Err(error) if refusals.iter().any(|refusal| error == (*refusal).into()) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn invalid(parameter: &str, reason: &str) -> SqsError {
+    SqsError::invalid(format!("Invalid parameter: {parameter} Reason: {reason}"))
+}

@@ -1,0 +1,75 @@
+//! The tags of a queue. They are kept in its metadata, under `tag:KEY`.
+
+use std::collections::BTreeMap;
+
+use proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
+use serde_json::{Value, json};
+
+use super::actions::SqsCall;
+use super::errors::{SqsError, SqsResult};
+
+const PREFIX: &str = "tag:";
+const TAGS_MAX: usize = 50;
+const KEY_CHARS_MAX: usize = 128;
+const VALUE_CHARS_MAX: usize = 256;
+
+impl SqsCall<'_> {
+    pub(super) async fn list_queue_tags(&self, queue: &str) -> SqsResult<Value> {
+        let metadata = self.attributes(queue).await?.metadata;
+        let tags = metadata
+            .iter()
+            .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
+        Ok(json!({"Tags": tags.collect::<Value>()}))
+    }
+
+    pub(super) async fn tag_queue(&self, queue: &str) -> SqsResult<Value> {
+        let tags = self.params.text_map("Tags")?;
+        if tags.is_empty() {
+            return Err(SqsError::missing("Tags"));
+        }
+        add_tags(&mut self.attributes(queue).await?.metadata, tags.clone(), queue)?;
+        // Only the given tags are written, so concurrent calls do not undo each other.
+        let mut attributes = QueueAttributes::default();
+        add_tags(&mut attributes.metadata, tags, queue)?;
+        let (queue, attributes) = (queue.to_owned(), Some(attributes));
+        self.call(SetQueueAttributesRequest { queue, attributes, ..Default::default() }).await?;
+        Ok(Value::Null)
+    }
+
+    pub(super) async fn untag_queue(&self, queue: &str) -> SqsResult<Value> {
+        let keys = self.params.texts("TagKeys")?;
+        if keys.is_empty() {
+            return Err(SqsError::missing("TagKeys"));
+        }
+        let remove_metadata = keys.into_iter().map(tag_key).collect::<SqsResult<_>>()?;
+        let queue = queue.to_owned();
+        self.call(SetQueueAttributesRequest { queue, remove_metadata, ..Default::default() })
+            .await?;
+        Ok(Value::Null)
+    }
+}
+
+/// Validates tags and adds them to the metadata of `queue`.
+pub(super) fn add_tags(
+    metadata: &mut BTreeMap<String, String>,
+    tags: BTreeMap<&str, String>,
+    queue: &str,
+) -> SqsResult<()> {
+    for (key, value) in tags {
+        if value.chars().count() > VALUE_CHARS_MAX {
+            return Err(SqsError::invalid("Tag values must be at most 256 characters in length."));
+        }
+        metadata.insert(tag_key(key)?, value);
+    }
+    if metadata.keys().filter(|key| key.starts_with(PREFIX)).count() > TAGS_MAX {
+        return Err(SqsError::invalid(format!("Too many tags added for queue {queue}.")));
+    }
+    Ok(())
+}
+
+fn tag_key(key: &str) -> SqsResult<String> {
+    if !(1..=KEY_CHARS_MAX).contains(&key.chars().count()) {
+        return Err(SqsError::invalid("Tag keys must be between 1 and 128 characters in length."));
+    }
+    Ok(format!("{PREFIX}{key}"))
+}

@@ -1,0 +1,314 @@
+//! The API on a real node, at the level of HTTP: authentication, routing and every error. The tests
+//! in `tests/sqs` cover the actions with AWS's own clients.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderMap, Request};
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use queue_core::{Grant, Refusal};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::errors::SqsError;
+use super::response::SqsProtocol;
+use super::signature::{SigV4, format_timestamp};
+use super::{REQUEST_BYTES_MAX, Sqs};
+use crate::service::test_node::TestNode;
+use crate::service::{KeyRing, ServiceError, ServiceRefusal, pair};
+
+const HOST: &str = "queue.example:8080";
+const ADMIN: (&str, &str) = ("AKIDadmin", "secret");
+const SENDER: (&str, &str) = ("AKIDsender", "secret");
+
+struct SqsTestApi {
+    router: Router,
+    _node: TestNode,
+}
+
+#[derive(Debug)]
+struct SqsTestResponse {
+    status: u16,
+    headers: HeaderMap,
+    body: String,
+}
+
+impl SqsTestResponse {
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.body).expect("the body is JSON")
+    }
+
+    /// Status, `__type` and code of a JSON error.
+    fn error(&self) -> String {
+        let code = self.headers.get("x-amzn-query-error").and_then(|code| code.to_str().ok());
+        let json = self.json();
+        let json_type =
+            json["__type"].as_str().and_then(|name| name.strip_prefix("com.amazonaws.sqs#"));
+        let code = code.and_then(|code| code.strip_suffix(";Sender"));
+        format!("{} {} {}", self.status, json_type.unwrap_or("-"), code.unwrap_or("-"))
+    }
+}
+
+fn keys() -> KeyRing {
+    KeyRing::of(vec![
+        pair(ADMIN.0, ADMIN.1, vec![Grant::everything()]),
+        pair(SENDER.0, SENDER.1, vec![Grant { pattern: "or*".to_owned(), rights: 1 }]),
+    ])
+}
+
+fn post(path: &str, headers: &[(&'static str, &str)], body: &str) -> Request<String> {
+    let mut request = Request::post(path).body(body.to_owned()).expect("a request");
+    for (name, value) in [("host", HOST)].iter().chain(headers) {
+        request.headers_mut().insert(*name, value.parse().expect("a header"));
+    }
+    request
+}
+
+fn json_request(action: &str, params: &Value) -> Request<String> {
+    post("/", &[("x-amz-target", &format!("AmazonSQS.{action}"))], &params.to_string())
+}
+
+fn signed(request: Request<String>, (id, secret): (&str, &str)) -> Request<String> {
+    let (mut parts, body) = request.into_parts();
+    let time = format_timestamp(replica::system_wall_nanos() / 1_000_000_000);
+    let target = if parts.headers.contains_key("x-amz-target") { ";x-amz-target" } else { "" };
+    let unsigned = format!(
+        "AWS4-HMAC-SHA256 Credential={id}/{}/eu-west-1/sqs/aws4_request, \
+         SignedHeaders=host;x-amz-date{target}, Signature=",
+        &time[..8]
+    );
+    parts.headers.insert("x-amz-date", time.parse().expect("a header"));
+    parts.headers.insert("authorization", unsigned.parse().expect("a header"));
+    let query = Vec::new();
+    let claims = SigV4::parse(&parts, &query).expect("it is complete");
+    let hash = claims.request_hash((&parts, &query), HOST, &format!("{:x}", Sha256::digest(&body)));
+    let authorization = unsigned + &claims.sign(&hash, secret);
+    parts.headers.insert("authorization", authorization.parse().expect("a header"));
+    Request::from_parts(parts, body)
+}
+
+fn with_header(mut request: Request<String>, name: &'static str, value: &str) -> Request<String> {
+    request.headers_mut().insert(name, value.parse().expect("a header"));
+    request
+}
+
+impl SqsTestApi {
+    async fn start(keys: KeyRing) -> Self {
+        let node = TestNode::start().await;
+        let others = Router::new().fallback(async |body: String| format!("other: {body}"));
+        let router = Sqs::new(node.service.clone(), Arc::new(keys), false).in_front_of(others);
+        Self { router, _node: node }
+    }
+
+    async fn send(&self, request: Request<String>) -> SqsTestResponse {
+        let service = TowerToHyperService::new(self.router.clone());
+        let response = service.call(request.map(Body::from)).await.expect("it cannot fail");
+        let (parts, body) = response.into_parts();
+        let body = axum::body::to_bytes(body, usize::MAX).await.expect("the body is complete");
+        let body = String::from_utf8_lossy(&body).into_owned();
+        SqsTestResponse { status: parts.status.as_u16(), headers: parts.headers, body }
+    }
+
+    async fn call(&self, key: (&str, &str), action: &str, params: Value) -> SqsTestResponse {
+        self.send(signed(json_request(action, &params), key)).await
+    }
+
+    async fn ok(&self, action: &str, params: Value) -> Value {
+        let response = self.call(ADMIN, action, params).await;
+        assert_eq!(response.status, 200, "{action}: {}", response.body);
+        response.json()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_calls_get_the_status_type_and_code_of_aws() {
+    let api = SqsTestApi::start(keys()).await;
+    api.ok("CreateQueue", json!({"QueueName": "q"})).await;
+    let prefixed = |name: &str| format!("400 {name} AWS.SimpleQueueService.{name}");
+    let same = |status: u16, name: &str| format!("{status} {name} {name}");
+    let invalid = || "400 InvalidParameterValueException InvalidParameterValue".to_owned();
+    let missing = || "400 QueueDoesNotExist AWS.SimpleQueueService.NonExistentQueue".to_owned();
+    let entry = |id: &str, bytes: usize| json!({"Id": id, "MessageBody": "x".repeat(bytes)});
+    let batch = |entries: Vec<Value>| ("SendMessageBatch", json!({"Entries": entries}));
+    let set = |name: &str| ("SetQueueAttributes", json!({"Attributes": {name: "901"}}));
+    let permission = json!({"Label": "l", "AWSAccountIds": ["1"], "Actions": vec!["*"; 8]});
+    let table = [
+        (("PurgeQueue", json!({"QueueUrl": "Q"})), missing()),
+        (("PurgeQueue", json!({"QueueUrl": "q.0"})), missing()),
+        (("SendMessage", json!({"QueueUrl": "other"})), missing()),
+        (
+            ("CreateQueue", json!({"QueueName": "q", "Attributes": {"DelaySeconds": "1"}})),
+            "400 QueueNameExists QueueAlreadyExists".to_owned(),
+        ),
+        (("CreateQueue", json!({"QueueName": "q.fifo"})), invalid()),
+        (("ReceiveMessage", json!({"WaitTimeSeconds": 21})), invalid()),
+        (("SendMessage", json!({"MessageBody": "x".repeat(REQUEST_BYTES_MAX)})), invalid()),
+        (
+            ("SendMessage", json!({"MessageBody": null})),
+            "400 MissingRequiredParameterException MissingParameter".to_owned(),
+        ),
+        (set("Foo"), same(400, "InvalidAttributeName")),
+        (set("DelaySeconds"), same(400, "InvalidAttributeValue")),
+        (("SendMessage", json!({"MessageBody": "\u{ffff}"})), same(400, "InvalidMessageContents")),
+        (("DeleteMessage", json!({"ReceiptHandle": "x"})), same(400, "ReceiptHandleIsInvalid")),
+        (batch(vec![]), prefixed("EmptyBatchRequest")),
+        (batch(vec![entry("a", 1); 11]), prefixed("TooManyEntriesInBatchRequest")),
+        (batch(vec![entry("a", 1); 2]), prefixed("BatchEntryIdsNotDistinct")),
+        (batch(vec![entry("a:", 1)]), prefixed("InvalidBatchEntryId")),
+        (batch(vec![entry("a", 1 << 20), entry("b", 1)]), prefixed("BatchRequestTooLong")),
+        (("AddPermission", permission), same(403, "OverLimit")),
+        (
+            ("ListMessageMoveTasks", json!({"SourceArn": "arn:aws:sqs:r:1:other"})),
+            same(404, "ResourceNotFoundException"),
+        ),
+        (("Foo", json!({})), "400 UnknownOperationException InvalidAction".to_owned()),
+        (("SendMessage", json!({"MessageBody": []})), same(400, "SerializationException")),
+    ];
+    for ((action, mut params), expected) in table {
+        if params["QueueUrl"].is_null() {
+            params["QueueUrl"] = json!("https://elsewhere/123456789012/q");
+        }
+        let response = api.call(ADMIN, action, params).await;
+        assert_eq!(response.error(), expected, "{action}: {}", response.body);
+        assert_eq!(response.headers["x-amzn-requestid"].len(), 36);
+    }
+}
+
+#[test]
+fn errors_of_the_service_show_whether_a_retry_can_help() {
+    for (error, status, header) in [
+        (ServiceError::NotLeader { leader: None }, 503, "ServiceUnavailable;Receiver"),
+        (Refusal::QueueMigrating.into(), 503, "ServiceUnavailable;Receiver"),
+        (ServiceError::unknown("no reply"), 500, "InternalFailure;Receiver"),
+        (Refusal::TooManyLeased.into(), 403, "OverLimit;Sender"),
+        (
+            ServiceRefusal::SeveralPartitions.into(),
+            400,
+            "AWS.SimpleQueueService.UnsupportedOperation;Sender",
+        ),
+    ] {
+        let encoded = SqsProtocol::Json.encode_error(SqsError::from(error), "r");
+        assert_eq!((encoded.status.as_u16(), encoded.query_error), (status, Some(header.into())));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_signed_requests_of_permitted_keys_are_served() {
+    let api = SqsTestApi::start(keys()).await;
+    for name in ["orders", "bills"] {
+        api.ok("CreateQueue", json!({"QueueName": name})).await;
+    }
+    let list = || json_request("ListQueues", &json!({}));
+    let by_sender = |action: &str, queue: &str| {
+        let params = json!({"QueueUrl": queue, "QueueName": queue, "MessageBody": "x"});
+        signed(json_request(action, &params), SENDER)
+    };
+    let mismatch = "403 InvalidSignatureException SignatureDoesNotMatch";
+    let denied = "403 AccessDeniedException AccessDenied";
+    let changed = |name: &'static str, value: &str| with_header(signed(list(), ADMIN), name, value);
+    let table = [
+        (list(), "403 MissingAuthenticationTokenException MissingAuthenticationToken"),
+        (
+            changed("authorization", "AWS4-HMAC-SHA256 x"),
+            "400 IncompleteSignatureException IncompleteSignature",
+        ),
+        (signed(list(), ("AKIDnone", "x")), "403 UnrecognizedClientException InvalidClientTokenId"),
+        (signed(list(), (ADMIN.0, "wrong")), mismatch),
+        (signed(list(), ADMIN).map(|body| body + " "), mismatch),
+        (changed("x-amz-target", "AmazonSQS.PurgeQueue"), mismatch),
+        (changed("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), mismatch),
+        (changed("host", "node:1"), mismatch),
+        (with_header(changed("host", "node:1"), "x-forwarded-host", HOST), "200 - -"),
+        (by_sender("SendMessage", "orders"), "200 - -"),
+        (by_sender("GetQueueUrl", "orders"), "200 - -"),
+        (by_sender("GetQueueAttributes", "orders"), "200 - -"),
+        (by_sender("ReceiveMessage", "orders"), denied),
+        (by_sender("CreateQueue", "orders"), denied),
+        (by_sender("TagQueue", "orders"), denied),
+        (by_sender("SendMessage", "bills"), denied),
+        (by_sender("GetQueueUrl", "missing"), denied),
+        (by_sender("GetQueueAttributes", "bills"), denied),
+        (by_sender("ListQueueTags", "bills"), denied),
+    ];
+    for (row, (request, expected)) in table.into_iter().enumerate() {
+        let response = api.send(request).await;
+        assert_eq!(response.error(), expected, "row {row}: {}", response.body);
+    }
+    let listed = api.send(with_header(signed(list(), SENDER), "x-forwarded-proto", "https")).await;
+    assert_eq!(
+        listed.json(),
+        json!({"QueueUrls": [format!("https://{HOST}/000000000000/orders")]})
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_over_its_rate_is_throttled() {
+    let api = SqsTestApi::start(keys().limited(1)).await;
+    for _ in 0..1_000 {
+        let response = api.call(ADMIN, "ListQueues", json!({})).await;
+        if response.status != 200 {
+            return assert_eq!(response.error(), "403 RequestThrottled RequestThrottled");
+        }
+    }
+    panic!("two of a thousand calls come within one second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_with_the_same_invocation_id_sends_once() {
+    let api = SqsTestApi::start(keys()).await;
+    api.ok("CreateQueue", json!({"QueueName": "orders"})).await;
+    let mut ids = Vec::new();
+    for (key, invocation, body) in [
+        (ADMIN, "1", "a"),
+        (ADMIN, "1", "a"),
+        (ADMIN, "2", "a"),
+        (ADMIN, "1", "b"),
+        (SENDER, "1", "a"),
+    ] {
+        let send = json_request("SendMessage", &json!({"QueueUrl": "orders", "MessageBody": body}));
+        let send = with_header(signed(send, key), "amz-sdk-invocation-id", invocation);
+        ids.push(api.send(send).await.json()["MessageId"].clone());
+    }
+    assert_eq!(ids.remove(0), ids[0]);
+    let receive = json!({"QueueUrl": "orders", "MaxNumberOfMessages": "10"});
+    let received = api.ok("ReceiveMessage", receive).await;
+    let messages = received["Messages"].as_array().expect("there are messages");
+    assert_eq!(messages.iter().map(|it| it["MessageId"].clone()).collect::<Vec<_>>(), ids);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unsigned_queries_are_separated_from_cmq_and_served_in_dev_mode() {
+    let api = SqsTestApi::start(keys().with_any_key(true)).await;
+    let url = format!("<QueueUrl>http://{HOST}/000000000000/q</QueueUrl>");
+    let table = [
+        ("/", "Action=CreateQueue&QueueName=q", 200, url.as_str()),
+        ("/?Action=ListQueues", "", 200, &url),
+        ("/123456789012/q", "Action=SendMessage&MessageBody=a%0D", 200, "<MD5OfMessageBody>"),
+        ("/queue/q?Action=ReceiveMessage", "", 200, "<Body>a&#xD;</Body>"),
+        ("/1/other?Action=ReceiveMessage&QueueUrl=q", "", 200, "<ReceiveMessageResult/>"),
+        ("/1/other?Action=ReceiveMessage", "", 400, "does not exist for this wsdl version."),
+        (
+            "/1/q?Action=ListQueues",
+            "",
+            400,
+            "The action ListQueues is not valid for this endpoint.",
+        ),
+        ("/1/q", "", 404, "<UnknownOperationException/>"),
+        ("/", "Action=Publish&Version=2010-03-31", 400, "<Code>InvalidParameter</Code>"),
+        ("/", "Action=SendMessage&SecretId=x", 200, "other: Action=SendMessage&SecretId=x"),
+        ("/?Action=SendMessage&SecretId=x", "a=b", 200, "other: a=b"),
+        ("/v2/index.php", "Action=SendMessage", 200, "other: "),
+        ("/console/main.js", "", 200, "other: "),
+        ("/", "", 200, "other: "),
+    ];
+    for (path, form, status, expected) in table {
+        let response = api.send(post(path, &[], form)).await;
+        assert!(response.status == status && response.body.contains(expected), "{response:?}");
+    }
+    let as_json = api.send(post("/", &[("accept", "application/json")], "Action=ListQueues")).await;
+    assert!(as_json.json()["ListQueuesResponse"]["ListQueuesResult"]["queueUrls"].is_array());
+    let any_key = api.call(("any", "key"), "GetQueueAttributes", json!({"QueueUrl": "q"})).await;
+    assert_eq!((any_key.status, any_key.body.as_str()), (200, "{}"));
+}
