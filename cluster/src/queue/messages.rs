@@ -14,7 +14,7 @@ use proto::queue::v1::{MessageAttribute, PeekedMessage};
 use queue_client::{
     Client, Message, MessageFilter, MessageState, NewMessage, Receive, SearchRequest,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
@@ -270,6 +270,8 @@ fn with_message(record: Record, message: &Message) -> Record {
         .with("group", message.group.as_str())
         .wide()
         .with("headers", json!(message.headers))
+        .wide()
+        .with("attributes", message.attributes.iter().map(attribute_json).collect::<Vec<_>>())
         .wide();
     let text = String::from_utf8_lossy(&message.body);
     let mut shown: String = text.chars().take(BODY_CHARS_SHOWN).collect();
@@ -279,6 +281,15 @@ fn with_message(record: Record, message: &Message) -> Record {
     match std::str::from_utf8(&message.body) {
         Ok(body) => record.with_text("body", body, shown),
         Err(_) => record.with_text("body_base64", STANDARD.encode(&message.body), shown),
+    }
+}
+
+fn attribute_json(MessageAttribute { name, data_type, value }: &MessageAttribute) -> Value {
+    match std::str::from_utf8(value) {
+        Ok(value) => json!({ "name": name, "type": data_type, "value": value }),
+        Err(_) => {
+            json!({ "name": name, "type": data_type, "value_base64": STANDARD.encode(value) })
+        }
     }
 }
 
@@ -506,5 +517,16 @@ mod tests {
         let long = record(&[b'x'; 5000]);
         assert_eq!(long.json()["body"].as_str().map(str::len), Some(5000));
         assert!(Output::Text.table(&[long]).ends_with("… (5000 bytes)"));
+    }
+
+    #[test]
+    fn an_attribute_is_shown_as_it_was_given() {
+        for (text, expected) in [
+            ("n=a:b=c", json!({ "name": "n", "type": "String", "value": "a:b=c" })),
+            ("n:Number.int=4", json!({ "name": "n", "type": "Number.int", "value": "4" })),
+        ] {
+            assert_eq!(attribute(text).map(|parsed| attribute_json(&parsed)), Ok(expected));
+        }
+        assert!(attribute("n").is_err());
     }
 }

@@ -181,7 +181,7 @@ async fn every_rpc_asks_for_its_right_no_other_opens_it_and_every_act_is_written
     assert_eq!(listed, published(), "every rpc has its row");
     let keys = [
         ('s', key(&node, "orders=send")),
-        ('r', key(&node, "Orders=receive")),
+        ('r', key(&node, "orders=receive")),
         ('m', key(&node, "ord*=manage")),
         ('o', key(&node, "other*=send,receive,manage")),
     ];

@@ -348,7 +348,6 @@ async fn topics_deliver_to_subscribed_queues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::too_many_lines, reason = "one table")]
 async fn an_error_names_what_is_wrong_with_its_code() {
     let (long, dots) = ("a".repeat(17), ".".repeat(16));
     let tag = format!("Action=PublishMessage&topicName=t&msgBody=m&msgTag.1={long}");
