@@ -329,7 +329,7 @@ impl QueueService {
             (1..=MESSAGES_PER_CALL_MAX).contains(&most) && key.len() <= DEDUP_ID_BYTES_MAX;
         let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
         let until = Instant::now() + wait;
-        let count = call.messages_max.min(fitting(&attributes));
+        let count = messages_to_lease(group, queue, &attributes, call.messages_max)?;
         let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
         let command = if key.is_empty() {
             Command::Receive { queue, count, lease_ms }
@@ -405,6 +405,25 @@ pub(super) fn fitting(attributes: &Attributes) -> u32 {
     u32::try_from(fitting.max(1)).unwrap_or(u32::MAX)
 }
 
+/// How many messages a receive leases. If the requested number could exceed a reply, the mean size
+/// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
+fn messages_to_lease(
+    group: &Group<QueueMachine>,
+    queue: QueueId,
+    attributes: &Attributes,
+    requested: u32,
+) -> ServiceResult<u32> {
+    let always_fitting = fitting(attributes);
+    if requested <= always_fitting {
+        return Ok(requested);
+    }
+    let totals = group.look(|machine| machine.status(queue).map(|status| status.totals))?;
+    let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
+    let estimate = mean_bytes.and_then(|mean| (BODY_BYTES_PER_CALL_MAX as u64).checked_div(mean));
+    let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
+    Ok(requested.min(estimate.unwrap_or(always_fitting)).max(1))
+}
+
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
 /// Errors: `Unknown`, because the leases exist.
 async fn read_messages(
@@ -462,6 +481,8 @@ mod tests {
     use replica::Leader;
 
     use super::*;
+    use crate::service::Caller;
+    use crate::service::test_node::TestNode;
 
     #[test]
     fn a_reply_takes_as_many_messages_as_the_wire_carries() {
@@ -472,6 +493,45 @@ mod tests {
                 (0..128).map_while(|_| room.takes(&message).then(|| message.clone())).collect();
             assert_eq!(messages.len(), fits, "{body_bytes}");
             assert!(proto::Message::encoded_len(&ReceiveReply { messages }) <= WIRE_BYTES_MAX);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_size_of_a_batch_depends_on_the_messages_and_not_on_the_limit_of_their_queue() {
+        const MIB: usize = 1024 * 1024;
+        let (node, caller) = (TestNode::start().await, Caller::keyless("test"));
+        // Each send is a number of messages and their size.
+        for (queue, sends, expected) in [
+            ("small", &[(128, 10)][..], 128),
+            ("large", &[(9, MIB), (9, MIB)], 16),
+            ("mixed", &[(10, MIB), (10, MIB), (100, 10)], 19),
+        ] {
+            let queue = || queue.to_owned();
+            let attributes = Some(wire::QueueAttributes {
+                message_bytes_max: Some(1 << 20),
+                ..Default::default()
+            });
+            let create =
+                wire::CreateQueueRequest { queue: queue(), attributes, ..Default::default() };
+            node.service.call(&caller, create).await.expect("the queue is created");
+            for (count, bytes) in sends {
+                let message =
+                    wire::NewMessage { body: vec![7; *bytes].into(), ..Default::default() };
+                let messages = vec![message; *count];
+                let send = wire::SendRequest { queue: queue(), messages, ..Default::default() };
+                node.service.call(&caller, send).await.expect("the messages are sent");
+            }
+            let receive =
+                ReceiveRequest { queue: queue(), messages_max: 128, ..Default::default() };
+            let received = node.service.call(&caller, receive).await.expect("a reply");
+            let status = node.service.call(&caller, wire::GetQueueRequest { queue: queue() }).await;
+            let leased = status.expect("the queue exists").counters.unwrap_or_default().leased;
+            assert_eq!(
+                (received.messages.len() as u64, leased),
+                (expected, expected),
+                "{}",
+                queue()
+            );
         }
     }
 
