@@ -1,7 +1,7 @@
 //! The format of a backup.
 //!
 //! ```text
-//!  FOLDER/manifest.json   groups, their files and the chunks of each file, with a checksum; written last
+//!  FOLDER/manifest.json   groups, their files and chunks, with a checksum; written last
 //!  FOLDER/chunks/3f9a…    a chunk, named by its SHA-256, so that equal chunks are stored once
 //! ```
 //!
@@ -104,8 +104,8 @@ pub struct BackupGroup {
     pub index: u64,
     /// SHA-256 over its rows, in hex.
     pub hash: String,
-    /// The node from which it was copied. An incremental backup prefers the same node, whose files
-    /// differ least.
+    /// The node from which it was copied. An incremental backup prefers the same node, because its
+    /// files differ least.
     #[serde(default)]
     pub node: String,
     /// Its files.

@@ -129,7 +129,7 @@ impl Placement {
         Self(leaders.into_iter().map(members).collect())
     }
 
-    /// The nodes that vote in at least one group. All others are spare nodes.
+    /// The nodes that vote in at least one group. All others are standby nodes.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<String> {
         self.0.values().flat_map(|members| members.voters.iter().cloned()).collect()
@@ -287,7 +287,7 @@ mod tests {
             (&["1 2 3", "2 1 3"], "1 2 3 4", None, "1: +4 -2"),
             (&["1 3 4", "2 1 3"], "1 2 3 4 5", None, "1: +5 -3"),
             (&["1 3 4", "2 3 5"], "1 2 3 4 5", None, ""),
-            // One group of three: the fourth node stays a spare.
+            // One group of three: the fourth node stays a standby.
             (&["1 2 3"], "1 2 3 4", None, ""),
             (&["1 2 3", "1 2 3", "1 2 3"], "1 2 3 4", None, "1: +4 -2, 2: +4 -3"),
             // The number of replicas is kept unless another one is given.

@@ -2,8 +2,10 @@
 //! one log index.
 //!
 //! ```text
-//!  leader: PauseWrites ─> index     each member: Backup with hash_only ─> confirms the index     leader: ResumeWrites
-//!                                                  └─ hashes a snapshot of its rows while it applies new entries ─> hash
+//!  1. leader: PauseWrites returns the index
+//!  2. each member: Backup with hash_only takes a snapshot and confirms the index
+//!  3. leader: ResumeWrites
+//!  4. each member hashes its snapshot while it applies new entries
 //! ```
 //!
 //! Replicas of a busy group are never at the same index by chance, so writes are paused until each
@@ -74,7 +76,7 @@ impl GroupHashes {
         })
     }
 
-    /// Two nodes whose replicas differ.
+    /// Two nodes with different replicas.
     #[must_use]
     pub fn difference(&self) -> Option<(&str, &str)> {
         let (first, expected) = self.hashes().next()?;

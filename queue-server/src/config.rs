@@ -102,7 +102,7 @@ pub struct Config {
     /// Number of Raft groups for queues. The same on every node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub groups: u32,
-    /// Replace a node that is down for this many seconds, preferably by a spare node; 0 =
+    /// Replace a node that is down for this many seconds, preferably by a standby node; 0 =
     /// never. The same on every node.
     #[arg(long, env = "TERCET_REPLACE_AFTER_S", default_value_t = 600, value_name = "SECONDS")]
     pub replace_after_s: u64,

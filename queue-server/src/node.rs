@@ -15,7 +15,7 @@ use crate::service::DiskGuard;
 use crate::service::request_counters::RequestCounters;
 use crate::tls_listeners::TlsListeners;
 
-/// Pause before the next attempt to close a group that this node has left.
+/// Pause before the next attempt to reopen a group that this node has left.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 
 /// One node of the queue.
@@ -76,7 +76,7 @@ impl Node {
             match self.replica.reopen_group(&group).await {
                 Ok(reopened) => drop(self.queues.write().insert(id, reopened)),
                 Err(error) => {
-                    tracing::warn!(group = id.0, %error, "cannot reopen a left group; retrying");
+                    tracing::warn!(group = id.0, %error, "cannot reopen the group; retrying");
                     sleep(REOPEN_PAUSE).await;
                 }
             }

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! The next change depends only on the current members. The task can therefore stop at any time,
-//! and a deposed leader that still runs it does no harm. Spare nodes are chosen first, because they
-//! have the lowest load. A replaced node that returns becomes a spare; no replica moves back.
+//! and a deposed leader that still runs it does no harm. Standby nodes are chosen first, because
+//! they have the lowest load. A replaced node that returns becomes a standby; no replica moves
+//! back.
 //!
 //! Invariant: nothing is replaced while half of the nodes are down, because then the cause is more
 //! likely a network partition.
@@ -62,7 +63,7 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
         }
         node.set_replacement_status(describe(&downtimes, replace_after));
         for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
-            // One node at a time, because two plans could choose the same spare.
+            // One node at a time, because two plans could choose the same standby.
             if replace(&service, failed, &nodes, &responses).await {
                 break;
             }
@@ -121,7 +122,7 @@ fn plan(
 ) -> Vec<ReplicaMove> {
     let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
         groups.clone().into_iter().partition(|(group, _)| *group == GroupId::META.0);
-    // The failed node stays a learner of the directory, so that it can return as a spare.
+    // The failed node stays a learner of the directory, so that it can return as a standby.
     directory.retain(|_, members| members.voters.contains(failed));
     [directory, queues].into_iter().flat_map(|it| Placement(it).evacuate(failed, up)).collect()
 }

@@ -132,7 +132,7 @@ pub(crate) fn read_operator(file: &Path) -> Result<KeyPair, String> {
     }
 }
 
-/// A pair whose secret was never rotated.
+/// A key pair without a previous secret.
 pub(crate) fn pair(id: &str, secret: &str, grants: Vec<Grant>) -> KeyPair {
     let (created, rotated) = (TimestampMs(0), TimestampMs(0));
     KeyPair {

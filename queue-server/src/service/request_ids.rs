@@ -53,7 +53,7 @@ mod tests {
 
     const ID: RequestId = RequestId { session: 5, sequence: 6, group: 1, owner: 1, digest: 1 };
 
-    /// The digest of a request, whatever its caller put there.
+    /// The digest of a request, which replaces any that the caller sent.
     macro_rules! digest {
         ($request:expr) => {{
             let mut request = $request;

@@ -44,7 +44,7 @@ macro_rules! actions {
         }),*];
 
         impl ActionCall<'_> {
-            /// Runs an action whose permission was checked.
+            /// Runs an authorized action.
             async fn run(&self, action: Action) -> CmqResult<Fields> {
                 match action.name {
                     $(stringify!($name) => Box::pin(self.$method()).await,)*

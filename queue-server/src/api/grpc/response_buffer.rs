@@ -1,6 +1,6 @@
 //! Limits unread responses: their total size, and how long each of them is kept.
 //!
-//! HTTP/2 lets a client send many requests and keep its connection alive without ever opening a
+//! With HTTP/2 a client can send many requests and keep its connection alive without ever opening a
 //! window for the responses.
 
 use std::collections::VecDeque;

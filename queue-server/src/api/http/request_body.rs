@@ -18,7 +18,7 @@ const READ_MAX: Duration = Duration::from_secs(10);
 const DISCARD_MAX: Duration = Duration::from_secs(1);
 /// Bytes of all bodies in memory.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Bytes of the bodies of one address whose signatures are not checked yet.
+/// Bytes of unauthenticated bodies from one address.
 const UNCHECKED_BYTES_MAX: usize = HELD_BYTES_MAX / 8;
 /// A body that is too large is read up to this multiple of the limit before its connection closes.
 const DRAIN_FACTOR: usize = 4;
