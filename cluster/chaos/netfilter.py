@@ -1,11 +1,9 @@
-"""Rules of nftables for the traffic between the nodes, sent to the kernel over netlink: the `nft` command is often missing.
+"""nftables rules, sent to the kernel over netlink because the `nft` command is often missing.
 
-    rules = Rules("tercet_chaos")            a table of the family inet
-    rules.chain("cuts", "filter", 0)         a chain for packets that leave this network namespace
-    rules.rule("cuts", group(97001), dport(7101), DROP)
-    rules.commit()                           apply everything, or nothing
-
-Invariant: no other table is changed.
+rules = Rules("tercet_chaos")       a table of the inet family; no other table is changed
+rules.chain("cuts", "filter", 0)    a chain on the output hook
+rules.rule("cuts", gid(97001), dport(7101), DROP)
+rules.commit()                      apply all changes atomically
 """
 
 import os
@@ -21,7 +19,7 @@ EQUAL, NOT_EQUAL, LESS = 0, 1, 2
 
 
 def attribute(kind, value):
-    """One attribute: a number is 32 bits, a text ends with a zero, a list holds attributes."""
+    """A netlink attribute from a 32-bit number, a string, bytes, or a list of attributes."""
     if isinstance(value, list):
         kind, value = kind | NESTED, b"".join(value)
     elif isinstance(value, int):
@@ -32,17 +30,17 @@ def attribute(kind, value):
 
 
 def expression(name, **fields):
-    """One step of a rule; `a1=…` is its attribute 1."""
+    """An expression of a rule. The argument `aN` is its attribute number N."""
     data = [attribute(int(key[1:]), value) for key, value in fields.items()]
     return attribute(1, [attribute(1, name), attribute(2, data)])
 
 
-def holds(value, how=EQUAL):
-    return expression("cmp", a1=1, a2=how, a3=[attribute(1, value)])
+def compare(value, operator=EQUAL):
+    return expression("cmp", a1=1, a2=operator, a3=[attribute(1, value)])
 
 
-def machine(number):
-    """A number as the machine keeps it: what a packet does not carry."""
+def native_u32(number):
+    """A number in host byte order, as used for packet metadata."""
     return struct.pack("=I", number)
 
 
@@ -50,40 +48,42 @@ def constant(value):
     return expression("immediate", a1=1, a2=[attribute(1, value)])
 
 
-def group(number):
-    """Sent by a process of this group."""
-    return expression("meta", a1=1, a2=11) + holds(machine(number))
+def gid(number):
+    """Matches packets sent by a process with this group id."""
+    return expression("meta", a1=1, a2=11) + compare(native_u32(number))
 
 
 def dport(port):
-    """TCP, to this port."""
-    tcp = expression("meta", a1=1, a2=16) + holds(bytes([socket.IPPROTO_TCP]))
-    return tcp + expression("payload", a1=1, a2=2, a3=2, a4=2) + holds(struct.pack("!H", port))
+    """Matches TCP packets to this port."""
+    tcp = expression("meta", a1=1, a2=16) + compare(bytes([socket.IPPROTO_TCP]))
+    return tcp + expression("payload", a1=1, a2=2, a3=2, a4=2) + compare(struct.pack("!H", port))
 
 
-def marked(number, how=EQUAL):
-    """Of a connection with this mark."""
-    return expression("ct", a1=1, a2=3) + holds(machine(number), how)
+def marked(number, operator=EQUAL):
+    """Matches packets of a connection with this mark."""
+    return expression("ct", a1=1, a2=3) + compare(native_u32(number), operator)
 
 
-def way(is_reply):
-    """From who made the connection, or back to him."""
-    return expression("ct", a1=1, a2=1) + holds(bytes([is_reply]))
+def direction(is_reply):
+    """Matches packets in the original or in the reply direction of their connection."""
+    return expression("ct", a1=1, a2=1) + compare(bytes([is_reply]))
 
 
-def chance(of_thousand):
-    """So often of a thousand times."""
-    drawn = expression("numgen", a1=1, a2=1000, a3=1) + expression("byteorder", a1=1, a2=1, a3=1, a4=4, a5=4)
-    return drawn + holds(struct.pack("!I", of_thousand), LESS)
+def chance(per_mille):
+    """Matches at random, with this probability in thousandths."""
+    number = expression("numgen", a1=1, a2=1000, a3=1) + expression(
+        "byteorder", a1=1, a2=1, a3=1, a4=4, a5=4
+    )
+    return number + compare(struct.pack("!I", per_mille), LESS)
 
 
 def mark(number):
-    """Gives the connection a mark."""
-    return constant(machine(number)) + expression("ct", a2=3, a4=1)
+    """Marks the connection."""
+    return constant(native_u32(number)) + expression("ct", a2=3, a4=1)
 
 
 def redirect(port):
-    """Sends a new connection to a port of this machine."""
+    """Redirects a new connection to a local port."""
     return constant(struct.pack("!H", port)) + expression("redir", a1=1)
 
 
@@ -101,32 +101,47 @@ class Rules:
         self.changes.append((kind, flags, b"".join(attributes)))
 
     def clear(self):
-        """An end of the table and all in it, whether it is there or not."""
+        """Deletes the table if it exists."""
         self._add(NEWTABLE, CREATE, attribute(1, self.table))
         self._add(DELTABLE, 0, attribute(1, self.table))
 
     def begin(self):
-        """The table, empty."""
+        """Replaces the table with an empty one."""
         self.clear()
         self._add(NEWTABLE, CREATE, attribute(1, self.table))
 
     def chain(self, name, kind, priority):
         hook = [attribute(1, LOCAL_OUT), attribute(2, priority)]
-        self._add(NEWCHAIN, CREATE, attribute(1, self.table), attribute(3, name), attribute(4, hook), attribute(7, kind))
+        self._add(
+            NEWCHAIN,
+            CREATE,
+            attribute(1, self.table),
+            attribute(3, name),
+            attribute(4, hook),
+            attribute(7, kind),
+        )
 
     def flush(self, chain):
         self._add(DELRULE, 0, attribute(1, self.table), attribute(2, chain))
 
-    def rule(self, chain, *steps):
-        self._add(NEWRULE, CREATE | APPEND, attribute(1, self.table), attribute(2, chain), attribute(4, list(steps)))
+    def rule(self, chain, *expressions):
+        self._add(
+            NEWRULE,
+            CREATE | APPEND,
+            attribute(1, self.table),
+            attribute(2, chain),
+            attribute(4, list(expressions)),
+        )
 
     def commit(self):
-        """Does all that was said. Raises OSError: the kernel refuses, and nothing was changed."""
+        """Applies all changes. Raises OSError if the kernel rejects one, and applies none."""
         begin = struct.pack("!BBH", 0, 0, SUBSYSTEM)
         messages = [message(BATCH_BEGIN, REQUEST, 0, begin)]
         for number, (kind, flags, body) in enumerate(self.changes, 1):
-            head = struct.pack("!BBH", INET, 0, 0)
-            messages.append(message(SUBSYSTEM << 8 | kind, REQUEST | ACK | flags, number, head + body))
+            header = struct.pack("!BBH", INET, 0, 0)
+            messages.append(
+                message(SUBSYSTEM << 8 | kind, REQUEST | ACK | flags, number, header + body)
+            )
         messages.append(message(BATCH_END, REQUEST, len(self.changes) + 1, begin))
         waiting, self.changes = set(range(1, len(self.changes) + 1)), []
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 12) as kernel:
@@ -134,28 +149,28 @@ class Rules:
             kernel.bind((0, 0))
             kernel.sendto(b"".join(messages), (0, 0))
             while waiting:
-                waiting -= answered(kernel.recv(1 << 20))
+                waiting -= acknowledged(kernel.recv(1 << 20))
 
 
 def message(kind, flags, number, body):
     return struct.pack("=IHHII", 16 + len(body), kind, flags, number, 0) + body
 
 
-def answered(packet):
-    """The changes that were done. Raises OSError for one that was not."""
+def acknowledged(packet):
+    """The numbers of the acknowledged changes. Raises OSError for a rejected one."""
     done = set()
     while len(packet) >= 20:
         length, kind, _, number, _, code = struct.unpack("=IHHIIi", packet[:20])
         if kind == ERROR and code:
-            raise OSError(-code, f"nftables refuses change {number}: {os.strerror(-code)}")
+            raise OSError(-code, f"nftables rejected change {number}: {os.strerror(-code)}")
         done.add(number)
-        packet = packet[(length + 3) & ~3:]
+        packet = packet[(length + 3) & ~3 :]
     return done
 
 
-def is_here():
+def is_available():
     """Whether this process may change rules."""
-    rules = Rules("tercet_try")
+    rules = Rules("tercet_probe")
     rules.begin()
     rules.clear()
     try:

@@ -1,9 +1,9 @@
-"""Drives a cluster with Tencent's unmodified Python SDK and prints what came of it as one JSON object.
+"""Drives a cluster with Tencent's unmodified Python SDK and prints the results as JSON.
 
-Use:  drive.py SCENARIO URL,URL,... QUEUE [ID SECRET]     scenarios: every, spread, topics, rights, produce, drain
+Usage: drive.py SCENARIO URL,URL,... QUEUE [ID SECRET]
+Scenarios: all, partitioned, topics, permissions, produce, drain
 
-Why a program of its own: the SDK is the thing under test; the Rust test beside it checks the output.
-Must never: change the SDK, or decide whether an outcome is right.
+The script only reports. tests/tests/end_to_end/cmq_sdk.rs checks the results.
 """
 
 import json
@@ -23,175 +23,219 @@ KEY = ("AKIDlocal", "local")
 
 
 def account(url, key=KEY):
-    made = Account(url, *key)
-    made.set_log_level(logging.CRITICAL)
-    return made
+    result = Account(url, *key)
+    result.set_log_level(logging.CRITICAL)
+    return result
 
 
-def outcome(call, *words, **named):
+def outcome(call, *args, **kwargs):
     """What a call returns, or its error as the SDK shows it to an application."""
     try:
-        return call(*words, **named)
+        return call(*args, **kwargs)
     except CMQServerException as error:
         return {"code": error.code, "message": error.message, "data": error.data}
     except CMQExceptionBase as error:
         return {"network": str(error)}
 
 
-def short(call, *words, **named):
+def status(call, *args, **kwargs):
     """`ok`, or code and message of the error."""
-    answer = outcome(call, *words, **named)
-    if isinstance(answer, dict) and "network" in answer:
-        return answer["network"]
-    if isinstance(answer, dict) and "data" in answer:
-        return "%d %s" % (answer["code"], answer["message"])
+    response = outcome(call, *args, **kwargs)
+    if isinstance(response, dict) and "network" in response:
+        return response["network"]
+    if isinstance(response, dict) and "data" in response:
+        return "%d %s" % (response["code"], response["message"])
     return "ok"
 
 
 def raw(client, action, params):
-    """An action that the SDK has no name for, signed and sent by it."""
+    """Signs and sends an action that has no method in the SDK."""
     return json.loads(client.request(action, params).data)
 
 
 def meta(**changes):
-    made = QueueMeta()
+    result = QueueMeta()
     for name, value in changes.items():
-        setattr(made, name, value)
-    return made
+        setattr(result, name, value)
+    return result
 
 
 def text(message):
     return message.msgBody
 
 
-def queues(urls, name, said):
-    """Create, list, get, set: each through another node."""
+def queues(urls, name, results):
+    """Creates, lists, gets and sets a queue, each through a different node."""
     a, b, c = [account(url).get_queue(name) for url in urls]
-    made = meta(pollingWaitSeconds=0, visibilityTimeout=30, maxMsgSize=65536, msgRetentionSeconds=3600)
-    said["create"] = short(a.create, made)
-    said["create again"] = short(b.create, made)
-    said["create misnamed"] = short(account(urls[0]).get_queue("1q").create, made)
+    settings = meta(
+        pollingWaitSeconds=0, visibilityTimeout=30, maxMsgSize=65536, msgRetentionSeconds=3600
+    )
+    results["create"] = status(a.create, settings)
+    results["create again"] = status(b.create, settings)
+    results["create misnamed"] = status(account(urls[0]).get_queue("1q").create, settings)
     total, listed, after = account(urls[2]).list_queue(searchWord=name)
-    said["list"] = [total, [queue["queueName"] for queue in listed], after]
-    said["list ids"] = [type(queue["queueId"]).__name__ for queue in listed]
-    found = b.get_attributes()
-    fields = ["maxMsgHeapNum", "pollingWaitSeconds", "visibilityTimeout", "maxMsgSize", "msgRetentionSeconds"]
-    counts = ["activeMsgNum", "inactiveMsgNum", "rewindSeconds", "rewindmsgNum", "minMsgTime", "delayMsgNum"]
-    said["get"] = [getattr(found, field) for field in fields + counts]
-    said["times"] = found.createTime > 1500000000 and found.lastModifyTime >= found.createTime
-    said["set"] = short(c.set_attributes, meta(visibilityTimeout=20, maxMsgSize=65536, msgRetentionSeconds=3600))
-    said["get after set"] = a.get_attributes().visibilityTimeout
-    said["set out of range"] = short(c.set_attributes, meta(visibilityTimeout=0))
+    results["list"] = [total, [queue["queueName"] for queue in listed], after]
+    results["list ids"] = [type(queue["queueId"]).__name__ for queue in listed]
+    attributes = b.get_attributes()
+    fields = [
+        "maxMsgHeapNum",
+        "pollingWaitSeconds",
+        "visibilityTimeout",
+        "maxMsgSize",
+        "msgRetentionSeconds",
+    ]
+    counts = [
+        "activeMsgNum",
+        "inactiveMsgNum",
+        "rewindSeconds",
+        "rewindmsgNum",
+        "minMsgTime",
+        "delayMsgNum",
+    ]
+    results["get"] = [getattr(attributes, field) for field in fields + counts]
+    results["times"] = (
+        attributes.createTime > 1500000000 and attributes.lastModifyTime >= attributes.createTime
+    )
+    results["set"] = status(
+        c.set_attributes, meta(visibilityTimeout=20, maxMsgSize=65536, msgRetentionSeconds=3600)
+    )
+    results["get after set"] = a.get_attributes().visibilityTimeout
+    results["set out of range"] = status(c.set_attributes, meta(visibilityTimeout=0))
 
 
-def messages(urls, name, said):
-    """Send, receive, delete: each through another node."""
+def messages(urls, name, results):
+    """Sends, receives and deletes messages, each through a different node."""
     a, b, c = [account(url).get_queue(name) for url in urls]
-    said["receive nothing"] = short(a.receive_message, 0)
-    bodies = ["hello world", "@home", "中文 +&=% \n\"", "x" * 65536]
+    results["receive nothing"] = status(a.receive_message, 0)
+    bodies = ["hello world", "@home", '中文 +&=% \n"', "x" * 65536]
     sent = [a.send_message(Message(body)).msgId for body in bodies]
-    said["ids"] = all(isinstance(number, str) and number.isdigit() for number in sent) and len(set(sent)) == len(sent)
-    said["send too large"] = short(a.send_message, Message("x" * 65537))
-    said["send empty"] = short(a.send_message, Message(""))
-    said["send far too large"] = short(a.send_message, Message("x" * 1200000))
+    results["ids"] = all(isinstance(number, str) and number.isdigit() for number in sent) and len(
+        set(sent)
+    ) == len(sent)
+    results["send too large"] = status(a.send_message, Message("x" * 65537))
+    results["send empty"] = status(a.send_message, Message(""))
+    results["send far too large"] = status(a.send_message, Message("x" * 1200000))
     received = [b.receive_message(1) for _ in bodies]
-    said["bodies"] = sorted(map(text, received)) == sorted(bodies)
-    said["same ids"] = sorted(message.msgId for message in received) == sorted(sent)
+    results["bodies"] = sorted(map(text, received)) == sorted(bodies)
+    results["same ids"] = sorted(message.msgId for message in received) == sorted(sent)
     first = received[0]
-    said["message"] = [
+    results["message"] = [
         type(first.receiptHandle).__name__,
         first.dequeueCount,
         0 <= first.nextVisibleTime - first.firstDequeueTime - 20 <= 1,
         abs(first.enqueueTime - time.time()) < 60,
     ]
-    said["delete"] = [short(c.delete_message, message.receiptHandle) for message in received]
-    said["delete again"] = short(c.delete_message, first.receiptHandle)
-    said["delete nonsense"] = short(c.delete_message, "abc")
-    batches(a, b, c, said)
+    results["delete"] = [status(c.delete_message, message.receiptHandle) for message in received]
+    results["delete again"] = status(c.delete_message, first.receiptHandle)
+    results["delete nonsense"] = status(c.delete_message, "abc")
+    batches(a, b, c, results)
 
 
-def batches(a, b, c, said):
+def batches(a, b, c, results):
     bodies = ["batch %d" % number for number in range(16)]
     sent = a.batch_send_message([Message(body) for body in bodies])
-    said["batch send"] = len({message.msgId for message in sent})
-    said["batch send 17"] = short(a.batch_send_message, [Message("x")] * 17)
+    results["batch send"] = len({message.msgId for message in sent})
+    results["batch send 17"] = status(a.batch_send_message, [Message("x")] * 17)
     received = b.batch_receive_message(16, 1)
-    said["batch receive"] = sorted(map(text, received)) == sorted(bodies)
+    results["batch receive"] = sorted(map(text, received)) == sorted(bodies)
     handles = [message.receiptHandle for message in received]
-    said["batch delete"] = short(c.batch_delete_message, handles[:8])
-    partly = outcome(c.batch_delete_message, handles[7:9])
-    said["batch delete a part"] = [partly["code"], [error["code"] for error in partly["data"]["errorList"]]]
-    said["batch delete none"] = short(c.batch_delete_message, handles[:2])
-    said["batch delete the rest"] = short(c.batch_delete_message, handles[9:])
-    said["left"] = [b.get_attributes().activeMsgNum, b.get_attributes().inactiveMsgNum]
+    results["batch delete"] = status(c.batch_delete_message, handles[:8])
+    partial = outcome(c.batch_delete_message, handles[7:9])
+    results["batch delete a part"] = [
+        partial["code"],
+        [error["code"] for error in partial["data"]["errorList"]],
+    ]
+    results["batch delete none"] = status(c.batch_delete_message, handles[:2])
+    results["batch delete the rest"] = status(c.batch_delete_message, handles[9:])
+    results["left"] = [b.get_attributes().activeMsgNum, b.get_attributes().inactiveMsgNum]
 
 
-def polls(urls, name, said):
-    """Long polls end on time, and wake when a message comes through another node; delays are kept."""
+def polls(urls, name, results):
+    """Long polls time out on time and wake for a message sent through another node."""
     a, b, c = [account(url).get_queue(name) for url in urls]
     for waiting in (a, b, c):
-        begun = time.monotonic()
-        ended = short(waiting.receive_message, 2)
-        said.setdefault("poll", []).append([ended, 1.9 < time.monotonic() - begun < 3.5])
+        started = time.monotonic()
+        outcome_text = status(waiting.receive_message, 2)
+        results.setdefault("poll", []).append(
+            [outcome_text, 1.9 < time.monotonic() - started < 3.5]
+        )
     for waiting, sending in ((a, b), (b, c), (c, a)):
         sender = threading.Timer(0.5, sending.send_message, [Message("wake")])
         sender.start()
-        begun = time.monotonic()
+        started = time.monotonic()
         message = waiting.receive_message(10)
-        said.setdefault("wake", []).append([message.msgBody, time.monotonic() - begun < 3])
+        results.setdefault("wake", []).append([message.msgBody, time.monotonic() - started < 3])
         sender.join()
         waiting.delete_message(message.receiptHandle)
     a.send_message(Message("late"), 2)
-    said["delayed"] = b.get_attributes().delayMsgNum
-    said["not yet"] = short(b.receive_message, 0)
+    results["delayed"] = b.get_attributes().delayMsgNum
+    results["not yet"] = status(b.receive_message, 0)
     late = c.receive_message(8)
-    said["late"] = late.msgBody
+    results["late"] = late.msgBody
     c.delete_message(late.receiptHandle)
 
 
-def signatures(urls, name, said):
-    strong = account(urls[0])
-    strong.set_sign("sha256")
-    said["sha256"] = strong.list_queue(searchWord=name)[0]
+def signatures(urls, name, results):
+    sha256 = account(urls[0])
+    sha256.set_sign("sha256")
+    results["sha256"] = sha256.list_queue(searchWord=name)[0]
     getter = account(urls[1])
     getter.get_client().set_method("GET")
-    said["GET"] = short(getter.get_queue(name).send_message, Message("by GET @+&"))
-    said["by GET"] = account(urls[0]).get_queue(name).receive_message(1).msgBody
-    said["wrong key"] = short(account(urls[0], ("AKIDlocal", "wrong")).list_queue)
-    said["wrong id"] = short(account(urls[0], ("AKIDnobody", "local")).list_queue)
-    said["no id"] = short(account(urls[0], ("nobody", "local")).list_queue)
+    results["GET"] = status(getter.get_queue(name).send_message, Message("by GET @+&"))
+    results["by GET"] = account(urls[0]).get_queue(name).receive_message(1).msgBody
+    results["wrong key"] = status(account(urls[0], ("AKIDlocal", "wrong")).list_queue)
+    results["wrong id"] = status(account(urls[0], ("AKIDnobody", "local")).list_queue)
+    results["no id"] = status(account(urls[0], ("nobody", "local")).list_queue)
 
 
-def extras(urls, name, said):
+def extras(urls, name, results):
     client = account(urls[0]).get_client()
     dead, work = name + "-dead", name + "-work"
-    said["create dead"] = raw(client, "CreateQueue", {"queueName": dead})["code"]
-    rule = {"queueName": work, "deadLetterQueueName": dead, "policy": 0, "maxReceiveCount": 1, "visibilityTimeout": 1}
-    said["create work"] = raw(client, "CreateQueue", rule)["code"]
-    found = raw(client, "GetQueueAttributes", {"queueName": work})
-    said["rule"] = [found["deadLetterQueueName"], found["policy"], found["maxReceiveCount"], found["rewindMsgNum"]]
+    results["create dead"] = raw(client, "CreateQueue", {"queueName": dead})["code"]
+    rule = {
+        "queueName": work,
+        "deadLetterQueueName": dead,
+        "policy": 0,
+        "maxReceiveCount": 1,
+        "visibilityTimeout": 1,
+    }
+    results["create work"] = raw(client, "CreateQueue", rule)["code"]
+    attributes = raw(client, "GetQueueAttributes", {"queueName": work})
+    results["rule"] = [
+        attributes["deadLetterQueueName"],
+        attributes["policy"],
+        attributes["maxReceiveCount"],
+        attributes["rewindMsgNum"],
+    ]
     sources = raw(client, "DescribeDeadLetterSourceQueues", {"deadLetterQueueName": dead})
-    said["sources"] = [sources["totalCount"], [queue["queueName"] for queue in sources["queueList"]]]
+    results["sources"] = [
+        sources["totalCount"],
+        [queue["queueName"] for queue in sources["queueList"]],
+    ]
     account(urls[1]).get_queue(work).send_message(Message("poison"))
     account(urls[1]).get_queue(work).receive_message(1)
-    said["dead letter"] = account(urls[2]).get_queue(dead).receive_message(10).msgBody
-    said["unbind"] = raw(client, "UnbindDeadLetter", {"queueName": work})["code"]
-    said["unbound"] = "deadLetterQueueName" in raw(client, "GetQueueAttributes", {"queueName": work})
+    results["dead letter"] = account(urls[2]).get_queue(dead).receive_message(10).msgBody
+    results["unbind"] = raw(client, "UnbindDeadLetter", {"queueName": work})["code"]
+    results["unbound"] = "deadLetterQueueName" in raw(
+        client, "GetQueueAttributes", {"queueName": work}
+    )
     account(urls[1]).get_queue(work).send_message(Message("dropped"))
-    said["clear"] = raw(client, "ClearQueue", {"queueName": work})["code"]
-    said["cleared"] = short(account(urls[2]).get_queue(work).receive_message, 0)
-    said["route"] = len(raw(client, "QueryQueueRoute", {"queueName": work})["addr"])
-    said["rewind"] = short(account(urls[0]).get_queue(name).rewindQueue, int(time.time()) - 10)
-    rewound(urls, name + "-tape", said)
-    said["unknown action"] = raw(client, "Dance", {})["message"]
+    results["clear"] = raw(client, "ClearQueue", {"queueName": work})["code"]
+    results["cleared"] = status(account(urls[2]).get_queue(work).receive_message, 0)
+    results["route"] = len(raw(client, "QueryQueueRoute", {"queueName": work})["addr"])
+    results["rewind"] = status(account(urls[0]).get_queue(name).rewindQueue, int(time.time()) - 10)
+    rewind(urls, name + "-rewindable", results)
+    results["unknown action"] = raw(client, "Dance", {})["message"]
     for queue in (work, dead, name):
-        said.setdefault("delete queues", []).append(short(account(urls[1]).get_queue(queue).delete))
-    said["deleted"] = short(account(urls[2]).get_queue(name).get_attributes)
-    said["send to deleted"] = short(account(urls[0]).get_queue(name).send_message, Message("x"))
+        results.setdefault("delete queues", []).append(
+            status(account(urls[1]).get_queue(queue).delete)
+        )
+    results["deleted"] = status(account(urls[2]).get_queue(name).get_attributes)
+    results["send to deleted"] = status(account(urls[0]).get_queue(name).send_message, Message("x"))
 
 
-def rewound(urls, name, said):
-    """What was deleted comes back, in its order, from the time on that is asked for."""
+def rewind(urls, name, results):
+    """A rewind restores deleted messages in their order."""
     a, b, c = [account(url).get_queue(name) for url in urls]
     a.create(meta(rewindSeconds=600, msgRetentionSeconds=3600))
     for body in ("one", "two"):
@@ -199,89 +243,105 @@ def rewound(urls, name, said):
     first = [b.receive_message(5) for _ in range(2)]
     for message in first:
         b.delete_message(message.receiptHandle)
-    said["rewindable"] = c.get_attributes().rewindmsgNum
-    said["empty before"] = short(c.receive_message, 0)
-    said["wind back"] = short(c.rewindQueue, int(first[0].enqueueTime))
-    said["again and gone"] = [[a.receive_message(5).msgBody for _ in range(2)], short(a.delete)]
+    results["rewindable"] = c.get_attributes().rewindmsgNum
+    results["empty before"] = status(c.receive_message, 0)
+    results["rewind to the start"] = status(c.rewindQueue, int(first[0].enqueueTime))
+    results["received again and deleted"] = [
+        [a.receive_message(5).msgBody for _ in range(2)],
+        status(a.delete),
+    ]
 
 
-def every(urls, name):
-    said = {}
-    for part in (queues, messages, polls, signatures, extras):
-        part(urls, name, said)
-    return said
+def all_actions(urls, name):
+    results = {}
+    for steps in (queues, messages, polls, signatures, extras):
+        steps(urls, name, results)
+    return results
 
 
-def spread(urls, name):
-    """What is done to the messages of any queue, on one that is there already and lies in several parts."""
-    said = {}
-    for part in (messages, polls):
-        part(urls, name, said)
-    said["count"] = account(urls[0]).list_queue(searchWord=name)[0]
-    said["clear"] = raw(account(urls[1]).get_client(), "ClearQueue", {"queueName": name})["code"]
-    said["misnamed"] = short(account(urls[2]).get_queue(name + ".1").get_attributes)
-    return said
+def partitioned(urls, name):
+    """The message actions, on an existing partitioned queue."""
+    results = {}
+    for steps in (messages, polls):
+        steps(urls, name, results)
+    results["count"] = account(urls[0]).list_queue(searchWord=name)[0]
+    results["clear"] = raw(account(urls[1]).get_client(), "ClearQueue", {"queueName": name})["code"]
+    results["misnamed"] = status(account(urls[2]).get_queue(name + ".1").get_attributes)
+    return results
 
 
 def topics(urls, name):
-    said = {}
+    results = {}
     a, b, c = map(account, urls)
-    said["queue"] = short(a.get_queue(name).create, meta())
-    topic, made = a.get_topic(name), TopicMeta()
-    said["create"] = short(topic.create, made)
-    said["list"] = short(b.list_topic, name)
-    said["get"] = short(c.get_topic(name).get_attributes)
-    made.maxMsgSize = 2048
-    said["set"] = short(topic.set_attributes, made)
-    said["publish to nobody"] = short(topic.publish_message, TopicMessage("x"))
+    results["queue"] = status(a.get_queue(name).create, meta())
+    topic, settings = a.get_topic(name), TopicMeta()
+    results["create"] = status(topic.create, settings)
+    results["list"] = status(b.list_topic, name)
+    results["get"] = status(c.get_topic(name).get_attributes)
+    settings.maxMsgSize = 2048
+    results["set"] = status(topic.set_attributes, settings)
+    results["publish without subscribers"] = status(topic.publish_message, TopicMessage("x"))
     rule = SubscriptionMeta()
-    rule.Endpoint, rule.Protocal, rule.NotifyContentFormat, rule.FilterTag = name, "queue", "SIMPLIFIED", ["a"]
+    rule.Endpoint, rule.Protocal, rule.NotifyContentFormat, rule.FilterTag = (
+        name,
+        "queue",
+        "SIMPLIFIED",
+        ["a"],
+    )
     subscription = b.get_subscription(name, "s")
-    said["subscribe"] = short(subscription.create, rule)
-    said["list subscriptions"] = short(c.get_topic(name).list_subscription)
-    said["get subscription"] = short(c.get_subscription(name, "s").get_attributes)
-    said["publish"] = short(topic.publish_message, TopicMessage("to a", ["a"]))
-    said["batch publish"] = short(c.get_topic(name).batch_publish_message, [TopicMessage("b")] * 2, ["a"])
-    said["arrived"] = [short(b.get_queue(name).receive_message, 5) for _ in range(3)]
+    results["subscribe"] = status(subscription.create, rule)
+    results["list subscriptions"] = status(c.get_topic(name).list_subscription)
+    results["get subscription"] = status(c.get_subscription(name, "s").get_attributes)
+    results["publish"] = status(topic.publish_message, TopicMessage("to a", ["a"]))
+    results["batch publish"] = status(
+        c.get_topic(name).batch_publish_message, [TopicMessage("b")] * 2, ["a"]
+    )
+    results["arrived"] = [status(b.get_queue(name).receive_message, 5) for _ in range(3)]
     rule.FilterTag = ["b"]
-    said["set subscription"] = short(subscription.set_attributes, rule)
-    said["clear tags"] = short(subscription.clearFilterTags)
-    # The topic goes by tags: keys do nothing.
+    results["set subscription"] = status(subscription.set_attributes, rule)
+    results["clear tags"] = status(subscription.clearFilterTags)
+    # The topic filters by tags, so binding keys have no effect.
     rule.FilterTag, rule.bindingKey = [], ["x.#"]
-    said["set keys"] = short(subscription.set_attributes, rule)
-    said["publish without a key"] = short(topic.publish_message, TopicMessage("to all"))
-    said["delete too early"] = short(topic.delete)
-    said["unsubscribe"] = short(subscription.delete)
-    said["delete"] = short(topic.delete)
-    return said
+    results["set keys"] = status(subscription.set_attributes, rule)
+    results["publish without a key"] = status(topic.publish_message, TopicMessage("to all"))
+    results["delete too early"] = status(topic.delete)
+    results["unsubscribe"] = status(subscription.delete)
+    results["delete"] = status(topic.delete)
+    return results
 
 
-def rights(urls, name, *key):
-    """What a key may do, through each node."""
-    said = []
+def permissions(urls, name, *key):
+    """Tries to send, receive and delete the queue with a key, through each node."""
+    results = []
     for url in urls:
         queue = account(url, key).get_queue(name)
-        said.append([short(queue.send_message, Message("x")), short(queue.receive_message, 0), short(queue.delete)])
-    return said
+        results.append(
+            [
+                status(queue.send_message, Message("x")),
+                status(queue.receive_message, 0),
+                status(queue.delete),
+            ]
+        )
+    return results
 
 
 def produce(urls, name):
-    """Sends numbers through all nodes until the input ends. An error that is not 6000 means: surely not applied."""
-    stop, found = threading.Event(), {"sent": [], "refused": [], "unknown": [], "codes": []}
+    """Sends numbers through all nodes until stdin ends. Only code 6000 means "unknown"."""
+    stop, outcomes = threading.Event(), {"sent": [], "refused": [], "unknown": [], "codes": []}
 
     def send(url, first):
         queue = account(url).get_queue(name)
         number = first
         while not stop.is_set():
-            answer = outcome(queue.send_message, Message(str(number)))
-            if not isinstance(answer, dict):
-                found["sent"].append(number)
-            elif "network" in answer or answer["code"] == 6000:
-                found["unknown"].append(number)
+            response = outcome(queue.send_message, Message(str(number)))
+            if not isinstance(response, dict):
+                outcomes["sent"].append(number)
+            elif "network" in response or response["code"] == 6000:
+                outcomes["unknown"].append(number)
                 time.sleep(0.05)
             else:
-                found["refused"].append(number)
-                found["codes"].append(answer["code"])
+                outcomes["refused"].append(number)
+                outcomes["codes"].append(response["code"])
                 time.sleep(0.05)
             number += len(urls)
 
@@ -292,25 +352,33 @@ def produce(urls, name):
     stop.set()
     for thread in threads:
         thread.join()
-    return found
+    return outcomes
 
 
 def drain(urls, name):
-    """Takes everything out, through one node after the other; what is refused for now is asked again."""
-    drained, misses, at = [], 0, 0
+    """Receives and deletes all messages, through the nodes in turn, until six calls get none."""
+    drained, misses, turn = [], 0, 0
+    # The first calls may fail, because one node is dead.
     while misses < 6:
-        queue = account(urls[at % len(urls)]).get_queue(name)
-        at += 1
-        answer = outcome(queue.batch_receive_message, 16, 2)
-        if isinstance(answer, dict):
+        queue = account(urls[turn % len(urls)]).get_queue(name)
+        turn += 1
+        response = outcome(queue.batch_receive_message, 16, 1)
+        if isinstance(response, dict):
             misses += 1
             continue
         misses = 0
-        drained += [int(message.msgBody) for message in answer]
-        outcome(queue.batch_delete_message, [message.receiptHandle for message in answer])
+        drained += [int(message.msgBody) for message in response]
+        outcome(queue.batch_delete_message, [message.receiptHandle for message in response])
     return drained
 
 
 if __name__ == "__main__":
-    scenario = {"every": every, "spread": spread, "topics": topics, "rights": rights, "produce": produce, "drain": drain}[sys.argv[1]]
+    scenario = {
+        "all": all_actions,
+        "partitioned": partitioned,
+        "topics": topics,
+        "permissions": permissions,
+        "produce": produce,
+        "drain": drain,
+    }[sys.argv[1]]
     print(json.dumps(scenario(sys.argv[2].split(","), *sys.argv[3:])))

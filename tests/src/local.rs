@@ -1,184 +1,192 @@
-//! A real cluster of processes for one test, driven by the operators' own command, ended with the test.
+//! A cluster of real processes for one test, controlled with `tercet dev`.
 //!
-//! Must never: leave a process or a folder behind, or end a process by its name.
+//! Dropping the cluster stops its processes and removes its directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use queue_client::{Client, ClientConfig};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tempfile::TempDir;
 
-/// A cluster whose nodes all run is healthy within this, with room for a machine under load.
-const HEALED_MAX: Duration = Duration::from_secs(60);
+/// Limit of each wait. Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A local cluster in a folder of its own on the real disk.
+/// A local cluster in a temporary directory.
 pub struct LocalCluster {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl LocalCluster {
-    /// Starts three queue nodes, and three app nodes if asked to; returns when they serve.
+    /// Starts three queue nodes, and three app nodes if `with_app`. Returns when they serve.
     #[must_use]
     pub fn start(with_app: bool) -> Self {
-        let cluster = Self::blank();
-        let up = if with_app {
-            cluster.run(&["dev", "up", "--app"])
-        } else {
-            cluster.run(&["dev", "up"])
-        };
-        assert!(up.status.success(), "the cluster starts: {}", text(&up));
+        let cluster = Self::empty();
+        cluster.run_ok(if with_app { &["dev", "up", "--app"] } else { &["dev", "up"] });
         cluster
     }
 
-    /// A folder in which no cluster was started yet.
+    /// A directory without nodes, for tests that run `dev up` with their own options.
     #[must_use]
-    pub fn blank() -> Self {
-        // The system's temporary folder may be memory; an fsync there means nothing.
-        let folder = tempfile::Builder::new().prefix("tercet-test-").tempdir_in("/var/tmp");
-        Self { folder: folder.expect("a temporary folder can be made") }
+    pub fn empty() -> Self {
+        Self { dir: temp_dir() }
     }
 
-    /// Runs a verb of `cluster` on this cluster.
+    fn output(&self, program: &str, args: &[&str], env: &[(&str, &str)]) -> Output {
+        let mut command = Command::new(binary(program));
+        command.args(args).arg("--dir").arg(self.path()).envs(env.iter().copied());
+        command.output().unwrap_or_else(|error| panic!("cannot run {program}: {error}"))
+    }
+
+    /// Runs `tercet` on this cluster.
     #[must_use]
-    pub fn run(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(binary("tercet"));
-        command
-            .args(words)
-            .arg("--dir")
-            .arg(self.path())
-            .output()
-            .expect("the cluster command runs")
+    pub fn run(&self, args: &[&str]) -> Output {
+        self.output("tercet", args, &[])
+    }
+
+    /// Runs `tercet` and returns its standard output. Panics if it fails.
+    #[track_caller]
+    pub fn run_ok(&self, args: &[&str]) -> String {
+        self.run_ok_with_env(args, &[])
+    }
+
+    /// Like [`Self::run_ok`], with environment variables, which started nodes inherit.
+    #[track_caller]
+    pub fn run_ok_with_env(&self, args: &[&str], env: &[(&str, &str)]) -> String {
+        let output = self.output("tercet", args, env);
+        assert!(output.status.success(), "tercet {args:?} failed: {}", output_text(&output));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Runs `tercet` with `-o json` and parses its output. Ignores the exit code, because
+    /// `cluster status` of an unhealthy cluster prints a result and exits with 1.
+    #[must_use]
+    #[track_caller]
+    pub fn run_json(&self, args: &[&str]) -> Value {
+        let output = self.run(&[args, &["-o", "json"]].concat());
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
+            panic!("tercet {args:?} printed no JSON ({error}): {}", output_text(&output))
+        })
     }
 
     /// Runs `tercet-bench` on this cluster.
     #[must_use]
-    pub fn bench(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(binary("tercet-bench"));
-        command.args(words).arg("--dir").arg(self.path()).output().expect("tercet-bench runs")
+    pub fn bench(&self, args: &[&str]) -> Output {
+        self.output("tercet-bench", args, &[])
     }
 
-    /// Runs `tercet-bench`, which must succeed.
-    pub fn must_bench(&self, words: &[&str]) {
-        let output = self.bench(words);
-        assert!(output.status.success(), "tercet-bench {words:?}: {}", text(&output));
+    /// Runs `tercet-bench`. Panics if it fails.
+    #[track_caller]
+    pub fn bench_ok(&self, args: &[&str]) {
+        let output = self.bench(args);
+        assert!(output.status.success(), "tercet-bench {args:?} failed: {}", output_text(&output));
     }
 
-    /// Runs a verb that must succeed, with a variable in the environment that the nodes it starts inherit.
-    pub fn must_with(&self, words: &[&str], name: &str, value: &str) {
-        self.must_under(words, &[(name, value)]);
+    /// Connects a new client to the queue nodes.
+    pub async fn client(&self) -> Client {
+        let config = ClientConfig::new(self.queue_addresses());
+        Client::connect(config).await.expect("connect to the cluster")
     }
 
-    /// As [`Self::must_with`], with several.
-    pub fn must_under(&self, words: &[&str], variables: &[(&str, &str)]) {
-        let mut command = Command::new(binary("tercet"));
-        let output = command
-            .args(words)
-            .arg("--dir")
-            .arg(self.path())
-            .envs(variables.iter().copied())
-            .output();
-        let output = output.expect("the cluster command runs");
-        assert!(output.status.success(), "cluster {words:?}: {}", text(&output));
-    }
-
-    /// Runs a verb that must succeed.
-    pub fn must(&self, words: &[&str]) {
-        let output = self.run(words);
-        assert!(output.status.success(), "cluster {words:?}: {}", text(&output));
-    }
-
-    /// Waits until the cluster is healthy: who was started, or led anew, may not have caught up yet.
-    pub fn heals(&self) {
-        let until = Instant::now() + HEALED_MAX;
+    /// Waits until `tercet cluster health` succeeds. A restarted node first has to catch up.
+    #[track_caller]
+    pub fn wait_until_healthy(&self) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let health = self.run(&["cluster", "health"]);
             if health.status.success() {
                 return;
             }
-            assert!(Instant::now() < until, "the cluster is healthy again: {}", text(&health));
+            assert!(Instant::now() < deadline, "still unhealthy: {}", output_text(&health));
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
-    /// The cluster's folder.
+    /// The cluster's directory.
     #[must_use]
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
-    /// `cluster.json` as it is now.
+    /// The current content of `cluster.json`, which lists the nodes, their addresses and pids.
     #[must_use]
-    pub fn file(&self) -> serde_json::Value {
-        let file =
-            fs::read(self.path().join("cluster.json")).expect("a started cluster has a file");
-        serde_json::from_slice(&file).expect("the cluster's file is JSON")
+    pub fn cluster_file(&self) -> Value {
+        let file = fs::read(self.path().join("cluster.json")).expect("read cluster.json");
+        serde_json::from_slice(&file).expect("parse cluster.json")
     }
 
-    /// Kills the leader of the first queue group, and says who it was once its process has ended.
+    /// Kills the leader of the first queue group. Returns its name once the process has exited.
     #[must_use]
     pub fn kill_leader(&self) -> String {
-        let before = self.pids();
-        self.must(&["dev", "kill", "leader", "--signal", "9"]);
-        let until = Instant::now() + Duration::from_secs(30);
-        loop {
-            let dead = before.iter().find(|(_, pid)| !Path::new(&format!("/proc/{pid}")).exists());
-            if let Some((node, _)) = dead {
-                return node.clone();
-            }
-            assert!(Instant::now() < until, "the killed process ends");
-            std::thread::yield_now();
-        }
+        self.kill("leader", "queue")
     }
 
-    fn pids(&self) -> Vec<(String, u64)> {
-        let file = self.file();
-        let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
-        let pid = |node: &serde_json::Value| {
-            Some((node["node"].as_str()?.to_owned(), node["pid"].as_u64().unwrap_or(0)))
-        };
-        nodes.iter().filter_map(pid).collect()
+    /// Kills the leader of the first ledger group. Returns its name once the process has exited.
+    #[must_use]
+    pub fn kill_ledger_leader(&self) -> String {
+        self.kill("ledger-leader", "app")
+    }
+
+    fn kill(&self, target: &str, tier: &str) -> String {
+        let file = self.cluster_file();
+        let nodes = file[tier].as_array().expect("nodes in cluster.json");
+        self.run_ok(&["dev", "kill", target, "--signal", "9"]);
+        let has_exited = |node: &&Value| !Path::new(&format!("/proc/{}", node["pid"])).exists();
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if let Some(node) = nodes.iter().find(has_exited) {
+                return node["node"].as_str().expect("node name").to_owned();
+            }
+            assert!(Instant::now() < deadline, "the killed process did not exit");
+            std::thread::sleep(Duration::from_millis(2));
+        }
     }
 
     /// The gRPC addresses of the queue nodes.
     #[must_use]
     pub fn queue_addresses(&self) -> Vec<String> {
-        let file = self.file();
-        let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
+        let file = self.cluster_file();
+        let nodes = file["queue"].as_array().expect("queue nodes in cluster.json");
         nodes.iter().filter_map(|node| node["grpc"].as_str().map(str::to_owned)).collect()
     }
 }
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        let down = self.run(&["dev", "down"]);
-        if !down.status.success() {
-            eprintln!("the cluster did not stop: {}", text(&down));
+        let output = self.run(&["dev", "down"]);
+        if !output.status.success() {
+            eprintln!("the cluster did not stop: {}", output_text(&output));
         }
     }
 }
 
-/// A binary of this workspace, built beside the running test.
+/// A temporary directory on a real disk. `/tmp` may be in memory, where fsync does nothing.
+#[must_use]
+pub fn temp_dir() -> TempDir {
+    let dir = tempfile::Builder::new().prefix("tercet-test-").tempdir_in("/var/tmp");
+    dir.expect("create a temporary directory")
+}
+
+/// The path of a binary of this workspace, from the same build as the running test.
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("a test knows its own path");
-    let folder = test.ancestors().nth(2).expect("a test lies in release/deps");
-    let path = folder.join(name);
-    assert!(path.exists(), "{} is not built: run ./tests/run", path.display());
+    let test = std::env::current_exe().expect("path of the test binary");
+    let path = test.ancestors().nth(2).expect("test binaries are in PROFILE/deps").join(name);
+    assert!(path.exists(), "{} is not built; run ./tests/run", path.display());
     path
 }
 
-/// Sends a signal to the process of this number.
+/// Sends a signal to a process.
 pub fn signal(pid: u32, signal: Signal) {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id");
-    kill_process(pid, signal).expect("the process is there");
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("valid pid");
+    kill_process(pid, signal).expect("send the signal");
 }
 
-fn text(output: &Output) -> String {
-    format!(
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    )
+/// The standard output of a command, followed by its standard error.
+#[must_use]
+pub fn output_text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }

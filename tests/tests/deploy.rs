@@ -1,23 +1,24 @@
-//! What is deployed stands as it is documented: units, package, manifests, dashboard, the page of flags and the quick start.
+//! Checks of the deployment files and documents: systemd units, the Debian package, Kubernetes
+//! manifests, dashboards, and the documented flags and commands.
 //!
-//! Why here: none of it is compiled, and each names flags, metrics, calls and paths that code may change under it.
-//!
-//! Must never: pass because a tool is missing, where a look of our own would do.
+//! None of these is compiled, and each names flags, metrics, methods or paths that the code may
+//! change. External linters run where they are installed.
 
 mod deploy {
-    mod checkers;
-    pub(crate) mod look;
+    mod documented_commands;
+    mod linters;
     mod manifests;
     mod package;
     mod quick_start;
+    pub(crate) mod support;
 }
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use deploy::look::{
-    SECOND_MEMBER, flags_of, is_there, must_be_understood, service_of, systemd_keys, variables,
+use deploy::support::{
+    SECOND_MEMBER, assert_accepts_flags, flags_of, is_installed, portable_unit, systemd_keys,
+    variables,
 };
 use serde_json::Value;
 use tests::local::binary;
@@ -36,7 +37,7 @@ fn every_flag_is_documented_with_its_default() {
             if let Some(default) = default {
                 assert!(
                     row.contains(&default),
-                    "{name} {flag}: its default is {default}, the page says: {row}"
+                    "{name} {flag}: the default is {default}, but the row is: {row}"
                 );
             }
         }
@@ -44,7 +45,7 @@ fn every_flag_is_documented_with_its_default() {
 }
 
 #[test]
-fn a_server_logs_what_the_page_says_where_nobody_says_more() {
+fn default_log_filter_is_documented() {
     let page = read("docs/operations.md");
     let source = read("telemetry/src/subscriber.rs");
     let filter = source.split("DEFAULT_FILTER: &str = \"").nth(1);
@@ -53,7 +54,7 @@ fn a_server_logs_what_the_page_says_where_nobody_says_more() {
 }
 
 #[test]
-fn units_name_flags_that_there_are_and_keys_that_systemd_knows() {
+fn systemd_units_use_existing_flags_and_have_the_required_keys() {
     for (unit, environment, name) in [
         ("deploy/systemd/tercet-queue.service", "deploy/systemd/queue.env", "queue-server"),
         ("deploy/systemd/tercet-app.service", "deploy/systemd/app.env", "redpacket-app"),
@@ -72,7 +73,7 @@ fn units_name_flags_that_there_are_and_keys_that_systemd_knows() {
         }
         let text = read(unit);
         let keys = systemd_keys(&text);
-        for must in [
+        for key in [
             "ExecStart",
             "User",
             "EnvironmentFile",
@@ -80,52 +81,53 @@ fn units_name_flags_that_there_are_and_keys_that_systemd_knows() {
             "RestartPreventExitStatus",
             "ProtectSystem",
         ] {
-            assert!(keys.contains(must), "{unit} lacks {must}");
+            assert!(keys.contains(key), "{unit} lacks {key}");
         }
     }
     assert!(read("deploy/systemd/tercet-queue.service").contains("tercet node check-stop"));
-    // The app's needs what the package draws, and is started by its test.
+    // The app's unit needs the session key from the package, so the package test checks it.
     let variables = variables(&read("deploy/systemd/queue.env"));
     let flags = variables["TERCET_QUEUE_FLAGS"].split_whitespace().chain(SECOND_MEMBER);
-    must_be_understood(Command::new(binary("queue-server")).args(flags).envs(&variables));
+    assert_accepts_flags(Command::new(binary("queue-server")).args(flags).envs(&variables));
 }
 
 #[test]
-fn systemd_takes_the_units() {
-    if !is_there("systemd-analyze") {
-        eprintln!("systemd-analyze is missing; the units' keys are looked at by another test");
+fn systemd_analyze_accepts_the_units() {
+    if !is_installed("systemd-analyze") {
+        eprintln!("skipped: systemd-analyze is not installed");
         return;
     }
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let folder = tempfile::tempdir().expect("create a temporary directory");
     for unit in ["tercet-queue.service", "tercet-app.service"] {
-        // The binaries lie where the package puts them; here any program will do.
-        let text = service_of(&read(&format!("deploy/systemd/{unit}")));
+        let text = portable_unit(&read(&format!("deploy/systemd/{unit}")));
         let path = folder.path().join(unit);
-        std::fs::write(&path, text).expect("the unit can be written");
+        std::fs::write(&path, text).expect("write the unit");
         let output =
             Command::new("systemd-analyze").arg("verify").arg("--man=no").arg(&path).output();
-        let output = output.expect("systemd-analyze runs");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let ours: Vec<&str> =
-            said.lines().filter(|line| line.contains(unit) && line.contains(':')).collect();
+        let output = output.expect("run systemd-analyze");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        let messages: Vec<&str> =
+            stderr.lines().filter(|line| line.contains(unit) && line.contains(':')).collect();
         assert!(
-            ours.iter().all(|line| !line.contains("Unknown") && !line.contains("Failed to parse")),
-            "{ours:?}"
+            messages
+                .iter()
+                .all(|line| !line.contains("Unknown") && !line.contains("Failed to parse")),
+            "{messages:?}"
         );
     }
 }
 
 #[test]
-fn every_command_of_the_operators_page_has_a_manual_page() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let made = Command::new(binary("tercet-man")).arg(folder.path()).status();
-    assert!(made.expect("the command runs").success());
-    let files = std::fs::read_dir(folder.path()).expect("the pages");
+fn each_documented_command_has_a_man_page() {
+    let folder = tempfile::tempdir().expect("create a temporary directory");
+    let status = Command::new(binary("tercet-man")).arg(folder.path()).status();
+    assert!(status.expect("run tercet-man").success());
+    let files = std::fs::read_dir(folder.path()).expect("list the pages");
     let pages: Vec<String> = files
         .filter_map(|file| file.ok()?.file_name().into_string().ok())
         .map(|name| name.trim_end_matches(".1").to_owned())
         .collect();
-    let codes = std::fs::read_to_string(folder.path().join("tercet.1")).expect("the first page");
+    let codes = std::fs::read_to_string(folder.path().join("tercet.1")).expect("read tercet.1");
     for code in 0..=3 {
         assert!(codes.contains(&format!("\n  {code}  ")), "{codes}");
     }
@@ -143,13 +145,13 @@ fn every_command_of_the_operators_page_has_a_manual_page() {
             assert!(pages.contains(&name), "there is no page {name}");
         }
     }
-    if is_there("groff") {
+    if is_installed("groff") {
         let files = pages.iter().map(|page| folder.path().join(format!("{page}.1")));
         let mut groff = Command::new("groff");
         let groff = groff.args(["-man", "-Tascii", "-ww", "-z"]).args(files).output();
-        let groff = groff.expect("groff runs");
-        let said = String::from_utf8_lossy(&groff.stderr);
-        assert!(groff.status.success() && said.is_empty(), "{said}");
+        let groff = groff.expect("run groff");
+        let stderr = String::from_utf8_lossy(&groff.stderr);
+        assert!(groff.status.success() && stderr.is_empty(), "{stderr}");
     }
 }
 
@@ -180,7 +182,7 @@ fn dashboard_and_alerts_stand_as_they_are_generated() {
         );
         assert!(counts_parts_once(&rule["expr"]), "{rule}");
     }
-    if is_there("python3") {
+    if is_installed("python3") {
         let check = Command::new(root().join("deploy/grafana/generate"))
             .arg("--check")
             .output()

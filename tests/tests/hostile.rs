@@ -1,13 +1,13 @@
-//! Hostile bytes: whatever reaches a log, a row or a courier record is refused or parked, and never ends a replica.
+//! Mutation fuzzing of the state machines. No bytes in a log entry, a row or an outbox record may
+//! make a replica panic.
 //!
 //! ```text
-//!  the golden bytes of every command, reply and row ──mutate──> entries ──> Host::apply ──> rows ──mutate──> Host::load
+//!  golden bytes ──mutate──> entries ──> Host::apply ──> rows ──mutate──> Host::load
 //! ```
 //!
-//! Why from the golden bytes: a decoder's rare paths lie one mutation away from what it accepts, and random bytes never get
-//! there. `TERCET_ROUNDS=1000000` plays longer, `TERCET_SEED=7` plays one seed; `fuzz/` does the same with coverage.
-//!
-//! Must never: be satisfied with "it did not decode". Most entries here are applied.
+//! The inputs start from the golden bytes of each command, reply and row, because random bytes
+//! never reach a decoder's rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7`
+//! repeats a seed. `fuzz/` does the same with coverage feedback.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -34,30 +34,31 @@ const LEDGER_BYTES: [&str; 2] = [
 const PACKETS_BYTES: [&str; 1] =
     [include_str!("../../redpacket-app/packets/tests/invariants/golden.rs")];
 
-/// Entries of one run of one machine where nobody says how many.
+/// The default number of entries per state machine.
 const ROUNDS: u64 = 4_000;
-/// A history is begun anew after so many entries.
-const HISTORY_MAX: u64 = 400;
+/// After this many entries the run starts again with an empty store.
+const ENTRIES_PER_HISTORY: u64 = 400;
 const HOUR_MS: u64 = 3_600_000;
 
-fn told(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// The golden bytes in a source: its texts of hexadecimal digits, in which `[n]` stands for n zero bytes.
+/// Extracts the golden bytes from source files: strings of hexadecimal digits, with `[n]` for n
+/// zero bytes.
 fn corpus(sources: &[&str]) -> Vec<Vec<u8>> {
     let texts = sources.iter().flat_map(|source| source.split('"'));
     let found: Vec<Vec<u8>> = texts.filter_map(golden).filter(|bytes| !bytes.is_empty()).collect();
-    assert!(found.len() > 10, "the golden bytes are found");
+    assert!(found.len() > 10, "too few golden strings were found");
     found
 }
 
 fn golden(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest: String =
-        text.chars().filter(|letter| !letter.is_whitespace() && *letter != '\\').collect();
+        text.chars().filter(|character| !character.is_whitespace() && *character != '\\').collect();
     while !rest.is_empty() {
-        let taken = if let Some((zeros, _)) =
+        let consumed = if let Some((zeros, _)) =
             rest.strip_prefix('[').and_then(|zeros| zeros.split_once(']'))
         {
             let count: usize = zeros.parse().ok().filter(|count| *count < 10_000)?;
@@ -67,31 +68,31 @@ fn golden(text: &str) -> Option<Vec<u8>> {
             bytes.push(u8::from_str_radix(rest.get(..2)?, 16).ok()?);
             2
         };
-        rest = rest.split_off(taken);
+        rest = rest.split_off(consumed);
     }
     Some(bytes)
 }
 
-/// Changes a few things about some bytes.
-fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], dice: &mut StdRng) {
-    for _ in 0..dice.random_range(0..4) {
-        let at = dice.random_range(0..=bytes.len());
-        let end = dice.random_range(at..=bytes.len());
-        match dice.random_range(0..7) {
-            0 if at < bytes.len() => bytes[at] ^= 1 << dice.random_range(0..8),
+/// Applies up to three random mutations.
+fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut StdRng) {
+    for _ in 0..rng.random_range(0..4) {
+        let at = rng.random_range(0..=bytes.len());
+        let end = rng.random_range(at..=bytes.len());
+        match rng.random_range(0..7) {
+            0 if at < bytes.len() => bytes[at] ^= 1 << rng.random_range(0..8),
             1 if at < bytes.len() => {
-                bytes[at] = [0, 1, 2, 0x7f, 0x80, 0xfe, 0xff][dice.random_range(0..7)];
+                bytes[at] = [0, 1, 2, 0x7f, 0x80, 0xfe, 0xff][rng.random_range(0..7)];
             }
             2 => bytes.truncate(at),
             3 => drop(bytes.drain(at..end)),
-            4 => bytes.insert(at, dice.random()),
+            4 => bytes.insert(at, rng.random()),
             5 => {
-                let other = &corpus[dice.random_range(0..corpus.len())];
-                let part = &other[..dice.random_range(0..=other.len())];
+                let other = &corpus[rng.random_range(0..corpus.len())];
+                let part = &other[..rng.random_range(0..=other.len())];
                 drop(bytes.splice(at..end, part.iter().copied()));
             }
             _ if at + 8 <= bytes.len() => {
-                let number = [u64::MAX, 0, 1, 1 << 63, 1 << 32][dice.random_range(0..5)];
+                let number = [u64::MAX, 0, 1, 1 << 63, 1 << 32][rng.random_range(0..5)];
                 bytes[at..at + 8].copy_from_slice(&number.to_be_bytes());
             }
             _ => {}
@@ -99,147 +100,145 @@ fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], dice: &mut StdRng) {
     }
 }
 
-fn entry(corpus: &[Vec<u8>], now: TimestampMs, dice: &mut StdRng) -> Bytes {
+fn entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes {
     let mut writer = EntryWriter::default();
-    for _ in 0..dice.random_range(1..5) {
-        let mut bytes = corpus[dice.random_range(0..corpus.len())].clone();
-        if dice.random_range(0..3) > 0 {
-            mutate(&mut bytes, corpus, dice);
+    for _ in 0..rng.random_range(1..5) {
+        let mut bytes = corpus[rng.random_range(0..corpus.len())].clone();
+        if rng.random_range(0..3) > 0 {
+            mutate(&mut bytes, corpus, rng);
         }
         let bytes = Bytes::from(bytes);
         let request = RequestId {
-            session: dice.random_range(0..3),
-            sequence: dice.random_range(0..50),
-            owner: dice.random_range(0..2),
-            digest: dice.random_range(0..2),
+            session: rng.random_range(0..3),
+            sequence: rng.random_range(0..50),
+            owner: rng.random_range(0..2),
+            digest: rng.random_range(0..2),
         };
-        let command = match dice.random_range(0..12) {
+        let command = match rng.random_range(0..12) {
             0 => Command::System(SystemCommand::OpenSession {
-                id: dice.random_range(0..3),
-                owner: dice.random_range(0..2),
+                id: rng.random_range(0..3),
+                owner: rng.random_range(0..2),
             }),
             1 => Command::System(SystemCommand::Deliver {
-                source: GroupId(dice.random_range(0..4)),
-                stream: OutboxStream(dice.random_range(0..2)),
-                epoch: dice.random_range(0..2),
-                first: dice.random_range(0..5),
+                source: GroupId(rng.random_range(0..4)),
+                stream: OutboxStream(rng.random_range(0..2)),
+                epoch: rng.random_range(0..2),
+                first: rng.random_range(0..5),
                 records: vec![bytes],
             }),
             2 => {
                 let target = Destination {
-                    group: GroupId(dice.random_range(0..4)),
-                    stream: OutboxStream(dice.random_range(0..2)),
+                    group: GroupId(rng.random_range(0..4)),
+                    stream: OutboxStream(rng.random_range(0..2)),
                 };
-                Command::System(SystemCommand::Acknowledge { target, upto: dice.random() })
+                Command::System(SystemCommand::Acknowledge { target, upto: rng.random() })
             }
             _ => Command::Machine(bytes),
         };
         writer.push(request, &command);
     }
-    let mut bytes = writer.finish(now, dice.random()).to_vec();
-    if dice.random_range(0..20) == 0 {
-        mutate(&mut bytes, corpus, dice);
+    let mut bytes = writer.finish(now, rng.random()).to_vec();
+    if rng.random_range(0..20) == 0 {
+        mutate(&mut bytes, corpus, rng);
     }
     Bytes::from(bytes)
 }
 
-/// How much of what was played was applied.
+/// How many entries were generated, and how many of them were applied.
 #[derive(Default)]
-struct Tally {
+struct Counts {
     entries: u64,
     applied: u64,
 }
 
-/// One history of entries, and the loads of its damaged rows.
-fn history<M: Machine>(corpus: &[Vec<u8>], rounds: u64, dice: &mut StdRng, tally: &mut Tally) {
+/// Applies a series of mutated entries, then loads the state from mutated rows.
+fn run_history<M: Machine>(corpus: &[Vec<u8>], rounds: u64, rng: &mut StdRng, counts: &mut Counts) {
     let group = GroupId(1);
-    let mut store = MemoryStore::with_feature_level(if dice.random() {
+    let mut store = MemoryStore::with_feature_level(if rng.random() {
         FeatureLevel::LATEST
     } else {
         FeatureLevel::FIRST
     });
-    let mut host = Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("nothing is stored");
+    let mut host =
+        Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("load an empty store");
     let mut now = TimestampMs(1_700_000_000_000);
     for index in 1..=rounds {
-        now = now.plus(dice.random_range(0..HOUR_MS));
-        let mut next = entry(corpus, now, dice);
-        if dice.random_range(0..4) == 0
-            && let Some(due) = host.machine().due(&store, now).expect("memory is read")
+        now = now.plus(rng.random_range(0..HOUR_MS));
+        let mut next = entry(corpus, now, rng);
+        if rng.random_range(0..4) == 0
+            && let Some(due) = host.machine().due(&store, now).expect("read the store")
         {
             let mut writer = EntryWriter::default();
             writer.push(RequestId::NONE, &Command::Machine(due.to_bytes()));
-            next = writer.finish(now, dice.random());
+            next = writer.finish(now, rng.random());
         }
-        tally.entries += 1;
+        counts.entries += 1;
         let outcome =
-            host.apply(&[(LogIndex(index), next.clone())], &store).expect("memory is read");
+            host.apply(&[(LogIndex(index), next.clone())], &store).expect("read the store");
         if outcome.halted.is_none() {
-            tally.applied += 1;
+            counts.applied += 1;
             store.commit(&outcome.rows);
         }
-        // What is not an entry says so, however it is asked.
+        // An entry that cannot be decoded must halt the group.
         assert!(outcome.halted.is_some() || EntryView::decode(next).is_ok());
     }
-    drop(
-        Host::<M>::load(group, &store, FeatureLevel::LATEST)
-            .expect("what was written is read back"),
-    );
+    drop(Host::<M>::load(group, &store, FeatureLevel::LATEST).expect("load the written rows"));
     for _ in 0..20 {
         let mut rows: std::collections::BTreeMap<_, _> =
             store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
-        let at = dice.random_range(0..rows.len().max(1));
+        let at = rng.random_range(0..rows.len().max(1));
         if let Some(value) = rows.values_mut().nth(at) {
             let mut bytes = value.to_vec();
-            mutate(&mut bytes, corpus, dice);
+            mutate(&mut bytes, corpus, rng);
             *value = Bytes::from(bytes);
         }
         let mut damaged = MemoryStore::default();
         damaged.replace(rows, std::collections::BTreeMap::new());
-        // Refused or not: a damaged row may still be a row.
+        // Both results are fine, because a mutated row may still be valid.
         drop(Host::<M>::load(group, &damaged, FeatureLevel::LATEST));
     }
 }
 
 fn check<M: Machine>(machine: &str, sources: &[&str]) {
     let corpus = corpus(sources);
-    let rounds = told("TERCET_ROUNDS").unwrap_or(ROUNDS);
-    let from = told("TERCET_SEED").unwrap_or_else(rand::random);
-    let mut tally = Tally::default();
-    let mut seed = from;
-    while tally.entries < rounds {
-        let mut dice = StdRng::seed_from_u64(seed);
-        let played = catch_unwind(AssertUnwindSafe(|| {
-            history::<M>(&corpus, HISTORY_MAX, &mut dice, &mut tally);
+    let rounds = env_number("TERCET_ROUNDS").unwrap_or(ROUNDS);
+    let first_seed = env_number("TERCET_SEED").unwrap_or_else(rand::random);
+    let mut counts = Counts::default();
+    let mut seed = first_seed;
+    while counts.entries < rounds {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            run_history::<M>(&corpus, ENTRIES_PER_HISTORY, &mut rng, &mut counts);
         }));
-        assert!(played.is_ok(), "{machine}: repeat it with TERCET_SEED={seed}");
+        assert!(result.is_ok(), "{machine} panicked; repeat with TERCET_SEED={seed}");
         seed = seed.wrapping_add(1);
     }
     eprintln!(
-        "{machine} from seed {from}: {} entries, {} of them applied",
-        tally.entries, tally.applied
+        "{machine} from seed {first_seed}: {} entries, {} of them applied",
+        counts.entries, counts.applied
     );
     assert!(
-        tally.applied * 10 > tally.entries,
-        "too few of the entries were applied to show anything"
+        counts.applied * 10 > counts.entries,
+        "too few entries were applied for a meaningful test"
     );
 }
 
 #[test]
-fn no_bytes_end_a_queue() {
+fn queue_machine_survives_mutated_input() {
     check::<QueueMachine>("queue", &QUEUE_BYTES);
 }
 
 #[test]
-fn no_bytes_end_a_directory() {
+fn directory_machine_survives_mutated_input() {
     check::<DirectoryMachine>("directory", &DIRECTORY_BYTES);
 }
 
 #[test]
-fn no_bytes_end_a_ledger() {
+fn ledger_machine_survives_mutated_input() {
     check::<LedgerMachine>("ledger", &LEDGER_BYTES);
 }
 
 #[test]
-fn no_bytes_end_the_packets() {
+fn packets_machine_survives_mutated_input() {
     check::<PacketsMachine>("packets", &PACKETS_BYTES);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::outcome::{self, Hint, MOVED, REQUEST_TOO_OLD};
-use queue_client::limits::{CALL_BYTES_MAX, SEARCH_EVERY};
+use queue_client::limits::{CALL_BYTES_MAX, LEADER_SEARCH_INTERVAL};
 use queue_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -16,8 +16,8 @@ use crate::fake::{
     GROUP, Node, RecordedCall, Scripted, TIMEOUT, client, in_time, message, unknown,
 };
 
-/// Long enough for a call on loopback, short enough to wait for its end.
-const SOON: Duration = Duration::from_millis(300);
+/// Long enough for a call on loopback, short enough to wait out.
+const SHORT: Duration = Duration::from_millis(300);
 
 fn led_by(leader: &str) -> Status {
     outcome::not_applied(
@@ -30,8 +30,8 @@ fn too_old() -> Status {
     outcome::refused(Code::FailedPrecondition, REQUEST_TOO_OLD, "too old")
 }
 
-/// Sequence numbers relative to the lowest one that its session has used.
-fn counted(calls: &[RecordedCall]) -> Vec<u64> {
+/// Sequence numbers relative to the lowest one of their session.
+fn relative_sequences(calls: &[RecordedCall]) -> Vec<u64> {
     let of_session = |session: u64| {
         calls.iter().map(|call| call.request).filter(move |id| id.session == session)
     };
@@ -42,11 +42,14 @@ fn counted(calls: &[RecordedCall]) -> Vec<u64> {
 #[tokio::test]
 async fn unknown_is_repeated_under_the_same_id() {
     let node = Node::start();
-    node.play("Send", Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())));
-    node.play("Send", Scripted::Break);
+    node.script(
+        "Send",
+        Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
+    );
+    node.script("Send", Scripted::Break);
     let reply = in_time(client(&[&node]).send("q", vec![message(1)]))
         .await
-        .expect("the third try is answered");
+        .expect("the third attempt succeeds");
     let sends = node.calls("Send");
     assert_eq!(sends.len(), 3);
     assert!(sends.iter().all(|send| send.request == sends[0].request), "{sends:?}");
@@ -56,45 +59,45 @@ async fn unknown_is_repeated_under_the_same_id() {
 #[tokio::test]
 async fn a_restarted_node_gets_the_same_request_id() {
     let mut node = Node::start();
-    node.play("Send", Scripted::Hang);
+    node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
     let send = tokio::spawn(async move { client.send("q", vec![message(1)]).await });
-    node.until("Send", 1).await;
+    node.wait_for_calls("Send", 1).await;
     node.kill();
     node.restart();
-    in_time(send).await.expect("the task ends").expect("the node is back");
+    in_time(send).await.expect("join the task").expect("the node is back");
     let sends = node.calls("Send");
     assert_eq!(sends[0].request, sends[1].request);
-    assert_eq!(node.calls("OpenSession").len(), 1, "a session outlives its leader");
+    assert_eq!(node.calls("OpenSession").len(), 1, "the session must be reused");
 }
 
 #[tokio::test]
 async fn redirects_are_followed() {
     let (follower, leader) = (Node::start(), Node::start());
-    // The client knows only the follower.
+    // The client is configured with the follower only.
     for call in ["OpenSession", "Send"] {
-        follower.play(call, Scripted::Fail(led_by(&leader.name())));
+        follower.script(call, Scripted::Fail(led_by(&leader.name())));
     }
     let client = client(&[&follower]);
     for _ in 0..3 {
-        in_time(client.send("q", vec![message(1)])).await.expect("the leader answers");
+        in_time(client.send("q", vec![message(1)])).await.expect("send");
     }
     assert_eq!(leader.calls("Send").len(), 3);
-    assert!(follower.calls("Send").len() <= 1, "the leader is remembered");
+    assert!(follower.calls("Send").len() <= 1, "the leader must be cached");
 }
 
 #[tokio::test]
 async fn an_unresponsive_leader_is_replaced_by_the_next_node() {
     let (mut leader, next) = (Node::start(), Node::start());
     let client = client(&[&leader, &next]);
-    next.play("OpenSession", Scripted::Fail(led_by(&leader.name())));
-    in_time(client.send("q", vec![message(1)])).await.expect("one of them answers");
+    next.script("OpenSession", Scripted::Fail(led_by(&leader.name())));
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
     leader.kill();
-    in_time(client.send("q", vec![message(1)])).await.expect("the other one answers");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
     assert_eq!(
         next.calls("Send").last().map(|send| send.request.session),
         Some(1),
-        "the session is the group's"
+        "the session belongs to the group, not the node"
     );
 }
 
@@ -102,13 +105,13 @@ async fn an_unresponsive_leader_is_replaced_by_the_next_node() {
 async fn a_refused_connection_means_not_applied() {
     let mut dead = Node::start();
     dead.kill();
-    let error = in_time(client(&[&dead]).with_timeout(SOON).send("q", vec![message(1)])).await;
+    let error = in_time(client(&[&dead]).with_timeout(SHORT).send("q", vec![message(1)])).await;
     assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
 
     let node = Node::start();
     in_time(client(&[&dead, &node]).send("q", vec![message(1)]))
         .await
-        .expect("the living node answers");
+        .expect("send to the other node");
 }
 
 #[tokio::test]
@@ -118,32 +121,32 @@ async fn a_leader_that_refuses_connections_means_not_applied() {
     // More nodes than a client can try before the deadline.
     for call in ["PurgeQueue", "Send"] {
         for _ in 0..10_000 {
-            node.play(call, Scripted::Fail(led_by(&dead.name())));
+            node.script(call, Scripted::Fail(led_by(&dead.name())));
         }
     }
-    let client = client(&[&node]).with_timeout(SOON);
-    leaves_no_doubt(|| async { client.purge_queue("q").await.map(drop) }).await;
-    leaves_no_doubt(|| async { client.send("q", vec![message(1)]).await.map(drop) }).await;
+    let client = client(&[&node]).with_timeout(SHORT);
+    assert_not_applied(|| async { client.purge_queue("q").await.map(drop) }).await;
+    assert_not_applied(|| async { client.send("q", vec![message(1)]).await.map(drop) }).await;
 }
 
-/// Makes a call that ends at its deadline without a reply. If the deadline interrupts an attempt at
-/// a living node, the call is `Unknown`, and is made again.
-async fn leaves_no_doubt<F: Future<Output = Result<(), Error>>>(call: impl Fn() -> F) {
+/// Checks that a call times out as `NotApplied`. If the deadline interrupts an attempt at a live
+/// node, the call is `Unknown`, and is made again.
+async fn assert_not_applied<F: Future<Output = Result<(), Error>>>(call: impl Fn() -> F) {
     for _ in 0..10 {
         match in_time(call()).await {
             Err(Error::NotApplied { .. }) => return,
             Err(Error::Unknown { reason, .. })
                 if reason.contains("no answer in time") || reason.contains("Timeout expired") => {}
-            other => panic!("no node leads: {other:?}"),
+            other => panic!("expected NotApplied, got {other:?}"),
         }
     }
-    panic!("a connection that is refused leaves no doubt");
+    panic!("a refused connection must count as not applied");
 }
 
 #[tokio::test]
 async fn refusals_are_not_retried() {
     let node = Node::start();
-    node.play("Send", Scripted::Fail(outcome::refused(Code::NotFound, 4, "no such queue")));
+    node.script("Send", Scripted::Fail(outcome::refused(Code::NotFound, 4, "no such queue")));
     let error = in_time(client(&[&node]).send("q", vec![message(1)])).await;
     assert_eq!(error, Err(Error::Refused { number: 4, text: "no such queue".to_owned() }));
     assert_eq!(node.calls("Send").len(), 1);
@@ -154,45 +157,45 @@ async fn a_too_large_call_is_refused_without_affecting_others() {
     let node = Node::start();
     let client = client(&[&node]);
     let go = Arc::new(Notify::new());
-    node.play("Send", Scripted::After(Arc::clone(&go)));
-    let held = tokio::spawn({
+    node.script("Send", Scripted::After(Arc::clone(&go)));
+    let delayed = tokio::spawn({
         let client = client.clone();
         async move { client.send("q", vec![message(1)]).await }
     });
-    node.until("Send", 1).await;
+    node.wait_for_calls("Send", 1).await;
     let error = in_time(client.send("q", vec![message(CALL_BYTES_MAX)])).await;
     assert!(
         matches!(error, Err(Error::Refused { number: outcome::CALL_TOO_LARGE, .. })),
         "{error:?}"
     );
     go.notify_one();
-    in_time(held).await.expect("the task ends").expect("its stream went on");
+    in_time(delayed).await.expect("join the task").expect("the stream survives");
     assert_eq!(node.calls("Send").len(), 1);
 }
 
 #[tokio::test]
 async fn a_timeout_is_unknown_and_can_be_repeated() {
     let node = Node::start();
-    node.play("Send", Scripted::Hang);
+    node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
-    let error = in_time(client.with_timeout(SOON).send("q", vec![message(1)])).await;
-    let request = unknown(error.expect_err("nobody answered"));
+    let error = in_time(client.with_timeout(SHORT).send("q", vec![message(1)])).await;
+    let request = unknown(error.expect_err("the call times out"));
     assert_eq!(node.calls("Send")[0].request, request);
 
     in_time(client.repeating(request).send("q", vec![message(1)]))
         .await
-        .expect("the repeat is answered");
-    in_time(client.send("q", vec![message(1)])).await.expect("a new call is answered");
-    assert_eq!(counted(&node.calls("Send")), [1, 1, 2]);
+        .expect("the retry succeeds");
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    assert_eq!(relative_sequences(&node.calls("Send")), [1, 1, 2]);
 }
 
 #[tokio::test]
 async fn a_repeat_without_a_reachable_node_stays_unknown() {
     let mut node = Node::start();
-    node.play("Send", Scripted::Hang);
-    let client = client(&[&node]).with_timeout(SOON);
+    node.script("Send", Scripted::Hang);
+    let client = client(&[&node]).with_timeout(SHORT);
     let request =
-        unknown(in_time(client.send("q", vec![message(1)])).await.expect_err("nobody answered"));
+        unknown(in_time(client.send("q", vec![message(1)])).await.expect_err("the call times out"));
     node.kill();
     let error = in_time(client.repeating(request).send("q", vec![message(1)])).await;
     assert_eq!(unknown(error.expect_err("the node is dead")), request);
@@ -202,27 +205,27 @@ async fn a_repeat_without_a_reachable_node_stays_unknown() {
 async fn a_silent_node_is_left_after_the_attempt_timeout() {
     let (silent, next) = (Node::start(), Node::start());
     let mut config = ClientConfig::new([silent.name(), next.name()]);
-    config.attempt_timeout = SOON;
-    let client = Client::new(config).expect("the addresses are good");
-    silent.play("Send", Scripted::Hang);
-    silent.play("Send", Scripted::Hang);
-    next.play("OpenSession", Scripted::Fail(led_by(&silent.name())));
-    in_time(client.send("q", vec![message(1)])).await.expect("the next node answers");
+    config.attempt_timeout = SHORT;
+    let client = Client::new(config).expect("create the client");
+    silent.script("Send", Scripted::Hang);
+    silent.script("Send", Scripted::Hang);
+    next.script("OpenSession", Scripted::Fail(led_by(&silent.name())));
+    in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
     assert_eq!(silent.calls("Send")[0].request, next.calls("Send")[0].request);
 }
 
 #[tokio::test]
-async fn a_silent_node_is_skipped_although_others_name_it() {
+async fn a_silent_node_is_skipped_despite_redirects_to_it() {
     let (silent, next) = (Node::start(), Node::start());
     let mut config = ClientConfig::new([silent.name(), next.name()]);
-    config.attempt_timeout = SOON;
-    let client = Client::new(config).expect("the addresses are good");
-    silent.play("Send", Scripted::Hang);
-    next.play("OpenSession", Scripted::Fail(led_by(&silent.name())));
+    config.attempt_timeout = SHORT;
+    let client = Client::new(config).expect("create the client");
+    silent.script("Send", Scripted::Hang);
+    next.script("OpenSession", Scripted::Fail(led_by(&silent.name())));
     for _ in 0..3 {
-        next.play("Send", Scripted::Fail(led_by(&silent.name())));
+        next.script("Send", Scripted::Fail(led_by(&silent.name())));
     }
-    in_time(client.send("q", vec![message(1)])).await.expect("the next node leads in the end");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
     assert_eq!((silent.calls("Send").len(), next.calls("Send").len()), (1, 4));
 }
 
@@ -231,25 +234,25 @@ async fn only_one_call_searches_for_a_leader() {
     const CALLS: usize = 64;
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("the node leads");
-    let come_back = Hint { retry_after: Some(Duration::from_millis(1)), ..Hint::default() };
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    let retry_soon = Hint { retry_after: Some(Duration::from_millis(1)), ..Hint::default() };
     for _ in 0..CALLS * 1000 {
-        node.play("Send", Scripted::Fail(outcome::not_applied("nobody leads", come_back.clone())));
+        node.script("Send", Scripted::Fail(outcome::not_applied("no leader", retry_soon.clone())));
     }
     let mut calls = JoinSet::new();
     for _ in 0..CALLS {
-        let client = client.with_timeout(SOON);
+        let client = client.with_timeout(SHORT);
         calls.spawn(async move { client.send("q", vec![message(1)]).await });
     }
     while let Some(call) = in_time(calls.join_next()).await {
         // A call in flight at the deadline is unknown.
-        call.expect("its task ends").expect_err("nobody leads");
+        call.expect("join the task").expect_err("there is no leader");
     }
     // Each call once at the former leader, then one call at a time.
-    let most = CALLS
-        + usize::try_from(SOON.as_millis() / SEARCH_EVERY.as_millis()).expect("a small number");
+    let limit = CALLS
+        + usize::try_from(SHORT.as_millis() / LEADER_SEARCH_INTERVAL.as_millis()).expect("fits");
     let recorded = node.calls("Send").len() - 1;
-    assert!(recorded <= 2 * most, "{recorded} tries of {CALLS} calls, {most} at a turn each");
+    assert!(recorded <= 2 * limit, "{recorded} attempts for {CALLS} calls, expected about {limit}");
 }
 
 #[tokio::test]
@@ -259,16 +262,16 @@ async fn a_refusal_by_the_api_layer_does_not_resolve_an_unknown_call() {
     for status in cases {
         let node = Node::start();
         let client = client(&[&node]);
-        in_time(client.send("q", vec![message(1)])).await.expect("group 1 answers");
+        in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
         *node.state.group.lock() = 2;
-        node.play(
+        node.script(
             "Send",
             Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
         );
-        node.play("Send", Scripted::Fail(status));
+        node.script("Send", Scripted::Fail(status));
         let error = in_time(client.send("q", vec![message(1)]))
             .await
-            .expect_err("the second answer ends the call");
+            .expect_err("the second error ends the call");
         let sends = node.calls("Send");
         assert_eq!((unknown(error), sends.len()), (sends[1].request, 3));
         assert_eq!(sends[1].request, sends[2].request);
@@ -278,8 +281,11 @@ async fn a_refusal_by_the_api_layer_does_not_resolve_an_unknown_call() {
 #[tokio::test]
 async fn a_refusal_by_the_state_machine_is_the_reply_to_a_repeat() {
     let node = Node::start();
-    node.play("Send", Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())));
-    node.play(
+    node.script(
+        "Send",
+        Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
+    );
+    node.script(
         "Send",
         Scripted::Fail(outcome::refused(Code::ResourceExhausted, 6, "the queue is full")),
     );
@@ -291,25 +297,25 @@ async fn a_refusal_by_the_state_machine_is_the_reply_to_a_repeat() {
 async fn a_forgotten_session_is_replaced() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("the first call is answered");
-    node.play("Send", Scripted::Fail(too_old()));
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    node.script("Send", Scripted::Fail(too_old()));
     in_time(client.send("q", vec![message(1)])).await.expect("a new session is opened");
     let sends = node.calls("Send");
     assert_eq!(sends.iter().map(|send| send.request.session).collect::<Vec<_>>(), [1, 1, 2]);
-    assert_eq!(counted(&sends), [1, 2, 1]);
+    assert_eq!(relative_sequences(&sends), [1, 2, 1]);
 }
 
 #[tokio::test]
 async fn a_moved_queue_is_located_again() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("group 1 answers");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
     *node.state.group.lock() = 2;
-    node.play(
+    node.script(
         "Send",
         Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
     );
-    in_time(client.send("q", vec![message(1)])).await.expect("group 2 answers");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
     let groups: Vec<u32> = node.calls("Send").iter().map(|send| send.request.group).collect();
     assert_eq!(groups, [1, 1, 2]);
     assert_eq!(
@@ -319,45 +325,48 @@ async fn a_moved_queue_is_located_again() {
 }
 
 #[tokio::test]
-async fn an_unknown_deletion_is_repeated_with_its_group_s_id() {
+async fn an_unknown_deletion_is_repeated_in_the_same_group() {
     let node = Node::start();
     let client = client(&[&node]);
-    let elsewhere = outcome::not_applied(
+    let other_group = outcome::not_applied(
         "the id belongs to another group",
         Hint { group: Some(2), ..Hint::default() },
     );
-    node.play("DeleteQueue", Scripted::Fail(elsewhere));
-    node.play(
+    node.script("DeleteQueue", Scripted::Fail(other_group));
+    node.script(
         "DeleteQueue",
         Scripted::Fail(outcome::unknown("no majority answered in time", Hint::default())),
     );
-    in_time(client.delete_queue("q")).await.expect("the repeat gets the former reply");
+    in_time(client.delete_queue("q")).await.expect("the retry succeeds");
     let requests: Vec<_> = node.calls("DeleteQueue").iter().map(|call| call.request).collect();
     assert_eq!(requests.iter().map(|request| request.group).collect::<Vec<_>>(), [0, 2, 2]);
-    assert_eq!(requests[1], requests[2], "one call, one id");
+    assert_eq!(requests[1], requests[2], "the retry must keep the request id");
 }
 
 #[tokio::test]
 async fn only_the_first_group_resolves_an_unknown_call() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("group 1 answers");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
     *node.state.group.lock() = 2;
-    node.play("Send", Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())));
-    node.play(
+    node.script(
+        "Send",
+        Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
+    );
+    node.script(
         "Send",
         Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
     );
-    node.play(
+    node.script(
         "Send",
         Scripted::Fail(outcome::refused(Code::FailedPrecondition, MOVED, "the queue has moved")),
     );
-    in_time(client.send("q", vec![message(1)])).await.expect("group 2 answers");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
     let requests: Vec<_> = node.calls("Send").iter().map(|send| send.request).collect();
     assert_eq!(
         (requests[1], requests[2]),
         (requests[2], requests[3]),
-        "a hint is no word of the machine"
+        "a redirect must not resolve an unknown call"
     );
     assert_eq!(requests.iter().map(|request| request.group).collect::<Vec<_>>(), [1, 1, 1, 1, 2]);
 }
@@ -366,18 +375,18 @@ async fn only_the_first_group_resolves_an_unknown_call() {
 async fn a_repeat_goes_to_its_group_after_the_queue_has_moved() {
     let node = Node::start();
     let client = client(&[&node]);
-    node.play("Send", Scripted::Hang);
-    let error = in_time(client.with_timeout(SOON).send("q", vec![message(1)])).await;
-    let request = unknown(error.expect_err("nobody answered"));
+    node.script("Send", Scripted::Hang);
+    let error = in_time(client.with_timeout(SHORT).send("q", vec![message(1)])).await;
+    let request = unknown(error.expect_err("the call times out"));
     *node.state.group.lock() = 2;
-    node.play(
+    node.script(
         "Send",
         Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
     );
-    in_time(client.send("q", vec![message(1)])).await.expect("group 2 answers");
+    in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
     in_time(client.repeating(request).send("q", vec![message(1)]))
         .await
-        .expect("group 1 says what became of it");
+        .expect("the retry in group 1 succeeds");
     assert_eq!(node.calls("Send").last().map(|send| send.request), Some(request));
 }
 
@@ -385,15 +394,15 @@ async fn a_repeat_goes_to_its_group_after_the_queue_has_moved() {
 async fn an_unanswered_deletion_can_be_repeated() {
     let node = Node::start();
     let client = client(&[&node]);
-    let elsewhere = outcome::not_applied(
+    let other_group = outcome::not_applied(
         "the id belongs to another group",
         Hint { group: Some(2), ..Hint::default() },
     );
-    node.play("DeleteQueue", Scripted::Fail(elsewhere));
-    node.play("DeleteQueue", Scripted::Hang);
-    let error = in_time(client.with_timeout(4 * SOON).delete_queue("q")).await;
-    let request = unknown(error.expect_err("nobody answered"));
-    in_time(client.repeating(request).delete_queue("q")).await.expect("the repeat is answered");
+    node.script("DeleteQueue", Scripted::Fail(other_group));
+    node.script("DeleteQueue", Scripted::Hang);
+    let error = in_time(client.with_timeout(4 * SHORT).delete_queue("q")).await;
+    let request = unknown(error.expect_err("the call times out"));
+    in_time(client.repeating(request).delete_queue("q")).await.expect("the retry succeeds");
     assert_eq!(
         (request.group, node.calls("DeleteQueue").last().map(|call| call.request)),
         (2, Some(request))
@@ -404,23 +413,20 @@ async fn an_unanswered_deletion_can_be_repeated() {
 async fn retry_after_is_respected_while_others_succeed() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("the node leads");
-    let later = Hint { retry_after: Some(SOON), ..Hint::default() };
-    node.play(
-        "Send",
-        Scripted::Fail(outcome::not_applied("too much is asked at the moment", later)),
-    );
-    let began = Instant::now();
-    let sent_away = tokio::spawn({
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    let later = Hint { retry_after: Some(SHORT), ..Hint::default() };
+    node.script("Send", Scripted::Fail(outcome::not_applied("overloaded", later)));
+    let started = Instant::now();
+    let rejected = tokio::spawn({
         let client = client.clone();
         async move { client.send("q", vec![message(1)]).await }
     });
-    node.until("Send", 2).await;
-    while !sent_away.is_finished() {
-        in_time(client.send("q", vec![message(1)])).await.expect("the others are answered");
+    node.wait_for_calls("Send", 2).await;
+    while !rejected.is_finished() {
+        in_time(client.send("q", vec![message(1)])).await.expect("send");
     }
-    sent_away.await.expect("the task ends").expect("it is answered in the end");
-    assert!(began.elapsed() >= SOON);
+    rejected.await.expect("join the task").expect("the retry succeeds");
+    assert!(started.elapsed() >= SHORT);
 }
 
 #[tokio::test]
@@ -429,17 +435,17 @@ async fn a_short_deadline_does_not_mark_the_leader_as_failed() {
     for call in ["OpenSession", "Send"] {
         // More than a client can try while it skips a failed node.
         for _ in 0..1000 {
-            follower.play(call, Scripted::Fail(led_by(&leader.name())));
+            follower.script(call, Scripted::Fail(led_by(&leader.name())));
         }
     }
     let client = client(&[&leader, &follower]);
-    in_time(client.send("q", vec![message(1)])).await.expect("the leader answers");
-    leader.play("Send", Scripted::Hang);
-    in_time(client.with_timeout(SOON).send("q", vec![message(1)]))
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    leader.script("Send", Scripted::Hang);
+    in_time(client.with_timeout(SHORT).send("q", vec![message(1)]))
         .await
-        .expect_err("its time is over");
-    in_time(client.send("q", vec![message(1)])).await.expect("the leader answers");
-    assert!(follower.calls("Send").len() <= 1, "who leads is asked for once at most");
+        .expect_err("the call times out");
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    assert!(follower.calls("Send").len() <= 1, "more than one call went to the follower");
 }
 
 #[tokio::test]
@@ -447,9 +453,9 @@ async fn very_long_timeouts_are_accepted() {
     let node = Node::start();
     let mut config = ClientConfig::new([node.name()]);
     (config.call_timeout, config.attempt_timeout) = (Duration::MAX, Duration::MAX);
-    let client = Client::new(config).expect("the address is good");
+    let client = Client::new(config).expect("create the client");
     for client in [client.with_timeout(Duration::MAX), client] {
-        in_time(client.send("q", vec![message(1)])).await.expect("it is answered");
+        in_time(client.send("q", vec![message(1)])).await.expect("the call succeeds");
     }
 }
 
@@ -459,31 +465,27 @@ async fn window_waits_for_the_lowest_unanswered_number() {
     let node = Node::start();
     let client = client(&[&node]);
     let go = Arc::new(Notify::new());
-    node.play("Send", Scripted::After(Arc::clone(&go)));
+    node.script("Send", Scripted::After(Arc::clone(&go)));
     let mut calls = JoinSet::new();
     for _ in 0..CALLS {
         let client = client.clone();
         calls.spawn(async move { client.send("q", vec![message(1)]).await });
         // The first call is the one that is delayed.
-        node.until("Send", 1).await;
+        node.wait_for_calls("Send", 1).await;
     }
     for _ in 0..1023 {
         in_time(calls.join_next())
             .await
             .expect("a call ends")
-            .expect("its task ends")
-            .expect("it is answered");
+            .expect("join the task")
+            .expect("the call succeeds");
     }
-    let mut sequences = counted(&node.calls("Send"));
+    let mut sequences = relative_sequences(&node.calls("Send"));
     sequences.sort_unstable();
-    assert_eq!(
-        sequences,
-        (1..=1024).collect::<Vec<_>>(),
-        "the window is used to its end, and not beyond"
-    );
+    assert_eq!(sequences, (1..=1024).collect::<Vec<_>>(), "exactly the window must be in flight");
     go.notify_one();
     while let Some(call) = in_time(calls.join_next()).await {
-        call.expect("its task ends").expect("it is answered");
+        call.expect("join the task").expect("the call succeeds");
     }
     assert_eq!(node.calls("Send").len(), CALLS);
     assert_eq!(node.calls("OpenSession").len(), 1);
@@ -497,17 +499,21 @@ async fn long_polls_do_not_block_the_window() {
         let client = client.clone();
         async move { client.receive("q", Receive { wait: TIMEOUT, ..Receive::default() }).await }
     });
-    let session = node.until("Receive", 1).await[0].request.session;
+    let session = node.wait_for_calls("Receive", 1).await[0].request.session;
     for _ in 0..1100 {
-        in_time(client.ack("q", &[1])).await.expect("an ack is answered");
+        in_time(client.ack("q", &[1])).await.expect("ack");
     }
     assert!(node.calls("Ack").iter().all(|ack| ack.request.session != session));
     node.put(5, 0);
-    let messages = in_time(poll).await.expect("the task ends").expect("the poll is answered");
+    let messages = in_time(poll).await.expect("join the task").expect("receive");
     assert_eq!(messages.len(), 1);
-    in_time(client.receive("q", Receive::default())).await.expect("an empty queue answers");
-    assert_eq!(node.calls("Receive")[1].request.session, session, "a poll's session is used again");
-    assert_eq!(counted(&node.calls("Receive"))[1], 2);
+    in_time(client.receive("q", Receive::default())).await.expect("receive");
+    assert_eq!(
+        node.calls("Receive")[1].request.session,
+        session,
+        "the poll's session must be reused"
+    );
+    assert_eq!(relative_sequences(&node.calls("Receive"))[1], 2);
 }
 
 #[tokio::test]
@@ -519,24 +525,21 @@ async fn an_empty_early_reply_continues_the_wait() {
         let client = client.clone();
         async move { client.receive("q", Receive { wait: TIMEOUT, ..Receive::default() }).await }
     });
-    let polls = node.until("Receive", 3).await;
-    assert_eq!(counted(&polls), [1, 2, 3]);
+    let polls = node.wait_for_calls("Receive", 3).await;
+    assert_eq!(relative_sequences(&polls), [1, 2, 3]);
     node.put(5, 0);
-    assert_eq!(in_time(poll).await.expect("the task ends").expect("the poll is answered").len(), 1);
+    assert_eq!(in_time(poll).await.expect("join the task").expect("receive").len(), 1);
 
     *node.state.slow_polls.lock() = 1;
     node.put(6, 0);
-    assert_eq!(
-        in_time(client.query_half("q", 1, TIMEOUT)).await.expect("the poll is answered").len(),
-        1
-    );
+    assert_eq!(in_time(client.query_half("q", 1, TIMEOUT)).await.expect("receive").len(), 1);
 
     *node.state.slow_polls.lock() = 1;
-    let none = in_time(client.receive("q", Receive::default())).await.expect("it is answered");
+    let none = in_time(client.receive("q", Receive::default())).await.expect("the call succeeds");
     assert_eq!(
         (none.len(), node.calls("Receive").len()),
         (0, 6),
-        "who does not wait is told at once"
+        "a receive without a wait must return at once"
     );
 }
 
@@ -544,7 +547,7 @@ async fn an_empty_early_reply_continues_the_wait() {
 async fn a_cancelled_receive_returns_leased_messages() {
     let node = Node::start();
     node.put(5, 0);
-    node.play("Receive", Scripted::TakeAndHang);
+    node.script("Receive", Scripted::TakeAndHang);
     let client = client(&[&node]);
     let (stop, cancel) = watch::channel(false);
     let poll = tokio::spawn(async move {
@@ -552,9 +555,9 @@ async fn a_cancelled_receive_returns_leased_messages() {
             .receive("q", Receive { wait: TIMEOUT, cancel: Some(cancel), ..Receive::default() })
             .await
     });
-    node.until("Receive", 1).await;
+    node.wait_for_calls("Receive", 1).await;
     stop.send_replace(true);
-    let messages = in_time(poll).await.expect("the task ends").expect("the repeat is answered");
+    let messages = in_time(poll).await.expect("join the task").expect("the retry succeeds");
     assert_eq!(messages.iter().map(|message| message.receipt).collect::<Vec<_>>(), [5]);
     let polls = node.calls("Receive");
     assert_eq!((polls[0].request, polls[1].delay_ms), (polls[1].request, 0));
@@ -571,10 +574,10 @@ async fn every_request_reaches_the_node() {
     assert_eq!(in_time(client.set_queue_attributes("q", attributes.clone())).await, Ok(attributes));
     assert_eq!(in_time(client.purge_queue("q")).await, Ok(7));
     in_time(client.peek("q", MessageState::Visible, b"", 1)).await.expect("peek");
-    let done = in_time(client.ack("q", &[1, 2])).await.expect("ack");
-    assert_eq!(done.iter().map(|result| result.receipt).collect::<Vec<_>>(), [1, 2]);
-    in_time(client.extend("q", &[3], SOON)).await.expect("extend");
-    in_time(client.release("q", &[4], Release { delay: SOON, failed: true }))
+    let results = in_time(client.ack("q", &[1, 2])).await.expect("ack");
+    assert_eq!(results.iter().map(|result| result.receipt).collect::<Vec<_>>(), [1, 2]);
+    in_time(client.extend("q", &[3], SHORT)).await.expect("extend");
+    in_time(client.release("q", &[4], Release { delay: SHORT, failed: true }))
         .await
         .expect("release");
     assert_eq!(node.calls("Release")[0].delay_ms, 300);
@@ -594,9 +597,9 @@ async fn every_request_reaches_the_node() {
 async fn connect_requires_a_responding_node() {
     let mut node = Node::start();
     let mut config = ClientConfig::new([node.name()]);
-    in_time(Client::connect(config.clone())).await.expect("the node answers");
+    in_time(Client::connect(config.clone())).await.expect("connect");
     node.kill();
-    config.call_timeout = SOON;
+    config.call_timeout = SHORT;
     let error = in_time(Client::connect(config)).await;
     assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
     assert!(matches!(Client::new(ClientConfig::new([""; 0])), Err(Error::NotApplied { .. })));

@@ -13,7 +13,7 @@ use tonic::Code;
 
 use crate::fake::{Node, Scripted, TIMEOUT, client, in_time};
 
-/// Unknown key pair or wrong secret, which is temporary: a node may learn of a new key pair late.
+/// Unknown key pair or wrong secret. Temporary, because a new key pair may reach a node late.
 const KEY_WRONG: u16 = outcome::API_REFUSALS + 27;
 
 const CONFIG: ConsumerConfig = ConsumerConfig {
@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_secs(2);
 /// A running consumer and the means to stop it.
 struct Running {
     stop: watch::Sender<bool>,
-    end: JoinHandle<Result<(), Error>>,
+    task: JoinHandle<Result<(), Error>>,
 }
 
 impl Running {
@@ -42,10 +42,10 @@ impl Running {
     where
         W: Future<Output = Result<(), &'static str>> + Send + 'static,
     {
-        Self::of(&client(&[node]), config, handler)
+        Self::with_client(&client(&[node]), config, handler)
     }
 
-    fn of<W>(
+    fn with_client<W>(
         client: &Client,
         config: ConsumerConfig,
         handler: impl Fn(Delivery) -> W + Send + Sync + 'static,
@@ -55,19 +55,22 @@ impl Running {
     {
         let (stop, stopped) = watch::channel(false);
         let consumer = Consumer::new(client, "q", config);
-        Self { stop, end: tokio::spawn(async move { consumer.run(handler, 4, stopped).await }) }
+        Self { stop, task: tokio::spawn(async move { consumer.run(handler, 4, stopped).await }) }
     }
 
     async fn stop(self) {
         self.stop.send_replace(true);
-        in_time(self.end).await.expect("the task ends").expect("a stopped consumer ends well");
+        in_time(self.task)
+            .await
+            .expect("join the task")
+            .expect("the consumer stops without an error");
     }
 }
 
 /// A client with a short attempt timeout.
-fn brief_client(node: &Node, attempt_timeout: Duration) -> Client {
+fn client_with_timeout(node: &Node, attempt_timeout: Duration) -> Client {
     let config = ClientConfig { attempt_timeout, ..ClientConfig::new([node.name()]) };
-    Client::new(config).expect("the address is good")
+    Client::new(config).expect("create the client")
 }
 
 #[tokio::test]
@@ -77,7 +80,8 @@ async fn done_work_is_acknowledged() {
         node.put(receipt, 0);
     }
     let running = Running::start(&node, CONFIG, |_| async { Ok(()) });
-    let mut acked: Vec<u64> = node.until("Ack", 9).await.iter().map(|ack| ack.numbers[0]).collect();
+    let mut acked: Vec<u64> =
+        node.wait_for_calls("Ack", 9).await.iter().map(|ack| ack.numbers[0]).collect();
     acked.sort_unstable();
     assert_eq!(acked, (1..=9).collect::<Vec<_>>());
     running.stop().await;
@@ -89,7 +93,7 @@ async fn lease_is_extended_for_as_long_as_the_work_takes() {
     let node = Node::start();
     node.put(1, 0);
     // This refusal concerns the key pair, not the lease.
-    node.play(
+    node.script(
         "Extend",
         Scripted::Fail(outcome::refused(
             Code::Unauthenticated,
@@ -105,17 +109,17 @@ async fn lease_is_extended_for_as_long_as_the_work_takes() {
             let (go, done) = (Arc::clone(&go), Arc::clone(&done));
             async move {
                 go.notified().await;
-                assert!(!delivery.lease.is_lost(), "it was extended");
+                assert!(!delivery.lease.is_lost(), "the lease was lost despite extensions");
                 done.notify_one();
                 Ok(())
             }
         }
     });
-    let extensions = node.until("Extend", 3).await;
+    let extensions = node.wait_for_calls("Extend", 3).await;
     assert!(extensions.iter().all(|extend| extend.numbers == [1]));
     go.notify_one();
     in_time(done.notified()).await;
-    assert_eq!(node.until("Ack", 1).await[0].numbers, [1]);
+    assert_eq!(node.wait_for_calls("Ack", 1).await[0].numbers, [1]);
     running.stop().await;
 }
 
@@ -124,36 +128,36 @@ async fn a_lost_lease_is_reported_and_never_acknowledged() {
     let node = Node::start();
     node.put(1, 0);
     node.state.lost.lock().push(1);
-    let learned_at = Arc::new(Notify::new());
+    let lost = Arc::new(Notify::new());
     let config = ConsumerConfig { lease: LEASE, ..CONFIG };
     let running = Running::start(&node, config, {
-        let learned_at = Arc::clone(&learned_at);
+        let lost = Arc::clone(&lost);
         move |mut delivery| {
-            let learned_at = Arc::clone(&learned_at);
+            let lost = Arc::clone(&lost);
             async move {
                 delivery.lease.lost().await;
-                learned_at.notify_one();
+                lost.notify_one();
                 Ok(())
             }
         }
     });
-    in_time(learned_at.notified()).await;
+    in_time(lost.notified()).await;
     running.stop().await;
     assert_eq!((node.calls("Ack").len(), node.calls("Release").len()), (0, 0));
-    assert_eq!(node.calls("Extend").len(), 1, "a lost lease is not extended any more");
+    assert_eq!(node.calls("Extend").len(), 1, "a lost lease was extended again");
 }
 
 #[tokio::test]
 async fn a_lease_presumed_lost_is_still_acknowledged() {
     let node = Node::start();
     node.put(1, 0);
-    node.play("Extend", Scripted::Hang);
+    node.script("Extend", Scripted::Hang);
     let config = ConsumerConfig { lease: Duration::from_millis(200), ..CONFIG };
     let running = Running::start(&node, config, |mut delivery| async move {
         delivery.lease.lost().await;
         Ok(())
     });
-    assert_eq!(node.until("Ack", 1).await[0].numbers, [1]);
+    assert_eq!(node.wait_for_calls("Ack", 1).await[0].numbers, [1]);
     running.stop().await;
 }
 
@@ -163,16 +167,20 @@ async fn the_lease_of_a_late_message_is_extended_at_once() {
     node.put(1, 0);
     node.state.lost.lock().push(1);
     // The message is leased, and only the repeated request is answered, after half of the lease.
-    node.play("Receive", Scripted::TakeAndHang);
+    node.script("Receive", Scripted::TakeAndHang);
     let config = ConsumerConfig { lease: 2 * LEASE, wait: LEASE / 2, ..CONFIG };
-    let (learned_at, mut waits) = mpsc::unbounded_channel();
-    let running = Running::of(&brief_client(&node, LEASE / 2), config, move |mut delivery| {
-        let (learned_at, began) = (learned_at.clone(), Instant::now());
-        async move {
-            delivery.lease.lost().await;
-            learned_at.send(began.elapsed()).map_err(|_| "nobody listens")
-        }
-    });
+    let (lost, mut waits) = mpsc::unbounded_channel();
+    let running = Running::with_client(
+        &client_with_timeout(&node, LEASE / 2),
+        config,
+        move |mut delivery| {
+            let (lost, started) = (lost.clone(), Instant::now());
+            async move {
+                delivery.lease.lost().await;
+                lost.send(started.elapsed()).map_err(|_| "the test has ended")
+            }
+        },
+    );
     let waited = in_time(waits.recv()).await.expect("the lease is lost");
     assert!(waited < LEASE, "{waited:?}");
     running.stop().await;
@@ -184,8 +192,8 @@ async fn failed_work_is_released_with_a_growing_pause() {
     node.put(1, 0);
     node.put(2, 2);
     node.put(3, 60);
-    let running = Running::start(&node, CONFIG, |_| async { Err("out of paper") });
-    let mut releases = node.until("Release", 3).await;
+    let running = Running::start(&node, CONFIG, |_| async { Err("handler failed") });
+    let mut releases = node.wait_for_calls("Release", 3).await;
     running.stop().await;
     releases.sort_unstable_by_key(|release| release.numbers[0]);
     for (release, full_ms) in releases.iter().zip([100, 400, 1000]) {
@@ -208,12 +216,12 @@ async fn panic_fails_one_message_and_no_other() {
         Ok(())
     });
     assert!(
-        node.until("Release", 1)
+        node.wait_for_calls("Release", 1)
             .await
             .iter()
             .all(|release| release.failed && release.numbers == [2])
     );
-    node.until("Ack", 2).await;
+    node.wait_for_calls("Ack", 2).await;
     running.stop().await;
 }
 
@@ -222,11 +230,11 @@ async fn dead_node_does_not_end_the_consumer() {
     let mut node = Node::start();
     let running = Running::start(&node, CONFIG, |_| async { Ok(()) });
     for receipt in 1..=3 {
-        node.until("Receive", 1).await;
+        node.wait_for_calls("Receive", 1).await;
         node.kill();
         node.put(receipt, 0);
         node.restart();
-        let acked = node.until("Ack", usize::try_from(receipt).expect("a small number")).await;
+        let acked = node.wait_for_calls("Ack", usize::try_from(receipt).expect("fits")).await;
         assert_eq!(acked.last().map(|ack| ack.numbers.clone()), Some(vec![receipt]));
     }
     running.stop().await;
@@ -238,29 +246,29 @@ async fn messages_are_received_only_for_free_slots() {
     for receipt in 1..=20 {
         node.put(receipt, 0);
     }
-    let (begun, gate) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
+    let (started, gate) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let running = Running::start(&node, CONFIG, {
-        let (begun, gate) = (Arc::clone(&begun), Arc::clone(&gate));
+        let (started, gate) = (Arc::clone(&started), Arc::clone(&gate));
         move |_| {
-            let (begun, gate) = (Arc::clone(&begun), Arc::clone(&gate));
+            let (started, gate) = (Arc::clone(&started), Arc::clone(&gate));
             async move {
-                begun.add_permits(1);
-                gate.acquire().await.map_err(|_| "the gate is gone")?.forget();
+                started.add_permits(1);
+                gate.acquire().await.map_err(|_| "the semaphore is closed")?.forget();
                 Ok(())
             }
         }
     });
-    in_time(begun.acquire_many(4)).await.expect("four begin").forget();
+    in_time(started.acquire_many(4)).await.expect("four handlers start").forget();
     assert_eq!(
         node.calls("Receive").iter().map(|receive| receive.numbers[0]).collect::<Vec<_>>(),
         [4]
     );
     gate.add_permits(1);
-    in_time(begun.acquire()).await.expect("one ends, one begins").forget();
-    assert_eq!(begun.available_permits(), 0);
+    in_time(started.acquire()).await.expect("the next handler starts").forget();
+    assert_eq!(started.available_permits(), 0);
     assert_eq!(node.calls("Receive")[1].numbers, [1]);
     gate.add_permits(19);
-    node.until("Ack", 20).await;
+    node.wait_for_calls("Ack", 20).await;
     running.stop().await;
     assert!(node.calls("Receive").iter().all(|receive| receive.numbers[0] <= 4));
 }
@@ -269,9 +277,9 @@ async fn messages_are_received_only_for_free_slots() {
 async fn stop_releases_received_messages() {
     let node = Node::start();
     node.put(7, 0);
-    node.play("Receive", Scripted::TakeAndHang);
+    node.script("Receive", Scripted::TakeAndHang);
     let running = Running::start(&node, CONFIG, |_| async { Ok(()) });
-    node.until("Receive", 1).await;
+    node.wait_for_calls("Receive", 1).await;
     running.stop().await;
     let releases = node.calls("Release");
     assert_eq!((releases.len(), releases[0].numbers.clone()), (1, vec![7]));
@@ -282,23 +290,23 @@ async fn stop_releases_received_messages() {
 async fn stop_waits_for_running_handlers() {
     let node = Node::start();
     node.put(1, 0);
-    let (begun, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let (started, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let running = Running::start(&node, CONFIG, {
-        let (begun, go) = (Arc::clone(&begun), Arc::clone(&go));
+        let (started, go) = (Arc::clone(&started), Arc::clone(&go));
         move |_| {
-            let (begun, go) = (Arc::clone(&begun), Arc::clone(&go));
+            let (started, go) = (Arc::clone(&started), Arc::clone(&go));
             async move {
-                begun.notify_one();
+                started.notify_one();
                 go.notified().await;
                 Ok(())
             }
         }
     });
-    in_time(begun.notified()).await;
+    in_time(started.notified()).await;
     running.stop.send_replace(true);
     // Stopping cancels the second poll, but not the handler.
-    node.until("Receive", 2).await;
-    assert!(!running.end.is_finished());
+    node.wait_for_calls("Receive", 2).await;
+    assert!(!running.task.is_finished());
     go.notify_one();
     running.stop().await;
     assert_eq!(node.calls("Ack").len(), 1);
@@ -307,8 +315,9 @@ async fn stop_waits_for_running_handlers() {
 #[tokio::test]
 async fn stop_does_not_wait_for_a_node_that_is_down() {
     let mut node = Node::start();
-    let running = Running::of(&brief_client(&node, LEASE / 4), CONFIG, |_| async { Ok(()) });
-    node.until("Receive", 1).await;
+    let running =
+        Running::with_client(&client_with_timeout(&node, LEASE / 4), CONFIG, |_| async { Ok(()) });
+    node.wait_for_calls("Receive", 1).await;
     node.kill();
     running.stop().await;
 }
@@ -320,7 +329,10 @@ async fn a_consumer_never_polls_without_waiting() {
         Running::start(&node, ConsumerConfig { wait: Duration::ZERO, ..CONFIG }, |_| async {
             Ok(())
         });
-    assert!(node.until("Receive", 1).await[0].delay_ms > 0, "the node waits in its place");
+    assert!(
+        node.wait_for_calls("Receive", 1).await[0].delay_ms > 0,
+        "the poll must wait at the node"
+    );
     running.stop().await;
 }
 
@@ -328,29 +340,33 @@ async fn a_consumer_never_polls_without_waiting() {
 async fn dropping_the_stop_sender_stops_the_consumer() {
     let node = Node::start();
     let running = Running::start(&node, CONFIG, |_| async { Ok(()) });
-    node.until("Receive", 1).await;
+    node.wait_for_calls("Receive", 1).await;
     drop(running.stop);
-    in_time(running.end).await.expect("the task ends").expect("a stopped consumer ends well");
+    in_time(running.task)
+        .await
+        .expect("join the task")
+        .expect("the consumer stops without an error");
 }
 
 #[tokio::test]
 async fn a_refused_receive_ends_the_consumer() {
     let node = Node::start();
-    node.play("Receive", Scripted::Fail(outcome::refused(Code::NotFound, 4, "no such queue")));
+    node.script("Receive", Scripted::Fail(outcome::refused(Code::NotFound, 4, "no such queue")));
     let running = Running::start(&node, CONFIG, |_| async { Ok(()) });
-    let end = in_time(running.end).await.expect("the task ends");
-    assert_eq!(end, Err(Error::Refused { number: 4, text: "no such queue".to_owned() }));
+    let result = in_time(running.task).await.expect("join the task");
+    assert_eq!(result, Err(Error::Refused { number: 4, text: "no such queue".to_owned() }));
 }
 
 #[tokio::test]
 async fn a_temporary_refusal_does_not_end_the_consumer() {
     let node = Node::start();
-    let no = |number| Scripted::Fail(outcome::refused(Code::FailedPrecondition, number, "not now"));
-    node.play("OpenSession", no(outcome::TOO_MANY_SESSIONS));
-    node.play("Receive", no(outcome::TOO_MANY_LEASED));
-    node.play("Receive", no(KEY_WRONG));
+    let refusal =
+        |number| Scripted::Fail(outcome::refused(Code::FailedPrecondition, number, "not now"));
+    node.script("OpenSession", refusal(outcome::TOO_MANY_SESSIONS));
+    node.script("Receive", refusal(outcome::TOO_MANY_LEASED));
+    node.script("Receive", refusal(KEY_WRONG));
     node.put(1, 0);
     let running = Running::start(&node, CONFIG, |_| async { Ok(()) });
-    node.until("Ack", 1).await;
+    node.wait_for_calls("Ack", 1).await;
     running.stop().await;
 }

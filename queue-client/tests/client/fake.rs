@@ -50,9 +50,10 @@ pub(crate) struct RecordedCall {
     pub(crate) call: &'static str,
     /// Its request id.
     pub(crate) request: RequestId,
-    /// Receipts of ack, extend and release; number of messages of send; messages_max of receive; group of a session.
+    /// The receipts of an ack, extend or release; the message count of a send; `messages_max` of a
+    /// receive; the group of a session.
     pub(crate) numbers: Vec<u64>,
-    /// For release.
+    /// Whether a release marks the message as failed.
     pub(crate) failed: bool,
     /// The delay of a release, or the wait of a receive.
     pub(crate) delay_ms: u64,
@@ -106,17 +107,17 @@ impl Node {
 
     /// Starts the node again with its address and state.
     pub(crate) fn restart(&mut self) {
-        let listener = std::net::TcpListener::bind(self.address).expect("the port is free");
-        listener.set_nonblocking(true).expect("a listener can be made non-blocking");
-        self.address = listener.local_addr().expect("a bound listener has an address");
+        let listener = std::net::TcpListener::bind(self.address).expect("bind the port");
+        listener.set_nonblocking(true).expect("set non-blocking");
+        self.address = listener.local_addr().expect("local address");
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("a runtime starts");
+            .expect("start the runtime");
         let fake = Fake { state: Arc::clone(&self.state) };
         runtime.spawn(async move {
-            let listener = TcpListener::from_std(listener).expect("the listener is non-blocking");
+            let listener = TcpListener::from_std(listener).expect("register the listener");
             let incoming = TcpListenerStream::new(listener);
             let service = QueueServer::new(fake.clone()).max_decoding_message_size(WIRE_BYTES_MAX);
             Server::builder()
@@ -133,13 +134,13 @@ impl Node {
         if let Some(runtime) = self.runtime.take() {
             // A runtime must not be shut down on a test's own async thread.
             let end = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
-            end.join().expect("a runtime ends");
+            end.join().expect("stop the runtime");
         }
     }
 
     /// Scripts the behaviour for the next call of this method.
-    pub(crate) fn play(&self, call: &'static str, play: Scripted) {
-        self.state.script.lock().entry(call).or_default().push_back(play);
+    pub(crate) fn script(&self, call: &'static str, behaviour: Scripted) {
+        self.state.script.lock().entry(call).or_default().push_back(behaviour);
     }
 
     /// Adds a message to the queue; its id equals its receipt.
@@ -165,15 +166,15 @@ impl Node {
     }
 
     /// Waits until this method was called `count` times.
-    pub(crate) async fn until(&self, call: &str, count: usize) -> Vec<RecordedCall> {
+    pub(crate) async fn wait_for_calls(&self, call: &str, count: usize) -> Vec<RecordedCall> {
         let mut recorded = self.state.recorded.subscribe();
         let enough = |recorded: &Vec<RecordedCall>| {
             recorded.iter().filter(|recorded| recorded.call == call).count() >= count
         };
         timeout(TIMEOUT, recorded.wait_for(enough))
             .await
-            .expect("the calls come in time")
-            .expect("the node lives");
+            .expect("the calls arrive in time")
+            .expect("the node is running");
         self.calls(call)
     }
 
@@ -194,7 +195,7 @@ pub(crate) fn client(nodes: &[&Node]) -> Client {
     let mut config = ClientConfig::new(nodes.iter().map(|node| node.name()));
     config.call_timeout = TIMEOUT;
     config.attempt_timeout = TIMEOUT;
-    Client::new(config).expect("the addresses are good")
+    Client::new(config).expect("create the client")
 }
 
 /// A message with a body of `bytes`.
@@ -204,7 +205,7 @@ pub(crate) fn message(bytes: usize) -> NewMessage {
 
 /// Waits for a result, with a timeout.
 pub(crate) async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    timeout(TIMEOUT, work).await.expect("the work ends in time")
+    timeout(TIMEOUT, work).await.expect("no timeout")
 }
 
 /// The request id of an `Unknown` error.

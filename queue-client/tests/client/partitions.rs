@@ -36,12 +36,12 @@ async fn messages_use_partitions_in_turn_and_groups_keep_theirs() {
     let node = node();
     let client = client(&[&node]);
     for _ in 0..PARTS {
-        in_time(client.send("q", vec![message(1), message(1)])).await.expect("it is sent");
+        in_time(client.send("q", vec![message(1), message(1)])).await.expect("send");
     }
-    let turns: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
-    assert_eq!(turns, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
+    let used: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
+    assert_eq!(used, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
     for _ in 0..3 {
-        in_time(client.send("q", vec![of_group("a")])).await.expect("it is sent");
+        in_time(client.send("q", vec![of_group("a")])).await.expect("send");
     }
     assert_eq!(queues(&node, "Send")[3..], ["q.2"; 3]);
 }
@@ -53,7 +53,7 @@ async fn messages_for_several_partitions_return_their_ids_in_order() {
         client(&[&node]).send("q", vec![of_group("order-1"), of_group("a"), of_group("order-1")]),
     )
     .await;
-    let sent = sent.expect("they are sent");
+    let sent = sent.expect("send");
     let mut calls: Vec<(String, u64)> = node
         .calls("Send")
         .into_iter()
@@ -64,7 +64,7 @@ async fn messages_for_several_partitions_return_their_ids_in_order() {
     assert_eq!(
         (sent.ids[2], sent.ids.len()),
         (sent.ids[0] + 1, 3),
-        "the ids of one Send follow each other"
+        "the ids of one send must be consecutive"
     );
     assert_ne!(sent.ids[1] / 1000, sent.ids[0] / 1000);
 }
@@ -72,13 +72,13 @@ async fn messages_for_several_partitions_return_their_ids_in_order() {
 #[tokio::test]
 async fn a_partly_applied_send_is_unknown() {
     let node = node();
-    node.play(
+    node.script(
         "Send",
         Scripted::Fail(outcome::refused(tonic::Code::InvalidArgument, 8, "a body is empty")),
     );
     let sent = in_time(client(&[&node]).send("q", vec![of_group("order-1"), of_group("a")])).await;
     assert!(matches!(sent, Err(Error::Unknown { .. })), "{sent:?}");
-    node.play(
+    node.script(
         "Send",
         Scripted::Fail(outcome::refused(tonic::Code::InvalidArgument, 8, "a body is empty")),
     );
@@ -92,10 +92,10 @@ async fn a_producer_splits_batches_by_partition() {
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
     let mut tickets = Vec::new();
     for group in ["order-1", "a", "order-1", "a", "order-3"] {
-        tickets.push(in_time(producer.submit(of_group(group))).await.expect("there is room"));
+        tickets.push(in_time(producer.submit(of_group(group))).await.expect("submit"));
     }
     for ticket in tickets {
-        in_time(ticket.sent()).await.expect("it is sent");
+        in_time(ticket.sent()).await.expect("send");
     }
     let parts: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
     assert_eq!(parts, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
@@ -106,7 +106,7 @@ async fn receipts_are_settled_in_their_partitions() {
     let node = node();
     let receipts = [receipt(2, 5), receipt(0, 5), receipt(2, 6)];
     node.state.lost.lock().push(receipts[2]);
-    let results = in_time(client(&[&node]).ack("q", &receipts)).await.expect("they are settled");
+    let results = in_time(client(&[&node]).ack("q", &receipts)).await.expect("ack");
     let settled: Vec<(u64, bool)> =
         results.iter().map(|result| (result.receipt, result.refusal == 0)).collect();
     assert_eq!(settled, [(receipts[0], true), (receipts[1], true), (receipts[2], false)]);
@@ -119,10 +119,10 @@ async fn receipts_are_settled_in_their_partitions() {
     );
 }
 
-async fn take(client: &Client, wait: Duration) -> Vec<u64> {
+async fn receive(client: &Client, wait: Duration) -> Vec<u64> {
     let taken = in_time(client.receive("q", Receive { wait, ..Receive::default() }))
         .await
-        .expect("it is answered");
+        .expect("the call succeeds");
     taken.into_iter().map(|message| message.receipt).collect()
 }
 
@@ -133,29 +133,29 @@ async fn a_receive_finds_messages_of_any_partition() {
     for part in 0..PARTS.into() {
         node.put(receipt(part, 1), 0);
         assert_eq!(
-            take(&client, Duration::ZERO).await,
+            receive(&client, Duration::ZERO).await,
             [receipt(part, 1)],
-            "though it does not wait"
+            "a receive without a wait must search all partitions"
         );
     }
-    assert_eq!(take(&client, Duration::ZERO).await, [0; 0]);
-    let waits = tokio::spawn(async move { take(&client, Duration::from_secs(15)).await });
-    let looks = node.calls("FindReady").len();
-    node.until("FindReady", looks + 1).await;
+    assert_eq!(receive(&client, Duration::ZERO).await, [0; 0]);
+    let waiting = tokio::spawn(async move { receive(&client, Duration::from_secs(15)).await });
+    let searches = node.calls("FindReady").len();
+    node.wait_for_calls("FindReady", searches + 1).await;
     node.put(receipt(2, 2), 0);
-    assert_eq!(in_time(waits).await.expect("the task ends"), [receipt(2, 2)]);
+    assert_eq!(in_time(waiting).await.expect("join the task"), [receipt(2, 2)]);
 }
 
 #[tokio::test]
 async fn a_hanging_partition_delays_no_other_and_its_late_messages_are_released() {
     let node = node();
     (0..PARTS.into()).for_each(|part| node.put(receipt(part, 1), 0));
-    // Whichever partition is tried first.
+    // Delays the partition that is tried first.
     let go = Arc::new(Notify::new());
-    node.play("Receive", Scripted::After(Arc::clone(&go)));
-    let taken = take(&client(&[&node]), Duration::from_secs(15)).await;
+    node.script("Receive", Scripted::After(Arc::clone(&go)));
+    let taken = receive(&client(&[&node]), Duration::from_secs(15)).await;
     go.notify_one();
-    let released = node.until("Release", 1).await;
+    let released = node.wait_for_calls("Release", 1).await;
     assert_eq!((taken.len(), released[0].numbers.len(), released[0].failed), (1, 1, false));
     assert_ne!(taken, released[0].numbers);
     assert_eq!(released[0].queue, node.calls("Receive")[0].queue);
@@ -165,24 +165,24 @@ async fn a_hanging_partition_delays_no_other_and_its_late_messages_are_released(
 async fn new_partitions_are_discovered() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("it is sent");
+    in_time(client.send("q", vec![message(1)])).await.expect("send");
     assert_eq!(queues(&node, "Send"), ["q"]);
     assert_eq!(in_time(client.spread_queue("q", PARTS)).await, Ok(vec![1, 2, 3]));
-    in_time(client.send("q", vec![of_group("a")])).await.expect("it is sent");
+    in_time(client.send("q", vec![of_group("a")])).await.expect("send");
     assert_eq!(queues(&node, "Send")[1..], ["q.2"]);
-    node.play("FindReady", Scripted::Fail(outcome::not_applied("not now", Hint::default())));
+    node.script("FindReady", Scripted::Fail(outcome::not_applied("not now", Hint::default())));
     node.put(receipt(1, 9), 0);
     assert_eq!(
-        take(&client, Duration::from_secs(1)).await,
+        receive(&client, Duration::from_secs(1)).await,
         [receipt(1, 9)],
-        "every leader is asked in the end"
+        "the client must fall back to trying each partition"
     );
 }
 
 #[tokio::test]
 async fn scaling_without_a_reply_is_unknown() {
     let node = Node::start();
-    node.play("SpreadQueue", Scripted::Hang);
+    node.script("SpreadQueue", Scripted::Hang);
     let spread =
         in_time(client(&[&node]).with_timeout(Duration::from_millis(300)).spread_queue("q", PARTS))
             .await;
@@ -195,7 +195,7 @@ async fn a_send_without_a_request_id_is_not_repeated() {
     let error =
         in_time(client(&[&node]).repeating(RequestId::default()).send("q", vec![message(1)])).await;
     assert_eq!(
-        (unknown(error.expect_err("nobody can say")), node.calls("Send").len()),
+        (unknown(error.expect_err("the outcome is unknown")), node.calls("Send").len()),
         (RequestId::default(), 0)
     );
 }

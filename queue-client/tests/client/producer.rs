@@ -14,16 +14,16 @@ use tokio::sync::Notify;
 use crate::fake::{Node, Scripted, client, in_time, message, unknown};
 
 const ONE: ProducerConfig = ProducerConfig { sends_max: 1 };
-/// Long enough for a call on loopback, short enough to wait for its end.
-const SOON: Duration = Duration::from_millis(500);
+/// Long enough for a call on loopback, short enough to wait out.
+const SHORT: Duration = Duration::from_millis(500);
 
-/// A producer whose first send call is delayed until the notification.
-async fn held(node: &Node) -> (Producer, Arc<Notify>, SendResult) {
+/// A producer with its first send call delayed until the notification.
+async fn blocked_producer(node: &Node) -> (Producer, Arc<Notify>, SendResult) {
     let go = Arc::new(Notify::new());
-    node.play("Send", Scripted::After(Arc::clone(&go)));
+    node.script("Send", Scripted::After(Arc::clone(&go)));
     let producer = Producer::new(&client(&[node]), "q", ONE);
-    let first = producer.submit(message(1)).await.expect("there is room");
-    node.until("Send", 1).await;
+    let first = producer.submit(message(1)).await.expect("submit");
+    node.wait_for_calls("Send", 1).await;
     (producer, go, first)
 }
 
@@ -34,32 +34,32 @@ fn sizes(node: &Node) -> Vec<u64> {
 #[tokio::test]
 async fn messages_submitted_during_a_send_share_the_next_one() {
     let node = Node::start();
-    let (producer, go, first) = held(&node).await;
+    let (producer, go, first) = blocked_producer(&node).await;
     let mut tickets = vec![first];
     for _ in 0..300 {
-        tickets.push(producer.submit(message(1)).await.expect("there is room"));
+        tickets.push(producer.submit(message(1)).await.expect("submit"));
     }
     go.notify_one();
     let mut ids = Vec::new();
     for ticket in tickets {
-        ids.push(in_time(ticket.sent()).await.expect("the message is kept").id);
+        ids.push(in_time(ticket.sent()).await.expect("send").id);
     }
     let full = MESSAGES_PER_CALL_MAX as u64;
     assert_eq!(sizes(&node), [1, full, full, 300 - 2 * full]);
-    assert!(ids.windows(2).all(|pair| pair[0] < pair[1]), "one Send at a time keeps the order");
+    assert!(ids.windows(2).all(|pair| pair[0] < pair[1]), "sequential sends must keep the order");
 }
 
 #[tokio::test]
-async fn batch_ends_before_it_grows_beyond_its_bytes() {
+async fn batches_are_limited_in_bytes() {
     let node = Node::start();
-    let (producer, go, first) = held(&node).await;
+    let (producer, go, first) = blocked_producer(&node).await;
     let mut tickets = vec![first];
     for bytes in [SEND_BYTES_SOFT / 2, SEND_BYTES_SOFT / 2, 1, SEND_BYTES_SOFT + 1, 1] {
-        tickets.push(producer.submit(message(bytes)).await.expect("there is room"));
+        tickets.push(producer.submit(message(bytes)).await.expect("submit"));
     }
     go.notify_one();
     for ticket in tickets {
-        in_time(ticket.sent()).await.expect("the message is kept");
+        in_time(ticket.sent()).await.expect("send");
     }
     assert_eq!(sizes(&node), [1, 2, 1, 1, 1]);
 }
@@ -67,57 +67,60 @@ async fn batch_ends_before_it_grows_beyond_its_bytes() {
 #[tokio::test]
 async fn full_producer_makes_its_senders_wait() {
     let node = Node::start();
-    let (producer, go, first) = held(&node).await;
+    let (producer, go, first) = blocked_producer(&node).await;
     let large = PRODUCER_BYTES_MAX as usize / 8;
     let mut tickets = vec![first];
     for _ in 0..7 {
-        tickets.push(producer.submit(message(large)).await.expect("there is room"));
+        tickets.push(producer.submit(message(large)).await.expect("submit"));
     }
     let mut eighth = Box::pin(producer.submit(message(large)));
-    assert!(eighth.as_mut().now_or_never().is_none(), "one byte is under way, seven eighths wait");
+    assert!(eighth.as_mut().now_or_never().is_none(), "the producer is full, so submit must wait");
     go.notify_one();
-    tickets.push(in_time(eighth).await.expect("room came back"));
+    tickets.push(in_time(eighth).await.expect("submit once there is room"));
     for ticket in tickets {
-        in_time(ticket.sent()).await.expect("the message is kept");
+        in_time(ticket.sent()).await.expect("send");
     }
 }
 
 #[tokio::test]
 async fn an_invalid_message_does_not_fail_its_batch() {
     let node = Node::start();
-    let (producer, go, first) = held(&node).await;
+    let (producer, go, first) = blocked_producer(&node).await;
     let mut tickets = Vec::new();
     for bytes in [1, 0, 1] {
-        tickets.push(producer.submit(message(bytes)).await.expect("there is room"));
+        tickets.push(producer.submit(message(bytes)).await.expect("submit"));
     }
     go.notify_one();
-    in_time(first.sent()).await.expect("the message is kept");
-    let mut kept = Vec::new();
+    in_time(first.sent()).await.expect("send");
+    let mut results = Vec::new();
     for ticket in tickets {
-        kept.push(in_time(ticket.sent()).await);
+        results.push(in_time(ticket.sent()).await);
     }
-    assert!(matches!(&kept[..], [Ok(_), Err(Error::Refused { number: 8, .. }), Ok(_)]), "{kept:?}");
+    assert!(
+        matches!(&results[..], [Ok(_), Err(Error::Refused { number: 8, .. }), Ok(_)]),
+        "{results:?}"
+    );
     assert_eq!(sizes(&node), [1, 3, 1, 1, 1]);
 }
 
 #[tokio::test]
 async fn messages_of_a_refused_batch_share_one_timeout() {
     let node = Node::start();
-    let (go, gone) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    gone.notify_one();
-    for play in [Scripted::After(Arc::clone(&go)), Scripted::After(gone), Scripted::Hang] {
-        node.play("Send", play);
+    let (go, released) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    released.notify_one();
+    for behaviour in [Scripted::After(Arc::clone(&go)), Scripted::After(released), Scripted::Hang] {
+        node.script("Send", behaviour);
     }
-    let producer = Producer::new(&client(&[&node]).with_timeout(SOON), "q", ONE);
+    let producer = Producer::new(&client(&[&node]).with_timeout(SHORT), "q", ONE);
     let mut tickets = Vec::new();
     for bytes in [1, 1, 0, 1] {
-        tickets.push(producer.submit(message(bytes)).await.expect("there is room"));
+        tickets.push(producer.submit(message(bytes)).await.expect("submit"));
         // The first message is sent alone.
-        node.until("Send", 1).await;
+        node.wait_for_calls("Send", 1).await;
     }
     go.notify_one();
     for ticket in tickets.into_iter().skip(1) {
-        in_time(ticket.sent()).await.expect_err("the second call of their own was never made");
+        in_time(ticket.sent()).await.expect_err("the batch has timed out");
     }
     assert_eq!(sizes(&node), [1, 3, 1]);
 }
@@ -125,20 +128,17 @@ async fn messages_of_a_refused_batch_share_one_timeout() {
 #[tokio::test]
 async fn messages_of_a_group_are_not_reordered() {
     let node = Node::start();
-    let later = Hint { retry_after: Some(SOON), ..Hint::default() };
-    node.play(
-        "Send",
-        Scripted::Fail(outcome::not_applied("too much is asked at the moment", later)),
-    );
+    let later = Hint { retry_after: Some(SHORT), ..Hint::default() };
+    node.script("Send", Scripted::Fail(outcome::not_applied("overloaded", later)));
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
     let mut tickets = Vec::new();
     for _ in 0..2 {
         let message = NewMessage { group: "a".to_owned(), ..message(1) };
-        tickets.push(producer.submit(message).await.expect("there is room"));
-        node.until("Send", 1).await;
+        tickets.push(producer.submit(message).await.expect("submit"));
+        node.wait_for_calls("Send", 1).await;
     }
     for ticket in tickets {
-        in_time(ticket.sent()).await.expect("the message is kept");
+        in_time(ticket.sent()).await.expect("send");
     }
     let sends = node.calls("Send");
     assert_eq!((sends.len(), &sends[0]), (3, &sends[1]));
@@ -148,33 +148,36 @@ async fn messages_of_a_group_are_not_reordered() {
 async fn a_batch_reveals_no_outcome_of_other_messages() {
     let node = Node::start();
     let go = Arc::new(Notify::new());
-    node.play("Send", Scripted::After(Arc::clone(&go)));
-    node.play("Send", Scripted::Hang);
+    node.script("Send", Scripted::After(Arc::clone(&go)));
+    node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
-    let producer = Producer::new(&client.with_timeout(SOON), "q", ONE);
+    let producer = Producer::new(&client.with_timeout(SHORT), "q", ONE);
     let mut tickets = Vec::new();
     for _ in 0..3 {
-        tickets.push(producer.submit(message(1)).await.expect("there is room"));
+        tickets.push(producer.submit(message(1)).await.expect("submit"));
         // The first message is sent alone.
-        node.until("Send", 1).await;
+        node.wait_for_calls("Send", 1).await;
     }
     go.notify_one();
     for ticket in tickets.into_iter().skip(1) {
-        let request = unknown(in_time(ticket.sent()).await.expect_err("nobody answered"));
+        let request = unknown(in_time(ticket.sent()).await.expect_err("the call times out"));
         let again = in_time(client.repeating(request).send("q", vec![message(1)])).await;
         assert!(
             matches!(again, Err(Error::Unknown { .. })),
-            "{again:?} may be the answer to the other"
+            "{again:?} may be the result of another message"
         );
     }
 }
 
 #[tokio::test]
-async fn unknown_batch_is_repeated_as_it_was() {
+async fn unknown_batch_is_repeated_unchanged() {
     let node = Node::start();
-    node.play("Send", Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())));
+    node.script(
+        "Send",
+        Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
+    );
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
-    let sent = in_time(producer.send(message(1))).await.expect("the repeat is answered");
+    let sent = in_time(producer.send(message(1))).await.expect("the retry succeeds");
     let sends = node.calls("Send");
     assert_eq!(sends[0], sends[1]);
     assert_eq!((sent.durability.term, sent.durability.copies), (1, 2));
@@ -183,18 +186,18 @@ async fn unknown_batch_is_repeated_as_it_was() {
 #[tokio::test]
 async fn submitted_messages_are_sent_after_the_producer_is_dropped() {
     let node = Node::start();
-    let (producer, go, first) = held(&node).await;
-    let last = producer.submit(message(1)).await.expect("there is room");
+    let (producer, go, first) = blocked_producer(&node).await;
+    let last = producer.submit(message(1)).await.expect("submit");
     drop(producer);
     go.notify_one();
-    in_time(first.sent()).await.expect("the message is kept");
-    in_time(last.sent()).await.expect("the message is kept");
+    in_time(first.sent()).await.expect("send");
+    in_time(last.sent()).await.expect("send");
 }
 
 #[tokio::test]
 async fn an_unanswered_batch_is_unknown_for_each_sender() {
     let node = Node::start();
-    node.play("Send", Scripted::Hang);
+    node.script("Send", Scripted::Hang);
     let client = client(&[&node]).with_timeout(Duration::from_millis(300));
     let producer = Producer::new(&client, "q", ONE);
     let error = in_time(producer.send(message(1))).await;

@@ -11,11 +11,11 @@ use std::process::Command;
 use tests::local::binary;
 use tests::repository::{read, root};
 
-use super::look::{SECOND_MEMBER, is_there, judge, must, must_be_understood, variables};
+use super::support::{SECOND_MEMBER, assert_accepts_flags, is_installed, lint, run_ok, variables};
 
 #[test]
 fn the_package_holds_what_it_shall_and_its_app_can_start() {
-    if !is_there("dpkg-deb") {
+    if !is_installed("dpkg-deb") {
         eprintln!("dpkg-deb is missing; the package is not built here");
         return;
     }
@@ -23,7 +23,7 @@ fn the_package_holds_what_it_shall_and_its_app_can_start() {
     let (out, installed, scripts) =
         (folder.path().join("out"), folder.path().join("root"), folder.path().join("scripts"));
     let binaries = binary("tercet").parent().expect("a binary lies in a folder").to_owned();
-    must(Command::new(root().join("deploy/debian/build")).arg(&binaries).arg(&out));
+    run_ok(Command::new(root().join("deploy/debian/build")).arg(&binaries).arg(&out));
     let package = fs::read_dir(&out)
         .expect("it is there")
         .next()
@@ -31,20 +31,20 @@ fn the_package_holds_what_it_shall_and_its_app_can_start() {
         .expect("its name")
         .path();
     holds_what_it_shall(&package);
-    must(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&installed));
-    must(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
+    run_ok(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&installed));
+    run_ok(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
     draws_a_session_key_once(&installed, &scripts);
 
     for script in ["postinst", "postrm", "prerm"] {
-        judge("shellcheck", &[scripts.join(script).to_str().expect("UTF-8")]);
+        lint("shellcheck", &[scripts.join(script).to_str().expect("UTF-8")]);
     }
     // Its maintainers have no address yet.
     let known = "bogus-mail-host,bogus-mail-host-in-debian-changelog";
-    judge("lintian", &["--suppress-tags", known, package.to_str().expect("UTF-8")]);
+    lint("lintian", &["--suppress-tags", known, package.to_str().expect("UTF-8")]);
 }
 
 fn holds_what_it_shall(package: &Path) {
-    let listed = must(Command::new("dpkg-deb").arg("--contents").arg(package));
+    let listed = run_ok(Command::new("dpkg-deb").arg("--contents").arg(package));
     for path in [
         "./usr/bin/queue-server",
         "./usr/bin/redpacket-app",
@@ -60,7 +60,7 @@ fn holds_what_it_shall(package: &Path) {
         assert!(listed.contains(path), "{path} is not in the package:\n{listed}");
     }
     // Without the system's authorities no https subscriber is believed; the image needs them as well.
-    let needs = must(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
+    let needs = run_ok(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
     let image = read("deploy/container/Containerfile");
     let image = image.rsplit("\nFROM ").next().expect("the image that is kept");
     assert!(
@@ -82,7 +82,7 @@ fn draws_a_session_key_once(installed: &Path, scripts: &Path) {
     let path = format!("{}:{}", stubs.display(), std::env::var("PATH").expect("there is a path"));
     let run = |script: &str, deed: &str| {
         let mut command = Command::new("sh");
-        must(
+        run_ok(
             command
                 .arg(scripts.join(script))
                 .arg(deed)
@@ -101,7 +101,7 @@ fn draws_a_session_key_once(installed: &Path, scripts: &Path) {
 
     let variables = told_by_the_unit(installed);
     let flags = variables["TERCET_APP_FLAGS"].split_whitespace().chain(SECOND_MEMBER);
-    must_be_understood(Command::new(binary("redpacket-app")).args(flags).envs(&variables));
+    assert_accepts_flags(Command::new(binary("redpacket-app")).args(flags).envs(&variables));
     run("postrm", "purge");
     assert!(!file.exists(), "nothing is left of a package that is purged");
 }

@@ -1,7 +1,5 @@
-//! The quick start's program for gRPC: every message, field and call that it names is in the contracts. The one for CMQ's SDK is run by
-//! the end-to-end tests.
-//!
-//! Must never: need a package for gRPC; `tests/deploy/play.py` stands in for it.
+//! The gRPC example of the quick start uses only messages, fields and methods that exist. It runs
+//! against `tests/deploy/fake_grpc.py`. The end-to-end tests run the example for CMQ's SDK.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -15,53 +13,51 @@ use serde_json::{Map, Value, json};
 use tests::repository::{python_program, root};
 
 #[test]
-fn the_program_for_grpc_names_what_the_contracts_hold() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+fn grpc_example_matches_the_contracts() {
+    let folder = tempfile::tempdir().expect("create a temporary directory");
     let file = folder.path().join("quick_start.py");
     std::fs::write(&file, python_program("docs/quick-start.md", "import grpc"))
-        .expect("the program can be written");
+        .expect("write the program");
     let mut python = Command::new("python3");
-    python.arg(root().join("tests/deploy/play.py")).arg(&file);
-    let player = python.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut player = player.expect("python3 runs");
-    let mut told = player.stdin.take().expect("its input");
-    told.write_all(contracts().to_string().as_bytes()).expect("it reads");
-    drop(told);
-    let output = player.wait_with_output().expect("it ends");
+    python.arg(root().join("tests/deploy/fake_grpc.py")).arg(&file);
+    let child = python.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut child = child.expect("run python3");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
+    stdin.write_all(contracts().to_string().as_bytes()).expect("write the contracts");
+    drop(stdin);
+    let output = child.wait_with_output().expect("wait for python3");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(String::from_utf8_lossy(&output.stdout).ends_with("acknowledged: [True]\n"));
 }
 
-/// Every message and service by its full name, each with the module that protoc puts it into.
+/// All messages and services by full name, each with the Python module that protoc generates for
+/// it.
 fn contracts() -> Value {
-    let files = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)
-        .expect("the contracts are whole")
-        .file;
+    let files =
+        FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).expect("decode the descriptors").file;
     let (mut messages, mut services) = (Map::new(), Map::new());
     for file in &files {
         let module = file.name().trim_end_matches(".proto").replace('/', ".");
-        let full = |name: &str| format!(".{}.{name}", file.package());
+        let full_name = |name: &str| format!(".{}.{name}", file.package());
         for message in &file.message_type {
-            let message_of =
-                json!({ "module": format!("{module}_pb2"), "fields": fields(message) });
-            messages.insert(full(message.name()), message_of);
+            let entry = json!({ "module": format!("{module}_pb2"), "fields": fields(message) });
+            messages.insert(full_name(message.name()), entry);
         }
         for service in &file.service {
-            let service_of =
-                json!({ "module": format!("{module}_pb2_grpc"), "calls": calls(service) });
-            services.insert(full(service.name()), service_of);
+            let entry = json!({ "module": format!("{module}_pb2_grpc"), "calls": calls(service) });
+            services.insert(full_name(service.name()), entry);
         }
     }
     json!({ "messages": messages, "services": services })
 }
 
-/// What each field holds, and whether it holds many.
+/// The type of each field, and whether it is repeated.
 fn fields(message: &DescriptorProto) -> Map<String, Value> {
     let kind = |field: &FieldDescriptorProto| match field.r#type() {
         Type::Message => field.type_name().to_owned(),
         Type::String => "text".to_owned(),
         Type::Bytes => "bytes".to_owned(),
-        Type::Bool => "truth".to_owned(),
+        Type::Bool => "bool".to_owned(),
         _ => "number".to_owned(),
     };
     let fields = message.field.iter();
@@ -72,7 +68,7 @@ fn fields(message: &DescriptorProto) -> Map<String, Value> {
         .collect()
 }
 
-/// What each call takes and gives.
+/// The request and response type of each method.
 fn calls(service: &ServiceDescriptorProto) -> Map<String, Value> {
     let calls = service.method.iter();
     calls

@@ -1,5 +1,5 @@
-//! An evening goes on while it is backed up, and nobody who sends waits for longer than at a failover: restored, it goes on from
-//! one instant, and every fen and message is there once.
+//! Backups of a cluster under load. Producers wait no longer than during a failover, and the
+//! restored cluster has one consistent state: each fen and each message exists exactly once.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,37 +13,34 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::backup::Backup;
 use queue_client::{
-    Client, ClientConfig, DeadLetterCount, DeadLetterPolicy, NewMessage, QueueAttributes, Receive,
-    Release,
+    Client, DeadLetterCount, DeadLetterPolicy, NewMessage, QueueAttributes, Receive, Release,
 };
-use serde_json::{Value, json};
-use tests::local::{LocalCluster, binary};
+use serde_json::Value;
+use tests::local::{LocalCluster, binary, temp_dir};
 use tokio::task::JoinHandle;
 
-use crate::operators::{Answered, longest_gap, most_of_an_act};
+use crate::traffic::{Acknowledged, longest_gap, max_gap};
 
-const DEADLINE: Duration = Duration::from_secs(60);
-/// Where messages die. Queues are spread over the groups: one of the two others is in another group.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The dead-letter queue. Queues are spread over the groups, so one of the two work queues is in
+/// another group.
 const DEAD: &str = "dead";
 const WORK: [&str; 2] = ["work-0", "work-1"];
 
-/// Messages that are sent, fail at once, and move to the dead letters, some of them in another group.
-struct Letters {
-    sent: Arc<Mutex<Vec<Answered>>>,
+/// Sends messages and fails each at once, so that it moves to the dead-letter queue.
+struct DeadLetterLoad {
+    sent: Arc<Mutex<Vec<Acknowledged>>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Letters {
+impl DeadLetterLoad {
     async fn start(client: &Client) -> Self {
-        client.create_queue(DEAD, QueueAttributes::default()).await.expect("the queue is made");
+        client.create_queue(DEAD, QueueAttributes::default()).await.expect("create the queue");
         let (sent, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
         let mut tasks = Vec::new();
-        for (place, queue) in WORK.into_iter().enumerate() {
-            client
-                .create_queue(queue, QueueAttributes::default())
-                .await
-                .expect("the queue is made");
+        for (index, queue) in WORK.into_iter().enumerate() {
+            client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
             let policy = DeadLetterPolicy {
                 queue: DEAD.into(),
                 count: DeadLetterCount::Failed.into(),
@@ -51,36 +48,35 @@ impl Letters {
             };
             let attributes =
                 QueueAttributes { dead_letter: Some(policy), ..QueueAttributes::default() };
-            client.set_queue_attributes(queue, attributes).await.expect("it has a policy");
-            let (producer, sent, ended) = (client.clone(), Arc::clone(&sent), Arc::clone(&stop));
+            client
+                .set_queue_attributes(queue, attributes)
+                .await
+                .expect("set the dead-letter policy");
+            let (producer, sent, stopped) = (client.clone(), Arc::clone(&sent), Arc::clone(&stop));
             tasks.push(tokio::spawn(async move {
-                let first = u64::try_from(place).expect("a small number");
+                let first = u64::try_from(index).expect("fits");
                 for number in
-                    (first..).step_by(WORK.len()).take_while(|_| !ended.load(Ordering::Relaxed))
+                    (first..).step_by(WORK.len()).take_while(|_| !stopped.load(Ordering::Relaxed))
                 {
                     let message = NewMessage {
                         body: Bytes::from(number.to_string()),
                         ..NewMessage::default()
                     };
-                    producer.send(queue, vec![message]).await.expect("some leader answers");
-                    sent.lock().push((place, number, Instant::now()));
+                    producer.send(queue, vec![message]).await.expect("send");
+                    sent.lock().push((index, number, Instant::now()));
                 }
             }));
-            let (consumer, ended) = (client.clone(), Arc::clone(&stop));
+            let (consumer, stopped) = (client.clone(), Arc::clone(&stop));
             tasks.push(tokio::spawn(async move {
-                while !ended.load(Ordering::Relaxed) {
+                while !stopped.load(Ordering::Relaxed) {
                     let (wait, lease) = (Duration::from_millis(100), Some(Duration::from_secs(1)));
-                    let ask = Receive { messages_max: 4, wait, lease, ..Receive::default() };
-                    let messages =
-                        consumer.receive(queue, ask).await.expect("a receive is answered");
+                    let options = Receive { messages_max: 4, wait, lease, ..Receive::default() };
+                    let messages = consumer.receive(queue, options).await.expect("receive");
                     let receipts: Vec<u64> =
                         messages.iter().map(|message| message.receipt).collect();
                     if !receipts.is_empty() {
                         let failed = Release { failed: true, ..Release::default() };
-                        consumer
-                            .release(queue, &receipts, failed)
-                            .await
-                            .expect("a release is answered");
+                        consumer.release(queue, &receipts, failed).await.expect("release");
                     }
                 }
             }));
@@ -88,192 +84,192 @@ impl Letters {
         Self { sent, stop, tasks }
     }
 
-    /// Waits until many more were sent. Returns all that were answered.
-    async fn flow(&self) -> Vec<u64> {
-        let (from, until) = (self.sent.lock().len(), Instant::now() + DEADLINE);
+    /// Waits for 200 more sends. Returns the numbers of all acknowledged messages.
+    async fn wait_for_progress(&self) -> Vec<u64> {
+        let (from, deadline) = (self.sent.lock().len(), Instant::now() + TIMEOUT);
         while self.sent.lock().len() < from + 200 {
-            assert!(Instant::now() < until, "the sends go on");
+            assert!(Instant::now() < deadline, "the producers make no progress");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.sent.lock().iter().map(|(_, number, _)| *number).collect()
     }
 
-    /// Since `since` no queue waited for longer than an operator's act may cost where that of a quiet moment waits `quiet`.
-    fn went_on(&self, since: Instant, quiet: Duration) {
-        let (gap, most) = (longest_gap(&self.sent.lock(), since), most_of_an_act(quiet));
+    /// Checks the longest gap since `since` against the gap of the undisturbed cluster.
+    fn assert_no_long_gap(&self, since: Instant, baseline: Duration) {
+        let (gap, limit) = (longest_gap(&self.sent.lock(), since), max_gap(baseline));
         eprintln!(
-            "longest gap of a queue {} ms, {} ms in a quiet moment",
+            "longest gap of a queue: {} ms; without a backup: {} ms",
             gap.as_millis(),
-            quiet.as_millis()
+            baseline.as_millis()
         );
-        assert!(gap < most, "refused for longer than a failover: {gap:?} of {most:?}");
+        assert!(gap < limit, "sends stalled for {gap:?}, limit {limit:?}");
     }
 
-    async fn end(self) {
+    async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
-            task.await.expect("the task ends well");
+            task.await.expect("join the task");
         }
     }
 }
 
-/// How often each message is there: taken out until all that were `sent` are found and nothing comes any more.
-async fn times(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, u32> {
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    let (mut found, until) = (BTreeMap::new(), Instant::now() + DEADLINE);
+/// Drains the queues and counts the copies of each message. Ends when all of `sent` are found and
+/// the queues are empty.
+async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, u32> {
+    let client = cluster.client().await;
+    let (mut found, deadline) = (BTreeMap::new(), Instant::now() + TIMEOUT);
     loop {
         let mut is_empty = true;
         for queue in [WORK[0], WORK[1], DEAD] {
-            let ask = Receive {
+            let options = Receive {
                 messages_max: 128,
                 wait: Duration::from_millis(300),
                 ..Receive::default()
             };
-            let messages = client.receive(queue, ask).await.expect("a receive is answered");
+            let messages = client.receive(queue, options).await.expect("receive");
             if messages.is_empty() {
                 continue;
             }
             is_empty = false;
             let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
-            // Their last 44 bits count the queue's deliveries.
-            let is_ahead = |receipt: &u64| receipt & ((1 << 44) - 1) > 1 << 39;
-            assert!(receipts.iter().all(is_ahead), "given again after the backup: {receipts:x?}");
-            client.ack(queue, &receipts).await.expect("an ack is answered");
+            // The low 44 bits count the queue's deliveries. A restore advances that counter, so
+            // that no receipt is issued twice.
+            let is_new = |receipt: &u64| receipt & ((1 << 44) - 1) > 1 << 39;
+            assert!(
+                receipts.iter().all(is_new),
+                "receipts reused after the restore: {receipts:x?}"
+            );
+            client.ack(queue, &receipts).await.expect("ack");
             for message in messages {
                 let number =
                     std::str::from_utf8(&message.body).ok().and_then(|text| text.parse().ok());
-                *found.entry(number.expect("a body is what was sent")).or_default() += 1;
+                *found.entry(number.expect("valid body")).or_default() += 1;
             }
         }
-        // What was leased at the instant comes when its lease has ended.
+        // Messages that were leased at the time of the backup return when their lease expires.
         if is_empty
-            && (sent.iter().all(|number| found.contains_key(number)) || Instant::now() > until)
+            && (sent.iter().all(|number| found.contains_key(number)) || Instant::now() > deadline)
         {
             return found;
         }
     }
 }
 
-/// What a verb prints; it must succeed.
-fn said(cluster: &LocalCluster, words: &[&str]) -> String {
-    let output = cluster.run(words);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(
-        output.status.success(),
-        "cluster {words:?}: {text}{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    text
-}
-
-/// What `tercet backup create` says of a folder.
-fn look(folder: &Path) -> (bool, String) {
-    let output = Command::new(binary("tercet")).args(["backup", "verify"]).arg(folder).output();
-    let output = output.expect("the command runs");
+/// Runs `tercet backup verify`. Returns whether it succeeded, and its output.
+fn verify(dir: &Path) -> (bool, String) {
+    let output = Command::new(binary("tercet")).args(["backup", "verify"]).arg(dir).output();
+    let output = output.expect("run tercet");
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Waits until an audit holds and shows what is wanted. A claim that was under way when a long night began is late until its
-/// credit is in the queue again, a moment after the start.
-fn audited(cluster: &LocalCluster, what: &str, is_there: impl Fn(&Value) -> bool) {
-    let until = Instant::now() + DEADLINE;
+/// Waits until the audit succeeds and `condition` holds for its result. Right after a restore,
+/// pending claims count as overdue until their credits are sent again.
+fn wait_for_audit(cluster: &LocalCluster, what: &str, condition: impl Fn(&Value) -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let output = cluster.run(&["audit", "-o", "json"]);
         let audit: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        if output.status.success() && is_there(&audit) {
+        if output.status.success() && condition(&audit) {
             return;
         }
-        assert!(Instant::now() < until, "{what}: {audit:#}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}: {audit:#}");
     }
 }
 
-/// A cluster of `nodes` nodes of each kind that begins with a backup, and goes on with it: every credit that was under way
-/// arrives, and every message is there once.
-async fn goes_on(folder: &Path, nodes: &str, sent: &[u64]) {
-    let cluster = LocalCluster::blank();
-    let variables =
-        [("TERCET_RESTORE", folder.to_str().expect("UTF-8")), ("TERCET_RESEND_AFTER_MS", "2000")];
-    cluster.must_under(&["dev", "up", "--app", "--nodes", nodes], &variables);
-    audited(&cluster, "the money holds", |audit| audit["packets"].as_u64() > Some(0));
-    let found = times(&cluster, sent).await;
+/// Restores a backup into a cluster with `nodes` nodes of each kind. Each pending credit must
+/// arrive, and each message must exist once.
+async fn restore_and_check(dir: &Path, nodes: &str, sent: &[u64]) {
+    let cluster = LocalCluster::empty();
+    let env =
+        [("TERCET_RESTORE", dir.to_str().expect("UTF-8")), ("TERCET_RESEND_AFTER_MS", "2000")];
+    cluster.run_ok_with_env(&["dev", "up", "--app", "--nodes", nodes], &env);
+    wait_for_audit(&cluster, "an audit of the restored packets", |audit| {
+        audit["packets"].as_u64() > Some(0)
+    });
+    let found = drain_and_count(&cluster, sent).await;
     let wrong: Vec<_> =
         sent.iter().filter(|number| found.get(number) != Some(&1)).take(10).collect();
-    assert!(wrong.is_empty(), "of {} some are not there once: {wrong:?}", sent.len());
     assert!(
-        found.values().all(|times| *times == 1),
-        "what was sent meanwhile is there once, or not at all"
+        wrong.is_empty(),
+        "of {} messages, these are lost or duplicated: {wrong:?}",
+        sent.len()
     );
-    audited(&cluster, "all credits arrive", |audit| {
-        let items = audit["items"].as_array().expect("it has items");
+    assert!(
+        found.values().all(|count| *count == 1),
+        "a message sent during the backup was duplicated"
+    );
+    wait_for_audit(&cluster, "all credits", |audit| {
+        let items = audit["items"].as_array().expect("JSON array");
         items.iter().any(|item| item["detail"] == "0 claims not credited yet")
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_evening_goes_on_from_one_instant_into_clusters_of_any_size() {
+async fn backup_under_load_restores_into_clusters_of_any_size() {
     let cluster = LocalCluster::start(true);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    let letters = Letters::start(&client).await;
-    let begun = Instant::now();
+    let client = cluster.client().await;
+    let load = DeadLetterLoad::start(&client).await;
+    let started = Instant::now();
     let mut payments = Command::new(binary("tercet-bench"));
     payments.args(["check", "payments", "--secs", "5", "--dir"]).arg(cluster.path());
-    let mut payments = payments.stdout(Stdio::null()).spawn().expect("the payments begin");
-    audited(&cluster, "shares are opened", |audit| audit["credits_now"].as_u64() > Some(0));
+    let mut payments = payments.stdout(Stdio::null()).spawn().expect("start the payment load");
+    wait_for_audit(&cluster, "the first opened shares", |audit| {
+        audit["credits_now"].as_u64() > Some(0)
+    });
 
-    let folders = tempfile::tempdir_in("/var/tmp").expect("a temporary folder");
-    let [first, second] = ["first", "second"].map(|name| folders.path().join(name));
-    let [one, two] = [&first, &second].map(|folder| folder.to_str().expect("UTF-8"));
-    let before_first = letters.flow().await;
-    let quiet = longest_gap(&letters.sent.lock(), begun);
+    let backups = temp_dir();
+    let [first, second] = ["first", "second"].map(|name| backups.path().join(name));
+    let [one, two] = [&first, &second].map(|dir| dir.to_str().expect("UTF-8"));
+    let before_first = load.wait_for_progress().await;
+    let baseline = longest_gap(&load.sent.lock(), started);
     let since = Instant::now();
-    eprint!("{}", said(&cluster, &["backup", "create", one]));
-    // From here on credits wait in the queue.
-    cluster.must(&["degrade", "set", "credits=queued"]);
-    let before_second = letters.flow().await;
-    letters.went_on(since, quiet);
+    eprint!("{}", cluster.run_ok(&["backup", "create", one]));
+    // From now on credits wait in the queue.
+    cluster.run_ok(&["degrade", "set", "credits=queued"]);
+    let before_second = load.wait_for_progress().await;
+    load.assert_no_long_gap(since, baseline);
     let since = Instant::now();
-    eprint!("{}", said(&cluster, &["backup", "create", "--since", one, two]));
-    assert!(!cluster.run(&["backup", "create", two]).status.success(), "it is there");
-    letters.flow().await;
-    letters.went_on(since, quiet);
-    letters.end().await;
-    assert!(payments.wait().expect("the payments end").success());
+    eprint!("{}", cluster.run_ok(&["backup", "create", "--since", one, two]));
+    assert!(
+        !cluster.run(&["backup", "create", two]).status.success(),
+        "an existing backup was overwritten"
+    );
+    load.wait_for_progress().await;
+    load.assert_no_long_gap(since, baseline);
+    load.stop().await;
+    assert!(payments.wait().expect("wait for the payment load").success());
     drop((client, cluster));
 
-    assert!(look(&first).0 && look(&second).0, "both are whole");
-    goes_on(&first, "1", &before_first).await;
-    goes_on(&second, "3", &before_second).await;
-    damage(&second);
+    assert!(verify(&first).0 && verify(&second).0, "a backup failed verification");
+    restore_and_check(&first, "1", &before_first).await;
+    restore_and_check(&second, "3", &before_second).await;
+    corruption_is_detected(&second);
 }
 
-/// What is damaged is found by a look, and nothing begins with it.
-fn damage(folder: &Path) {
-    let backup = Backup::open(folder).expect("it is whole");
+/// `backup verify` detects a flipped bit, and no cluster starts from the damaged backup.
+fn corruption_is_detected(dir: &Path) {
+    let backup = Backup::open(dir).expect("open the backup");
     let largest = backup
         .chunks()
         .into_values()
-        .max_by_key(|piece| piece.bytes)
-        .expect("there are pieces")
+        .max_by_key(|chunk| chunk.bytes)
+        .expect("the backup has chunks")
         .clone();
-    let path = proto::backup::chunk_path(folder, &largest.sha256);
-    let mut bytes = fs::read(&path).expect("it is read");
+    let path = proto::backup::chunk_path(dir, &largest.sha256);
+    let mut bytes = fs::read(&path).expect("read the chunk");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(&path, bytes).expect("it is written");
-    let (is_whole, text) = look(folder);
-    assert!(!is_whole && text.contains("damaged"), "{text}");
-    let blank = LocalCluster::blank();
+    fs::write(&path, bytes).expect("write the chunk");
+    let (is_intact, text) = verify(dir);
+    assert!(!is_intact && text.contains("damaged"), "{text}");
+    let empty = LocalCluster::empty();
     let mut up = Command::new(binary("tercet"));
     let up = up
         .args(["dev", "up", "--app", "--nodes", "1", "--dir"])
-        .arg(blank.path())
-        .env("TERCET_RESTORE", folder)
+        .arg(empty.path())
+        .env("TERCET_RESTORE", dir)
         .output();
-    let up = up.expect("the command runs");
+    let up = up.expect("run tercet");
     let text = String::from_utf8_lossy(&up.stderr);
     assert!(!up.status.success() && text.contains("damaged"), "{text}");
 }

@@ -1,5 +1,5 @@
-//! The payment server's client: single transfers of concurrent callers share calls, each is booked once
-//! although the ledger's leader is killed, and a refusal affects only its own transfer.
+//! The payment server's batching client. Transfers of concurrent callers share calls, each is
+//! booked once although the ledger's leader is killed, and an error affects only its own transfer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,9 @@ use tests::local::LocalCluster;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FUND_FEN: i64 = 100_000;
 const TRANSFERS: u128 = 600;
-/// The ledger's refusals, see docs/refusals.
 const SAME_ACCOUNT: u16 = ledger::Refusal::SameAccount.number();
 const INSUFFICIENT_FUNDS: u16 = ledger::Refusal::InsufficientFunds.number();
 const ID_REUSED: u16 = ledger::Refusal::IdReused.number();
@@ -36,15 +35,14 @@ const fn transfer(number: u128, debit: u128, credit: u128, amount_fen: i64) -> T
 }
 
 fn endpoints(cluster: &LocalCluster) -> Endpoints {
-    let file = cluster.file();
-    let nodes = file["app"].as_array().expect("the file lists the app's nodes");
+    let file = cluster.cluster_file();
+    let nodes = file["app"].as_array().expect("list of nodes");
     let connection = |node: &serde_json::Value| {
-        let address = node["grpc"].as_str().expect("it has an address").to_owned();
-        let endpoint =
-            Endpoint::from_shared(format!("http://{address}")).expect("it is an address");
+        let address = node["grpc"].as_str().expect("address").to_owned();
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("address");
         (address, endpoint.connect_lazy())
     };
-    Endpoints::new(nodes.iter().map(connection).collect(), 0).expect("there are nodes")
+    Endpoints::new(nodes.iter().map(connection).collect(), 0).expect("at least one node")
 }
 
 async fn open(endpoints: &Endpoints, account: u128, fund_fen: i64) {
@@ -54,43 +52,43 @@ async fn open(endpoints: &Endpoints, account: u128, fund_fen: i64) {
         kind: AccountKind::User.into(),
         currency: 0,
     };
-    let opened = endpoints.call(DEADLINE, |channel| {
+    let opened = endpoints.call(TIMEOUT, |channel| {
         let request = request.clone();
         async move { LedgerClient::new(channel).open_account(request).await }
     });
-    opened.await.expect("the account is opened");
+    opened.await.expect("open the account");
     if fund_fen > 0 {
         let request =
             FundRequest { id: account.clone(), account, amount_fen: fund_fen, currency: 0 };
-        let funded = endpoints.call(DEADLINE, |channel| {
+        let funded = endpoints.call(TIMEOUT, |channel| {
             let request = request.clone();
             async move { LedgerClient::new(channel).fund(request).await }
         });
-        funded.await.expect("the account is funded");
+        funded.await.expect("fund the account");
     }
 }
 
 async fn balance(endpoints: &Endpoints, account: u128) -> i64 {
     let account = Bytes::copy_from_slice(&id(account));
-    let shown = endpoints.call(DEADLINE, |channel| {
+    let reply = endpoints.call(TIMEOUT, |channel| {
         let request = GetAccountRequest { account: account.clone(), stale_ms_max: 0 };
         async move { LedgerClient::new(channel).get_account(request).await }
     });
-    shown.await.expect("the account is shown").balance_fen
+    reply.await.expect("get the account").balance_fen
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transfers_that_share_calls_are_booked_once_each_though_the_leader_dies() {
+async fn batched_transfers_are_booked_once_across_a_leader_failover() {
     let cluster = Arc::new(LocalCluster::start(true));
     let endpoints = Arc::new(endpoints(&cluster));
     for account in 1..=8 {
         open(&endpoints, account, if account <= 4 { FUND_FEN } else { 0 }).await;
     }
-    let client = BatchingClient::new(Arc::clone(&endpoints), DEADLINE);
+    let client = BatchingClient::new(Arc::clone(&endpoints), TIMEOUT);
     let kill = {
         let cluster = Arc::clone(&cluster);
         tokio::task::spawn_blocking(move || {
-            cluster.must(&["dev", "kill", "ledger-leader", "--signal", "9"]);
+            cluster.run_ok(&["dev", "kill", "ledger-leader", "--signal", "9"]);
         })
     };
     let mut callers = JoinSet::new();
@@ -100,31 +98,31 @@ async fn transfers_that_share_calls_are_booked_once_each_though_the_leader_dies(
             let transfer = transfer(1_000 + number, 1 + number % 4, 5 + number % 4, 1);
             let booked = client.transfer(transfer).await?;
             // A repeat books nothing and gets the same result.
-            let again = client.transfer(transfer).await?;
-            Ok::<_, CallError>((booked, again))
+            let repeated = client.transfer(transfer).await?;
+            Ok::<_, CallError>((booked, repeated))
         });
     }
     for result in callers.join_all().await {
-        let (booked, again) = result.expect("it is booked");
-        assert_eq!(booked.journal, again.journal);
+        let (booked, repeated) = result.expect("book the transfer");
+        assert_eq!(booked.journal, repeated.journal);
     }
-    kill.await.expect("the leader was killed");
-    let each = i64::try_from(TRANSFERS / 4).expect("it is small");
+    kill.await.expect("kill the leader");
+    let each = i64::try_from(TRANSFERS / 4).expect("fits");
     for account in 1..=4 {
         assert_eq!(balance(&endpoints, account).await, FUND_FEN - each, "account {account}");
     }
 
-    // In a batch each transfer is refused by itself, with the same number as in a call of its own.
+    // Each transfer of a batch is refused on its own, with the same error as in a single call.
     let table = [
         (transfer(2_001, 1, 1, 1), Some(SAME_ACCOUNT)),
         (transfer(2_002, 1, 2, FUND_FEN * 10), Some(INSUFFICIENT_FUNDS)),
         (transfer(1_000, 1, 5, 2), Some(ID_REUSED)),
         (transfer(2_003, 1, 2, 7), None),
     ];
-    let many = book_batch(&endpoints, DEADLINE, table.iter().map(|(transfer, _)| transfer))
+    let batch = book_batch(&endpoints, TIMEOUT, table.iter().map(|(transfer, _)| transfer))
         .await
-        .expect("it is answered");
-    for ((transfer, refusal), result) in table.iter().zip(many.transfers) {
+        .expect("call");
+    for ((transfer, refusal), result) in table.iter().zip(batch.transfers) {
         assert_eq!(result.err(), *refusal, "{transfer:?}");
         match (client.transfer(*transfer).await, refusal) {
             (Ok(TransferReceipt { journal, .. }), None) => assert!(journal > 0),
@@ -135,5 +133,5 @@ async fn transfers_that_share_calls_are_booked_once_each_though_the_leader_dies(
         }
     }
     let first = balance(&endpoints, 1).await;
-    assert_eq!(first, FUND_FEN - each - 7, "refused transfers change nothing");
+    assert_eq!(first, FUND_FEN - each - 7, "a refused transfer changed the balance");
 }

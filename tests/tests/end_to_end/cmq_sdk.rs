@@ -1,4 +1,5 @@
-//! Tencent's own Python SDK, unmodified, against a real cluster: every action through every node, and a killed leader.
+//! Tencent's unmodified Python SDK against a real cluster: each action through each node, and
+//! leader failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Command, Stdio};
@@ -8,27 +9,27 @@ use serde_json::{Value, json};
 use tests::local::LocalCluster;
 use tests::repository::{python_program, root};
 
-/// Whether a leader is found again within this, with room for a machine under load.
+/// Limit for a failover and the calls that wait for it. Generous, because the machine may be busy.
 const FAILOVER: Duration = Duration::from_secs(20);
 
-fn file(name: &str) -> std::path::PathBuf {
+fn cmq_path(name: &str) -> std::path::PathBuf {
     root().join("tests/cmq").join(name)
 }
 
-/// The Python that has the SDK; `tests/run` has made it already.
+/// The Python interpreter that has the SDK. `tests/run` has installed it.
 fn python() -> String {
-    let output = Command::new(file("venv")).output().expect("the script runs");
+    let output = Command::new(cmq_path("venv")).output().expect("run the script");
     assert!(
         output.status.success(),
-        "the SDK is installed: {}",
+        "cannot install the SDK: {}",
         String::from_utf8_lossy(&output.stderr)
     );
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 fn urls(cluster: &LocalCluster) -> String {
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
+    let cluster_file = cluster.cluster_file();
+    let nodes = cluster_file["queue"].as_array().expect("list of nodes");
     let urls: Vec<String> = nodes
         .iter()
         .filter_map(|node| node["http"].as_str().map(|http| format!("http://{http}")))
@@ -36,58 +37,56 @@ fn urls(cluster: &LocalCluster) -> String {
     urls.join(",")
 }
 
-/// Runs a verb of `tercet key` that must succeed, and gives back what it printed.
-fn keys(cluster: &LocalCluster, words: &[&str]) -> String {
-    let output = cluster.run(&[&["key"], words].concat());
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+/// Runs a subcommand of `tercet key` and returns its output.
+fn key_command(cluster: &LocalCluster, args: &[&str]) -> String {
+    cluster.run_ok(&[&["key"], args].concat()).trim().to_owned()
 }
 
-/// Asks every node what a key may do with the queue, until the answer is the same as `expected`: a node learns of a
-/// change a moment after the others.
-fn must_become(cluster: &LocalCluster, key: (&str, &str), expected: [&str; 3]) {
-    let until = Instant::now() + Duration::from_secs(30);
+/// Tries the key on each node until all results are `expected`. Changes to keys reach the nodes at
+/// slightly different times.
+fn wait_for_access(cluster: &LocalCluster, key: (&str, &str), expected: [&str; 3]) {
+    let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        let child = begin_with(cluster, &["rights", &urls(cluster), "orders", key.0, key.1]);
-        let said = end(child);
-        if said == json!([expected, expected, expected]) {
+        let child = spawn_driver(cluster, &["permissions", &urls(cluster), "orders", key.0, key.1]);
+        let results = finish(child);
+        if results == json!([expected, expected, expected]) {
             return;
         }
-        assert!(Instant::now() < until, "{expected:?} becomes the answer of all, not {said}");
+        assert!(Instant::now() < deadline, "expected {expected:?} from all nodes, got {results}");
     }
 }
 
-/// Begins a scenario. The SDK writes a log into its folder: the cluster's own.
-fn begin(cluster: &LocalCluster, scenario: &str, queue: &str) -> Child {
-    begin_with(cluster, &[scenario, &urls(cluster), queue])
+/// Starts a scenario of `drive.py` in the cluster's directory, where the SDK writes its log.
+fn start_scenario(cluster: &LocalCluster, scenario: &str, queue: &str) -> Child {
+    spawn_driver(cluster, &[scenario, &urls(cluster), queue])
 }
 
-fn begin_with(cluster: &LocalCluster, words: &[&str]) -> Child {
+fn spawn_driver(cluster: &LocalCluster, args: &[&str]) -> Child {
     Command::new(python())
-        .arg(file("drive.py"))
-        .args(words)
+        .arg(cmq_path("drive.py"))
+        .args(args)
         .current_dir(cluster.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("Python runs")
+        .expect("run Python")
 }
 
-/// Ends a scenario's input and waits for what it says.
-fn end(mut child: Child) -> Value {
+/// Closes the scenario's standard input and returns its results.
+fn finish(mut child: Child) -> Value {
     drop(child.stdin.take());
-    let output = child.wait_with_output().expect("Python ends");
+    let output = child.wait_with_output().expect("wait for Python");
     assert!(
         output.status.success(),
-        "the scenario ends well: {}",
+        "the scenario failed: {}",
         String::from_utf8_lossy(&output.stderr)
     );
-    serde_json::from_slice(&output.stdout).expect("it prints JSON")
+    serde_json::from_slice(&output.stdout).expect("parse JSON")
 }
 
-/// What every step of the scenarios must come to.
-fn table() -> Vec<(&'static str, Value)> {
+/// The expected result of each step of the scenarios.
+fn expected_results() -> Vec<(&'static str, Value)> {
     let ok = json!("ok");
     let missing = "4440 (10100)queue is not existed, or deleted";
     vec![
@@ -150,8 +149,8 @@ fn table() -> Vec<(&'static str, Value)> {
         ("rewind", json!("6050 (10670)your queue cannot be rewinded")),
         ("rewindable", json!(2)),
         ("empty before", json!("7000 (10200)no message")),
-        ("wind back", ok.clone()),
-        ("again and gone", json!([["one", "two"], "ok"])),
+        ("rewind to the start", ok.clone()),
+        ("received again and deleted", json!([["one", "two"], "ok"])),
         ("unknown action", json!("(10430)action name Dance is not existed")),
         ("delete queues", json!(["ok", "ok", "ok"])),
         ("deleted", json!(missing)),
@@ -160,155 +159,172 @@ fn table() -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn every_action_of_the_sdk_is_served_by_every_node() {
+fn each_node_serves_each_sdk_action() {
     let cluster = LocalCluster::start(false);
-    let said = end(begin(&cluster, "every", "orders"));
-    for (step, expected) in &table() {
-        assert_eq!(&said[*step], expected, "{step}: {said}");
+    let results = finish(start_scenario(&cluster, "all", "orders"));
+    for (step, expected) in &expected_results() {
+        assert_eq!(&results[*step], expected, "{step}: {results}");
     }
-    the_program_of_the_readme_runs_as_printed(&cluster);
+    readme_example_runs(&cluster);
 }
 
-/// Only the address is replaced.
-fn the_program_of_the_readme_runs_as_printed(cluster: &LocalCluster) {
+/// Runs the README's example with only its address replaced.
+fn readme_example_runs(cluster: &LocalCluster) {
     const ADDRESS: &str = "http://127.0.0.1:7101";
     let program = python_program("README.md", "from cmq.");
     assert!(program.contains(ADDRESS), "{program}");
     let urls = urls(cluster);
-    let program = program.replace(ADDRESS, urls.split(',').next().expect("there is a node"));
+    let program = program.replace(ADDRESS, urls.split(',').next().expect("at least one node"));
     let output = Command::new(python()).args(["-c", &program]).current_dir(cluster.path()).output();
-    let output = output.expect("Python runs");
+    let output = output.expect("run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "hello, world\n");
 }
 
-/// Starts a cluster of three groups with a queue in as many parts.
-fn spread() -> LocalCluster {
-    let cluster = LocalCluster::blank();
-    cluster.must(&["dev", "up", "--queue-groups", "3"]);
-    cluster.must(&["queue", "create", "orders", "--partitions", "3", "--lease", "20s"]);
+/// A cluster with three groups and a queue with three partitions.
+fn partitioned_cluster() -> LocalCluster {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--queue-groups", "3"]);
+    cluster.run_ok(&["queue", "create", "orders", "--partitions", "3", "--lease", "20s"]);
     cluster
 }
 
 #[test]
-fn a_queue_in_parts_is_to_the_sdk_what_any_other_is() {
-    let cluster = spread();
-    let said = end(begin(&cluster, "spread", "orders"));
-    let table: BTreeMap<_, _> = table().into_iter().collect();
-    let own = [
+fn partitioned_queue_behaves_like_a_plain_queue() {
+    let cluster = partitioned_cluster();
+    let results = finish(start_scenario(&cluster, "partitioned", "orders"));
+    let expected_results: BTreeMap<_, _> = expected_results().into_iter().collect();
+    let overrides = [
         ("count", json!(1)),
         ("clear", json!(0)),
         ("misnamed", json!("4000 (10020)queue name format error")),
     ];
-    let steps = said.as_object().expect("it prints an object");
-    assert!(steps.len() > 25, "{said}");
+    let steps = results.as_object().expect("JSON object");
+    assert!(steps.len() > 25, "{results}");
     for (step, value) in steps {
-        let own = own.iter().find(|(name, _)| name == step).map(|(_, expected)| expected);
-        assert_eq!(Some(value), own.or_else(|| table.get(step.as_str())), "{step}: {said}");
+        let overrides =
+            overrides.iter().find(|(name, _)| name == step).map(|(_, expected)| expected);
+        assert_eq!(
+            Some(value),
+            overrides.or_else(|| expected_results.get(step.as_str())),
+            "{step}: {results}"
+        );
     }
 }
 
 #[test]
-fn topics_deliver_to_the_sdk_s_queues() {
+fn topics_deliver_to_queues() {
     let cluster = LocalCluster::start(false);
-    let said = end(begin(&cluster, "topics", "news"));
-    let steps = said.as_object().expect("it prints an object");
-    let is = |value: &Value, beginning: &str| {
-        value.as_str().is_some_and(|text| text.starts_with(beginning))
-    };
+    let results = finish(start_scenario(&cluster, "topics", "news"));
+    let steps = results.as_object().expect("JSON object");
+    let starts_with =
+        |value: &Value, prefix: &str| value.as_str().is_some_and(|text| text.starts_with(prefix));
     for (step, value) in steps {
         match step.as_str() {
-            "publish to nobody" => assert!(is(value, "6030 (10650)"), "{said}"),
-            "delete too early" => assert!(is(value, "4000 (10540)"), "{said}"),
-            "arrived" => assert_eq!(*value, json!(["ok", "ok", "ok"]), "{said}"),
-            _ => assert_eq!(*value, "ok", "{step}: {said}"),
+            "publish without subscribers" => {
+                assert!(starts_with(value, "6030 (10650)"), "{results}");
+            }
+            "delete too early" => assert!(starts_with(value, "4000 (10540)"), "{results}"),
+            "arrived" => assert_eq!(*value, json!(["ok", "ok", "ok"]), "{results}"),
+            _ => assert_eq!(*value, "ok", "{step}: {results}"),
         }
     }
 }
 
 #[test]
-fn what_the_sdk_was_told_holds_though_a_leader_was_killed() {
+fn acknowledged_sends_survive_a_leader_failover() {
     let cluster = LocalCluster::start(false);
     let urls = urls(&cluster);
-    let node = urls.split(',').next().expect("there is a node").to_owned();
-    let made = create(&cluster, &node);
-    assert_eq!(made["code"], 0, "{made}");
-    kill_a_leader_under_the_sdk(&cluster);
+    let node = urls.split(',').next().expect("at least one node").to_owned();
+    let created = create_queue(&cluster, &node);
+    assert_eq!(created["code"], 0, "{created}");
+    check_failover(&cluster);
 }
 
 #[test]
-fn what_the_sdk_was_told_of_a_queue_in_parts_holds_though_the_leader_of_one_was_killed() {
-    kill_a_leader_under_the_sdk(&spread());
+fn acknowledged_sends_to_a_partitioned_queue_survive_a_leader_failover() {
+    check_failover(&partitioned_cluster());
 }
 
-fn kill_a_leader_under_the_sdk(cluster: &LocalCluster) {
-    let producer = begin(cluster, "produce", "orders");
-    std::thread::sleep(Duration::from_secs(2));
-    cluster.must(&["dev", "kill", "leader"]);
-    let begun = Instant::now();
-    // The survivors get through again: the law of the test needs messages from after the kill.
-    std::thread::sleep(Duration::from_secs(6));
-    let found = end(producer);
-    assert!(begun.elapsed() < FAILOVER, "no call hangs");
-    let drained = end(begin(cluster, "drain", "orders"));
+/// Waits until 100 more messages are in the queue.
+fn wait_for_sends(cluster: &LocalCluster) {
+    let visible = || cluster.run_json(&["queue", "describe", "orders"])["visible"].as_u64();
+    let target = visible().expect("visible count") + 100;
+    let deadline = Instant::now() + FAILOVER;
+    while visible() < Some(target) {
+        assert!(Instant::now() < deadline, "the producers make no progress");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn check_failover(cluster: &LocalCluster) {
+    let producer = start_scenario(cluster, "produce", "orders");
+    wait_for_sends(cluster);
+    cluster.run_ok(&["dev", "kill", "leader"]);
+    let started = Instant::now();
+    wait_for_sends(cluster);
+    let outcomes = finish(producer);
+    assert!(started.elapsed() < FAILOVER, "a call hung");
+    let drained = finish(start_scenario(cluster, "drain", "orders"));
 
     let set = |value: &Value| -> BTreeSet<u64> {
-        value.as_array().expect("it lists numbers").iter().filter_map(Value::as_u64).collect()
+        value.as_array().expect("JSON array").iter().filter_map(Value::as_u64).collect()
     };
     let (sent, refused, unknown) =
-        (set(&found["sent"]), set(&found["refused"]), set(&found["unknown"]));
+        (set(&outcomes["sent"]), set(&outcomes["refused"]), set(&outcomes["unknown"]));
     let drained_set = set(&drained);
-    assert!(sent.len() > 100, "the producers got through: {}", sent.len());
+    assert!(sent.len() > 100, "too few sends were acknowledged: {}", sent.len());
     let lost: Vec<_> = sent.difference(&drained_set).collect();
-    assert!(lost.is_empty(), "what was acknowledged is there: {lost:?}");
-    let lied: Vec<_> = refused.intersection(&drained_set).collect();
-    assert!(lied.is_empty(), "what was refused was not applied: {lied:?}");
-    let strange: Vec<_> = drained_set
+    assert!(lost.is_empty(), "acknowledged but lost: {lost:?}");
+    let applied: Vec<_> = refused.intersection(&drained_set).collect();
+    assert!(applied.is_empty(), "refused but applied: {applied:?}");
+    let unexpected: Vec<_> = drained_set
         .iter()
         .filter(|number| !sent.contains(number) && !unknown.contains(number))
         .collect();
-    assert!(strange.is_empty(), "nothing comes out that was not sent: {strange:?}");
+    assert!(unexpected.is_empty(), "received but never sent: {unexpected:?}");
 }
 
 #[test]
-fn a_key_has_its_rights_on_every_node_until_it_is_revoked() {
+fn key_permissions_apply_on_each_node_until_revoked() {
     let cluster = LocalCluster::start(false);
     let urls = urls(&cluster);
-    create(&cluster, urls.split(',').next().expect("there is a node"));
-    let made = keys(&cluster, &["create", "--grant", "ord*=send"]);
-    let (id, secret) = made.split_once(' ').expect("id and secret");
-    let (no_right, wrong) =
+    create_queue(&cluster, urls.split(',').next().expect("at least one node"));
+    let created = key_command(&cluster, &["create", "--grant", "ord*=send"]);
+    let (id, secret) = created.split_once(' ').expect("id and secret");
+    let (denied, wrong) =
         ("4000 (10461)no cam authentication", "4100 (10030)authentication failed");
-    must_become(&cluster, (id, secret), ["ok", no_right, no_right]);
+    wait_for_access(&cluster, (id, secret), ["ok", denied, denied]);
 
-    let rotated = keys(&cluster, &["rotate", id, "--overlap", "10m"]);
-    must_become(&cluster, (id, &rotated), ["ok", no_right, no_right]);
-    must_become(&cluster, (id, secret), ["ok", no_right, no_right]);
-    let again = keys(&cluster, &["rotate", id]);
-    must_become(&cluster, (id, &rotated), [wrong; 3]);
+    let rotated = key_command(&cluster, &["rotate", id, "--overlap", "10m"]);
+    wait_for_access(&cluster, (id, &rotated), ["ok", denied, denied]);
+    wait_for_access(&cluster, (id, secret), ["ok", denied, denied]);
+    let newest = key_command(&cluster, &["rotate", id]);
+    wait_for_access(&cluster, (id, &rotated), [wrong; 3]);
 
-    keys(&cluster, &["grant", id, "--grant", "ord*=", "--grant", "orders=receive"]);
-    must_become(&cluster, (id, &again), [no_right, "ok", no_right]);
-    let list = keys(&cluster, &["list"]);
+    key_command(&cluster, &["grant", id, "--grant", "ord*=", "--grant", "orders=receive"]);
+    wait_for_access(&cluster, (id, &newest), [denied, "ok", denied]);
+    let list = key_command(&cluster, &["list"]);
     assert!(
-        list.contains(id) && list.contains("orders=receive") && !list.contains(&again),
+        list.contains(id) && list.contains("orders=receive") && !list.contains(&newest),
         "{list}"
     );
-    keys(&cluster, &["revoke", id, "--yes"]);
-    must_become(&cluster, (id, &again), ["4100 (10270)secret id is not existed"; 3]);
+    key_command(&cluster, &["revoke", id, "--yes"]);
+    wait_for_access(&cluster, (id, &newest), ["4100 (10270)secret id is not existed"; 3]);
 }
 
-/// Makes the queue, with the SDK too.
-fn create(cluster: &LocalCluster, node: &str) -> Value {
+/// Creates the queue `orders` through the SDK.
+fn create_queue(cluster: &LocalCluster, node: &str) -> Value {
     let program = "import sys, json; from drive import account, raw; \
-                   print(json.dumps(raw(account(sys.argv[1]).get_client(), 'CreateQueue', {'queueName': 'orders'})))";
+                   client = account(sys.argv[1]).get_client(); \
+                   print(json.dumps(raw(client, 'CreateQueue', {'queueName': 'orders'})))";
     let output = Command::new(python())
         .args(["-c", program, node])
-        .env("PYTHONPATH", file(""))
+        .env("PYTHONPATH", cmq_path(""))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(cluster.path())
         .output()
-        .expect("Python runs");
+        .expect("run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).expect("it prints JSON")
+    serde_json::from_slice(&output.stdout).expect("parse JSON")
 }

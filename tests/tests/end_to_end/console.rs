@@ -12,7 +12,7 @@ use queue_client::{
 };
 use tests::chromium::Browser;
 use tests::local::LocalCluster;
-use tests::lone::LoneNode;
+use tests::single_node::SingleNode;
 
 use crate::hostile::{cmq, signed};
 
@@ -26,7 +26,10 @@ const LOOKS_MAX: u64 = 3;
 
 /// The HTTP address of the first queue node.
 fn http(cluster: &LocalCluster) -> String {
-    cluster.file()["queue"][0]["http"].as_str().expect("the file has the address").to_owned()
+    cluster.cluster_file()["queue"][0]["http"]
+        .as_str()
+        .expect("the file has the address")
+        .to_owned()
 }
 
 fn up(node: u32, is_up: bool) -> String {
@@ -77,7 +80,7 @@ async fn a_node_that_dies_is_seen_and_seen_again_when_it_is_back() {
     page.until(&verdict("healthy"), DEADLINE);
     page.until("document.querySelectorAll('.picture .arc.leads').length >= 3", DEADLINE);
     page.value(LOOKS_ARE_COUNTED);
-    cluster.must(&["dev", "kill", "3"]);
+    cluster.run_ok(&["dev", "kill", "3"]);
     page.value("window.looks = 0; delete window.seenBy");
     let seen = page.until(&up(3, false), DEADLINE);
     page.until("window.seenBy !== undefined", DEADLINE);
@@ -88,7 +91,7 @@ async fn a_node_that_dies_is_seen_and_seen_again_when_it_is_back() {
         "['degraded', 'unavailable'].includes(document.getElementById('verdict').dataset.verdict)",
         DEADLINE,
     );
-    cluster.must(&["dev", "start", "3"]);
+    cluster.run_ok(&["dev", "start", "3"]);
     let back = page.until(&up(3, true), DEADLINE);
     page.until(&verdict("healthy"), DEADLINE);
     eprintln!(
@@ -96,10 +99,10 @@ async fn a_node_that_dies_is_seen_and_seen_again_when_it_is_back() {
         seen.as_millis(),
         back.as_millis()
     );
-    cluster.must(&["dev", "kill", "1"]);
+    cluster.run_ok(&["dev", "kill", "1"]);
     page.until(&up(1, false), DEADLINE);
     page.until(&verdict("lost"), DEADLINE);
-    cluster.must(&["dev", "start", "1"]);
+    cluster.run_ok(&["dev", "start", "1"]);
     page.until(&verdict("healthy"), DEADLINE);
     page.until("document.getElementById('lost').hidden", DEADLINE);
 }
@@ -270,17 +273,17 @@ async fn a_foreign_page_gets_nothing_and_does_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_asked_with_the_key_pair_that_was_shown_and_acts_bear_its_name() {
-    let node = LoneNode::with_local_key(&[]).ready();
+    let node = SingleNode::with_local_key(&[]).wait_until_ready();
     let made =
         cmq(&node.http, signed(&node.http, "Action=CreateQueue&queueName=q").as_bytes()).await;
     assert!(made.contains("\"code\":0"), "{made}");
-    let stranger = node.page("/console/api/cluster").expect("it answers");
+    let stranger = node.http_get("/console/api/cluster").expect("it answers");
     assert!(stranger.starts_with("HTTP/1.1 401"), "{stranger}");
     let basic = base64::engine::general_purpose::STANDARD.encode("AKIDlocal:local");
     let shown = format!("authorization: Basic {basic}\r\n");
     let until = Instant::now() + DEADLINE;
     loop {
-        let look = node.page_with("/console/api/cluster", &shown).expect("it answers");
+        let look = node.http_get_with_headers("/console/api/cluster", &shown).expect("it answers");
         if look.contains("\"healthy\"") {
             break;
         }

@@ -1,30 +1,28 @@
-//! What CMQ's monitoring would name can be read from every node: what a queue and a topic hold, did, and were asked.
+//! The request and message counters of queues and topics, as in CMQ's monitoring.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{
-    Client, ClientConfig, FilterKind, NewMessage, NewPublication, QueueAttributes, Receive,
-};
+use queue_client::{Client, FilterKind, NewMessage, NewPublication, QueueAttributes, Receive};
 use queue_client::{Endpoint, Subscription, TopicAttributes};
 use tests::local::LocalCluster;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The sum over all nodes of the metric whose line begins with `name` and has `label`.
+/// The sum over all nodes of the metric `name` with `label`.
 fn sum(cluster: &LocalCluster, name: &str, label: &str) -> u64 {
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("list of nodes");
     let addresses = nodes.iter().filter_map(|node| node["http"].as_str());
     let of_node = |address: &str| {
-        let mut stream = TcpStream::connect(address).expect("the node listens");
+        let mut stream = TcpStream::connect(address).expect("connect");
         stream
             .write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-            .expect("it takes a request");
+            .expect("write the request");
         let mut page = String::new();
-        stream.read_to_string(&mut page).expect("it answers with text");
+        stream.read_to_string(&mut page).expect("read the response");
         let lines = page
             .lines()
             .filter(|line| line.starts_with(&format!("{name}{{")) && line.contains(label));
@@ -33,34 +31,34 @@ fn sum(cluster: &LocalCluster, name: &str, label: &str) -> u64 {
     addresses.map(of_node).sum()
 }
 
-/// Asks a queue and a topic that are not there yet for everything that is counted.
-async fn ask(client: &Client, queue: &str, topic: &str) {
-    client.create_queue(queue, QueueAttributes::default()).await.expect("the queue is made");
+/// Creates a queue and a topic, and makes each kind of call that is counted.
+async fn make_counted_calls(client: &Client, queue: &str, topic: &str) {
+    client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     let message = || NewMessage { body: Bytes::from_static(b"12345"), ..NewMessage::default() };
-    client.send(queue, vec![message()]).await.expect("it is sent");
-    client.send(queue, vec![message(), message()]).await.expect("they are sent");
+    client.send(queue, vec![message()]).await.expect("send");
+    client.send(queue, vec![message(), message()]).await.expect("send");
     let one = Receive { messages_max: 1, ..Receive::default() };
-    let taken = client.receive(queue, one.clone()).await.expect("a receive is answered");
-    client.ack(queue, &[taken[0].receipt]).await.expect("it is acknowledged");
-    client.receive(queue, Receive::default()).await.expect("a receive is answered");
-    client.receive(queue, one).await.expect("a receive is answered");
-    client.receive(queue, Receive::default()).await.expect("a receive is answered");
+    let taken = client.receive(queue, one.clone()).await.expect("receive");
+    client.ack(queue, &[taken[0].receipt]).await.expect("ack");
+    client.receive(queue, Receive::default()).await.expect("receive");
+    client.receive(queue, one).await.expect("receive");
+    client.receive(queue, Receive::default()).await.expect("receive");
 
     client
         .create_topic(topic, FilterKind::Tags, TopicAttributes::default())
         .await
-        .expect("the topic is made");
-    let into = Subscription {
+        .expect("create the topic");
+    let subscription = Subscription {
         endpoint: Some(Endpoint::Queue(queue.to_owned())),
         ..Subscription::default()
     };
-    client.subscribe(topic, "s", into).await.expect("it is subscribed");
+    client.subscribe(topic, "s", subscription).await.expect("subscribe");
     let publication =
         NewPublication { body: Bytes::from_static(b"1234567"), ..NewPublication::default() };
-    client.publish(topic, vec![publication]).await.expect("it is published");
+    client.publish(topic, vec![publication]).await.expect("publish");
 }
 
-/// What [`ask`] comes to.
+/// The counters after [`make_counted_calls`].
 const COUNTS: [(&str, u64); 9] = [
     ("tercet_queue_send_requests_total", 1),
     ("tercet_queue_send_batch_requests_total", 1),
@@ -74,32 +72,31 @@ const COUNTS: [(&str, u64); 9] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_request_and_message_is_counted_under_its_name() {
+async fn requests_and_messages_are_counted() {
     let cluster = LocalCluster::start(false);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    let until = Instant::now() + DEADLINE;
+    let client = cluster.client().await;
+    let deadline = Instant::now() + TIMEOUT;
     let mut round = 1;
     let queue = loop {
-        let (queue, topic) = (format!("counted-{round}"), format!("told-{round}"));
-        ask(&client, &queue, &topic).await;
+        let (queue, topic) = (format!("counted-{round}"), format!("topic-{round}"));
+        make_counted_calls(&client, &queue, &topic).await;
         let (queue, topic) = (format!("queue=\"{queue}\""), format!("topic=\"{topic}\""));
         let label = |name: &str| if name.starts_with("tercet_topic") { &topic } else { &queue };
         let found = COUNTS.map(|(name, _)| (name, sum(&cluster, name, label(name))));
         if found == COUNTS {
             break queue;
         }
-        // A call that the client had to repeat, because a lead moved or the machine was busy, is two requests: others are asked then.
-        let is_more =
+        // A call that the client retried, after a leader change or on a busy machine, counts twice.
+        // Try again with a new queue.
+        let has_retries =
             found.iter().zip(COUNTS).all(|((_, found), (_, expected))| *found >= expected);
-        assert!(is_more && Instant::now() < until, "{found:?}");
+        assert!(has_retries && Instant::now() < deadline, "{found:?}");
         round += 1;
     };
-    // Every copy tells what the machine counts; a follower may lag.
-    let until = Instant::now() + DEADLINE;
+    // Each replica reports the state machine's counters. A follower may lag.
+    let deadline = Instant::now() + TIMEOUT;
     while sum(&cluster, "tercet_queue_sent_bytes_total", &queue) != 3 * 15 {
-        assert!(Instant::now() < until, "every copy comes to the same");
+        assert!(Instant::now() < deadline, "the replicas report different counters");
         tokio::task::yield_now().await;
     }
 }

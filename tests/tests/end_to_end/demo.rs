@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use tests::local::LocalCluster;
 
-/// Whether a web page answers.
+/// Whether `GET /` returns 200.
 fn is_up(address: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else { return false };
     let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -16,16 +16,16 @@ fn is_up(address: &str) -> bool {
 }
 
 #[test]
-fn payments_wait_in_the_queue_and_arrive_exactly_once_and_the_page_stays_up() {
-    let cluster = LocalCluster::blank();
+fn demo_credits_queued_payments_exactly_once() {
+    let cluster = LocalCluster::empty();
     let file = cluster.path().join("demo.json");
     let output =
         cluster.bench(&["demo", "--keep", "--secs", "15", "--json", &file.to_string_lossy()]);
-    let (text, notes) =
+    let (text, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "the demo succeeds: {text}{notes}");
-    let results = std::fs::read(&file).expect("the demo writes its results");
-    let results: serde_json::Value = serde_json::from_slice(&results).expect("they are JSON");
+    assert!(output.status.success(), "the demo failed: {text}{stderr}");
+    let results = std::fs::read(&file).expect("read the results");
+    let results: serde_json::Value = serde_json::from_slice(&results).expect("parse the results");
     for field in ["packets", "shares", "credits_queued", "phones_waiting", "longest_wait_ms"] {
         assert!(results[field].as_u64() > Some(0), "{field}: {results}");
     }
@@ -38,15 +38,15 @@ fn payments_wait_in_the_queue_and_arrive_exactly_once_and_the_page_stays_up() {
     assert!(results["paused_ms"].as_u64() >= Some(5000), "{results}");
 
     let page = text.lines().next().and_then(|line| line.strip_prefix("Phone's page: http://"));
-    let page = page.expect("the address of the phone's page comes first").trim_end_matches('/');
-    assert!(is_up(page), "the page stays up with --keep");
+    let page = page.expect("the first line has the page's address").trim_end_matches('/');
+    assert!(is_up(page), "the page is down despite --keep");
 }
 
 #[test]
-fn a_running_cluster_is_left_alone() {
+fn demo_refuses_to_use_a_running_cluster() {
     let cluster = LocalCluster::start(false);
     let refused = cluster.bench(&["demo"]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(3) && text.contains("already running"), "{text}");
-    cluster.heals();
+    cluster.wait_until_healthy();
 }

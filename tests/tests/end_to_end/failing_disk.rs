@@ -1,4 +1,4 @@
-//! A disk that takes no more writes ends the process at once, with exit code 70; the other nodes go on.
+//! A node that cannot write to its disk exits at once with code 70. The other nodes keep serving.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -7,59 +7,55 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes};
+use queue_client::{NewMessage, QueueAttributes};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tests::local::LocalCluster;
 
 const QUEUE: &str = "kept";
-/// Every wait ends with this at the latest.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node that the test has started itself, and ends if nobody else does.
+/// A node started by the test itself. Dropping it kills the process.
 struct Node(Child);
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already: then there is nothing to kill.
+        // Fails if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Takes a node's place: the same command, but a write that meets a file size limit fails instead of killing the process,
-/// and its log comes here, because a limit would stop that too.
-fn take_place(cluster: &LocalCluster, name: &str) -> (Node, BufReader<ChildStderr>) {
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
+/// Restarts a node with the same command line. `SIGXFSZ` is ignored, so that a write beyond the
+/// file size limit fails instead of killing the process. The log goes to a pipe, because the limit
+/// would also stop a log file.
+fn restart_with_piped_log(cluster: &LocalCluster, name: &str) -> (Node, BufReader<ChildStderr>) {
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("list of nodes");
     let node = nodes.iter().find(|node| node["node"] == name).expect("the node is in the file");
-    let words = std::fs::read(format!("/proc/{}/cmdline", node["pid"])).expect("the node runs");
-    let words = String::from_utf8(words).expect("its words are text");
-    cluster.must(&["dev", "kill", name]);
+    let args =
+        std::fs::read(format!("/proc/{}/cmdline", node["pid"])).expect("read the command line");
+    let args = String::from_utf8(args).expect("UTF-8");
+    cluster.run_ok(&["dev", "kill", name]);
     let mut command = Command::new("sh");
     command
         .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""])
-        .args(words.trim_end_matches('\0').split('\0'));
-    let mut child = command
-        .current_dir(cluster.path())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the node starts");
-    let log = child.stderr.take().expect("the pipe was asked for");
+        .args(args.trim_end_matches('\0').split('\0'));
+    let mut child =
+        command.current_dir(cluster.path()).stderr(Stdio::piped()).spawn().expect("start the node");
+    let log = child.stderr.take().expect("stderr is piped");
     (Node(child), BufReader::new(log))
 }
 
-/// Reads the log until a line says `text`. `None`: the log has ended.
+/// Reads the log up to a line that contains `text`. `None` if the log ends first.
 fn read_until(log: &mut BufReader<ChildStderr>, text: &str) -> Option<String> {
     log.lines().map_while(Result::ok).find(|line| line.contains(text))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_takes_no_more_writes_ends_with_its_own_exit_code() {
+async fn node_exits_with_code_70_when_writes_fail() {
     let cluster = LocalCluster::start(false);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("the queue is made");
+    let client = cluster.client().await;
+    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     let stop = Arc::new(AtomicBool::new(false));
     let producer = tokio::spawn({
         let stop = Arc::clone(&stop);
@@ -67,23 +63,23 @@ async fn a_node_whose_disk_takes_no_more_writes_ends_with_its_own_exit_code() {
             while !stop.load(Ordering::Relaxed) {
                 let message =
                     NewMessage { body: Bytes::from_static(b"kept"), ..NewMessage::default() };
-                client.send(QUEUE, vec![message]).await.expect("two nodes are enough");
+                client.send(QUEUE, vec![message]).await.expect("send with two nodes left");
             }
         }
     });
-    let ended = tokio::task::spawn_blocking(move || {
-        let (mut node, mut log) = take_place(&cluster, "2");
-        read_until(&mut log, "serving").expect("the node serves");
-        let pid = i32::try_from(node.0.id()).ok().and_then(Pid::from_raw).expect("a process id");
+    let result = tokio::task::spawn_blocking(move || {
+        let (mut node, mut log) = restart_with_piped_log(&cluster, "2");
+        read_until(&mut log, "serving").expect("connect");
+        let pid = i32::try_from(node.0.id()).ok().and_then(Pid::from_raw).expect("valid pid");
         let limit = Rlimit { current: Some(1), maximum: Some(1) };
-        prlimit(Some(pid), Resource::Fsize, limit).expect("a limit can be set");
-        let line =
-            read_until(&mut log, "the replica has failed").expect("the log says why the node ends");
-        (node.0.wait().expect("it has ended").code(), line, cluster)
+        prlimit(Some(pid), Resource::Fsize, limit).expect("set the file size limit");
+        let line = read_until(&mut log, "the replica has failed")
+            .expect("the log has the reason for the exit");
+        (node.0.wait().expect("wait for the node").code(), line, cluster)
     });
-    let ended = tokio::time::timeout(DEADLINE, ended).await.expect("it ends in time");
-    let (code, line, _cluster) = ended.expect("the watch over the node ends well");
+    let result = tokio::time::timeout(TIMEOUT, result).await.expect("the node exits in time");
+    let (code, line, _cluster) = result.expect("join the task");
     assert_eq!(code, Some(70), "{line}");
     stop.store(true, Ordering::Relaxed);
-    producer.await.expect("the others go on");
+    producer.await.expect("join the producer");
 }

@@ -1,7 +1,7 @@
-//! How long a client waits when a leader is killed, hangs, or hands over.
+//! How long clients wait when a leader is killed, hangs, or shuts down.
 //!
-//! The gap is the longest time between two sends that were answered, of any producer, around the fault: what a program
-//! sees that keeps sending. Bounds are generous, because the machine of a test may be busy; the numbers are printed.
+//! The gap is the longest time between two acknowledged sends of any producers around the fault.
+//! The limits are generous, because the machine may be busy. The measured gaps are printed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,112 +9,107 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes};
+use queue_client::{Client, NewMessage, QueueAttributes};
 use tests::local::LocalCluster;
 use tokio::task::JoinHandle;
 
 const PRODUCERS: usize = 4;
 const TRIALS: usize = 5;
-/// The group whose leader `tercet dev kill leader` means.
+/// The group of `tercet dev kill leader`.
 const FIRST_GROUP: u32 = 1;
-/// Every wait ends with this at the latest.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn message() -> NewMessage {
     NewMessage { body: Bytes::from_static(b"a body of some length"), ..NewMessage::default() }
 }
 
-/// Programs that keep sending, and when each send was answered.
+/// Producers that send continuously, and the time of each acknowledgement.
 struct Traffic {
-    answered: Arc<Mutex<Vec<Instant>>>,
+    ack_times: Arc<Mutex<Vec<Instant>>>,
     stop: Arc<AtomicBool>,
     producers: Vec<JoinHandle<()>>,
 }
 
 impl Traffic {
     fn start(client: &Client, queue: &str) -> Self {
-        let (answered, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+        let (ack_times, stop) =
+            (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
         let produce = |_| {
             let (client, queue) = (client.clone(), queue.to_owned());
-            let (answered, stop) = (Arc::clone(&answered), Arc::clone(&stop));
+            let (ack_times, stop) = (Arc::clone(&ack_times), Arc::clone(&stop));
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    client
-                        .send(&queue, vec![message()])
-                        .await
-                        .expect("within half a minute some leader answers");
-                    answered.lock().push(Instant::now());
+                    client.send(&queue, vec![message()]).await.expect("send");
+                    ack_times.lock().push(Instant::now());
                 }
             })
         };
         let producers = (0..PRODUCERS).map(produce).collect();
-        Self { answered, stop, producers }
+        Self { ack_times, stop, producers }
     }
 
-    /// Waits until sends were answered for a while since `since`.
-    async fn flows(&self, since: Instant) {
-        let until = Instant::now() + DEADLINE;
-        while self.answered.lock().iter().filter(|at| **at > since).count() < 100 {
-            assert!(Instant::now() < until, "the sends go on");
+    /// Waits for 100 acknowledgements after `since`.
+    async fn wait_for_progress(&self, since: Instant) {
+        let deadline = Instant::now() + TIMEOUT;
+        while self.ack_times.lock().iter().filter(|at| **at > since).count() < 100 {
+            assert!(Instant::now() < deadline, "the producers make no progress");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// The longest time without an answer since `since`.
+    /// The longest time without an acknowledgement since `since`.
     fn gap(&self, since: Instant) -> Duration {
-        let answered = self.answered.lock();
-        let after: Vec<_> = answered.iter().filter(|at| **at >= since).collect();
+        let ack_times = self.ack_times.lock();
+        let after: Vec<_> = ack_times.iter().filter(|at| **at >= since).collect();
         after.windows(2).map(|pair| pair[1].duration_since(*pair[0])).max().unwrap_or_default()
     }
 
-    async fn end(self) {
+    async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
         for producer in self.producers {
-            producer.await.expect("a producer ends well");
+            producer.await.expect("join the producer");
         }
     }
 }
 
-/// A cluster, a client, and a queue that lives in the first group.
-async fn serve() -> (LocalCluster, Client, String) {
+/// A cluster, a client, and a queue in the first group.
+async fn start_cluster() -> (LocalCluster, Client, String) {
     let cluster = LocalCluster::start(false);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
+    let client = cluster.client().await;
     for number in 0..16 {
         let queue = format!("failover-{number}");
-        client.create_queue(&queue, QueueAttributes::default()).await.expect("the queue is made");
-        let sent = client.send(&queue, vec![message()]).await.expect("a send is answered");
+        client.create_queue(&queue, QueueAttributes::default()).await.expect("create the queue");
+        let sent = client.send(&queue, vec![message()]).await.expect("send");
         if sent.durability.is_some_and(|durability| durability.group == FIRST_GROUP) {
             return (cluster, client, queue);
         }
     }
-    panic!("no queue lives in the first group");
+    panic!("no queue is in the first group");
 }
 
-/// The nodes and their processes.
+/// The names and pids of the nodes.
 fn nodes(cluster: &LocalCluster) -> Vec<(String, u64)> {
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("list of nodes");
     let read =
         |node: &serde_json::Value| Some((node["node"].as_str()?.to_owned(), node["pid"].as_u64()?));
     nodes.iter().filter_map(read).collect()
 }
 
-/// The node whose process is in one of the states (as /proc says them), or has no process.
+/// Waits for a node with no process, or with a process in one of the `/proc` states.
 fn node_in_state(cluster: &LocalCluster, states: &[char]) -> String {
-    let is_found = |pid: u64| {
+    let matches = |pid: u64| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         stat.rsplit_once(") ")
             .and_then(|(_, rest)| rest.chars().next())
             .is_none_or(|state| states.contains(&state))
     };
-    let until = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        if let Some((node, _)) = nodes(cluster).into_iter().find(|(_, pid)| is_found(*pid)) {
+        if let Some((node, _)) = nodes(cluster).into_iter().find(|(_, pid)| matches(*pid)) {
             return node;
         }
-        assert!(Instant::now() < until, "the signal has reached no node");
+        assert!(Instant::now() < deadline, "no node received the signal");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -129,64 +124,64 @@ fn median(what: &str, mut gaps: Vec<Duration>) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_is_replaced_before_a_client_notices() {
-    let (cluster, client, queue) = serve().await;
+async fn gap_is_short_when_the_leader_is_killed() {
+    let (cluster, client, queue) = start_cluster().await;
     let traffic = Traffic::start(&client, &queue);
     let mut gaps = Vec::new();
     for _ in 0..TRIALS {
-        traffic.flows(Instant::now()).await;
+        traffic.wait_for_progress(Instant::now()).await;
         let since = Instant::now();
-        cluster.must(&["dev", "kill", "leader", "--signal", "9"]);
-        traffic.flows(Instant::now()).await;
+        cluster.run_ok(&["dev", "kill", "leader", "--signal", "9"]);
+        traffic.wait_for_progress(Instant::now()).await;
         gaps.push(traffic.gap(since));
-        cluster.must(&["dev", "start", &node_in_state(&cluster, &['Z'])]);
+        cluster.run_ok(&["dev", "start", &node_in_state(&cluster, &['Z'])]);
     }
-    traffic.end().await;
+    traffic.stop().await;
     let median = median("gap after SIGKILL of the leader", gaps);
-    assert!(median < Duration::from_millis(600), "a kill shows by its closed connection");
+    assert!(median < Duration::from_millis(600), "a closed connection must start an election");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_hangs_is_replaced_within_about_a_second() {
-    let (cluster, client, queue) = serve().await;
+async fn gap_is_about_a_second_when_the_leader_hangs() {
+    let (cluster, client, queue) = start_cluster().await;
     let traffic = Traffic::start(&client, &queue);
     let mut gaps = Vec::new();
     for _ in 0..TRIALS {
-        traffic.flows(Instant::now()).await;
+        traffic.wait_for_progress(Instant::now()).await;
         let since = Instant::now();
-        cluster.must(&["dev", "kill", "leader", "--signal", "STOP"]);
+        cluster.run_ok(&["dev", "kill", "leader", "--signal", "STOP"]);
         let hanging = node_in_state(&cluster, &['T']);
-        traffic.flows(Instant::now()).await;
+        traffic.wait_for_progress(Instant::now()).await;
         gaps.push(traffic.gap(since));
-        cluster.must(&["dev", "kill", &hanging, "--signal", "CONT"]);
+        cluster.run_ok(&["dev", "kill", &hanging, "--signal", "CONT"]);
     }
-    traffic.end().await;
+    traffic.stop().await;
     let median = median("gap after SIGSTOP of the leader", gaps);
-    assert!(median < Duration::from_millis(1500), "silence alone ends a lead");
+    assert!(median < Duration::from_millis(1500), "missed heartbeats must start an election");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_stopped_hands_over_without_a_pause() {
-    let (cluster, client, queue) = serve().await;
+async fn gap_is_short_when_the_leader_shuts_down() {
+    let (cluster, client, queue) = start_cluster().await;
     let traffic = Traffic::start(&client, &queue);
     let mut gaps = Vec::new();
     for _ in 0..TRIALS {
-        traffic.flows(Instant::now()).await;
+        traffic.wait_for_progress(Instant::now()).await;
         let since = Instant::now();
-        cluster.must(&["dev", "kill", "leader", "--signal", "TERM"]);
-        let until = Instant::now() + DEADLINE;
+        cluster.run_ok(&["dev", "kill", "leader", "--signal", "TERM"]);
+        let deadline = Instant::now() + TIMEOUT;
         while nodes(&cluster)
             .iter()
             .all(|(_, pid)| std::fs::exists(format!("/proc/{pid}/exe")).unwrap_or(false))
         {
-            assert!(Instant::now() < until, "the node stops");
+            assert!(Instant::now() < deadline, "the node did not stop");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        traffic.flows(Instant::now()).await;
+        traffic.wait_for_progress(Instant::now()).await;
         gaps.push(traffic.gap(since));
-        cluster.must(&["dev", "start", &node_in_state(&cluster, &['Z'])]);
+        cluster.run_ok(&["dev", "start", &node_in_state(&cluster, &['Z'])]);
     }
-    traffic.end().await;
+    traffic.stop().await;
     let median = median("gap of a clean stop of the leader", gaps);
-    assert!(median < Duration::from_millis(500), "a lead is handed over, not waited for");
+    assert!(median < Duration::from_millis(500), "a stopping leader must transfer leadership");
 }

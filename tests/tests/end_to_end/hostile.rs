@@ -1,5 +1,5 @@
-//! Strangers and broken clients at every door: the contract's error or a closed connection, never a stuck one; the node
-//! still serves others, and its memory stays bounded.
+//! Malformed requests and misbehaving clients on each protocol. The node returns the documented
+//! error or closes the connection, keeps serving other clients, and its memory stays bounded.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,57 +11,60 @@ use bytes::Bytes;
 use hmac::Mac as _;
 use prost::Message as _;
 use proto::queue::v1::SendRequest;
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
-use tests::lone::LoneNode;
-use tests::raw::Raw;
+use queue_client::{NewMessage, QueueAttributes, Receive};
+use tests::raw_grpc::RawClient;
+use tests::single_node::SingleNode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The slowest end of a connection: its time for headers, and room for a machine under load.
-const FATE_MAX: Duration = Duration::from_secs(60);
-/// More memory than this no crowd may cost.
+/// Above the server's longest connection timeout, with a margin for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The most memory that clients may add.
 const MEMORY_MAX: u64 = 512 * 1024 * 1024;
-/// Connections of one address that a door holds, see the doors' limits.
+/// The server's limit of connections per client address and listener.
 const PER_ADDRESS: usize = 1_024;
 
-/// What becomes of a connection on which these bytes are sent and nothing more: all that came back until it was closed.
-pub(crate) async fn fate(address: &str, bytes: &[u8]) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("the node listens");
-    // The node may close it before it has read everything.
+/// Sends `bytes` on a new connection. Returns all that the node sends until it closes it.
+pub(crate) async fn send_until_closed(address: &str, bytes: &[u8]) -> String {
+    let mut stream = TcpStream::connect(address).await.expect("connect");
+    // The node may close the connection before it has read everything.
     let _ = stream.write_all(bytes).await;
-    let mut back = Vec::new();
-    let ended = timeout(FATE_MAX, stream.read_to_end(&mut back)).await;
+    let mut response = Vec::new();
+    let closed = timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
     assert!(
-        ended.is_ok(),
-        "stuck after {:?}",
+        closed.is_ok(),
+        "the connection stayed open after {:?}",
         String::from_utf8_lossy(&bytes[..bytes.len().min(60)])
     );
-    String::from_utf8_lossy(&back).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-/// One answer of CMQ's API to a body, on a connection that ends with it.
+/// Posts a body to CMQ's HTTP API on a new connection and returns the response.
 pub(crate) async fn cmq(address: &str, body: &[u8]) -> String {
     let head = format!(
         "POST / HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
         body.len()
     );
-    fate(address, &[head.as_bytes(), body].concat()).await
+    send_until_closed(address, &[head.as_bytes(), body].concat()).await
 }
 
-/// A request that the local cluster's key pair has signed; its values hold nothing that is decoded differently.
+/// Signs a CMQ request with the local key pair. The values must need no percent-encoding.
 pub(crate) fn signed(host: &str, pairs: &str) -> String {
     static NONCE: AtomicU64 = AtomicU64::new(1);
     let nonce = NONCE.fetch_add(1, Ordering::Relaxed);
-    let now =
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later").as_secs();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .expect("clock after 1970")
+        .as_secs();
     let pairs = format!(
         "{pairs}&SecretId=AKIDlocal&SignatureMethod=HmacSHA256&Timestamp={now}&Nonce={nonce}"
     );
     let mut sorted: Vec<&str> = pairs.split('&').collect();
     sorted.sort_by_key(|pair| pair.split('=').next());
-    let mac = hmac::Hmac::<sha2::Sha256>::new_from_slice(b"local").expect("a key of any length");
+    let mac =
+        hmac::Hmac::<sha2::Sha256>::new_from_slice(b"local").expect("HMAC accepts any key length");
     let mac = mac.chain_update(format!("POST{host}/?{}", sorted.join("&")));
     let signature = base64::engine::general_purpose::STANDARD.encode(mac.finalize().into_bytes());
     format!(
@@ -70,121 +73,117 @@ pub(crate) fn signed(host: &str, pairs: &str) -> String {
     )
 }
 
-/// The node serves on every door, and holds no more memory than it may.
-async fn serves(node: &LoneNode, before: u64) {
-    let client = Client::connect(ClientConfig::new([&node.grpc])).await.expect("the node serves");
-    // An earlier look has made it.
+/// Checks that the node serves gRPC and HTTP, and that its memory is within the limit.
+async fn assert_serving(node: &SingleNode, before: u64) {
+    let client = node.client().await;
+    // The queue exists after the first check.
     let _ = client.create_queue("fine", QueueAttributes::default()).await;
     let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
-    client.send("fine", vec![message]).await.expect("it is sent");
-    let taken = client.receive("fine", Receive::default()).await.expect("it is received");
-    client.ack("fine", &[taken[0].receipt]).await.expect("it is acknowledged");
-    let answer = cmq(&node.http, signed(&node.http, "Action=ListQueue").as_bytes()).await;
-    assert!(answer.contains("\"code\":0"), "{answer}");
-    let held = node.resident_bytes();
-    assert!(held < before + MEMORY_MAX, "the node holds {held} bytes, and held {before}");
+    client.send("fine", vec![message]).await.expect("send");
+    let taken = client.receive("fine", Receive::default()).await.expect("receive");
+    client.ack("fine", &[taken[0].receipt]).await.expect("ack");
+    let response = cmq(&node.http, signed(&node.http, "Action=ListQueue").as_bytes()).await;
+    assert!(response.contains("\"code\":0"), "{response}");
+    let resident = node.resident_bytes();
+    assert!(resident < before + MEMORY_MAX, "memory grew from {before} to {resident} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_malformed_gets_the_contracts_error_or_a_closed_connection() {
-    let node = LoneNode::keyless(&[]).ready();
+async fn malformed_requests_get_the_documented_error() {
+    let node = SingleNode::keyless(&[]).wait_until_ready();
     let before = node.resident_bytes();
-    serves(&node, before).await;
-    let good = |pairs: &str| signed(&node.http, pairs).into_bytes();
+    assert_serving(&node, before).await;
+    let valid = |pairs: &str| signed(&node.http, pairs).into_bytes();
     let many = (0..300).map(|number| format!("a{number}=1&")).collect::<String>();
     let body = "x".repeat(70_000);
-    let cut = |mut bytes: Vec<u8>| {
+    let truncated = |mut bytes: Vec<u8>| {
         bytes.truncate(bytes.len() - 3);
         bytes
     };
     let table: [(&str, Vec<u8>, &str); 14] = [
-        ("nothing", Vec::new(), "(10280)"),
+        ("empty body", Vec::new(), "(10280)"),
         ("no pairs", b"hello".to_vec(), "(10280)"),
         ("not UTF-8", b"Action=%ff%fe".to_vec(), "(10420)"),
-        ("half a percent sign", good("Action=ListQueue&x=%"), "\"code\":"),
-        ("zero bytes", b"Action=\0\0\0".to_vec(), "(10430)"),
-        ("a name too long", format!("{}=1", "n".repeat(200)).into_bytes(), "(10420)"),
-        ("too many names", many.into_bytes(), "(10420)"),
+        ("incomplete percent escape", valid("Action=ListQueue&x=%"), "\"code\":"),
+        ("NUL bytes", b"Action=\0\0\0".to_vec(), "(10430)"),
+        ("parameter name too long", format!("{}=1", "n".repeat(200)).into_bytes(), "(10420)"),
+        ("too many parameters", many.into_bytes(), "(10420)"),
         ("too large", vec![b'x'; 4_000_000], "(10420)"),
-        ("a wrong signature", cut(good("Action=ListQueue")), "\"code\":4"),
+        ("a wrong signature", truncated(valid("Action=ListQueue")), "\"code\":4"),
         (
-            "a subscript left out",
-            good("Action=BatchSendMessage&queueName=fine&msgBody.1=a&msgBody.3=b"),
+            "gap in the subscripts",
+            valid("Action=BatchSendMessage&queueName=fine&msgBody.1=a&msgBody.3=b"),
             "(10380)",
         ),
         (
-            "a subscript of another kind",
-            good("Action=BatchSendMessage&queueName=fine&msgBody.-1=a"),
+            "negative subscript",
+            valid("Action=BatchSendMessage&queueName=fine&msgBody.-1=a"),
             "(10310)",
         ),
         (
-            "a subscript beyond all",
-            good("Action=BatchSendMessage&queueName=fine&msgBody.99999999999999999999=a"),
+            "subscript overflow",
+            valid("Action=BatchSendMessage&queueName=fine&msgBody.99999999999999999999=a"),
             "\"code\":4000",
         ),
         (
-            "a body beyond the queue's",
-            good(&format!("Action=SendMessage&queueName=fine&msgBody={body}")),
+            "body above the queue's limit",
+            valid(&format!("Action=SendMessage&queueName=fine&msgBody={body}")),
             "(10230)",
         ),
         (
-            "a number beyond all",
-            good("Action=ReceiveMessage&queueName=fine&pollingWaitSeconds=1e99"),
+            "number overflow",
+            valid("Action=ReceiveMessage&queueName=fine&pollingWaitSeconds=1e99"),
             "(10360)",
         ),
     ];
     for (what, body, expected) in table {
-        let answer = cmq(&node.http, &body).await;
+        let response = cmq(&node.http, &body).await;
         assert!(
-            answer.starts_with("HTTP/1.1 200 ") && answer.contains(expected),
-            "{what}: {answer}"
+            response.starts_with("HTTP/1.1 200 ") && response.contains(expected),
+            "{what}: {response}"
         );
     }
-    let again = good("Action=SendMessage&queueName=fine&msgBody=twice");
+    let repeated = valid("Action=SendMessage&queueName=fine&msgBody=twice");
     for _ in 0..2 {
         assert!(
-            cmq(&node.http, &again).await.contains("\"code\":0"),
-            "a small nonce names nothing: it is sent twice"
+            cmq(&node.http, &repeated).await.contains("\"code\":0"),
+            "a small nonce must not deduplicate"
         );
     }
-    raw_grpc(&node).await;
-    serves(&node, before).await;
+    send_invalid_grpc(&node).await;
+    assert_serving(&node, before).await;
 }
 
-/// Messages that no client of ours would send.
-async fn raw_grpc(node: &LoneNode) {
-    let mut raw = Raw::connect(&node.grpc, None).await;
+/// Sends invalid gRPC requests.
+async fn send_invalid_grpc(node: &SingleNode) {
+    let mut raw = RawClient::connect(&node.grpc, None).await;
     let long =
         SendRequest { queue: "q".repeat(1_000_000), ..SendRequest::default() }.encode_to_vec();
     let table = [
+        ("invalid protobuf", "/tercet.queue.v1.Queue/Send", Bytes::from_static(&[0xff; 64])),
+        ("queue name too long", "/tercet.queue.v1.Queue/Send", Bytes::from(long)),
         (
-            "no message of the contract",
-            "/tercet.queue.v1.Queue/Send",
-            Bytes::from_static(&[0xff; 64]),
-        ),
-        ("a name beyond all", "/tercet.queue.v1.Queue/Send", Bytes::from(long)),
-        (
-            "a call beyond the wire",
+            "request too large",
             "/tercet.queue.v1.Queue/Send",
             Bytes::from(vec![0; 32 * 1024 * 1024]),
         ),
-        ("no such call", "/tercet.queue.v1.Queue/Dance", Bytes::new()),
-        ("no such service", "/tercet.queue.v9.Queue/Send", Bytes::new()),
+        ("unknown method", "/tercet.queue.v1.Queue/Dance", Bytes::new()),
+        ("unknown service", "/tercet.queue.v9.Queue/Send", Bytes::new()),
     ];
     for (what, rpc, message) in table {
-        let answered = timeout(FATE_MAX, raw.call(rpc, message)).await.expect("it is answered");
-        assert!(answered.is_err(), "{what}: {answered:?}");
+        let result = timeout(TIMEOUT, raw.call(rpc, message)).await.expect("call");
+        assert!(result.is_err(), "{what}: {result:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_sends_half_a_request_or_never_reads_is_closed_in_time() {
-    let node = LoneNode::keyless(&[]).ready();
+async fn incomplete_requests_and_clients_that_never_read_time_out() {
+    let node = SingleNode::keyless(&[]).wait_until_ready();
     let before = node.resident_bytes();
     let (http, tcp, grpc) = (node.http.clone(), node.tcp.clone(), node.grpc.clone());
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     let settings = [&preface[..], &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
-    // A frame that names a length beyond all, and one that never comes whole.
+    // A frame that is never completed, and one with an excessive length.
     let login = [&[0_u8, 0][..], &70_u32.to_le_bytes(), &[8, 1]].concat();
     let huge = [&[0_u8, 0][..], &u32::MAX.to_le_bytes(), &[8, 1]].concat();
     let headers =
@@ -193,7 +192,7 @@ async fn whoever_sends_half_a_request_or_never_reads_is_closed_in_time() {
         ("http: nothing", &http, Vec::new()),
         ("http: half a line", &http, b"POST / HT".to_vec()),
         ("http: half of the headers", &http, b"POST / HTTP/1.1\r\nhost: localhost\r\n".to_vec()),
-        ("http: headers beyond all", &http, headers),
+        ("http: headers too large", &http, headers),
         (
             "http: half a body",
             &http,
@@ -208,162 +207,164 @@ async fn whoever_sends_half_a_request_or_never_reads_is_closed_in_time() {
         ("http: another protocol", &http, settings.clone()),
         ("http: noise", &http, vec![0xfe; 3_000]),
         ("tcp: nothing", &tcp, Vec::new()),
-        ("tcp: half a head", &tcp, vec![0, 0, 9]),
+        ("tcp: half a header", &tcp, vec![0, 0, 9]),
         ("tcp: half a frame", &tcp, login),
-        ("tcp: a length beyond all", &tcp, huge),
+        ("tcp: excessive length", &tcp, huge),
         ("tcp: noise", &tcp, vec![0xfe; 3_000]),
         ("tcp: another protocol", &tcp, b"GET / HTTP/1.1\r\n\r\n".to_vec()),
         ("grpc: nothing", &grpc, Vec::new()),
         ("grpc: half a preface", &grpc, preface[..9].to_vec()),
         ("grpc: a preface and no settings", &grpc, preface),
-        ("grpc: no sign of life", &grpc, settings.clone()),
+        ("grpc: pings unanswered", &grpc, settings.clone()),
         ("grpc: another protocol", &grpc, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec()),
         ("grpc: noise", &grpc, vec![0xfe; 3_000]),
         (
-            "grpc: a frame beyond all",
+            "grpc: frame too large",
             &grpc,
             [&settings[..], &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat(),
         ),
     ];
-    let mut fates = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for (_, address, bytes) in table {
         let address = address.clone();
-        fates.spawn(async move { fate(&address, &bytes).await });
+        tasks.spawn(async move { send_until_closed(&address, &bytes).await });
     }
     let address = http.clone();
-    fates.spawn(async move {
-        deaf(&address, b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await
+    tasks.spawn(async move {
+        send_without_reading(&address, b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await
     });
-    while let Some(fate) = fates.join_next().await {
-        fate.expect("it was closed in time");
+    while let Some(result) = tasks.join_next().await {
+        result.expect("the connection is closed in time");
     }
-    serves(&node, before).await;
+    assert_serving(&node, before).await;
 }
 
-/// Asks as long as the node takes questions, and reads no answer, until the node ends the connection.
-async fn deaf(address: &str, question: &[u8]) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("the node listens");
-    let questions = question.repeat(1_000);
-    let asked =
-        timeout(FATE_MAX, async { while stream.write_all(&questions).await.is_ok() {} }).await;
-    assert!(asked.is_ok(), "a client that never reads is stuck");
+/// Sends requests without reading responses until the node closes the connection.
+async fn send_without_reading(address: &str, request: &[u8]) -> String {
+    let mut stream = TcpStream::connect(address).await.expect("connect");
+    let requests = request.repeat(1_000);
+    let closed =
+        timeout(TIMEOUT, async { while stream.write_all(&requests).await.is_ok() {} }).await;
+    assert!(closed.is_ok(), "a client that never reads was not disconnected");
     String::new()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crowd_of_connections_and_a_flood_of_requests_leave_room_for_others() {
+async fn connection_and_request_floods_leave_room_for_other_clients() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    setrlimit(Resource::Nofile, all).expect("a process may use what it is granted");
-    let node = LoneNode::keyless(&[]).ready();
+    setrlimit(Resource::Nofile, all).expect("raise the limit of open files");
+    let node = SingleNode::keyless(&[]).wait_until_ready();
     let before = node.resident_bytes();
-    drop(crowd(&node.tcp, Closed::Newest).await);
-    let http = crowd(&node.http, Closed::Newest).await;
-    let grpc = crowd(&node.grpc, Closed::Oldest).await;
-    // Somebody from another address is served while the crowd stands at the doors.
-    let other = page_from("127.0.0.2", &node.http).await;
+    drop(open_connections(&node.tcp, Closed::Newest).await);
+    let http = open_connections(&node.http, Closed::Newest).await;
+    let grpc = open_connections(&node.grpc, Closed::Oldest).await;
+    // A client from another address is served while the connections stay open.
+    let other = get_readyz_from("127.0.0.2", &node.http).await;
     assert!(other.contains("ready"), "{other}");
-    let held = node.resident_bytes();
-    assert!(held < before + MEMORY_MAX, "the node holds {held} bytes, and held {before}");
+    let resident = node.resident_bytes();
+    assert!(resident < before + MEMORY_MAX, "memory grew from {before} to {resident} bytes");
     drop((http, grpc));
     let mut flood = JoinSet::new();
     for number in 0..64_u32 {
-        let (http, strange) =
+        let (http, unknown_key) =
             (node.http.clone(), format!("Action=ListQueue&SecretId=AKID{number}&Signature=x"));
         flood.spawn(async move {
             for _ in 0..50 {
-                // The crowd is still leaving: who comes too early is closed at once, and comes again.
-                let answer = loop {
-                    match cmq(&http, strange.as_bytes()).await {
+                // The node may still count the dropped connections and close this one. Retry.
+                let response = loop {
+                    match cmq(&http, unknown_key.as_bytes()).await {
                         closed if closed.is_empty() => {}
-                        answer => break answer,
+                        response => break response,
                     }
                 };
-                assert!(answer.contains("\"code\":4100"), "{answer}");
+                assert!(response.contains("\"code\":4100"), "{response}");
             }
         });
     }
-    while let Some(done) = flood.join_next().await {
-        done.expect("every request is answered");
+    while let Some(result) = flood.join_next().await {
+        result.expect("join the task");
     }
-    serves(&node, before).await;
+    assert_serving(&node, before).await;
 }
 
 /// Which connections of an address are closed when it has too many.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Closed {
     Newest,
-    /// Where no caller has authenticated on them.
+    /// Applies to connections without an authenticated call.
     Oldest,
 }
 
-/// As many connections as an address may have and more; those that are too many are closed at once.
-async fn crowd(address: &str, closed_ones: Closed) -> Vec<TcpStream> {
-    let mut crowd = Vec::new();
+/// Opens more connections than one address may have. The excess must be closed at once.
+async fn open_connections(address: &str, policy: Closed) -> Vec<TcpStream> {
+    let mut streams = Vec::new();
     for _ in 0..PER_ADDRESS + 100 {
-        crowd.push(TcpStream::connect(address).await.expect("the node listens"));
+        streams.push(TcpStream::connect(address).await.expect("connect"));
     }
-    let mut closed = 0;
-    if closed_ones == Closed::Newest {
-        crowd.reverse();
+    let mut closed_count = 0;
+    if policy == Closed::Newest {
+        streams.reverse();
     }
-    for stream in crowd.iter_mut().take(90) {
-        // A gRPC server sends its settings first. It closes silent connections after ten seconds anyway.
-        let ended = timeout(Duration::from_secs(5), stream.read_to_end(&mut Vec::new())).await;
-        closed += usize::from(ended.is_ok());
+    for stream in streams.iter_mut().take(90) {
+        // A gRPC server sends its settings first. It closes any silent connection after 10 s.
+        let closed = timeout(Duration::from_secs(5), stream.read_to_end(&mut Vec::new())).await;
+        closed_count += usize::from(closed.is_ok());
     }
-    assert_eq!(closed, 90, "those of {address} that are too many are closed at once");
-    crowd
+    assert_eq!(closed_count, 90, "{address}: excess connections must be closed at once");
+    streams
 }
 
-/// The readiness page, asked for from another address of this machine.
-async fn page_from(from: &str, address: &str) -> String {
-    let socket = TcpSocket::new_v4().expect("a socket can be made");
+/// Gets `/readyz` from another loopback address.
+async fn get_readyz_from(from: &str, address: &str) -> String {
+    let socket = TcpSocket::new_v4().expect("create a socket");
     socket
-        .bind(SocketAddr::new(from.parse().expect("an address"), 0))
-        .expect("the address is this machine's");
-    let mut stream =
-        socket.connect(address.parse().expect("an address")).await.expect("the node listens");
+        .bind(SocketAddr::new(from.parse().expect("address"), 0))
+        .expect("bind the source address");
+    let mut stream = socket.connect(address.parse().expect("address")).await.expect("connect");
     stream
         .write_all(b"GET /readyz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         .await
-        .expect("it reads");
+        .expect("write the request");
     let mut page = String::new();
-    timeout(FATE_MAX, stream.read_to_string(&mut page))
+    timeout(TIMEOUT, stream.read_to_string(&mut page))
         .await
-        .expect("it answers")
-        .expect("it is text");
+        .expect("read the response")
+        .expect("UTF-8");
     page
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_web_page_cannot_call_a_local_node_and_other_users_cannot_read_its_files() {
-    let node = LoneNode::keyless(&[]).ready();
-    let get = |host: &str, more: &str| {
-        format!("GET /readyz HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{more}\r\n")
+async fn cross_site_requests_are_refused_and_data_files_are_private() {
+    let node = SingleNode::keyless(&[]).wait_until_ready();
+    let get = |host: &str, headers: &str| {
+        format!("GET /readyz HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{headers}\r\n")
     };
     let own = node.http.as_str();
-    for (host, more, status) in [
+    for (host, headers, status) in [
         (own, "", "200"),
         (own, "sec-fetch-site: cross-site\r\n", "403"),
         ("evil.example", "", "403"),
     ] {
-        let answer = fate(own, get(host, more).as_bytes()).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host} {more}: {answer}");
+        let response = send_until_closed(own, get(host, headers).as_bytes()).await;
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{host} {headers}: {response}"
+        );
     }
-    let mut folders = vec![node.path().join("1")];
+    let mut dirs = vec![node.path().join("1")];
     let mut files = 0;
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("the folder is there").flatten() {
-            // The node may have removed it since.
-            let Ok(found) = entry.metadata() else { continue };
-            assert_eq!(found.permissions().mode() & 0o077, 0, "{}", entry.path().display());
-            if found.is_dir() {
-                folders.push(entry.path());
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).expect("list the directory").flatten() {
+            // The node may have removed the file since.
+            let Ok(metadata) = entry.metadata() else { continue };
+            assert_eq!(metadata.permissions().mode() & 0o077, 0, "{}", entry.path().display());
+            if metadata.is_dir() {
+                dirs.push(entry.path());
             }
             files += 1;
         }
     }
-    assert!(files > 0, "the node keeps its data there");
+    assert!(files > 0, "the data directory is empty");
 }

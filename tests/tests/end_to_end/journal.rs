@@ -1,4 +1,5 @@
-//! The journal of a ledger shard, published to a topic: all of it, in order, also when the shard's leader is killed.
+//! A ledger group's journal is published to a topic completely and in order, also across a leader
+//! failover.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -6,34 +7,34 @@ use std::time::{Duration, Instant};
 
 use proto::Message as _;
 use proto::ledger::v1::{JournalReply, Posting};
-use queue_client::{Client, ClientConfig, Endpoint, QueueAttributes, Receive, Subscription};
+use queue_client::{Client, Endpoint, QueueAttributes, Receive, Subscription};
 use serde_json::{Value, json};
 use tests::local::{LocalCluster, binary};
 
 const TOPIC: &str = "journal";
 const QUEUE: &str = "books";
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Subscribes to the first shard's journal once its topic is made.
+/// Subscribes to the first group's journal as soon as the app has created the topic.
 async fn subscribe(client: &Client) {
-    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("the queue is made");
+    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     let subscription = Subscription {
         endpoint: Some(Endpoint::Queue(QUEUE.to_owned())),
         filters: vec!["journal.1".to_owned()],
         ..Subscription::default()
     };
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = client.subscribe(TOPIC, QUEUE, subscription.clone()).await {
-        assert!(Instant::now() < until, "the topic is made in time: {error}");
+        assert!(Instant::now() < deadline, "the topic was not created: {error}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Accounts that each load opens and funds in the first shard.
+/// Accounts that each run of the load opens and funds in the first group.
 const ACCOUNTS: u64 = 16;
 
-/// Makes load for a moment, whoever leads. How much gets through is the bench's affair.
-fn transfer(cluster: &LocalCluster) {
+/// Runs a ledger load for a second. It may fail during a failover, so its result is ignored.
+fn run_transfers(cluster: &LocalCluster) {
     let accounts = ACCOUNTS.to_string();
     drop(cluster.bench(&[
         "ledger",
@@ -48,143 +49,126 @@ fn transfer(cluster: &LocalCluster) {
     ]));
 }
 
-fn app_pids(cluster: &LocalCluster) -> BTreeMap<String, u64> {
-    let file = cluster.file();
-    let nodes = file["app"].as_array().expect("the file lists the app nodes").clone();
-    let pid = |node: Value| Some((node["node"].as_str()?.to_owned(), node["pid"].as_u64()?));
-    nodes.into_iter().filter_map(pid).collect()
-}
-
-/// Kills the leader of the first shard and says who it was.
-fn kill_leader(cluster: &LocalCluster) -> String {
-    let nodes = app_pids(cluster);
-    cluster.must(&["dev", "kill", "ledger-leader", "--signal", "9"]);
-    let until = Instant::now() + DEADLINE;
-    loop {
-        let dead =
-            nodes.iter().find(|(_, pid)| !std::path::Path::new(&format!("/proc/{pid}")).exists());
-        if let Some((node, _)) = dead {
-            return node.clone();
-        }
-        assert!(Instant::now() < until, "the killed process ends");
-        std::thread::yield_now();
-    }
-}
-
-/// Takes what was published until the journal's last posting has come.
+/// Receives journal pages until the last posting has arrived.
 async fn drain(client: &Client) -> BTreeMap<u64, Posting> {
     let (mut postings, mut next, mut last) = (BTreeMap::<u64, Posting>::new(), 1, 1);
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let poll = Receive { messages_max: 64, wait: Duration::from_secs(3), ..Receive::default() };
-        let messages = client.receive(QUEUE, poll).await.expect("a receive is answered");
+        let options =
+            Receive { messages_max: 64, wait: Duration::from_secs(3), ..Receive::default() };
+        let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() && next > last {
             return postings;
         }
-        assert!(Instant::now() < until, "the journal ends in time");
+        assert!(Instant::now() < deadline, "the journal did not end in time");
         for message in &messages {
-            let page = JournalReply::decode(message.body.clone())
-                .expect("a message is a page of the journal");
+            let page = JournalReply::decode(message.body.clone()).expect("decode a journal page");
             last = last.max(page.last);
             for posting in page.postings {
-                assert!(posting.number <= next, "{} comes before {next}", posting.number);
+                assert!(posting.number <= next, "posting {} arrived before {next}", posting.number);
                 next = next.max(posting.number + 1);
                 let link = posting.link.clone();
-                let before = postings.insert(posting.number, posting.clone());
-                // A link is told where its page of the journal ends within the message.
-                let is_same = |before: Posting| Posting { link, ..before } == posting;
+                let previous = postings.insert(posting.number, posting.clone());
+                // Only the last posting of a page has its hash link, and pages may be cut
+                // differently.
+                let is_same = |previous: Posting| Posting { link, ..previous } == posting;
                 assert!(
-                    before.is_none_or(is_same),
-                    "a number names one posting, however often it comes"
+                    previous.is_none_or(is_same),
+                    "two different postings have the same number"
                 );
             }
         }
         let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
-        client.ack(QUEUE, &receipts).await.expect("an ack is answered");
+        client.ack(QUEUE, &receipts).await.expect("ack");
     }
 }
 
-/// What an operator sees and sets of the account that `posting` paid, from anywhere: by the address of one node of the app.
-fn by_hand(cluster: &LocalCluster, posting: &Posting) {
-    let file = cluster.file();
-    let at = file["app"][1]["grpc"].as_str().expect("an address");
-    let run = |words: &[&str]| {
+/// Runs `tercet audit` and `tercet account` through one app node, on the account that `posting`
+/// credited.
+fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
+    let file = cluster.cluster_file();
+    let address = file["app"][1]["grpc"].as_str().expect("address");
+    let run = |args: &[&str]| {
         let output = Command::new(binary("tercet"))
-            .args(words)
-            .args(["--server", at, "-o", "json"])
+            .args(args)
+            .args(["--server", address, "-o", "json"])
             .output();
-        let output = output.expect("the command runs");
-        let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
-            panic!("{words:?}: {error}: {}", String::from_utf8_lossy(&output.stderr))
+        let output = output.expect("run tercet");
+        let result: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
+            panic!("{args:?}: {error}: {}", String::from_utf8_lossy(&output.stderr))
         });
-        (output.status.code(), said)
+        (output.status.code(), result)
     };
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let account = hex(&posting.credit);
     let account = account.as_str();
     let (code, audit) = run(&["audit"]);
     assert_eq!((code, &audit["ok"]), (Some(0), &json!(true)), "{audit}");
-    let (code, shown) = run(&["account", "describe", account]);
+    let (code, described) = run(&["account", "describe", account]);
     assert_eq!(
-        (code, &shown["state"], &shown["group"]),
+        (code, &described["state"], &described["group"]),
         (Some(0), &json!("open"), &json!(1)),
-        "{shown}"
+        "{described}"
     );
-    let (_, bill) = run(&["account", "statement", account, "-n", "1", "--oldest-first"]);
-    assert_eq!(bill[0]["transfer"], hex(&posting.transfer), "{bill}");
-    for (verb, state) in [("freeze", "frozen"), ("unfreeze", "open")] {
-        let (code, set) = run(&["account", verb, account]);
+    let (_, statement) = run(&["account", "statement", account, "-n", "1", "--oldest-first"]);
+    assert_eq!(statement[0]["transfer"], hex(&posting.transfer), "{statement}");
+    for (operation, state) in [("freeze", "frozen"), ("unfreeze", "open")] {
+        let (code, updated) = run(&["account", operation, account]);
         assert_eq!(
-            (code, &set["state"], &set["ceiling_fen"]),
+            (code, &updated["state"], &updated["ceiling_fen"]),
             (Some(0), &json!(state), &json!(0)),
-            "{set}"
+            "{updated}"
         );
     }
     let (code, refused) = run(&["account", "close", account, "--yes"]);
-    assert!(code == Some(1) && refused["refused"].is_string(), "money lies in it: {refused}");
-    // Whichever node was asked by the command.
+    assert!(
+        code == Some(1) && refused["refused"].is_string(),
+        "an account with money was closed: {refused}"
+    );
+    // Any node may have served the commands and logged them.
     let nodes = file["app"]
         .as_array()
-        .expect("it has nodes")
+        .expect("list of nodes")
         .iter()
         .filter_map(|node| node["node"].as_str());
     let log = |node| {
-        std::fs::read_to_string(cluster.path().join(format!("{node}.log"))).expect("a node logs")
+        std::fs::read_to_string(cluster.path().join(format!("{node}.log"))).expect("read the log")
     };
     let log: String = nodes.map(log).collect();
-    for (verb, outcome, count) in [("RestrictAccount", "done", 2), ("CloseAccount", "refused", 1)] {
-        let act = format!("verb=\"{verb}\" on=\"{account}\" outcome=\"{outcome}\"");
-        assert_eq!(log.matches(&act).count(), count, "{act}: {log}");
+    for (operation, outcome, count) in
+        [("RestrictAccount", "done", 2), ("CloseAccount", "refused", 1)]
+    {
+        let entry = format!("verb=\"{operation}\" on=\"{account}\" outcome=\"{outcome}\"");
+        assert_eq!(log.matches(&entry).count(), count, "{entry}: {log}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_published_journal_has_no_gap_although_its_leader_is_killed() {
+async fn published_journal_has_no_gap_across_a_leader_failover() {
     let cluster = LocalCluster::start(true);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    // What was booked before anybody was subscribed comes too.
-    transfer(&cluster);
+    let client = cluster.client().await;
+    // Postings from before the subscription are published too.
+    run_transfers(&cluster);
     subscribe(&client).await;
-    transfer(&cluster);
-    let victim = kill_leader(&cluster);
-    transfer(&cluster);
-    cluster.must(&["dev", "start", &victim]);
-    transfer(&cluster);
+    run_transfers(&cluster);
+    let victim = cluster.kill_ledger_leader();
+    run_transfers(&cluster);
+    cluster.run_ok(&["dev", "start", &victim]);
+    run_transfers(&cluster);
     let postings = drain(&client).await;
     let numbers: Vec<u64> = postings.keys().copied().collect();
-    let last = u64::try_from(numbers.len()).expect("a small number");
-    assert_eq!(numbers, (1..=last).collect::<Vec<_>>(), "no gap");
-    // At least the three loads beside the kill have funded their accounts, and moved money between them.
+    let last = u64::try_from(numbers.len()).expect("fits");
+    assert_eq!(numbers, (1..=last).collect::<Vec<_>>(), "the journal has a gap");
+    // At least the three runs that did not overlap the kill have funded their accounts and made
+    // transfers.
     assert!(last > 3 * ACCOUNTS, "{last} postings");
     let links = postings.values().filter(|posting| !posting.link.is_empty()).count();
-    assert!(links > 0, "the chain of links is told");
+    assert!(links > 0, "no posting has a hash link");
     let audit = cluster.run(&["audit", "-o", "json"]);
     let text = String::from_utf8_lossy(&audit.stdout).into_owned();
     assert!(audit.status.success(), "{text}");
-    let audit: Value = serde_json::from_str(&text).expect("the audit is JSON");
+    let audit: Value = serde_json::from_str(&text).expect("parse JSON");
     assert_eq!(audit["items"].as_array().map(Vec::len), Some(12), "{audit}");
-    cluster.must(&["ledger", "suspense", "list"]);
-    by_hand(&cluster, &postings[&1]);
+    cluster.run_ok(&["ledger", "suspense", "list"]);
+    check_account_commands(&cluster, &postings[&1]);
 }

@@ -1,13 +1,13 @@
-//! What a backlog takes of a node's memory: nothing that grows with it.
+//! A node's memory does not grow with its backlog.
 //!
-//! The first fill makes the caches full; the second must find room in them. What is compared is memory of the process' own,
-//! for the pages of its program are the system's affair.
+//! The first fill warms the caches, and the second must fit into them. Only anonymous memory is
+//! compared, because the kernel decides how much of the binary is resident.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes};
+use queue_client::{Client, NewMessage, QueueAttributes};
 use tests::local::LocalCluster;
 
 const BODY_BYTES: usize = 1024;
@@ -15,37 +15,37 @@ const BATCH: usize = 128;
 const SENDERS: usize = 4;
 /// Messages of each fill.
 const FILL: usize = 60_000;
-/// Memory that another fill may take. What it brings has 60 MiB of bodies, and rows of half as much.
+/// Allowed growth during the second fill, which adds 60 MiB of bodies and 30 MiB of rows.
 const GROWTH_BYTES_MAX: u64 = 12 * 1024 * 1024;
-/// What all budgets of `replica/src/limits.rs` come to, with what the runtime and the connections take.
-const OWN_BYTES_MAX: u64 = 112 * 1024 * 1024;
-/// Pages that are not used go back to the system after a second; every wait ends with this at the latest.
-const SETTLED_AFTER: Duration = Duration::from_secs(10);
+/// The sum of the budgets in `replica/src/limits.rs`, plus the runtime and the connections.
+const ANONYMOUS_BYTES_MAX: u64 = 112 * 1024 * 1024;
+/// The allocator returns unused pages after a second.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Memory of the processes' own of the largest queue node.
-fn own_bytes(cluster: &LocalCluster) -> u64 {
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
-    let own = |node: &serde_json::Value| {
+/// The largest anonymous resident memory of any queue node.
+fn anonymous_bytes(cluster: &LocalCluster) -> u64 {
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("list of nodes");
+    let of_node = |node: &serde_json::Value| {
         let status = fs::read_to_string(format!("/proc/{}/status", node["pid"]))
-            .expect("a node's books can be read");
+            .expect("read the process status");
         let line =
-            status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux tells it");
-        let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("it is a number");
+            status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("RssAnon line");
+        let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("number");
         kib * 1024
     };
-    nodes.iter().map(own).max().expect("there are nodes")
+    nodes.iter().map(of_node).max().expect("at least one node")
 }
 
-/// The least that is seen until memory stays below `enough`, or time is up.
-async fn settled_bytes(cluster: &LocalCluster, enough: u64) -> u64 {
-    let until = Instant::now() + SETTLED_AFTER;
-    let mut least = own_bytes(cluster);
-    while least > enough && Instant::now() < until {
+/// Samples the memory until it is at most `target` or the time is up. Returns the minimum.
+async fn settled_bytes(cluster: &LocalCluster, target: u64) -> u64 {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let mut minimum = anonymous_bytes(cluster);
+    while minimum > target && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        least = least.min(own_bytes(cluster));
+        minimum = minimum.min(anonymous_bytes(cluster));
     }
-    least
+    minimum
 }
 
 async fn fill(client: &Client) {
@@ -55,31 +55,29 @@ async fn fill(client: &Client) {
             let message =
                 NewMessage { body: Bytes::from(vec![7; BODY_BYTES]), ..NewMessage::default() };
             for _ in 0..FILL / BATCH / SENDERS {
-                client.send("deep", vec![message.clone(); BATCH]).await.expect("they are sent");
+                client.send("deep", vec![message.clone(); BATCH]).await.expect("send");
             }
         })
     });
     for sender in senders.collect::<Vec<_>>() {
-        sender.await.expect("a sender ends");
+        sender.await.expect("join the producer");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_of_a_node_does_not_grow_with_its_backlog() {
+async fn memory_does_not_grow_with_the_backlog() {
     let cluster = LocalCluster::start(false);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    client.create_queue("deep", QueueAttributes::default()).await.expect("the queue is made");
+    let client = cluster.client().await;
+    client.create_queue("deep", QueueAttributes::default()).await.expect("create the queue");
     fill(&client).await;
     let before = settled_bytes(&cluster, 0).await;
     fill(&client).await;
-    let enough = OWN_BYTES_MAX.min(before + GROWTH_BYTES_MAX);
-    let after = settled_bytes(&cluster, enough).await;
+    let target = ANONYMOUS_BYTES_MAX.min(before + GROWTH_BYTES_MAX);
+    let after = settled_bytes(&cluster, target).await;
     eprintln!("{} KiB after one fill, {} KiB after another", before / 1024, after / 1024);
     assert!(
         after <= before + GROWTH_BYTES_MAX,
-        "a backlog is held in memory: {before} bytes before, {after} after"
+        "memory grew with the backlog, from {before} to {after} bytes"
     );
-    assert!(after <= OWN_BYTES_MAX, "{after} bytes are more than the budgets allow");
+    assert!(after <= ANONYMOUS_BYTES_MAX, "{after} bytes exceed the memory budgets");
 }

@@ -36,5 +36,5 @@ fn people_play_the_evening_on_their_phones() {
         "quiet console": true,
     });
     assert_eq!(seen, expected);
-    cluster.must(&["audit"]);
+    cluster.run_ok(&["audit"]);
 }

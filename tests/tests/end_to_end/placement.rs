@@ -1,5 +1,5 @@
-//! Groups that live on some of the nodes: a cluster of three grows to five while programs send, every group keeps three copies,
-//! and every door of every node serves every queue.
+//! Groups with replicas on only some of the nodes. A cluster grows from three nodes to five under
+//! load. Each group keeps three replicas, and each node serves each queue over each protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,93 +15,99 @@ use serde_json::Value;
 use tests::local::LocalCluster;
 use tonic::transport::Endpoint;
 
-use crate::hostile::{cmq, fate, signed};
-use crate::operators::{QUEUES, Traffic, drain, must};
+use crate::hostile::{cmq, send_until_closed, signed};
+use crate::operations::run_blocking;
+use crate::traffic::{QUEUES, Traffic, drain};
 
-/// Queues that only this test's own calls use: of two that are made one after the other, each stands in another group.
-const QUIET: [&str; 2] = ["quiet-0", "quiet-1"];
+/// Queues without background traffic. Queues created in succession are in different groups.
+const IDLE_QUEUES: [&str; 2] = ["quiet-0", "quiet-1"];
 
-/// A queue in two parts, each in a group of its own.
-const WIDE: &str = "wide";
+/// A queue with two partitions in different groups.
+const PARTITIONED: &str = "wide";
 
-/// The nodes that hold each queue group.
-pub(crate) fn holders(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
-    let output = cluster.run(&["cluster", "status", "-o", "json"]);
-    let status: Value = serde_json::from_slice(&output.stdout).expect("the status is JSON");
-    let groups = status["placement"].as_array().expect("it says who holds what");
+/// The voters of each queue group.
+pub(crate) fn replicas(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
+    let status = cluster.run_json(&["cluster", "status"]);
+    let groups = status["placement"].as_array().expect("placement in the status");
     let names = |group: &Value| {
-        let voters = group["voters"].as_array().expect("a list").iter();
+        let voters = group["voters"].as_array().expect("JSON array").iter();
         voters.filter_map(|node| node.as_str().map(str::to_owned)).collect()
     };
-    groups.iter().map(|group| (group["group"].as_u64().expect("a number"), names(group))).collect()
+    groups.iter().map(|group| (group["group"].as_u64().expect("number"), names(group))).collect()
 }
 
-/// The body of an answer of CMQ's API; it must be a yes.
-async fn said(http: &str, pairs: &str) -> Value {
-    let answer = cmq(http, signed(http, pairs).as_bytes()).await;
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+/// Makes a CMQ call that must succeed. Returns the response body.
+async fn cmq_ok(http: &str, pairs: &str) -> Value {
+    let response = cmq(http, signed(http, pairs).as_bytes()).await;
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let body: Value =
-        serde_json::from_str(body).unwrap_or_else(|error| panic!("{pairs}: {error}: {answer}"));
+        serde_json::from_str(body).unwrap_or_else(|error| panic!("{pairs}: {error}: {response}"));
     assert_eq!(body["code"], 0, "{http}: {pairs}: {body}");
     body
 }
 
-/// Every verb that reads goes its own way where the group is not held: through one node alone, CMQ's API and gRPC both.
-async fn serves(grpc: &str, http: &str) {
-    let client = Client::connect(ClientConfig::new([grpc])).await.expect("the node serves");
-    for queue in QUIET {
-        let found = said(http, &format!("Action=GetQueueAttributes&queueName={queue}")).await;
-        assert_eq!(found["queueName"], queue);
-        said(http, &format!("Action=SetQueueAttributes&queueName={queue}&pollingWaitSeconds=1"))
+/// Uses the queues through one node, over CMQ and gRPC. The node forwards the calls for groups that
+/// it does not host.
+async fn check_node(grpc: &str, http: &str) {
+    let client = Client::connect(ClientConfig::new([grpc])).await.expect("connect");
+    for queue in IDLE_QUEUES {
+        let result = cmq_ok(http, &format!("Action=GetQueueAttributes&queueName={queue}")).await;
+        assert_eq!(result["queueName"], queue);
+        cmq_ok(http, &format!("Action=SetQueueAttributes&queueName={queue}&pollingWaitSeconds=1"))
             .await;
-        said(http, &format!("Action=SendMessage&queueName={queue}&msgBody=hello")).await;
+        cmq_ok(http, &format!("Action=SendMessage&queueName={queue}&msgBody=hello")).await;
         let taken =
-            said(http, &format!("Action=ReceiveMessage&queueName={queue}&pollingWaitSeconds=3"))
+            cmq_ok(http, &format!("Action=ReceiveMessage&queueName={queue}&pollingWaitSeconds=3"))
                 .await;
         assert_eq!(taken["msgBody"], "hello", "{taken}");
-        let handle = taken["receiptHandle"].as_str().expect("a handle");
-        said(http, &format!("Action=DeleteMessage&queueName={queue}&receiptHandle={handle}")).await;
+        let handle = taken["receiptHandle"].as_str().expect("receipt handle");
+        cmq_ok(http, &format!("Action=DeleteMessage&queueName={queue}&receiptHandle={handle}"))
+            .await;
 
         let message = NewMessage { body: Bytes::from_static(b"hello"), ..NewMessage::default() };
-        client.send(queue, vec![message]).await.expect("it is sent");
-        let taken = client.receive(queue, Receive::default()).await.expect("it is received");
-        client.ack(queue, &[taken[0].receipt]).await.expect("it is acknowledged");
+        client.send(queue, vec![message]).await.expect("send");
+        let taken = client.receive(queue, Receive::default()).await.expect("receive");
+        client.ack(queue, &[taken[0].receipt]).await.expect("ack");
     }
-    let listed = said(http, "Action=ListQueue&searchWord=quiet").await;
-    assert_eq!(listed["totalCount"], QUIET.len(), "{listed}");
+    let listed = cmq_ok(http, "Action=ListQueue&searchWord=quiet").await;
+    assert_eq!(listed["totalCount"], IDLE_QUEUES.len(), "{listed}");
     assert_eq!(
-        client.list_queues("quiet", "", 10).await.expect("they are listed").queues.len(),
-        QUIET.len()
+        client.list_queues("quiet", "", 10).await.expect("list the queues").queues.len(),
+        IDLE_QUEUES.len()
     );
-    said(http, "Action=PublishMessage&topicName=news&msgBody=hello").await;
-    let taken = said(http, "Action=ReceiveMessage&queueName=quiet-1&pollingWaitSeconds=2").await;
-    let handle = taken["receiptHandle"].as_str().expect("a handle");
-    said(http, &format!("Action=DeleteMessage&queueName=quiet-1&receiptHandle={handle}")).await;
+    cmq_ok(http, "Action=PublishMessage&topicName=news&msgBody=hello").await;
+    let taken = cmq_ok(http, "Action=ReceiveMessage&queueName=quiet-1&pollingWaitSeconds=2").await;
+    let handle = taken["receiptHandle"].as_str().expect("receipt handle");
+    cmq_ok(http, &format!("Action=DeleteMessage&queueName=quiet-1&receiptHandle={handle}")).await;
 }
 
-/// A queue in parts whose groups no node need hold all of: through one node alone, for a caller who knows nothing of parts.
-async fn serves_whole(grpc: &str) {
-    let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("it is an address");
-    let mut node = QueueClient::new(endpoint.connect().await.expect("the node answers"));
-    let (queue, mut halves) = (|| WIDE.to_owned(), Vec::new());
+/// Uses the partitioned queue through one node with a plain gRPC client. The node may not host all
+/// partitions.
+async fn check_partitioned_queue(grpc: &str) {
+    let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
+    let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));
+    let (queue, mut halves) = (|| PARTITIONED.to_owned(), Vec::new());
     for half in [false, false, true, true] {
         let message =
             NewMessage { body: Bytes::from_static(b"hello"), half, ..NewMessage::default() };
         let sent = node
             .send(SendRequest { queue: queue(), messages: vec![message], ..Default::default() })
             .await;
-        let ids = sent.expect("it is sent").into_inner().ids;
+        let ids = sent.expect("send").into_inner().ids;
         halves.extend(ids.into_iter().filter(|_| half));
     }
     let confirm = ConfirmHalfRequest { request: None, queue: queue(), ids: halves, commit: true };
-    let told = node.confirm_half(confirm).await.expect("it is answered").into_inner().results;
-    assert!(told.len() == 2 && told.iter().all(|result| result.refusal == 0), "{told:?}");
-    let whole =
-        node.get_queue(GetQueueRequest { queue: queue() }).await.expect("it is there").into_inner();
+    let results = node.confirm_half(confirm).await.expect("call").into_inner().results;
+    assert!(results.len() == 2 && results.iter().all(|result| result.refusal == 0), "{results:?}");
+    let described = node
+        .get_queue(GetQueueRequest { queue: queue() })
+        .await
+        .expect("get the queue")
+        .into_inner();
     assert_eq!(
-        (whole.parts.len(), whole.counters.map(|counters| counters.visible)),
+        (described.parts.len(), described.counters.map(|counters| counters.visible)),
         (2, Some(4)),
-        "{whole:?}"
+        "{described:?}"
     );
     let mut receipts = Vec::new();
     while receipts.len() < 4 {
@@ -111,21 +117,19 @@ async fn serves_whole(grpc: &str) {
             wait_ms: Some(5_000),
             ..Default::default()
         };
-        let taken = node.receive(call).await.expect("it is answered").into_inner().messages;
-        assert!(!taken.is_empty(), "a long poll reaches every part");
+        let taken = node.receive(call).await.expect("call").into_inner().messages;
+        assert!(!taken.is_empty(), "a long poll must cover all partitions");
         receipts.extend(taken.iter().map(|message| message.receipt));
     }
-    let acked = node
-        .ack(AckRequest { queue: queue(), receipts, request: None })
-        .await
-        .expect("it is answered");
+    let acked =
+        node.ack(AckRequest { queue: queue(), receipts, request: None }).await.expect("call");
     assert!(acked.into_inner().results.iter().all(|result| result.refusal == 0));
     let call =
         ReceiveRequest { queue: queue(), messages_max: 4, wait_ms: Some(0), ..Default::default() };
     assert!(
         node.receive(call)
             .await
-            .expect("an empty queue is no failure")
+            .expect("receive from an empty queue")
             .into_inner()
             .messages
             .is_empty()
@@ -133,135 +137,137 @@ async fn serves_whole(grpc: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_nodes_hold_three_copies_of_each_group_and_each_serves_every_queue() {
+async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     let cluster = Arc::new(LocalCluster::start(false));
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    for queue in QUEUES.into_iter().chain(QUIET) {
-        client.create_queue(queue, QueueAttributes::default()).await.expect("the queue is made");
+    let client = cluster.client().await;
+    for queue in QUEUES.into_iter().chain(IDLE_QUEUES) {
+        client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     }
     let transaction = Some(TransactionPolicy { first_query_s: 60, queries_max: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
-    client.create_spread_queue(WIDE, 2, attributes).await.expect("the queue is made");
+    client.create_spread_queue(PARTITIONED, 2, attributes).await.expect("create the queue");
     let traffic = Traffic::start(&client);
-    must(&cluster, &["node", "add"]).await;
-    must(&cluster, &["node", "add"]).await;
-    let holders = holders(&cluster);
-    assert!(holders.values().all(|nodes| nodes.len() == 3), "{holders:?}");
+    run_blocking(&cluster, &["node", "add"]).await;
+    run_blocking(&cluster, &["node", "add"]).await;
+    let replicas = replicas(&cluster);
+    assert!(replicas.values().all(|nodes| nodes.len() == 3), "{replicas:?}");
     assert_eq!(
-        holders.values().flatten().collect::<BTreeSet<_>>().len(),
+        replicas.values().flatten().collect::<BTreeSet<_>>().len(),
         5,
-        "every node has its share: {holders:?}"
+        "a node has no replica: {replicas:?}"
     );
-    must(&cluster, &["cluster", "health"]).await;
+    run_blocking(&cluster, &["cluster", "health"]).await;
 
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
-    let address = |node: &Value, door: &str| node[door].as_str().expect("an address").to_owned();
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("list of nodes");
+    let address =
+        |node: &Value, protocol: &str| node[protocol].as_str().expect("address").to_owned();
     let first = address(&nodes[0], "http");
-    said(&first, "Action=CreateTopic&topicName=news").await;
+    cmq_ok(&first, "Action=CreateTopic&topicName=news").await;
     let subscribe =
         "Action=Subscribe&topicName=news&subscriptionName=all&protocol=queue&endpoint=quiet-1";
-    said(&first, &format!("{subscribe}&notifyContentFormat=SIMPLIFIED")).await;
+    cmq_ok(&first, &format!("{subscribe}&notifyContentFormat=SIMPLIFIED")).await;
     for node in nodes {
-        serves(&address(node, "grpc"), &address(node, "http")).await;
-        serves_whole(&address(node, "grpc")).await;
+        check_node(&address(node, "grpc"), &address(node, "http")).await;
+        check_partitioned_queue(&address(node, "grpc")).await;
     }
-    // Replicas that are written to are never at one index by themselves.
-    must(&cluster, &["check", "replicas"]).await;
-    let sent = traffic.end().await;
-    let found = drain(&client).await;
-    let lost: Vec<_> = sent.difference(&found).take(10).collect();
+    // Under load the replicas are at different indexes, so the check has to align them.
+    run_blocking(&cluster, &["check", "replicas"]).await;
+    let sent = traffic.stop().await;
+    let result = drain(&client).await;
+    let lost: Vec<_> = sent.difference(&result).take(10).collect();
     assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
-    must(&cluster, &["check", "replicas"]).await;
-    misses_nobody(&first).await;
+    run_blocking(&cluster, &["check", "replicas"]).await;
+    check_console(&first).await;
 
-    // Who lacks a group cannot go on alone, and is told what can be done.
-    let mut groups = holders.values();
+    // A node that lacks a group cannot be recovered alone. The error names the alternative.
+    let mut groups = replicas.values();
     let (one, other) = (groups.next().expect("a group"), groups.next().expect("another group"));
-    let node = one.difference(other).next().expect("no two groups have the same nodes");
-    cluster.must(&["dev", "kill", node]);
+    let node = one.difference(other).next().expect("the groups have different nodes");
+    cluster.run_ok(&["dev", "kill", node]);
     let refused = cluster.run(&["recover", "run", node]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && text.contains("restore a backup"), "{text}");
 }
 
-/// What a node's console answers.
-async fn look(http: &str, what: &str) -> Value {
-    let ask =
+/// Gets a resource of the console's API.
+async fn console_api(http: &str, what: &str) -> Value {
+    let request =
         format!("GET /console/api/{what} HTTP/1.1\r\nhost: {http}\r\nconnection: close\r\n\r\n");
-    let answer = fate(http, ask.as_bytes()).await;
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    serde_json::from_str(body).unwrap_or_else(|error| panic!("{what}: {error}: {answer}"))
+    let response = send_until_closed(http, request.as_bytes()).await;
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    serde_json::from_str(body).unwrap_or_else(|error| panic!("{what}: {error}: {response}"))
 }
 
-/// The console knows who is to hold each group, and compares its copies there.
-async fn misses_nobody(http: &str) {
-    let until = Instant::now() + Duration::from_secs(60);
+/// Waits until the console shows all members of each group and reports equal replicas.
+async fn check_console(http: &str) {
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let (cluster, audit) = (look(http, "cluster").await, look(http, "audit").await);
-        let groups = |seen: &Value| seen["groups"].as_array().cloned().unwrap_or_default();
-        let holders = |group: &Value| group["members"].as_array().map_or(0, Vec::len);
+        let (cluster, audit) =
+            (console_api(http, "cluster").await, console_api(http, "audit").await);
+        let groups = |view: &Value| view["groups"].as_array().cloned().unwrap_or_default();
+        let replicas = |group: &Value| group["members"].as_array().map_or(0, Vec::len);
         let is_directory = |group: &Value| group["group"] == 0;
-        let is_known = groups(&cluster)
+        let is_complete = groups(&cluster)
             .iter()
-            .all(|group| holders(group) == if is_directory(group) { 5 } else { 3 });
+            .all(|group| replicas(group) == if is_directory(group) { 5 } else { 3 });
         let is_equal = groups(&audit).iter().all(|group| group["finding"] == "agree");
-        if is_known && is_equal && groups(&audit).len() > 1 {
+        if is_complete && is_equal && groups(&audit).len() > 1 {
             return;
         }
-        assert!(Instant::now() < until, "{cluster} {audit}");
+        assert!(Instant::now() < deadline, "{cluster} {audit}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Runs on until the status shows it.
+/// Waits until `condition` holds for the placement.
 fn wait_for(
     cluster: &LocalCluster,
     what: &str,
-    is_so: impl Fn(&BTreeMap<u64, BTreeSet<String>>) -> bool,
+    condition: impl Fn(&BTreeMap<u64, BTreeSet<String>>) -> bool,
 ) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !is_so(&holders(cluster)) {
-        assert!(Instant::now() < until, "{what}: {:?}", holders(cluster));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !condition(&replicas(cluster)) {
+        assert!(Instant::now() < deadline, "timed out waiting for {what}: {:?}", replicas(cluster));
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stands_by_takes_the_place_of_one_that_is_gone_and_nobody_is_asked() {
+async fn standby_node_replaces_a_dead_node_automatically() {
     let (name, seconds) = ("TERCET_REPLACE_AFTER_S", "2");
-    let cluster = LocalCluster::blank();
-    cluster.must_with(&["dev", "up"], name, seconds);
-    cluster.must_with(&["node", "add", "--standby"], name, seconds);
-    assert!(holders(&cluster).values().all(|nodes| !nodes.contains("4")), "it stands by");
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    client.create_queue("kept", QueueAttributes::default()).await.expect("the queue is made");
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up"], &[(name, seconds)]);
+    cluster.run_ok_with_env(&["node", "add", "--standby"], &[(name, seconds)]);
+    assert!(
+        replicas(&cluster).values().all(|nodes| !nodes.contains("4")),
+        "the standby has replicas"
+    );
+    let client = cluster.client().await;
+    client.create_queue("kept", QueueAttributes::default()).await.expect("create the queue");
     let message = || vec![NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() }];
-    client.send("kept", message()).await.expect("it is sent");
+    client.send("kept", message()).await.expect("send");
 
-    cluster.must(&["dev", "kill", "3"]);
-    let full = |nodes: &BTreeSet<String>| nodes.iter().map(String::as_str).eq(["1", "2", "4"]);
-    wait_for(&cluster, "its place is taken", |holders| {
-        holders.len() == 2 && holders.values().all(full)
+    cluster.run_ok(&["dev", "kill", "3"]);
+    let is_replaced =
+        |nodes: &BTreeSet<String>| nodes.iter().map(String::as_str).eq(["1", "2", "4"]);
+    wait_for(&cluster, "the replacement", |replicas| {
+        replicas.len() == 2 && replicas.values().all(is_replaced)
     });
-    // Now another one may go, and nothing is lost.
-    cluster.must(&["node", "check-stop", "2", "--wait", "30s"]);
-    client.send("kept", message()).await.expect("it is sent");
+    // The groups have three replicas again, so another node may stop.
+    cluster.run_ok(&["node", "check-stop", "2", "--wait", "30s"]);
+    client.send("kept", message()).await.expect("send");
     assert_eq!(
         client
             .receive("kept", Receive { messages_max: 9, ..Receive::default() })
             .await
-            .expect("ok")
+            .expect("receive")
             .len(),
         2
     );
 
-    // Who comes back finds his place taken, and stands by.
-    cluster.must(&["dev", "start", "3"]);
-    cluster.heals();
-    wait_for(&cluster, "nothing moves back", |holders| holders.values().all(full));
+    // The replaced node returns as a standby.
+    cluster.run_ok(&["dev", "start", "3"]);
+    cluster.wait_until_healthy();
+    wait_for(&cluster, "an unchanged placement", |replicas| replicas.values().all(is_replaced));
 }

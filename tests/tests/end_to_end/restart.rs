@@ -1,98 +1,78 @@
-//! The whole cluster goes down and comes back; and no folder serves two processes.
+//! Restarts of single nodes and of the whole cluster, and the lock on a data directory.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
+use queue_client::{Client, NewMessage, QueueAttributes, Receive};
 use tests::local::{LocalCluster, binary};
-use tests::lone::LoneNode;
+use tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_leases_and_delays_survive_a_kill_of_every_node() {
+async fn messages_leases_and_delays_survive_killing_all_nodes() {
     let cluster = LocalCluster::start(false);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    client.create_queue("kept", QueueAttributes::default()).await.expect("the queue is made");
+    let client = cluster.client().await;
+    client.create_queue("kept", QueueAttributes::default()).await.expect("create the queue");
     let plain = |text: &'static str| NewMessage {
         body: Bytes::from_static(text.as_bytes()),
         ..NewMessage::default()
     };
     let delayed = NewMessage { delay_ms: Some(3_600_000), ..plain("later") };
-    client
-        .send("kept", vec![plain("leased"), plain("visible"), delayed])
-        .await
-        .expect("they are sent");
-    let one =
+    client.send("kept", vec![plain("leased"), plain("visible"), delayed]).await.expect("send");
+    let options =
         Receive { messages_max: 1, lease: Some(Duration::from_secs(3600)), ..Receive::default() };
-    let leased = client.receive("kept", one).await.expect("a receive is answered");
+    let leased = client.receive("kept", options).await.expect("receive");
 
     for node in ["1", "2", "3"] {
-        cluster.must(&["dev", "kill", node]);
+        cluster.run_ok(&["dev", "kill", node]);
     }
-    cluster.must(&["dev", "up"]);
+    cluster.run_ok(&["dev", "up"]);
 
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves again");
-    let counters = client
-        .get_queue("kept")
-        .await
-        .expect("the queue is there")
-        .counters
-        .expect("it has counters");
+    let client = cluster.client().await;
+    let counters =
+        client.get_queue("kept").await.expect("get the queue").counters.expect("counters");
     assert_eq!((counters.visible, counters.leased, counters.delayed), (1, 1, 1));
     let receipts: Vec<u64> = leased.iter().map(|message| message.receipt).collect();
-    let results = client.ack("kept", &receipts).await.expect("an ack is answered");
-    assert!(
-        results.iter().all(|result| result.refusal == 0),
-        "the lease is still good: {results:?}"
-    );
+    let results = client.ack("kept", &receipts).await.expect("ack");
+    assert!(results.iter().all(|result| result.refusal == 0), "the lease was lost: {results:?}");
 }
 
-/// The longest that a queue keeps a message: 15 days.
-const KEPT_S: u32 = 1_296_000;
-const DEADLINE: Duration = Duration::from_secs(60);
+/// 15 days.
+const MAX_RETENTION_S: u32 = 1_296_000;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until what is paid is kept for as long as a queue can.
-async fn keeps(client: &Client) {
-    let until = Instant::now() + DEADLINE;
+/// Waits until the queue of paid packets has the maximum retention.
+async fn wait_for_max_retention(client: &Client) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let queue = client.get_queue("packet-paid").await;
-        let kept_s = queue
+        let retention_s = queue
             .ok()
             .and_then(|queue| queue.attributes)
             .and_then(|attributes| attributes.retention_s);
-        if kept_s == Some(KEPT_S) {
+        if retention_s == Some(MAX_RETENTION_S) {
             return;
         }
-        assert!(
-            Instant::now() < until,
-            "the record of a paid packet is dropped after {kept_s:?} seconds"
-        );
+        assert!(Instant::now() < deadline, "the retention of paid packets is {retention_s:?} s");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_paid_is_kept_for_as_long_as_a_queue_can_whoever_made_the_queue() {
+async fn app_restores_the_maximum_retention_of_paid_packets_at_start() {
     let cluster = LocalCluster::start(true);
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
-    keeps(&client).await;
-    // As earlier releases made it.
+    let client = cluster.client().await;
+    wait_for_max_retention(&client).await;
     let short = QueueAttributes { retention_s: Some(345_600), ..QueueAttributes::default() };
-    client.set_queue_attributes("packet-paid", short).await.expect("it is changed");
-    cluster.must(&["dev", "kill", "a1"]);
-    cluster.must(&["dev", "start", "a1"]);
-    keeps(&client).await;
+    client.set_queue_attributes("packet-paid", short).await.expect("shorten the retention");
+    cluster.run_ok(&["dev", "kill", "a1"]);
+    cluster.run_ok(&["dev", "start", "a1"]);
+    wait_for_max_retention(&client).await;
 }
 
 #[test]
-fn a_second_process_on_a_folder_in_use_is_told_so_and_the_first_serves_on() {
-    let node = LoneNode::keyless(&[]).ready();
+fn second_process_on_a_data_directory_is_refused() {
+    let node = SingleNode::keyless(&[]).wait_until_ready();
     let mut command = Command::new(binary("queue-server"));
     command.args([
         "--node",
@@ -105,20 +85,20 @@ fn a_second_process_on_a_folder_in_use_is_told_so_and_the_first_serves_on() {
         "127.0.0.1:0",
     ]);
     command.args(["--member", "1=127.0.0.1:1", "--data"]).arg(node.path().join("1"));
-    let output = command.output().expect("the server runs");
+    let output = command.output().expect("run the server");
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("the data folder is in use by another process"), "{text}");
-    assert!(node.page("/readyz").is_some_and(|page| page.contains(" 200 ")), "{}", node.log());
+    assert!(node.http_get("/readyz").is_some_and(|page| page.contains(" 200 ")), "{}", node.log());
 }
 
 #[test]
-fn health_tells_a_dead_node_within_a_second_and_a_healed_one_after_it_came_back() {
+fn health_fails_while_a_node_is_down() {
     let cluster = LocalCluster::start(false);
-    cluster.heals();
-    cluster.must(&["dev", "kill", "2"]);
-    assert!(!cluster.run(&["cluster", "health"]).status.success(), "a dead node is not healthy");
-    assert!(!cluster.run(&["dev", "kill", "2"]).status.success(), "what is dead cannot be killed");
-    cluster.must(&["dev", "start", "2"]);
-    cluster.heals();
+    cluster.wait_until_healthy();
+    cluster.run_ok(&["dev", "kill", "2"]);
+    assert!(!cluster.run(&["cluster", "health"]).status.success(), "healthy despite a dead node");
+    assert!(!cluster.run(&["dev", "kill", "2"]).status.success(), "killed a dead node");
+    cluster.run_ok(&["dev", "start", "2"]);
+    cluster.wait_until_healthy();
 }

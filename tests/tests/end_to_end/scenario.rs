@@ -1,7 +1,7 @@
-//! `tercet-bench scenario` with few users: the payments are correct despite an overload, a fault and a
-//! popular packet, and a killed server runs again after an interruption.
+//! `tercet-bench scenario` with few users. Payments stay correct despite an overload, a fault and a
+//! popular packet, and an interrupted scenario restarts the node that it killed.
 //!
-//! How fast this machine is must not matter: whether the overload reduced the throughput is not asserted.
+//! Throughput is not asserted, because it depends on the machine.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,22 +10,22 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tests::local::{LocalCluster, binary, signal};
 
-/// The fault is injected within this time, on a busy machine too.
+/// The fault is injected within this time, even on a busy machine.
 const FAULT_MAX: Duration = Duration::from_secs(120);
 /// Exit code of an interrupted command.
 const INTERRUPTED: i32 = 3;
 
 #[test]
-fn payments_are_correct_despite_an_overload_a_paused_group_and_a_popular_packet() {
+fn payments_stay_correct_despite_overload_a_paused_group_and_a_popular_packet() {
     let cluster = LocalCluster::start(true);
-    let words = "scenario --users 150 --secs 20 --rate 100 --peak 10 --fault pause-ledger \
+    let args = "scenario --users 150 --secs 20 --rate 100 --peak 10 --fault pause-ledger \
                  --hot-requests 300 --seed 1 -o json";
-    let output = cluster.bench(&words.split_whitespace().collect::<Vec<_>>());
+    let output = cluster.bench(&args.split_whitespace().collect::<Vec<_>>());
     let text = String::from_utf8_lossy(&output.stdout);
-    let lines = text.lines().map(|line| serde_json::from_str(line).expect("each line is JSON"));
+    let lines = text.lines().map(|line| serde_json::from_str(line).expect("parse JSON"));
     let lines: Vec<Value> = lines.collect();
-    let notes = String::from_utf8_lossy(&output.stderr);
-    let Some((summary, stages)) = lines.split_last() else { panic!("no output: {notes}") };
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let Some((summary, stages)) = lines.split_last() else { panic!("no output: {stderr}") };
     assert_eq!(summary["errors"], serde_json::json!([]), "{summary}");
     assert_eq!(summary["popular_packet_errors"], serde_json::json!([]), "{summary}");
     assert_eq!(summary["fault"], "pause-ledger", "{summary}");
@@ -36,10 +36,10 @@ fn payments_are_correct_despite_an_overload_a_paused_group_and_a_popular_packet(
     assert_eq!(output.status.code(), Some(i32::from(!is_ok)), "{summary}");
 }
 
-/// Whether the process of a queue node has ended.
-fn is_one_dead(cluster: &LocalCluster) -> bool {
-    let file = cluster.file();
-    let nodes = file["queue"].as_array().expect("the file lists the queue nodes");
+/// Whether the process of any queue node has exited.
+fn has_dead_queue_node(cluster: &LocalCluster) -> bool {
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("list of nodes");
     nodes.iter().any(|node| {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", node["pid"]));
         // `pid (name) state ...`
@@ -49,20 +49,20 @@ fn is_one_dead(cluster: &LocalCluster) -> bool {
 }
 
 #[test]
-fn killed_server_runs_again_after_an_interruption() {
+fn interrupted_scenario_restarts_the_killed_node() {
     let cluster = LocalCluster::start(true);
     let mut command = Command::new(binary("tercet-bench"));
-    let words = "scenario --users 100 --secs 20 --rate 50 --peak 2 --fault kill-queue --dir";
-    command.args(words.split(' ')).arg(cluster.path());
+    let args = "scenario --users 100 --secs 20 --rate 50 --peak 2 --fault kill-queue --dir";
+    command.args(args.split(' ')).arg(cluster.path());
     let command = command.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut scenario = command.spawn().expect("the scenario starts");
+    let mut scenario = command.spawn().expect("start the scenario");
     let deadline = Instant::now() + FAULT_MAX;
-    while !is_one_dead(&cluster) {
-        assert!(Instant::now() < deadline, "a queue node is killed");
+    while !has_dead_queue_node(&cluster) {
+        assert!(Instant::now() < deadline, "no queue node was killed");
         std::thread::sleep(Duration::from_millis(10));
     }
     signal(scenario.id(), Signal::TERM);
-    let ended = scenario.wait().expect("the scenario ends");
-    assert_eq!(ended.code(), Some(INTERRUPTED), "{ended}");
-    cluster.heals();
+    let status = scenario.wait().expect("wait for the scenario");
+    assert_eq!(status.code(), Some(INTERRUPTED), "{status}");
+    cluster.wait_until_healthy();
 }

@@ -254,9 +254,9 @@ fn check_metrics(queue_nodes: &[Value], app_http: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
     let (collector, endpoint, running) = Collector::start().await;
-    let cluster = LocalCluster::blank();
-    cluster.must_with(&["dev", "up", "--app"], "TERCET_OTLP", &endpoint);
-    let file = cluster.file();
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up", "--app"], &[("TERCET_OTLP", &endpoint)]);
+    let file = cluster.cluster_file();
     let http = file["app"][0]["http"].as_str().expect("a node has an address").to_owned();
     for user in [1, 2] {
         post(
@@ -266,7 +266,7 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
             "",
         );
     }
-    cluster.must(&["degrade", "set", "credits=queued"]);
+    cluster.run_ok(&["degrade", "set", "credits=queued"]);
     // Nodes read the degradation file every second.
     let until = Instant::now() + DEADLINE;
     for order in 0x500.. {

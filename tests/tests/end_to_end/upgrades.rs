@@ -1,78 +1,54 @@
-//! Rolling upgrades: nodes are replaced one by one by a newer release while messages are sent.
+//! A rolling upgrade under load. The feature level rises with the last node, and a downgrade is
+//! then refused.
 
-use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use machine::FeatureLevel;
-use rustix::process::Signal;
-use tests::local::{LocalCluster, binary, signal};
+use tests::local::{LocalCluster, output_text};
 
-const DEADLINE: Duration = Duration::from_secs(60);
+use crate::checked_load::CheckedLoad;
 
-fn said(output: &Output) -> String {
-    format!(
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    )
-}
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The formats of all groups on all nodes, as the operators' command shows them.
-fn formats(cluster: &LocalCluster) -> Vec<u64> {
-    let status = cluster.run(&["cluster", "status", "-o", "json"]);
-    let status: serde_json::Value =
-        serde_json::from_slice(&status.stdout).expect("the status is JSON");
-    let nodes = status["nodes"].as_array().expect("it lists nodes");
+/// The feature level of each replica, from `tercet cluster status`.
+fn feature_levels(cluster: &LocalCluster) -> Vec<u64> {
+    let status = cluster.run_json(&["cluster", "status"]);
+    let nodes = status["nodes"].as_array().expect("list of nodes");
     let groups = nodes.iter().filter_map(|node| node["groups"].as_array()).flatten();
     groups.filter_map(|group| group["format"].as_u64()).collect()
 }
 
 #[test]
-fn real_nodes_are_replaced_by_a_newer_release_beside_a_load_and_none_goes_back() {
+fn rolling_upgrade_under_load_raises_the_feature_level_and_blocks_a_downgrade() {
     let cluster = LocalCluster::start(false);
-    let mut load = Command::new(binary("tercet-bench"));
-    load.args([
-        "check",
-        "messages",
-        "--secs",
-        "600",
-        "--messages",
-        "1001",
-        "--rate",
-        "2000",
-        "-o",
-        "json",
-        "--dir",
-    ]);
-    let load = load.arg(cluster.path()).stdout(Stdio::piped()).spawn().expect("the load starts");
-    let (present, next) =
+    let load = CheckedLoad::start(&cluster);
+    let (current, next) =
         (u64::from(FeatureLevel::LATEST.0), u64::from(FeatureLevel::LATEST.0) + 1);
     for node in ["1", "2", "3"] {
         assert!(
-            formats(&cluster).iter().all(|format| *format <= present),
-            "not all nodes know more"
+            feature_levels(&cluster).iter().all(|level| *level <= current),
+            "the feature level rose before all nodes were upgraded"
         );
-        cluster.must(&["dev", "kill", node]);
-        cluster.must_with(&["dev", "start", node], "TERCET_FORMAT", &next.to_string());
+        cluster.run_ok(&["dev", "kill", node]);
+        cluster.run_ok_with_env(&["dev", "start", node], &[("TERCET_FORMAT", &next.to_string())]);
     }
-    let until = Instant::now() + DEADLINE;
-    while formats(&cluster).len() < 9 || formats(&cluster).iter().any(|format| *format != next) {
-        assert!(Instant::now() < until, "the format rises: {:?}", formats(&cluster));
+    let deadline = Instant::now() + TIMEOUT;
+    while feature_levels(&cluster).len() < 9
+        || feature_levels(&cluster).iter().any(|level| *level != next)
+    {
+        assert!(
+            Instant::now() < deadline,
+            "the feature level did not rise: {:?}",
+            feature_levels(&cluster)
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
-    // The older release is refused, and says why; the newer one goes on.
-    cluster.must(&["dev", "kill", "2"]);
+    // The older release refuses to start and names the reason. The newer one starts.
+    cluster.run_ok(&["dev", "kill", "2"]);
     let refused = cluster.run(&["dev", "start", "2"]);
-    let text = said(&refused);
-    let reason = format!("format {next}, and this release knows formats up to {present}");
+    let text = output_text(&refused);
+    let reason = format!("format {next}, and this release knows formats up to {current}");
     assert!(!refused.status.success() && text.contains(&reason), "{text}");
-    cluster.must_with(&["dev", "start", "2"], "TERCET_FORMAT", &next.to_string());
-    signal(load.id(), Signal::INT);
-    let load = load.wait_with_output().expect("the load ends");
-    let account: serde_json::Value =
-        serde_json::from_slice(&load.stdout).expect("the account is JSON");
-    eprintln!("{account}");
-    assert!(load.status.success(), "{account}");
-    assert!(account["acknowledged"].as_u64().is_some_and(|count| count > 1_000), "{account}");
-    assert!(["lost", "doubled", "returned"].iter().all(|breach| account[breach] == 0), "{account}");
+    cluster.run_ok_with_env(&["dev", "start", "2"], &[("TERCET_FORMAT", &next.to_string())]);
+    load.stop_and_check();
 }

@@ -27,14 +27,14 @@ pub(crate) struct Fake {
     pub(crate) state: Arc<NodeState>,
 }
 
-/// Reasons for not answering.
-enum Silence {
+/// Why a call gets no normal reply.
+enum Fault {
     Failed(Status),
     Broken,
 }
 
 impl NodeState {
-    fn see(
+    fn new_record(
         &self,
         call: &'static str,
         request: Option<RequestId>,
@@ -51,21 +51,22 @@ impl NodeState {
     }
 
     /// Records the call and performs the scripted behaviour.
-    async fn act(&self, recorded: RecordedCall) -> Result<(), Silence> {
+    async fn run_script(&self, recorded: RecordedCall) -> Result<(), Fault> {
         let call = recorded.call;
-        let play = self.script.lock().get_mut(call).and_then(std::collections::VecDeque::pop_front);
-        if matches!(play, Some(Scripted::TakeAndHang)) {
+        let behaviour =
+            self.script.lock().get_mut(call).and_then(std::collections::VecDeque::pop_front);
+        if matches!(behaviour, Some(Scripted::TakeAndHang)) {
             self.take(&recorded.queue, recorded.request, usize::MAX);
         }
         self.recorded.send_modify(|all| all.push(recorded));
-        match play {
+        match behaviour {
             None => Ok(()),
-            Some(Scripted::Fail(status)) => Err(Silence::Failed(status)),
+            Some(Scripted::Fail(status)) => Err(Fault::Failed(status)),
             Some(Scripted::After(go)) => {
                 go.notified().await;
                 Ok(())
             }
-            Some(Scripted::Break) => Err(Silence::Broken),
+            Some(Scripted::Break) => Err(Fault::Broken),
             Some(Scripted::Hang | Scripted::TakeAndHang) => std::future::pending().await,
         }
     }
@@ -78,12 +79,12 @@ impl NodeState {
         }
         let mut messages = self.messages.lock();
         let mut taken = Vec::new();
-        let mut at = 0;
-        while at < messages.len() && taken.len() < messages_max {
-            if self.is_in(queue, &messages[at]) {
-                taken.extend(messages.remove(at));
+        let mut index = 0;
+        while index < messages.len() && taken.len() < messages_max {
+            if self.is_in(queue, &messages[index]) {
+                taken.extend(messages.remove(index));
             } else {
-                at += 1;
+                index += 1;
             }
         }
         if !taken.is_empty() {
@@ -92,13 +93,13 @@ impl NodeState {
         taken
     }
 
-    async fn receive(&self, call: ReceiveRequest) -> Result<ReceiveReply, Silence> {
+    async fn receive(&self, call: ReceiveRequest) -> Result<ReceiveReply, Fault> {
         let request = call.request.unwrap_or_default();
-        let mut recorded = self.see("Receive", call.request, vec![call.messages_max.into()]);
+        let mut recorded = self.new_record("Receive", call.request, vec![call.messages_max.into()]);
         recorded.queue.clone_from(&call.queue);
         recorded.delay_ms = call.wait_ms().into();
-        self.act(recorded).await?;
-        if self.is_slower() {
+        self.run_script(recorded).await?;
+        if self.loses_race() {
             return Ok(ReceiveReply::default());
         }
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms().into());
@@ -115,11 +116,11 @@ impl NodeState {
         }
     }
 
-    fn is_slower(&self) -> bool {
+    fn loses_race(&self) -> bool {
         let mut slow_polls = self.slow_polls.lock();
-        let is_slower = *slow_polls > 0;
+        let loses_race = *slow_polls > 0;
         *slow_polls = slow_polls.saturating_sub(1);
-        is_slower
+        loses_race
     }
 
     /// Whether the message is in this queue or partition.
@@ -139,43 +140,45 @@ impl NodeState {
         receipts.iter().map(result).collect()
     }
 
-    async fn send(&self, call: SendRequest) -> Result<SendReply, Silence> {
+    async fn send(&self, call: SendRequest) -> Result<SendReply, Fault> {
         let request = call.request.unwrap_or_default();
-        let recorded = self.see("Send", call.request, vec![call.messages.len() as u64]);
-        self.act(RecordedCall { queue: call.queue.clone(), ..recorded }).await?;
+        let recorded = self.new_record("Send", call.request, vec![call.messages.len() as u64]);
+        self.run_script(RecordedCall { queue: call.queue.clone(), ..recorded }).await?;
         if call.messages.len() > 1 && call.messages.iter().any(|message| message.body.is_empty())
             || only_empty(&call)
         {
-            return Err(Silence::Failed(outcome::refused(
+            return Err(Fault::Failed(outcome::refused(
                 Code::InvalidArgument,
                 8,
                 "a body is empty",
             )));
         }
-        let ids = (1..).map(|at| request.sequence * 1000 + at).take(call.messages.len()).collect();
+        let ids =
+            (1..).map(|index| request.sequence * 1000 + index).take(call.messages.len()).collect();
         let durability =
             Some(Durability { group: request.group, term: 1, index: request.sequence, copies: 2 });
         Ok(SendReply { ids, durability, ..SendReply::default() })
     }
 
-    async fn exchange(&self, call: Call) -> Result<Reply, Silence> {
+    async fn exchange(&self, call: Call) -> Result<Reply, Fault> {
         Ok(match call {
             Call::Send(call) => Reply::Send(self.send(call).await?),
             Call::Receive(call) => Reply::Receive(self.receive(call).await?),
             Call::Ack(call) => {
-                let recorded = self.see("Ack", call.request, call.receipts.clone());
-                self.act(RecordedCall { queue: call.queue, ..recorded }).await?;
+                let recorded = self.new_record("Ack", call.request, call.receipts.clone());
+                self.run_script(RecordedCall { queue: call.queue, ..recorded }).await?;
                 Reply::Ack(AckReply { results: self.results(&call.receipts) })
             }
             Call::Extend(call) => {
-                self.act(self.see("Extend", call.request, call.receipts.clone())).await?;
+                self.run_script(self.new_record("Extend", call.request, call.receipts.clone()))
+                    .await?;
                 Reply::Extend(ExtendReply { results: self.results(&call.receipts) })
             }
             Call::Release(call) => {
-                let mut recorded = self.see("Release", call.request, call.receipts.clone());
+                let mut recorded = self.new_record("Release", call.request, call.receipts.clone());
                 (recorded.failed, recorded.delay_ms, recorded.queue) =
                     (call.failed, call.delay_ms, call.queue);
-                self.act(recorded).await?;
+                self.run_script(recorded).await?;
                 Reply::Release(ReleaseReply { results: self.results(&call.receipts) })
             }
         })
@@ -187,26 +190,29 @@ fn only_empty(call: &SendRequest) -> bool {
 }
 
 impl Fake {
-    async fn learned_at(
+    async fn record(
         &self,
         call: &'static str,
         request: Option<RequestId>,
         number: u64,
     ) -> Result<(), Status> {
-        self.state.act(self.state.see(call, request, vec![number])).await.map_err(broken)
+        self.state
+            .run_script(self.state.new_record(call, request, vec![number]))
+            .await
+            .map_err(to_status)
     }
 }
 
 /// A separate call cannot be interrupted without its connection. For a client, a status without an
 /// outcome is equivalent.
-fn broken(silence: Silence) -> Status {
-    match silence {
-        Silence::Failed(status) => status,
-        Silence::Broken => Status::unavailable("connection reset"),
+fn to_status(fault: Fault) -> Status {
+    match fault {
+        Fault::Failed(status) => status,
+        Fault::Broken => Status::unavailable("connection reset"),
     }
 }
 
-fn no_road<T>() -> Result<Response<T>, Status> {
+fn stream_only<T>() -> Result<Response<T>, Status> {
     Err(Status::internal("the client sends this on the stream"))
 }
 
@@ -217,7 +223,7 @@ impl Parts for Fake {
         call: Request<SpreadQueueRequest>,
     ) -> Result<Response<SpreadQueueReply>, Status> {
         let parts = call.into_inner().parts;
-        self.learned_at("SpreadQueue", None, parts.into()).await?;
+        self.record("SpreadQueue", None, parts.into()).await?;
         *self.state.parts.lock() = parts;
         Ok(Response::new(SpreadQueueReply { groups: (1..=parts).collect() }))
     }
@@ -227,7 +233,7 @@ impl Parts for Fake {
         call: Request<FindReadyRequest>,
     ) -> Result<Response<FindReadyReply>, Status> {
         let call = call.into_inner();
-        self.learned_at("FindReady", None, call.first.into()).await?;
+        self.record("FindReady", None, call.first.into()).await?;
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         loop {
             let arrived = self.state.arrived.notified();
@@ -252,7 +258,7 @@ impl Queue for Fake {
         call: Request<OpenSessionRequest>,
     ) -> Result<Response<OpenSessionReply>, Status> {
         let group = call.into_inner().group;
-        self.learned_at("OpenSession", None, group.into()).await?;
+        self.record("OpenSession", None, group.into()).await?;
         let session = self
             .state
             .recorded
@@ -264,7 +270,7 @@ impl Queue for Fake {
     }
 
     async fn locate(&self, call: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
-        self.learned_at("Locate", None, 0).await?;
+        self.record("Locate", None, 0).await?;
         let group = *self.state.group.lock();
         // Partitions have no partitions.
         let parts =
@@ -276,7 +282,7 @@ impl Queue for Fake {
         &self,
         call: Request<CreateQueueRequest>,
     ) -> Result<Response<CreateQueueReply>, Status> {
-        self.learned_at("CreateQueue", call.into_inner().request, 0).await?;
+        self.record("CreateQueue", call.into_inner().request, 0).await?;
         Ok(Response::new(CreateQueueReply { queue_id: 1, group: *self.state.group.lock() }))
     }
 
@@ -284,7 +290,7 @@ impl Queue for Fake {
         &self,
         _: Request<ListQueuesRequest>,
     ) -> Result<Response<ListQueuesReply>, Status> {
-        self.learned_at("ListQueues", None, 0).await?;
+        self.record("ListQueues", None, 0).await?;
         Ok(Response::new(ListQueuesReply::default()))
     }
 
@@ -292,7 +298,7 @@ impl Queue for Fake {
         &self,
         call: Request<GetQueueRequest>,
     ) -> Result<Response<GetQueueReply>, Status> {
-        self.learned_at("GetQueue", None, 0).await?;
+        self.record("GetQueue", None, 0).await?;
         Ok(Response::new(GetQueueReply {
             queue: call.into_inner().queue,
             ..GetQueueReply::default()
@@ -304,7 +310,7 @@ impl Queue for Fake {
         call: Request<SetQueueAttributesRequest>,
     ) -> Result<Response<SetQueueAttributesReply>, Status> {
         let call = call.into_inner();
-        self.learned_at("SetQueueAttributes", call.request, 0).await?;
+        self.record("SetQueueAttributes", call.request, 0).await?;
         Ok(Response::new(SetQueueAttributesReply { attributes: call.attributes }))
     }
 
@@ -312,7 +318,7 @@ impl Queue for Fake {
         &self,
         call: Request<DeleteQueueRequest>,
     ) -> Result<Response<DeleteQueueReply>, Status> {
-        self.learned_at("DeleteQueue", call.into_inner().request, 0).await?;
+        self.record("DeleteQueue", call.into_inner().request, 0).await?;
         Ok(Response::new(DeleteQueueReply {}))
     }
 
@@ -320,39 +326,39 @@ impl Queue for Fake {
         &self,
         call: Request<PurgeQueueRequest>,
     ) -> Result<Response<PurgeQueueReply>, Status> {
-        self.learned_at("PurgeQueue", call.into_inner().request, 0).await?;
+        self.record("PurgeQueue", call.into_inner().request, 0).await?;
         Ok(Response::new(PurgeQueueReply { purged: 7 }))
     }
 
     async fn send(&self, _: Request<SendRequest>) -> Result<Response<SendReply>, Status> {
-        no_road()
+        stream_only()
     }
 
     async fn receive(
         &self,
         call: Request<ReceiveRequest>,
     ) -> Result<Response<ReceiveReply>, Status> {
-        self.state.receive(call.into_inner()).await.map(Response::new).map_err(broken)
+        self.state.receive(call.into_inner()).await.map(Response::new).map_err(to_status)
     }
 
     async fn ack(&self, _: Request<AckRequest>) -> Result<Response<AckReply>, Status> {
-        no_road()
+        stream_only()
     }
 
     async fn extend(&self, _: Request<ExtendRequest>) -> Result<Response<ExtendReply>, Status> {
-        no_road()
+        stream_only()
     }
 
     async fn release(&self, _: Request<ReleaseRequest>) -> Result<Response<ReleaseReply>, Status> {
-        no_road()
+        stream_only()
     }
 
     async fn settle(&self, _: Request<SettleRequest>) -> Result<Response<SettleReply>, Status> {
-        no_road()
+        stream_only()
     }
 
     async fn peek(&self, _: Request<PeekRequest>) -> Result<Response<PeekReply>, Status> {
-        self.learned_at("Peek", None, 0).await?;
+        self.record("Peek", None, 0).await?;
         Ok(Response::new(PeekReply::default()))
     }
 
@@ -361,7 +367,7 @@ impl Queue for Fake {
         call: Request<ConfirmHalfRequest>,
     ) -> Result<Response<ConfirmHalfReply>, Status> {
         let call = call.into_inner();
-        self.learned_at("ConfirmHalf", call.request, call.commit.into()).await?;
+        self.record("ConfirmHalf", call.request, call.commit.into()).await?;
         let done = |id| HalfResult { id, refusal: 0, text: String::new() };
         Ok(Response::new(ConfirmHalfReply { results: call.ids.into_iter().map(done).collect() }))
     }
@@ -378,7 +384,7 @@ impl Queue for Fake {
             wait_ms,
             ..ReceiveRequest::default()
         };
-        let reply = self.state.receive(receive).await.map_err(broken)?;
+        let reply = self.state.receive(receive).await.map_err(to_status)?;
         Ok(Response::new(QueryHalfReply { messages: reply.messages }))
     }
 
@@ -397,7 +403,7 @@ impl Queue for Fake {
         &self,
         calls: Request<Streaming<ExchangeRequest>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let (replies, answers) = mpsc::channel(16);
+        let (replies, receiver) = mpsc::channel(16);
         let (mut calls, state) = (calls.into_inner(), Arc::clone(&self.state));
         tokio::spawn(async move {
             while let Some(Ok(ExchangeRequest { correlation, call: Some(call), .. })) =
@@ -407,10 +413,10 @@ impl Queue for Fake {
                 tokio::spawn(async move {
                     let reply = match state.exchange(call).await {
                         Ok(reply) => Ok(reply),
-                        Err(Silence::Failed(status)) => {
+                        Err(Fault::Failed(status)) => {
                             Ok(Reply::Failure(outcome::failure_of(&status)))
                         }
-                        Err(Silence::Broken) => Err(Status::unavailable("connection reset")),
+                        Err(Fault::Broken) => Err(Status::unavailable("connection reset")),
                     };
                     let reply =
                         reply.map(|reply| ExchangeReply { correlation, outcome: Some(reply) });
@@ -419,6 +425,6 @@ impl Queue for Fake {
                 });
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }

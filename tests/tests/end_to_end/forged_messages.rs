@@ -1,4 +1,5 @@
-//! Forged messages in the app's queues: the right to send there moves no money, and holds up nobody's.
+//! Forged messages in the app's queues. The permission to send there moves no money and blocks no
+//! payment.
 
 use std::time::{Duration, Instant};
 
@@ -10,15 +11,15 @@ use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{
     BalanceRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
-use queue_client::{Client, ClientConfig, NewMessage};
+use queue_client::{Client, NewMessage};
 use tests::local::LocalCluster;
 use tonic::transport::{Channel, Endpoint};
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SENDER: u128 = 1;
 const OWNER: u128 = 2;
 const THIEF: u128 = 3;
-/// What everybody has at first, and what the packet holds.
+/// The initial balance of each user.
 const FUND_FEN: i64 = 50_000;
 const SHARE_FEN: i64 = 20_000;
 
@@ -30,31 +31,31 @@ async fn balance(phone: &mut RedPacketClient<Channel>, user: u128) -> i64 {
     phone
         .balance(BalanceRequest { user: id(user) })
         .await
-        .expect("a wallet")
+        .expect("get the balance")
         .into_inner()
         .balance_fen
 }
 
-/// Waits until a queue holds nothing: a message that nobody can use is dropped.
-async fn drained(queues: &Client, queue: &str) {
-    let until = Instant::now() + DEADLINE;
+/// Waits until the queue is empty. The app drops invalid messages.
+async fn wait_until_empty(queues: &Client, queue: &str) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let counters = queues.get_queue(queue).await.expect("the queue is there").counters;
-        let counters = counters.expect("it has counters");
+        let counters = queues.get_queue(queue).await.expect("get the queue").counters;
+        let counters = counters.expect("counters");
         if (counters.visible, counters.leased, counters.delayed) == (0, 0, 0) {
             return;
         }
-        assert!(Instant::now() < until, "forged messages stay in {queue}: {counters:?}");
+        assert!(Instant::now() < deadline, "forged messages remain in {queue}: {counters:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// What a thief can say of the packet's first share, and of its payment.
+/// Forged messages about the packet's first share and its payment, by queue.
 fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
     let share = |packet: PacketId, share: u32| {
         ShareId { packet: ledger::PacketId(packet.bits()), share }.to_bytes()
     };
-    // As messages were before: the owner's share, with the thief as payee.
+    // A complete credit of the owner's share, with the thief as payee.
     let stolen = Credit {
         packet,
         share: 1,
@@ -69,7 +70,7 @@ fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
         let packet = ledger::PacketId(packet.bits());
         LedgerRecord::PacketPaid { group: GroupId(group), packet }.to_bytes()
     };
-    // As records were before, with terms that no packet may have: the payment of a living packet went back.
+    // A payment record followed by invalid terms. It must not cause a refund of a live packet.
     let impossible = Bytes::from([paid(1, packet).as_ref(), &[0; 64]].concat());
     [
         (
@@ -100,18 +101,16 @@ fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_messages_move_no_money_and_are_dropped() {
     let cluster = LocalCluster::start(true);
-    cluster.must(&["degrade", "set", "credits=queued"]);
-    let file = cluster.file();
-    let address = format!("http://{}", file["app"][0]["grpc"].as_str().expect("an address"));
-    let channel = Endpoint::try_from(address).expect("an address").connect_lazy();
+    cluster.run_ok(&["degrade", "set", "credits=queued"]);
+    let file = cluster.cluster_file();
+    let address = format!("http://{}", file["app"][0]["grpc"].as_str().expect("address"));
+    let channel = Endpoint::try_from(address).expect("address").connect_lazy();
     let mut phone = RedPacketClient::new(channel);
-    let queues = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("the cluster serves");
+    let queues = cluster.client().await;
     for user in [SENDER, OWNER, THIEF] {
         let name = format!("user {user}");
         let request = RegisterUserRequest { user: id(user), name, fund_fen: FUND_FEN };
-        phone.register_user(request).await.expect("registered");
+        phone.register_user(request).await.expect("register");
     }
     let packet = SendPacketRequest {
         order: id(0x500),
@@ -122,31 +121,31 @@ async fn forged_messages_move_no_money_and_are_dropped() {
         shares: 1,
         ..SendPacketRequest::default()
     };
-    let packet = phone.send_packet(packet).await.expect("sent").into_inner().packet;
+    let packet = phone.send_packet(packet).await.expect("send").into_inner().packet;
     let forged = forged(PacketId::from_bytes(&packet).expect("an id"));
     let forge = async || {
         for (queue, bodies) in &forged {
             let message = |body: &Bytes| NewMessage { body: body.clone(), ..NewMessage::default() };
-            queues.send(queue, bodies.iter().map(message).collect()).await.expect("sent");
+            queues.send(queue, bodies.iter().map(message).collect()).await.expect("send");
         }
-        drained(&queues, "credits").await;
-        drained(&queues, "packet-paid").await;
+        wait_until_empty(&queues, "credits").await;
+        wait_until_empty(&queues, "packet-paid").await;
     };
 
     forge().await;
-    for (user, left) in [(SENDER, FUND_FEN - SHARE_FEN), (OWNER, FUND_FEN), (THIEF, FUND_FEN)] {
-        assert_eq!(balance(&mut phone, user).await, left, "user {user}, before the open");
+    for (user, expected) in [(SENDER, FUND_FEN - SHARE_FEN), (OWNER, FUND_FEN), (THIEF, FUND_FEN)] {
+        assert_eq!(balance(&mut phone, user).await, expected, "user {user}, before the open");
     }
     let open = OpenRequest { user: id(OWNER), packet, password: String::new() };
-    phone.open(open).await.expect("opened");
+    phone.open(open).await.expect("open the packet");
     forge().await;
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     while balance(&mut phone, OWNER).await != FUND_FEN + SHARE_FEN {
-        assert!(Instant::now() < until, "the owner is credited");
+        assert!(Instant::now() < deadline, "the owner was not credited");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    for (user, left) in [(SENDER, FUND_FEN - SHARE_FEN), (THIEF, FUND_FEN)] {
-        assert_eq!(balance(&mut phone, user).await, left, "user {user}, after the open");
+    for (user, expected) in [(SENDER, FUND_FEN - SHARE_FEN), (THIEF, FUND_FEN)] {
+        assert_eq!(balance(&mut phone, user).await, expected, "user {user}, after the open");
     }
-    tokio::task::block_in_place(|| cluster.must(&["audit"]));
+    tokio::task::block_in_place(|| cluster.run_ok(&["audit"]));
 }

@@ -1,6 +1,4 @@
-//! Any rpc by its path, with bytes for its message: what a client of our own would never send.
-//!
-//! Must never: repeat a call, or hide what came back.
+//! A gRPC client that sends arbitrary bytes to any method and never retries.
 
 use std::time::Duration;
 
@@ -13,35 +11,35 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// Calls under way end within this.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// Limit of each call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to one node.
 #[derive(Clone, Debug)]
-pub struct Raw {
+pub struct RawClient {
     grpc: Grpc<Channel>,
     authorization: Option<String>,
 }
 
-impl Raw {
-    /// A connection to the node at `address`, whose calls carry the key pair, if there is one.
+impl RawClient {
+    /// Connects to `address`. Calls carry `credentials` if given.
     pub async fn connect(address: &str, credentials: Option<&Credentials>) -> Self {
-        Self::connect_by(&Connector::default(), address, credentials).await
+        Self::connect_with(&Connector::default(), address, credentials).await
     }
 
-    /// As [`Self::connect`], over TLS where the way says so.
-    pub async fn connect_by(
-        way: &Connector,
+    /// Like [`Self::connect`], through a connector that may use TLS.
+    pub async fn connect_with(
+        connector: &Connector,
         address: &str,
         credentials: Option<&Credentials>,
     ) -> Self {
-        let endpoint =
-            Endpoint::from_shared(format!("http://{address}")).expect("it is an address");
-        let channel = way.connected(&endpoint.timeout(ANSWER_MAX)).await.expect("the node listens");
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("valid address");
+        let channel = connector.connected(&endpoint.timeout(CALL_TIMEOUT)).await.expect("connect");
         Self { grpc: Grpc::new(channel), authorization: credentials.map(Credentials::header) }
     }
 
-    /// Calls `rpc`, such as `/tercet.queue.v1.Queue/Send`, with one message. Answers: the first message that came back, if any.
+    /// Calls a method, such as `/tercet.queue.v1.Queue/Send`, with one message. Returns the first
+    /// message of the response, if any.
     pub async fn call(
         &mut self,
         rpc: &'static str,
@@ -53,29 +51,31 @@ impl Raw {
             .map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
         let mut request = Request::new(tokio_stream::once(message));
         if let Some(authorization) = &self.authorization {
-            let header = authorization.parse().expect("it is a header");
+            let header = authorization.parse().expect("valid header");
             request.metadata_mut().insert("authorization", header);
         }
-        let replies =
-            self.grpc.streaming(request, http::uri::PathAndQuery::from_static(rpc), Plain).await?;
+        let replies = self
+            .grpc
+            .streaming(request, http::uri::PathAndQuery::from_static(rpc), BytesCodec)
+            .await?;
         replies.into_inner().message().await
     }
 }
 
-/// The number of the refusal that a call ended with; 0 if it ended otherwise.
+/// The error number of a refused call, or 0 for any other outcome.
 #[must_use]
-pub fn refusal<T>(result: &Result<T, Status>) -> u16 {
+pub fn error_number<T>(result: &Result<T, Status>) -> u16 {
     match result.as_ref().map_err(outcome_of) {
         Err(Outcome::Refused { number }) => number,
         Ok(_) | Err(_) => 0,
     }
 }
 
-/// Messages as they are.
+/// Passes messages through without encoding or decoding.
 #[derive(Clone, Copy, Debug, Default)]
-struct Plain;
+struct BytesCodec;
 
-impl Codec for Plain {
+impl Codec for BytesCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -90,7 +90,7 @@ impl Codec for Plain {
     }
 }
 
-impl Encoder for Plain {
+impl Encoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -100,7 +100,7 @@ impl Encoder for Plain {
     }
 }
 
-impl Decoder for Plain {
+impl Decoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 

@@ -1,10 +1,8 @@
-"""Plays a program for gRPC without a net: play.py PROGRAM, with the contracts as JSON on the standard input.
+"""Runs a gRPC program without a network: fake_grpc.py PROGRAM < CONTRACTS_AS_JSON.
 
-Stands in for grpc and for the modules that protoc writes: a message has the fields of its contract and no others, a call takes and
-gives what its contract says, and what comes back is filled with samples.
-
-Why: grpcio is large, and what grows stale in a page is the names.
-Must never: know a name of a contract by itself.
+Replaces grpc and the modules that protoc generates, because grpcio is large and only the names in
+a document go stale. Messages accept only the fields of their contract, methods only their request
+type, and responses are filled with sample values.
 """
 
 import json
@@ -13,31 +11,31 @@ import types
 from functools import partial
 
 CONTRACTS = json.load(sys.stdin)
-SAMPLES = {"text": "127.0.0.1:1", "bytes": b"hello", "truth": True, "number": 0}
+SAMPLES = {"text": "127.0.0.1:1", "bytes": b"hello", "bool": True, "number": 0}
 
 
 def sample(kind):
-    """Something of a field's kind."""
+    """A sample value of a field type."""
     return SAMPLES[kind] if kind in SAMPLES else Message(kind)
 
 
 def fits(value, kind):
-    """Whether a value may stand in a field."""
+    """Whether a value has the field type."""
     if kind in SAMPLES:
         return type(value) is type(SAMPLES[kind])
     return isinstance(value, Message) and value._kind == kind
 
 
 class Message:
-    """A message: what was said of it, and samples of all else. Its own names begin with a line, as no field does."""
+    """A message with sample values for unset fields. Own attributes start with an underscore."""
 
-    def __init__(self, kind, **said):
+    def __init__(self, kind, **values):
         self._kind = kind
-        for name, value in said.items():
-            of, is_list = self._field(name)
-            if not all(fits(one, of) for one in (value if is_list else [value])):
-                raise TypeError(f"{kind}.{name} is {of}, and not {value!r}")
-        self.__dict__.update(said)
+        for name, value in values.items():
+            field_kind, is_list = self._field(name)
+            if not all(fits(item, field_kind) for item in (value if is_list else [value])):
+                raise TypeError(f"{kind}.{name} is {field_kind}, not {value!r}")
+        self.__dict__.update(values)
 
     def _field(self, name):
         fields = CONTRACTS["messages"][self._kind]["fields"]
@@ -46,12 +44,12 @@ class Message:
         return fields[name]
 
     def __getattr__(self, name):
-        of, is_list = self._field(name)
-        return [sample(of)] if is_list else sample(of)
+        field_kind, is_list = self._field(name)
+        return [sample(field_kind)] if is_list else sample(field_kind)
 
 
 class Stub:
-    """A service at the end of a channel, wherever that leads."""
+    """A service stub that ignores its channel."""
 
     def __init__(self, name, _channel):
         self._name = name
@@ -60,17 +58,18 @@ class Stub:
         calls = CONTRACTS["services"][self._name]["calls"]
         if call not in calls:
             raise AttributeError(f"{self._name} has no call {call}")
-        asked, told = calls[call]
+        request_kind, response_kind = calls[call]
 
-        def answer(request):
-            if not fits(request, asked):
-                raise TypeError(f"{self._name}.{call} takes {asked}, and not {request!r}")
-            return Message(told)
-        return answer
+        def respond(request):
+            if not fits(request, request_kind):
+                raise TypeError(f"{self._name}.{call} takes {request_kind}, not {request!r}")
+            return Message(response_kind)
+
+        return respond
 
 
 def module(name):
-    """A module that stands in for another, within its packages."""
+    """Registers an empty module and its parent packages."""
     if name not in sys.modules or name == "grpc":
         sys.modules[name] = types.ModuleType(name)
         package, _, last = name.rpartition(".")
@@ -80,7 +79,7 @@ def module(name):
 
 
 def main():
-    """Makes the modules, and runs the program among them."""
+    """Creates the fake modules and runs the program."""
     grpc = module("grpc")
     grpc.insecure_channel, grpc.RpcError = str, type("RpcError", (Exception,), {})
     for kind, message in CONTRACTS["messages"].items():

@@ -1,6 +1,4 @@
-//! How the tests of deployment look at files and programs.
-//!
-//! Must never: need a program that a machine for builds may lack.
+//! Helpers that run programs and parse deployment files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,58 +7,57 @@ use std::process::Command;
 use serde_json::Value;
 use tests::repository::root;
 
-/// Whether a program can be run.
-pub(crate) fn is_there(program: &str) -> bool {
-    let says = |flag: &str| {
+/// Whether a program is on the `PATH`.
+pub(crate) fn is_installed(program: &str) -> bool {
+    let succeeds = |flag: &str| {
         Command::new(program).arg(flag).output().is_ok_and(|output| output.status.success())
     };
-    says("--version") || says("-v")
+    succeeds("--version") || succeeds("-v")
 }
 
-/// Runs a program in the root of the repository; it must succeed.
-pub(crate) fn must(command: &mut Command) -> String {
+/// Runs a command in the repository's root and returns its output. Panics if it fails.
+pub(crate) fn run_ok(command: &mut Command) -> String {
     let output =
         command.current_dir(root()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let [said, why] =
+    let [stdout, stderr] =
         [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    assert!(output.status.success(), "{command:?}: {said}{why}");
-    said
+    assert!(output.status.success(), "{command:?}: {stdout}{stderr}");
+    stdout
 }
 
-/// Lets a checker of others judge, where this machine has it.
-pub(crate) fn judge(program: &str, words: &[&str]) {
-    if is_there(program) {
-        must(Command::new(program).args(words));
+/// Runs a linter if it is installed. Panics if it fails.
+pub(crate) fn lint(program: &str, args: &[&str]) {
+    if is_installed(program) {
+        run_ok(Command::new(program).args(args));
     } else {
-        eprintln!("{program} is missing, and was not asked: {}", words.join(" "));
+        eprintln!("skipped, because it is not installed: {program} {}", args.join(" "));
     }
 }
 
-/// A second member 1, which no server accepts: it ends before it listens or writes anything.
+/// A duplicate member, which makes a server exit before it listens or writes anything.
 pub(crate) const SECOND_MEMBER: [&str; 2] = ["--member", "1=second:1"];
 
-/// Checks that a server understands its command line, which has [`SECOND_MEMBER`] besides: it ends with the error for that alone.
-pub(crate) fn must_be_understood(server: &mut Command) {
-    let output = server.output().expect("the server runs");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+/// Checks that a server accepts its command line, apart from the [`SECOND_MEMBER`] in it.
+pub(crate) fn assert_accepts_flags(server: &mut Command) {
+    let output = server.output().expect("run the server");
+    let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        output.status.code() == Some(1) && said.contains("two --member flags have the same id"),
-        "{server:?}: {said}"
+        output.status.code() == Some(1) && error.contains("two --member flags have the same id"),
+        "{server:?}: {error}"
     );
 }
 
-/// The variables that a file of the kind `EnvironmentFile` sets.
+/// Parses a systemd `EnvironmentFile`.
 pub(crate) fn variables(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-    let pairs =
-        lines.map(|line| line.split_once('=').unwrap_or_else(|| panic!("{line:?} sets nothing")));
+    let pairs = lines
+        .map(|line| line.split_once('=').unwrap_or_else(|| panic!("not an assignment: {line:?}")));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// The flags of a program, from its help, with their defaults.
+/// The flags of a program and their defaults, from its `--help`.
 pub(crate) fn flags_of(binary: &Path) -> Vec<(String, Option<String>)> {
-    let output =
-        Command::new(binary).arg("--help").output().expect("the program says what it takes");
+    let output = Command::new(binary).arg("--help").output().expect("run --help");
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut flags: Vec<(String, Option<String>)> = Vec::new();
     for line in help.lines().map(str::trim) {
@@ -77,24 +74,24 @@ pub(crate) fn flags_of(binary: &Path) -> Vec<(String, Option<String>)> {
             last.1 = Some(default.to_owned());
         }
     }
-    assert!(flags.len() > 5, "{} names its flags: {help}", binary.display());
-    // The example in the program's description names flags, too; each is meant once.
+    assert!(flags.len() > 5, "too few flags in the help of {}: {help}", binary.display());
+    // The example in the description has flags too. Keep the last occurrence of each.
     let mut seen = BTreeSet::new();
     flags.reverse();
     flags.retain(|(flag, _)| seen.insert(flag.clone()));
     flags
 }
 
-/// The keys of a unit.
+/// The keys set in a systemd unit.
 pub(crate) fn systemd_keys(unit: &str) -> BTreeSet<&str> {
     let lines = unit.lines().filter(|line| !line.starts_with(['#', '[']) && !line.is_empty());
     lines
-        .map(|line| line.split_once('=').unwrap_or_else(|| panic!("{line:?} sets nothing")).0)
+        .map(|line| line.split_once('=').unwrap_or_else(|| panic!("not an assignment: {line:?}")).0)
         .collect()
 }
 
-/// A unit whose programs and files are there on any machine.
-pub(crate) fn service_of(unit: &str) -> String {
+/// The unit with programs, users and files that exist on any machine.
+pub(crate) fn portable_unit(unit: &str) -> String {
     let line = |line: &str| {
         let (key, value) = line.split_once('=').unwrap_or((line, ""));
         match key {
@@ -110,9 +107,9 @@ pub(crate) fn service_of(unit: &str) -> String {
     unit.lines().map(line).collect::<Vec<_>>().join("\n") + "\n"
 }
 
-/// The documents of a YAML file: kind and text. Refuses what YAML refuses first: tabs, and lists or keys out of step.
+/// The kind and text of each document of a YAML file. Rejects tabs and odd indentation.
 pub(crate) fn documents(text: &str) -> Vec<(String, String)> {
-    assert!(!text.contains('\t'), "YAML takes no tabs");
+    assert!(!text.contains('\t'), "YAML allows no tabs");
     let documents = text.split("\n---\n").map(|document| {
         let lines: Vec<&str> =
             document.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
@@ -124,22 +121,22 @@ pub(crate) fn documents(text: &str) -> Vec<(String, String)> {
             |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)).map(str::trim);
         assert!(
             field("apiVersion:").is_some() && lines.contains(&"metadata:"),
-            "no manifest: {document}"
+            "not a manifest: {document}"
         );
         (field("kind:").expect("a kind").to_owned(), lines.join("\n"))
     });
     documents.collect()
 }
 
-/// The documents of a YAML file as a parser reads them. `None`: this machine's Python has none.
+/// The parsed documents of a YAML file, or `None` if Python has no YAML parser here.
 pub(crate) fn parsed(path: &str) -> Option<Vec<Value>> {
-    let script = root().join("tests/deploy/documents.py");
+    let script = root().join("tests/deploy/yaml_to_json.py");
     let output = Command::new("python3").arg(script).arg(root().join(path)).output();
     let output = output.ok().filter(|output| output.status.code() != Some(3));
     let Some(output) = output else {
-        eprintln!("python3 with yaml is missing: {path} was looked at by its lines alone");
+        eprintln!("skipped parsing {path}: python3 with yaml is not installed");
         return None;
     };
     assert!(output.status.success(), "{path}: {}", String::from_utf8_lossy(&output.stderr));
-    Some(serde_json::from_slice(&output.stdout).expect("it prints JSON"))
+    Some(serde_json::from_slice(&output.stdout).expect("parse JSON"))
 }

@@ -1,5 +1,5 @@
-//! Pay: orders of merchants paid from phones over two shards, webhooks to an address that fails and recovers, refunds, and a
-//! ledger leader that is killed in the middle; every fen is where it should be.
+//! Merchant orders across two ledger groups: payments, refunds, webhooks to an endpoint that fails
+//! and recovers, and a leader failover. All balances are exact at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -28,51 +28,48 @@ use tokio::sync::Notify;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
+use crate::fixtures::id;
 use crate::topics::WebhookReceiver;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FUND_FEN: i64 = 100_000;
 const PASSWORD: &str = "135790";
-const FIRST: &str = "738205";
-/// What a phone is told of a refusal of the ledger.
-const LEDGER: u16 = 21_000;
+const OLD_PASSWORD: &str = "738205";
+/// The payment API adds this offset to the ledger's error numbers.
+const LEDGER_ERRORS: u16 = 21_000;
 
-fn id(number: u128) -> Bytes {
-    Bytes::copy_from_slice(&number.to_be_bytes())
-}
-
-/// The app, by any of its nodes.
+/// Connections to all app nodes.
 struct App {
     nodes: Vec<Channel>,
 }
 
 impl App {
-    fn of(cluster: &LocalCluster) -> Self {
-        let file = cluster.file();
-        let nodes = file["app"].as_array().expect("the file lists the app nodes");
+    fn new(cluster: &LocalCluster) -> Self {
+        let file = cluster.cluster_file();
+        let nodes = file["app"].as_array().expect("list of nodes");
         let channel = |node: &Value| {
-            let address =
-                format!("http://{}", node["grpc"].as_str().expect("a node has an address"));
+            let address = format!("http://{}", node["grpc"].as_str().expect("address"));
             Endpoint::try_from(address)
-                .expect("an address")
+                .expect("address")
                 .timeout(Duration::from_secs(10))
                 .connect_lazy()
         };
         Self { nodes: nodes.iter().map(channel).collect() }
     }
 
-    /// Asks one node after the other under the same ids until there is an answer. Errors: the refusal's number.
-    async fn ask<T, W>(&self, ask: impl Fn(Channel) -> W) -> Result<T, u16>
+    /// Retries the same request on one node after the other. Returns the reply, or the error number
+    /// of a refusal.
+    async fn call<T, W>(&self, attempt: impl Fn(Channel) -> W) -> Result<T, u16>
     where
         W: Future<Output = Result<Response<T>, Status>>,
     {
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TIMEOUT;
         for node in self.nodes.iter().cycle() {
-            match ask(node.clone()).await {
+            match attempt(node.clone()).await {
                 Ok(reply) => return Ok(reply.into_inner()),
                 Err(status) => match outcome_of(&status) {
                     Outcome::Refused { number } => return Err(number),
-                    _ => assert!(Instant::now() < until, "an answer comes in time: {status}"),
+                    _ => assert!(Instant::now() < deadline, "no result in time: {status}"),
                 },
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -82,15 +79,15 @@ impl App {
 
     async fn group_of(&self, account: u128, kind: AccountKind) -> u32 {
         let request = OpenAccountRequest { account: id(account), kind: kind.into(), currency: 0 };
-        let asked = self.ask(|node| {
+        let reply = self.call(|node| {
             let request = request.clone();
             async move { LedgerClient::new(node).open_account(request).await }
         });
-        asked.await.expect("the account is opened").group
+        reply.await.expect("open the account").group
     }
 
-    /// Accounts from `first` on, one in each of the two groups of the ledger.
-    async fn one_a_group(&self, first: u128, kind: AccountKind) -> [u128; 2] {
+    /// One account in each of the two ledger groups, with ids from `first` on.
+    async fn account_per_group(&self, first: u128, kind: AccountKind) -> [u128; 2] {
         let mut found = BTreeMap::new();
         for account in first.. {
             found.entry(self.group_of(account, kind).await).or_insert(account);
@@ -102,10 +99,10 @@ impl App {
     }
 
     async fn balance(&self, account: u128) -> i64 {
-        let asked = self.ask(|node| async move {
-            LedgerClient::new(node).get_account(request_of(account)).await
+        let reply = self.call(|node| async move {
+            LedgerClient::new(node).get_account(account_request(account)).await
         });
-        asked.await.expect("the account is shown").balance_fen
+        reply.await.expect("get the account").balance_fen
     }
 
     async fn register(&self, user: u128) {
@@ -114,11 +111,11 @@ impl App {
             name: format!("user {user}"),
             fund_fen: FUND_FEN,
         };
-        let asked = self.ask(|node| {
+        let reply = self.call(|node| {
             let request = request.clone();
             async move { RedPacketClient::new(node).register_user(request).await }
         });
-        asked.await.expect("the user is registered");
+        reply.await.expect("register");
     }
 
     async fn set_password(&self, user: u128, former: &str, password: &str) -> Result<(), u16> {
@@ -127,25 +124,25 @@ impl App {
             former: former.to_owned(),
             password: password.to_owned(),
         };
-        let asked = self.ask(|node| {
+        let reply = self.call(|node| {
             let request = request.clone();
             async move { WalletClient::new(node).set_pay_password(request).await }
         });
-        asked.await.map(drop)
+        reply.await.map(drop)
     }
 
     async fn pay(&self, user: u128, order: &Bytes, password: &str) -> Result<MoneyState, u16> {
         let request =
             PayOrderRequest { user: id(user), order: order.clone(), password: password.to_owned() };
-        let asked = self.ask(|node| {
+        let reply = self.call(|node| {
             let request = request.clone();
             async move { WalletClient::new(node).pay_order(request).await }
         });
-        asked.await.map(|reply: PayOrderReply| reply.state())
+        reply.await.map(|reply: PayOrderReply| reply.state())
     }
 }
 
-fn request_of(account: u128) -> GetAccountRequest {
+fn account_request(account: u128) -> GetAccountRequest {
     GetAccountRequest { account: id(account), stale_ms_max: 0 }
 }
 
@@ -164,17 +161,17 @@ impl<'a> Shop<'a> {
             webhook_url: webhook_url.to_owned(),
             renew_keys: false,
         };
-        let asked = app.ask(|node| {
+        let reply = app.call(|node| {
             let request = request.clone();
             async move { MerchantsClient::new(node).register_merchant(request).await }
         });
-        let reply = asked.await.expect("the merchant is registered");
+        let reply = reply.await.expect("register");
         Self { app, merchant, key: reply.key, webhook_secret: reply.webhook_secret }
     }
 
     fn with_key<T>(&self, body: T) -> Request<T> {
         let mut request = Request::new(body);
-        let bearer = format!("Bearer {}", self.key).parse().expect("a key can stand in a header");
+        let bearer = format!("Bearer {}", self.key).parse().expect("valid header");
         request.metadata_mut().insert("authorization", bearer);
         request
     }
@@ -187,11 +184,11 @@ impl<'a> Shop<'a> {
             subject: "tea".to_owned(),
             life_ms,
         };
-        let ask = |node: Channel| {
+        let attempt = |node: Channel| {
             let request = self.with_key(request.clone());
             async move { MerchantsClient::new(node).place_order(request).await }
         };
-        self.app.ask(ask).await
+        self.app.call(attempt).await
     }
 
     async fn get(&self, number: &str) -> Order {
@@ -200,11 +197,11 @@ impl<'a> Shop<'a> {
             number: number.to_owned(),
             ..GetOrderRequest::default()
         };
-        let ask = |node: Channel| {
+        let attempt = |node: Channel| {
             let request = self.with_key(request.clone());
             async move { MerchantsClient::new(node).get_order(request).await }
         };
-        self.app.ask(ask).await.expect("the order is shown")
+        self.app.call(attempt).await.expect("get the order")
     }
 
     async fn close(&self, number: &str) -> Result<Order, u16> {
@@ -213,11 +210,11 @@ impl<'a> Shop<'a> {
             number: number.to_owned(),
             ..CloseOrderRequest::default()
         };
-        let ask = |node: Channel| {
+        let attempt = |node: Channel| {
             let request = self.with_key(request.clone());
             async move { MerchantsClient::new(node).close_order(request).await }
         };
-        self.app.ask(ask).await
+        self.app.call(attempt).await
     }
 
     async fn refund(&self, number: &str, refund: &str, amount_fen: i64) -> Result<Refund, u16> {
@@ -228,14 +225,14 @@ impl<'a> Shop<'a> {
             amount_fen,
             ..RefundOrderRequest::default()
         };
-        let ask = |node: Channel| {
+        let attempt = |node: Channel| {
             let request = self.with_key(request.clone());
             async move { MerchantsClient::new(node).refund_order(request).await }
         };
-        self.app.ask(ask).await
+        self.app.call(attempt).await
     }
 
-    /// Asks for a refund until it has arrived.
+    /// Polls a refund until it has arrived.
     async fn refund_arrives(&self, number: &str, refund: &str) {
         let request = GetRefundRequest {
             merchant: id(self.merchant),
@@ -243,44 +240,48 @@ impl<'a> Shop<'a> {
             refund: refund.to_owned(),
             ..GetRefundRequest::default()
         };
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let ask = |node: Channel| {
+            let attempt = |node: Channel| {
                 let request = self.with_key(request.clone());
                 async move { MerchantsClient::new(node).get_refund(request).await }
             };
-            let shown: Refund = self.app.ask(ask).await.expect("the refund is shown");
-            if shown.state() == MoneyState::Arrived {
+            let current: Refund = self.app.call(attempt).await.expect("get the refund");
+            if current.state() == MoneyState::Arrived {
                 return;
             }
-            assert!(Instant::now() < until, "refund {refund} of {number} arrives");
+            assert!(Instant::now() < deadline, "refund {refund} of {number} did not arrive");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// The event in a webhook, if its signature is this merchant's.
+    /// The event in a webhook request, if it is signed with this merchant's secret.
     fn event(&self, post: &str) -> Option<Value> {
         let (_, body) = post.split_once("\r\n\r\n")?;
         let body: Value = serde_json::from_str(body).ok()?;
         let (id, payload) = (body["id"].as_str()?, body["payload"].as_str()?);
         let key = STANDARD.decode(self.webhook_secret.strip_prefix("whsec_")?).ok()?;
-        let mut signer = Hmac::<Sha256>::new_from_slice(&key).expect("a key of any length");
+        let mut signer = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts any key length");
         signer.update(format!("{id}.{}.{payload}", body["timestamp"]).as_bytes());
         let signature = format!("v1,{}", STANDARD.encode(signer.finalize().into_bytes()));
         (body["signature"] == signature.as_str())
-            .then(|| serde_json::from_str(payload).expect("an event is JSON"))
+            .then(|| serde_json::from_str(payload).expect("parse JSON"))
     }
 }
 
-async fn wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
-    assert_eq!(app.pay(ann, order, PASSWORD).await, Err(20_024), "there is no password yet");
+async fn check_wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
+    assert_eq!(app.pay(ann, order, PASSWORD).await, Err(20_024), "no password is set yet");
     assert_eq!(app.set_password(ann, "", "12345").await, Err(20_026));
     for user in [ann, ben] {
-        assert_eq!(app.set_password(user, "", FIRST).await, Ok(()));
+        assert_eq!(app.set_password(user, "", OLD_PASSWORD).await, Ok(()));
         assert_eq!(app.set_password(user, "111111", PASSWORD).await, Err(20_025));
-        assert_eq!(app.set_password(user, FIRST, PASSWORD).await, Ok(()));
+        assert_eq!(app.set_password(user, OLD_PASSWORD, PASSWORD).await, Ok(()));
     }
-    assert_eq!(app.pay(ann, order, FIRST).await, Err(20_025), "the former password opens nothing");
+    assert_eq!(
+        app.pay(ann, order, OLD_PASSWORD).await,
+        Err(20_025),
+        "the old password still works"
+    );
     let top_up = TopUpRequest { user: id(ann), id: id(77), amount_fen: 500 };
     let take_out = TakeOutRequest {
         user: id(ann),
@@ -289,29 +290,33 @@ async fn wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
         password: PASSWORD.to_owned(),
     };
     for _ in 0..2 {
-        let topped = app.ask(|node| {
+        let topped_up = app.call(|node| {
             let request = top_up.clone();
             async move { WalletClient::new(node).top_up(request).await }
         });
-        topped.await.expect("money comes in");
-        let taken = app.ask(|node| {
+        topped_up.await.expect("top up");
+        let withdrawn = app.call(|node| {
             let request = take_out.clone();
             async move { WalletClient::new(node).take_out(request).await }
         });
-        taken.await.expect("money goes out");
+        withdrawn.await.expect("withdraw");
     }
-    assert_eq!(app.balance(ann).await, FUND_FEN, "each happened once");
+    assert_eq!(app.balance(ann).await, FUND_FEN, "a repeated request was booked twice");
 }
 
-async fn orders(app: &App, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
+async fn check_orders(app: &App, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
     for shop in shops {
         for (number, user, other) in [("A", ann, ben), ("B", ben, ann)] {
-            let order = shop.place(number, 300, 0).await.expect("the order is placed").order;
+            let order = shop.place(number, 300, 0).await.expect("place the order").order;
             assert_eq!(
                 shop.place(number, 300, 0).await.map(|again| again.order),
                 Ok(order.clone())
             );
-            assert_eq!(shop.place(number, 301, 0).await, Err(LEDGER + 4), "the number is used");
+            assert_eq!(
+                shop.place(number, 301, 0).await,
+                Err(LEDGER_ERRORS + 4),
+                "order number reused"
+            );
             for _ in 0..2 {
                 assert_eq!(
                     app.pay(user, &order, PASSWORD).await,
@@ -319,28 +324,36 @@ async fn orders(app: &App, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
                     "{number}"
                 );
             }
-            assert_eq!(app.pay(other, &order, PASSWORD).await, Err(LEDGER + 47), "it is paid");
-            assert_eq!(shop.close(number).await, Err(LEDGER + 47));
+            assert_eq!(
+                app.pay(other, &order, PASSWORD).await,
+                Err(LEDGER_ERRORS + 47),
+                "already paid"
+            );
+            assert_eq!(shop.close(number).await, Err(LEDGER_ERRORS + 47));
             let paid = shop.get(number).await;
             assert_eq!((paid.state(), paid.payer), (OrderState::Paid, id(user)));
         }
-        let closed = shop.place("C", 300, 0).await.expect("the order is placed").order;
+        let closed = shop.place("C", 300, 0).await.expect("place the order").order;
         assert_eq!(shop.close("C").await.map(|order| order.state()), Ok(OrderState::Closed));
-        assert_eq!(app.pay(ann, &closed, PASSWORD).await, Err(LEDGER + 48));
-        let short = shop.place("D", 300, 1).await.expect("the order is placed").order;
-        assert_eq!(app.pay(ann, &short, PASSWORD).await, Err(LEDGER + 48), "its time is over");
+        assert_eq!(app.pay(ann, &closed, PASSWORD).await, Err(LEDGER_ERRORS + 48));
+        let short = shop.place("D", 300, 1).await.expect("place the order").order;
+        assert_eq!(app.pay(ann, &short, PASSWORD).await, Err(LEDGER_ERRORS + 48), "order expired");
         assert_eq!(shop.get("D").await.state(), OrderState::Closed);
         for _ in 0..2 {
-            shop.refund("A", "one", 100).await.expect("a part goes back");
+            shop.refund("A", "one", 100).await.expect("partial refund");
         }
         assert_eq!(
             shop.refund("A", "one", 99).await,
-            Err(LEDGER + 4),
-            "the refund's number is used"
+            Err(LEDGER_ERRORS + 4),
+            "refund number reused"
         );
-        assert_eq!(shop.refund("A", "two", 201).await, Err(LEDGER + 50), "more than was paid");
-        shop.refund("A", "two", 200).await.expect("the rest goes back");
-        assert_eq!(shop.refund("C", "one", 1).await, Err(LEDGER + 49), "it was not paid");
+        assert_eq!(
+            shop.refund("A", "two", 201).await,
+            Err(LEDGER_ERRORS + 50),
+            "more than was paid"
+        );
+        shop.refund("A", "two", 200).await.expect("refund the rest");
+        assert_eq!(shop.refund("C", "one", 1).await, Err(LEDGER_ERRORS + 49), "not paid");
         shop.refund_arrives("A", "two").await;
     }
     let forged = Shop {
@@ -349,30 +362,35 @@ async fn orders(app: &App, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
         key: shops[1].key.clone(),
         webhook_secret: String::new(),
     };
-    assert_eq!(forged.place("X", 1, 0).await, Err(20_004), "a key speaks for one merchant");
+    assert_eq!(forged.place("X", 1, 0).await, Err(20_004), "key of another merchant");
     assert_eq!(app.balance(ann).await, FUND_FEN);
     assert_eq!(app.balance(ben).await, FUND_FEN - 600);
 }
 
-/// Takes posts until each of `expected`, as (event, merchant, number), has come with the right signature.
-async fn told(
+/// Receives webhooks until each (event, merchant, order number) of `expected` has arrived with a
+/// valid signature.
+async fn expect_webhooks(
     endpoint: &mut WebhookReceiver,
     shops: &[Shop<'_>; 2],
     mut expected: BTreeSet<(String, u128, String)>,
 ) {
     while !expected.is_empty() {
         let post = endpoint.next().await;
-        let (shop, notice) = shops
+        let (shop, event) = shops
             .iter()
             .find_map(|shop| Some((shop, shop.event(&post)?)))
-            .unwrap_or_else(|| panic!("a webhook is signed: {post}"));
-        assert_eq!(notice["merchant"], format!("{:032x}", shop.merchant));
-        let text = |key: &str| notice[key].as_str().unwrap_or_default().to_owned();
+            .unwrap_or_else(|| panic!("invalid webhook signature: {post}"));
+        assert_eq!(event["merchant"], format!("{:032x}", shop.merchant));
+        let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
         expected.remove(&(text("event"), shop.merchant, text("number")));
     }
 }
 
-fn news(shops: &[Shop<'_>; 2], event: &str, numbers: &[&str]) -> BTreeSet<(String, u128, String)> {
+fn events(
+    shops: &[Shop<'_>; 2],
+    event: &str,
+    numbers: &[&str],
+) -> BTreeSet<(String, u128, String)> {
     let of = |shop: &Shop<'_>| {
         numbers
             .iter()
@@ -382,47 +400,34 @@ fn news(shops: &[Shop<'_>; 2], event: &str, numbers: &[&str]) -> BTreeSet<(Strin
     shops.iter().flat_map(of).collect()
 }
 
-/// Pays and pays back again and again, while the ledger's leader is killed and started again.
-async fn a_leader_is_killed(
+/// Pays and refunds repeatedly while the ledger's leader is killed.
+async fn check_failover(
     cluster: &LocalCluster,
     app: &App,
     shops: &[Shop<'_>; 2],
     users: [u128; 2],
 ) {
-    let is_going = Notify::new();
+    let is_running = Notify::new();
     let work = async {
         for round in 0..6 {
             if round == 2 {
-                is_going.notify_one();
+                is_running.notify_one();
             }
             for (shop, user) in shops.iter().flat_map(|shop| users.map(|user| (shop, user))) {
                 let number = format!("kill {round} {user}");
-                let order = shop.place(&number, 50, 0).await.expect("the order is placed").order;
-                app.pay(user, &order, PASSWORD).await.expect("it is paid");
-                shop.refund(&number, "part", 10).await.expect("a part goes back");
+                let order = shop.place(&number, 50, 0).await.expect("place the order").order;
+                app.pay(user, &order, PASSWORD).await.expect("pay");
+                shop.refund(&number, "part", 10).await.expect("partial refund");
             }
         }
     };
-    let before = cluster.file();
     let kill = async {
-        is_going.notified().await;
-        // Whatever is asked at this moment is asked of a leader that dies.
-        tokio::task::block_in_place(|| {
-            cluster.must(&["dev", "kill", "ledger-leader", "--signal", "9"])
-        });
+        is_running.notified().await;
+        // `block_in_place` suspends the payments too, so a call is in flight when the leader dies.
+        tokio::task::block_in_place(|| cluster.kill_ledger_leader())
     };
-    tokio::join!(work, kill);
-    let nodes = before["app"].as_array().expect("the file lists the app nodes").clone();
-    let is_dead = |node: &&Value| !std::path::Path::new(&format!("/proc/{}", node["pid"])).exists();
-    let until = Instant::now() + DEADLINE;
-    let dead = loop {
-        if let Some(dead) = nodes.iter().find(is_dead).and_then(|node| node["node"].as_str()) {
-            break dead;
-        }
-        assert!(Instant::now() < until, "the killed process ends");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
-    tokio::task::block_in_place(|| cluster.must(&["dev", "start", dead]));
+    let ((), victim) = tokio::join!(work, kill);
+    tokio::task::block_in_place(|| cluster.run_ok(&["dev", "start", &victim]));
     for (shop, user) in shops.iter().flat_map(|shop| users.map(|user| (shop, user))) {
         for round in 0..6 {
             let number = format!("kill {round} {user}");
@@ -434,34 +439,34 @@ async fn a_leader_is_killed(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn orders_are_paid_told_and_paid_back_although_a_leader_is_killed() {
+async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
     let cluster = LocalCluster::start(true);
-    let app = App::of(&cluster);
+    let app = App::new(&cluster);
     let mut endpoint = WebhookReceiver::listen(500).await;
-    let users = app.one_a_group(100, AccountKind::User).await;
+    let users = app.account_per_group(100, AccountKind::User).await;
     for user in users {
         app.register(user).await;
     }
-    let [one, two] = app.one_a_group(200, AccountKind::Merchant).await;
+    let [one, two] = app.account_per_group(200, AccountKind::Merchant).await;
     let shops =
         [Shop::open(&app, one, &endpoint.url).await, Shop::open(&app, two, &endpoint.url).await];
-    let first = shops[0].place("A", 300, 0).await.expect("the order is placed").order;
-    wallets(&app, users, &first).await;
-    orders(&app, &shops, users).await;
-    // Nobody has taken a notice yet.
+    let first = shops[0].place("A", 300, 0).await.expect("place the order").order;
+    check_wallets(&app, users, &first).await;
+    check_orders(&app, &shops, users).await;
+    // The endpoint has failed each webhook so far.
     assert!(endpoint.next().await.contains("order."));
     endpoint.status.store(200, Ordering::Relaxed);
-    let mut expected = news(&shops, "order.paid", &["A", "B"]);
-    expected.append(&mut news(&shops, "order.refunded", &["A"]));
-    told(&mut endpoint, &shops, expected).await;
+    let mut expected = events(&shops, "order.paid", &["A", "B"]);
+    expected.append(&mut events(&shops, "order.refunded", &["A"]));
+    expect_webhooks(&mut endpoint, &shops, expected).await;
 
-    a_leader_is_killed(&cluster, &app, &shops, users).await;
-    let mut everywhere = 0;
+    check_failover(&cluster, &app, &shops, users).await;
+    let mut total = 0;
     for account in users.into_iter().chain([one, two]) {
-        everywhere += app.balance(account).await;
+        total += app.balance(account).await;
     }
-    assert_eq!(everywhere, 2 * FUND_FEN);
-    // Order B, and six rounds of 40 fen from each of the two.
+    assert_eq!(total, 2 * FUND_FEN);
+    // Order B, plus six rounds of 40 fen from each of the two users.
     assert_eq!((app.balance(one).await, app.balance(two).await), (780, 780));
-    tokio::task::block_in_place(|| cluster.must(&["audit"]));
+    tokio::task::block_in_place(|| cluster.run_ok(&["audit"]));
 }

@@ -1,4 +1,5 @@
-//! Key pairs on the gRPC address: every rpc asks for its right, and a key is good for as long as it is there.
+//! Key pairs on the gRPC API: each method checks its permission, and a revoked key stops working at
+//! once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,27 +15,32 @@ use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
 use proto::queue::v1::*;
 use serde_json::Value;
-use tests::lone::{LoneNode, OPERATOR};
-use tests::raw::{Raw, refusal};
+use tests::raw_grpc::{RawClient, error_number};
+use tests::single_node::{OPERATOR, SingleNode};
 
 const KEY_NEEDED: u16 = API_REFUSALS + 25;
 const KEY_WRONG: u16 = API_REFUSALS + 27;
 
-/// Which of the keys may make a call: `s`end, `r`eceive, `m`anage on "orders"; the operator may make any.
+/// A method, a request, and the keys that may call it: `s`end, `r`eceive or `m`anage on `orders`,
+/// or `o` with all permissions on other queues. The operator may call all methods.
 type Row = (&'static str, Bytes, &'static str);
 
 macro_rules! rows {
-    ($([$service:literal] $($rpc:literal $may:literal $message:expr;)*)*) => {
-        vec![$($((concat!("/tercet.", $service, "/", $rpc), Bytes::from($message.encode_to_vec()), $may),)*)*]
+    ($([$service:literal] $($rpc:literal $allowed:literal $message:expr;)*)*) => {
+        vec![$($((
+            concat!("/tercet.", $service, "/", $rpc),
+            Bytes::from($message.encode_to_vec()),
+            $allowed,
+        ),)*)*]
     };
 }
 
-/// Every rpc, about the queue or topic "orders".
-fn table() -> Vec<Row> {
-    [of_queues(), of_operators()].concat()
+/// All methods, with requests for the queue or topic `orders`.
+fn methods() -> Vec<Row> {
+    [queue_methods(), admin_methods()].concat()
 }
 
-fn of_queues() -> Vec<Row> {
+fn queue_methods() -> Vec<Row> {
     let name = || "orders".to_owned();
     rows! {
         ["queue.v1.Queue"]
@@ -43,31 +49,35 @@ fn of_queues() -> Vec<Row> {
         "CreateQueue" "m" CreateQueueRequest { queue: name(), ..CreateQueueRequest::default() };
         "ListQueues" "" ListQueuesRequest::default();
         "GetQueue" "m" GetQueueRequest { queue: name() };
-        "SetQueueAttributes" "m" SetQueueAttributesRequest { queue: name(), ..SetQueueAttributesRequest::default() };
+        "SetQueueAttributes" "m" SetQueueAttributesRequest { queue: name(), ..Default::default() };
         "DeleteQueue" "m" DeleteQueueRequest { queue: name(), ..DeleteQueueRequest::default() };
         "PurgeQueue" "m" PurgeQueueRequest { queue: name(), ..PurgeQueueRequest::default() };
         "Send" "s" SendRequest { queue: name(), ..SendRequest::default() };
-        "Receive" "r" ReceiveRequest { queue: name(), messages_max: 1, wait_ms: Some(0), ..ReceiveRequest::default() };
+        "Receive" "r" ReceiveRequest {
+            queue: name(), messages_max: 1, wait_ms: Some(0), ..Default::default()
+        };
         "Ack" "r" AckRequest { queue: name(), receipts: vec![1], ..AckRequest::default() };
         "Extend" "r" ExtendRequest { queue: name(), receipts: vec![1], ..ExtendRequest::default() };
-        "Release" "r" ReleaseRequest { queue: name(), receipts: vec![1], ..ReleaseRequest::default() };
-        "Settle" "r" SettleRequest { queue: name(), ..SettleRequest::default() };
-        "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..ConsumeRequest::default() };
+        "Release" "r" ReleaseRequest { queue: name(), receipts: vec![1], ..Default::default() };
+        "Settle" "r" SettleRequest { queue: name(), ..Default::default() };
+        "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..Default::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
-        "QueryHalf" "s" QueryHalfRequest { queue: name(), messages_max: 1, ..QueryHalfRequest::default() };
-        "Peek" "m" PeekRequest { queue: name(), state: MessageState::Visible.into(), ..PeekRequest::default() };
+        "QueryHalf" "s" QueryHalfRequest { queue: name(), messages_max: 1, ..Default::default() };
+        "Peek" "m" PeekRequest {
+            queue: name(), state: MessageState::Visible.into(), ..Default::default()
+        };
         "Exchange" "srmo" ExchangeRequest::default();
 
         ["queue.v1.Topics"]
         "CreateTopic" "m" CreateTopicRequest { topic: name(), ..CreateTopicRequest::default() };
         "ListTopics" "" ListTopicsRequest::default();
         "GetTopic" "m" GetTopicRequest { topic: name() };
-        "SetTopicAttributes" "m" SetTopicAttributesRequest { topic: name(), ..SetTopicAttributesRequest::default() };
+        "SetTopicAttributes" "m" SetTopicAttributesRequest { topic: name(), ..Default::default() };
         "DeleteTopic" "m" DeleteTopicRequest { topic: name(), ..DeleteTopicRequest::default() };
-        "Subscribe" "m" SubscribeRequest { topic: name(), name: name(), ..SubscribeRequest::default() };
-        "ListSubscriptions" "m" ListSubscriptionsRequest { topic: name(), ..ListSubscriptionsRequest::default() };
+        "Subscribe" "m" SubscribeRequest { topic: name(), name: name(), ..Default::default() };
+        "ListSubscriptions" "m" ListSubscriptionsRequest { topic: name(), ..Default::default() };
         "GetSubscription" "m" GetSubscriptionRequest { topic: name(), name: name() };
-        "SetSubscription" "m" SetSubscriptionRequest { topic: name(), ..SetSubscriptionRequest::default() };
+        "SetSubscription" "m" SetSubscriptionRequest { topic: name(), ..Default::default() };
         "Unsubscribe" "m" UnsubscribeRequest { topic: name(), ..UnsubscribeRequest::default() };
         "Publish" "s" PublishRequest { topic: name(), ..PublishRequest::default() };
 
@@ -76,13 +86,15 @@ fn of_queues() -> Vec<Row> {
         "Explain" "m" ExplainRequest { queue: name(), id: 1 };
         "ListEvents" "m" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
         "Rewind" "m" RewindRequest { queue: name(), ..RewindRequest::default() };
-        "ListDeadLetterSources" "m" ListDeadLetterSourcesRequest { queue: name(), ..Default::default() };
+        "ListDeadLetterSources" "m" ListDeadLetterSourcesRequest {
+            queue: name(), ..Default::default()
+        };
         "StartRedrive" "m" StartRedriveRequest { queue: name(), ..StartRedriveRequest::default() };
         "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
         "GetRedrive" "m" GetRedriveRequest { queue: name() };
 
         ["queue.v1.Moves"]
-        "MoveQueue" "m" MoveQueueRequest { queue: name(), group: 99, ..MoveQueueRequest::default() };
+        "MoveQueue" "m" MoveQueueRequest { queue: name(), group: 99, ..Default::default() };
         "CancelMove" "m" CancelMoveRequest { queue: name(), ..CancelMoveRequest::default() };
         "GetMove" "m" GetMoveRequest { queue: name() };
 
@@ -92,7 +104,7 @@ fn of_queues() -> Vec<Row> {
     }
 }
 
-fn of_operators() -> Vec<Row> {
+fn admin_methods() -> Vec<Row> {
     rows! {
         ["admin.v1.Admin"]
         "Status" "srmo" StatusRequest {};
@@ -121,17 +133,17 @@ fn of_operators() -> Vec<Row> {
     }
 }
 
-/// Every rpc of the services that a queue node shows, by its path.
-fn published() -> BTreeSet<String> {
+/// The paths of all methods that a queue node serves.
+fn published_methods() -> BTreeSet<String> {
     let files = prost_types::FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)
-        .expect("the contracts are whole");
+        .expect("decode the descriptors");
     let files = files
         .file
         .iter()
         .filter(|file| ["tercet.queue.v1", "tercet.admin.v1"].contains(&file.package()));
     let of_file = |file: &prost_types::FileDescriptorProto| {
         let package = file.package().to_owned();
-        // App nodes alone recover money.
+        // Only app nodes serve `Recovery`.
         let services = file.service.iter().filter(|service| service.name() != "Recovery");
         let services = services.flat_map(move |service| {
             let path = format!("/{package}.{}", service.name());
@@ -150,7 +162,7 @@ fn operator() -> Credentials {
     Credentials::new(OPERATOR.0, OPERATOR.1)
 }
 
-fn config(node: &LoneNode, credentials: &Credentials) -> ClientConfig {
+fn config(node: &SingleNode, credentials: &Credentials) -> ClientConfig {
     ClientConfig {
         credentials: Some(credentials.clone()),
         call_timeout: Duration::from_secs(20),
@@ -158,76 +170,77 @@ fn config(node: &LoneNode, credentials: &Credentials) -> ClientConfig {
     }
 }
 
-/// A key with these rights, made by the operators' command.
-fn key(node: &LoneNode, grant: &str) -> Credentials {
-    let made = node.cluster(&["key", "create", "--grant", grant], Some(&node.operator_key()));
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    let text = String::from_utf8(made.stdout).expect("it is text");
+/// Creates a key with `tercet key create`.
+fn key(node: &SingleNode, grant: &str) -> Credentials {
+    let created = node.run(&["key", "create", "--grant", grant], Some(&node.operator_key()));
+    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    let text = String::from_utf8(created.stdout).expect("UTF-8");
     let (id, secret) = text.trim().split_once(' ').expect("an id and a secret");
     Credentials::new(id, secret)
 }
 
 fn id(key: &Credentials) -> String {
-    // What may be printed of a key is its id.
-    let shown = format!("{key:?}");
-    shown.split('"').nth(1).expect("its id is shown").to_owned()
+    // The debug output of credentials shows the id and hides the secret.
+    let debug = format!("{key:?}");
+    debug.split('"').nth(1).expect("quoted id").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_rpc_asks_for_its_right_no_other_opens_it_and_every_act_is_written_down() {
-    let node = LoneNode::with_keys(&["--log", "json"]).ready();
-    let table = table();
-    let listed: BTreeSet<String> = table.iter().map(|(rpc, ..)| (*rpc).to_owned()).collect();
-    assert_eq!(listed, published(), "every rpc has its row");
+async fn each_method_checks_its_permission_and_changes_are_audited() {
+    let node = SingleNode::with_keys(&["--log", "json"]).wait_until_ready();
+    let methods = methods();
+    let listed: BTreeSet<String> = methods.iter().map(|(rpc, ..)| (*rpc).to_owned()).collect();
+    assert_eq!(listed, published_methods(), "each method needs a row in the table");
     let keys = [
         ('s', key(&node, "orders=send")),
         ('r', key(&node, "orders=receive")),
         ('m', key(&node, "ord*=manage")),
         ('o', key(&node, "other*=send,receive,manage")),
     ];
-    let mut stranger = Raw::connect(&node.grpc, None).await;
-    let mut forger =
-        Raw::connect(&node.grpc, Some(&Credentials::new(OPERATOR.0, "another secret"))).await;
-    let mut owner = Raw::connect(&node.grpc, Some(&operator())).await;
-    for (rpc, message, _) in &table {
+    let mut anonymous = RawClient::connect(&node.grpc, None).await;
+    let mut wrong_secret =
+        RawClient::connect(&node.grpc, Some(&Credentials::new(OPERATOR.0, "another secret"))).await;
+    let mut admin = RawClient::connect(&node.grpc, Some(&operator())).await;
+    for (rpc, message, _) in &methods {
         assert_eq!(
-            refusal(&stranger.call(rpc, message.clone()).await),
+            error_number(&anonymous.call(rpc, message.clone()).await),
             KEY_NEEDED,
             "{rpc} without a key"
         );
         assert_eq!(
-            refusal(&forger.call(rpc, message.clone()).await),
+            error_number(&wrong_secret.call(rpc, message.clone()).await),
             KEY_WRONG,
             "{rpc} with a wrong secret"
         );
     }
     for (letter, key) in &keys {
-        let mut raw = Raw::connect(&node.grpc, Some(key)).await;
-        for (rpc, message, may) in &table {
-            let is_open = refusal(&raw.call(rpc, message.clone()).await) != PERMISSION_DENIED;
-            assert_eq!(is_open, may.contains(*letter), "{rpc} with the right {letter}");
+        let mut raw = RawClient::connect(&node.grpc, Some(key)).await;
+        for (rpc, message, allowed) in &methods {
+            let is_allowed =
+                error_number(&raw.call(rpc, message.clone()).await) != PERMISSION_DENIED;
+            assert_eq!(is_allowed, allowed.contains(*letter), "{rpc} with the permission {letter}");
         }
     }
-    for (rpc, message, _) in &table {
-        let number = refusal(&owner.call(rpc, message.clone()).await);
+    for (rpc, message, _) in &methods {
+        let number = error_number(&admin.call(rpc, message.clone()).await);
         assert!(
             !(KEY_NEEDED..=PERMISSION_DENIED).contains(&number),
             "{rpc} by the operator: {number}"
         );
     }
-    every_act_is_written_down(&node, &table, &mut owner).await;
+    check_audit_log(&node, &methods, &mut admin).await;
     let [sender, _, manager, _] = keys.map(|(_, key)| id(&key));
-    let acts = acts(&node);
-    for (who, outcome) in [(sender, "refused"), (manager, "done")] {
-        let create = [who.as_str(), "CreateQueue", "orders", outcome].map(str::to_owned);
-        assert!(acts.contains(&create), "{create:?} is not among {acts:?}");
+    let audit_entries = audit_entries(&node);
+    for (caller, outcome) in [(sender, "refused"), (manager, "done")] {
+        let create = [caller.as_str(), "CreateQueue", "orders", outcome].map(str::to_owned);
+        assert!(audit_entries.contains(&create), "{create:?} is not among {audit_entries:?}");
     }
 }
 
-/// What manages and does not only look is in the log, under the name of who asked for it; and nothing else is.
-async fn every_act_is_written_down(node: &LoneNode, table: &[Row], owner: &mut Raw) {
+/// The audit log has exactly the management calls that change something, each with its caller.
+async fn check_audit_log(node: &SingleNode, methods: &[Row], admin: &mut RawClient) {
     const CREATE: &str = "/tercet.admin.v1.Keys/CreateKey";
-    let looks = [
+    let reads = [
         "Get",
         "List",
         "Search",
@@ -238,43 +251,47 @@ async fn every_act_is_written_down(node: &LoneNode, table: &[Row], owner: &mut R
         "OutboxStatus",
         "Queues",
     ];
-    let managing = table.iter().filter(|(_, _, may)| ["", "m"].contains(may));
-    let verbs = managing.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
-    let expected: BTreeSet<&str> =
-        verbs.filter(|verb| !looks.iter().any(|look| verb.starts_with(look))).collect();
-    let acts = acts(node);
-    let written =
-        acts.iter().filter(|[who, ..]| who == OPERATOR.0).map(|[_, verb, ..]| verb.as_str());
-    assert_eq!(written.collect::<BTreeSet<_>>(), expected);
+    let managing = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
+    let operations = managing.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
+    let expected: BTreeSet<&str> = operations
+        .filter(|operation| !reads.iter().any(|read| operation.starts_with(read)))
+        .collect();
+    let audit_entries = audit_entries(node);
+    let logged = audit_entries
+        .iter()
+        .filter(|[caller, ..]| caller == OPERATOR.0)
+        .map(|[_, operation, ..]| operation.as_str());
+    assert_eq!(logged.collect::<BTreeSet<_>>(), expected);
 
-    let made = owner.call(CREATE, Bytes::new()).await.expect("it is made").expect("it is answered");
-    let CreateKeyReply { id, secret } = CreateKeyReply::decode(made).expect("it is an answer");
+    let created = admin.call(CREATE, Bytes::new()).await.expect("create").expect("call");
+    let CreateKeyReply { id, secret } = CreateKeyReply::decode(created).expect("decode the reply");
     let log = node.log();
     assert!(log.contains(&id) && !log.contains(&secret) && !log.contains(OPERATOR.1), "{log}");
 }
 
-/// The acts that a node has written down: who, the verb, on what, the outcome.
-fn acts(node: &LoneNode) -> Vec<[String; 4]> {
+/// The node's audit log as caller, operation, subject and outcome.
+fn audit_entries(node: &SingleNode) -> Vec<[String; 4]> {
     let log = node.log();
-    // The last line may just be written.
-    let whole = log.rsplit_once('\n').map_or("", |(whole, _)| whole);
+    // The last line may be incomplete.
+    let complete = log.rsplit_once('\n').map_or("", |(complete, _)| complete);
     let read = |line: &str| {
         serde_json::from_str::<Value>(line).unwrap_or_else(|error| panic!("{error}: {line}"))
     };
-    let acts = whole.lines().map(read).filter(|line| line["target"] == "audit");
+    let audit_entries = complete.lines().map(read).filter(|line| line["target"] == "audit");
     let text =
         |line: &Value, field: &str| line["fields"][field].as_str().unwrap_or_default().to_owned();
-    acts.map(|line| ["caller", "operation", "subject", "outcome"].map(|field| text(&line, field)))
+    audit_entries
+        .map(|line| ["caller", "operation", "subject", "outcome"].map(|field| text(&line, field)))
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_call_on_a_stream_is_held_against_the_key() {
-    let node = LoneNode::with_keys(&[]).ready();
+async fn each_call_on_a_multiplexed_stream_is_authorized() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
     let sender = key(&node, "orders=send");
-    let mut raw = Raw::connect(&node.grpc, Some(&sender)).await;
+    let mut raw = RawClient::connect(&node.grpc, Some(&sender)).await;
     let queue = || "orders".to_owned();
-    let table = [
+    let methods = [
         (Call::Send(SendRequest { queue: queue(), ..SendRequest::default() }), true),
         (Call::Send(SendRequest { queue: "bills".to_owned(), ..SendRequest::default() }), false),
         (Call::Receive(ReceiveRequest { queue: queue(), ..ReceiveRequest::default() }), false),
@@ -282,7 +299,7 @@ async fn each_call_on_a_stream_is_held_against_the_key() {
         (Call::Extend(ExtendRequest { queue: queue(), ..ExtendRequest::default() }), false),
         (Call::Release(ReleaseRequest { queue: queue(), ..ReleaseRequest::default() }), false),
     ];
-    for (call, is_open) in table {
+    for (call, is_allowed) in methods {
         let what = format!("{call:?}");
         let request =
             ExchangeRequest { correlation: 7, call: Some(call), traceparent: String::new() }
@@ -290,83 +307,82 @@ async fn each_call_on_a_stream_is_held_against_the_key() {
         let reply = raw
             .call("/tercet.queue.v1.Queue/Exchange", request.into())
             .await
-            .expect("the stream opens");
-        let reply = ExchangeReply::decode(reply.expect("it is answered")).expect("it is an answer");
+            .expect("open the stream");
+        let reply = ExchangeReply::decode(reply.expect("call")).expect("decode the reply");
         let Some(Reply::Failure(failure)) = reply.outcome else {
-            panic!("there is no such queue: {reply:?}")
+            panic!("expected a failure, because the queue does not exist: {reply:?}")
         };
-        let number = refusal::<()>(&Err(status_of(&failure)));
-        assert_eq!(number != PERMISSION_DENIED, is_open, "{what}: {failure:?}");
+        let number = error_number::<()>(&Err(status_of(&failure)));
+        assert_eq!(number != PERMISSION_DENIED, is_allowed, "{what}: {failure:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_revoked_is_refused_at_once_on_open_streams_too() {
-    let node = LoneNode::with_keys(&[]).ready();
-    let owner = Client::connect(config(&node, &operator())).await.expect("the operator is known");
-    owner.create_queue("orders", QueueAttributes::default()).await.expect("the queue is made");
+async fn revoked_key_is_refused_at_once_even_on_open_streams() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
+    let admin = Client::connect(config(&node, &operator())).await.expect("connect");
+    admin.create_queue("orders", QueueAttributes::default()).await.expect("create the queue");
     let worker = key(&node, "orders=send,receive");
     let client = Client::connect(config(&node, &worker))
         .await
-        .expect("a worker is known though he may not list");
+        .expect("connect without the permission to list queues");
     let message = || vec![NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() }];
-    client.send("orders", message()).await.expect("it may send");
-    let taken = client.receive("orders", Receive::default()).await.expect("it may receive");
-    client.ack("orders", &[taken[0].receipt]).await.expect("it may acknowledge");
+    client.send("orders", message()).await.expect("send");
+    let taken = client.receive("orders", Receive::default()).await.expect("receive");
+    client.ack("orders", &[taken[0].receipt]).await.expect("ack");
     let refused = client.create_queue("bills", QueueAttributes::default()).await;
     assert!(
         matches!(refused, Err(Error::Refused { number: PERMISSION_DENIED, .. })),
         "{refused:?}"
     );
-    let mut deliveries = client.consume("orders", 10, None).await.expect("the stream opens");
+    let mut deliveries = client.consume("orders", 10, None).await.expect("open the stream");
 
-    let revoked =
-        node.cluster(&["key", "revoke", &id(&worker), "--yes"], Some(&node.operator_key()));
+    let revoked = node.run(&["key", "revoke", &id(&worker), "--yes"], Some(&node.operator_key()));
     assert!(revoked.status.success(), "{}", String::from_utf8_lossy(&revoked.stderr));
-    // At once: the very next call is refused, however long it takes.
+    // The very next call must be refused.
     let sent = client.send("orders", message()).await;
     assert!(matches!(sent, Err(Error::Refused { number: KEY_WRONG, .. })), "{sent:?}");
     let received = client.receive("orders", Receive::default()).await;
     assert!(matches!(received, Err(Error::Refused { number: KEY_WRONG, .. })), "{received:?}");
-    // What is sent now is not delivered on the stream that was opened before.
-    owner.send("orders", message()).await.expect("the operator may send");
+    // The stream opened before the revocation must not get this message.
+    admin.send("orders", message()).await.expect("send");
     let delivered = deliveries.next().await;
     assert!(matches!(delivered, Err(Error::Refused { number: KEY_WRONG, .. })), "{delivered:?}");
-    let again = owner
+    let returned = admin
         .receive("orders", Receive { wait: Duration::from_secs(5), ..Receive::default() })
         .await;
-    assert_eq!(again.expect("the operator may receive").len(), 1, "it was given back");
+    assert_eq!(returned.expect("receive").len(), 1, "the message must return to the queue");
 
-    let rotated = node.cluster(&["key", "list"], None);
-    assert!(!rotated.status.success(), "keys are not listed for strangers");
+    let listed = node.run(&["key", "list"], None);
+    assert!(!listed.status.success(), "listed keys without a key");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_manage_one_queue_is_told_nothing_of_another_one_s_messages() {
-    let node = LoneNode::with_keys(&[]).ready();
-    let owner = Client::connect(config(&node, &operator())).await.expect("the operator is known");
+async fn manager_of_one_queue_cannot_trace_messages_of_another() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
+    let admin = Client::connect(config(&node, &operator())).await.expect("connect");
     let mut ids = Vec::new();
     for queue in ["orders", "bills"] {
         let traced = QueueAttributes { trace: Some(true), ..QueueAttributes::default() };
-        owner.create_queue(queue, traced).await.expect("the queue is made");
+        admin.create_queue(queue, traced).await.expect("create the queue");
         let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
-        ids.extend(owner.send(queue, vec![message]).await.expect("it is sent").ids);
+        ids.extend(admin.send(queue, vec![message]).await.expect("send").ids);
     }
     let manager =
-        Client::connect(config(&node, &key(&node, "orders=manage"))).await.expect("he is known");
-    for (id, is_told) in [(ids[0], true), (ids[1], false)] {
-        let story = manager.explain("orders", id).await.expect("he may ask");
+        Client::connect(config(&node, &key(&node, "orders=manage"))).await.expect("connect");
+    for (id, is_visible) in [(ids[0], true), (ids[1], false)] {
+        let timeline = manager.explain("orders", id).await.expect("get the timeline");
         assert_eq!(
-            (story.message.is_some(), !story.events.is_empty()),
-            (is_told, is_told),
-            "{story:?}"
+            (timeline.message.is_some(), !timeline.events.is_empty()),
+            (is_visible, is_visible),
+            "{timeline:?}"
         );
     }
 }
 
-/// Calls of one key pair under request ids of a session, whoever opened it.
+/// Makes calls with one key pair and request ids of any session.
 struct Requests {
-    raw: Raw,
+    raw: RawClient,
     queue: String,
     session: u64,
     group: u32,
@@ -375,8 +391,8 @@ struct Requests {
 impl Requests {
     async fn call(&mut self, rpc: &'static str, call: impl prost::Message) -> Result<Bytes, u16> {
         let reply = self.raw.call(rpc, call.encode_to_vec().into()).await;
-        match refusal(&reply) {
-            0 => Ok(reply.expect("it is answered").expect("with a message")),
+        match error_number(&reply) {
+            0 => Ok(reply.expect("call").expect("the response has a message")),
             number => Err(number),
         }
     }
@@ -387,37 +403,36 @@ impl Requests {
         Some(RequestId { session, sequence, group, owner: 1, digest: 1 })
     }
 
-    /// The ids of the messages, or the number of the refusal.
+    /// Returns the message ids, or the error number.
     async fn send(&mut self, sequence: u64, body: &'static [u8]) -> Result<Vec<u64>, u16> {
         let message = NewMessage { body: body.into(), ..NewMessage::default() };
         let (request, queue) = (self.id(sequence), self.queue.clone());
         let send = SendRequest { request, queue, messages: vec![message], ..Default::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Send", send).await?;
-        Ok(SendReply::decode(reply).expect("it is an answer").ids)
+        Ok(SendReply::decode(reply).expect("decode the reply").ids)
     }
 
-    /// The bodies that are received, or the number of the refusal.
+    /// Returns the received bodies, or the error number.
     async fn receive(&mut self, sequence: u64) -> Result<Vec<Bytes>, u16> {
         let (request, queue) = (self.id(sequence), self.queue.clone());
         let receive =
             ReceiveRequest { request, queue, messages_max: 9, ..ReceiveRequest::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Receive", receive).await?;
-        let reply = ReceiveReply::decode(reply).expect("it is an answer");
+        let reply = ReceiveReply::decode(reply).expect("decode the reply");
         Ok(reply.messages.into_iter().map(|message| message.body).collect())
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_of_no_use_to_another_key_pair() {
-    let node = LoneNode::with_keys(&[]).ready();
-    let operator =
-        Client::connect(config(&node, &operator())).await.expect("the operator is known");
+async fn session_cannot_be_used_with_another_key_pair() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
+    let operator = Client::connect(config(&node, &operator())).await.expect("connect");
     let group_of = async |queue: &str| {
         let created = operator.create_queue(queue, QueueAttributes::default()).await;
-        created.expect("the queue is made").group
+        created.expect("create the queue").group
     };
     let group = group_of("shop").await;
-    // Sessions belong to a group: the other queue must be in the same one.
+    // Sessions belong to a group, so the other queue must be in the same one.
     let mut other = String::new();
     for number in 0..100 {
         other = format!("evil-{number}");
@@ -425,36 +440,42 @@ async fn a_session_is_of_no_use_to_another_key_pair() {
             break;
         }
     }
-    let raw = Raw::connect(&node.grpc, Some(&key(&node, "shop=send,receive"))).await;
+    let raw = RawClient::connect(&node.grpc, Some(&key(&node, "shop=send,receive"))).await;
     let mut shop = Requests { raw, queue: "shop".to_owned(), session: 0, group };
     let opened =
         shop.call("/tercet.queue.v1.Queue/OpenSession", OpenSessionRequest { group }).await;
-    let opened = OpenSessionReply::decode(opened.expect("it is open")).expect("it is an answer");
+    let opened =
+        OpenSessionReply::decode(opened.expect("open a session")).expect("decode the reply");
     shop.session = opened.session;
-    let raw = Raw::connect(&node.grpc, Some(&key(&node, "evil*=send,receive"))).await;
-    let mut evil = Requests { raw, queue: other, session: shop.session, group };
+    let raw = RawClient::connect(&node.grpc, Some(&key(&node, "evil*=send,receive"))).await;
+    let mut attacker = Requests { raw, queue: other, session: shop.session, group };
 
     let first = shop.send(1, b"order 1").await;
     assert_eq!(first.as_ref().map(Vec::len), Ok(1));
     assert_eq!(shop.receive(2).await, Ok(vec![Bytes::from_static(b"order 1")]));
-    // It can neither read a reply, nor leave one for the next call, nor end the session.
-    assert_eq!(evil.receive(2).await, Err(REQUEST_TOO_OLD));
-    assert_eq!(evil.send(3, b"forged").await, Err(REQUEST_TOO_OLD));
+    // The attacker cannot read a memoized reply, plant one for the next call, or expire the
+    // session.
+    assert_eq!(attacker.receive(2).await, Err(REQUEST_TOO_OLD));
+    assert_eq!(attacker.send(3, b"forged").await, Err(REQUEST_TOO_OLD));
     for sequence in [1 << 62, u64::MAX] {
-        assert_eq!(evil.send(sequence, b"forged").await, Err(REQUEST_TOO_OLD));
+        assert_eq!(attacker.send(sequence, b"forged").await, Err(REQUEST_TOO_OLD));
     }
     assert_eq!(shop.send(3, b"order 2").await.map(|ids| ids.len()), Ok(1));
-    assert_eq!(shop.receive(4).await, Ok(vec![Bytes::from_static(b"order 2")]), "it is kept");
+    assert_eq!(
+        shop.receive(4).await,
+        Ok(vec![Bytes::from_static(b"order 2")]),
+        "the send was applied"
+    );
 
-    assert_eq!(shop.send(1, b"order 1").await, first, "a repeat gets the former reply");
+    assert_eq!(shop.send(1, b"order 1").await, first, "a retry must get the first reply");
     assert_eq!(shop.send(1, b"order 3").await, Err(REQUEST_ID_REUSED));
     assert_eq!(shop.receive(1).await, Err(REQUEST_ID_REUSED));
 }
 
 #[test]
-fn a_node_that_others_can_reach_asks_for_keys() {
-    let mut node = LoneNode::keyless_at("0.0.0.0:7101", &["--plain"]);
-    assert!(!node.ended());
+fn keyless_is_refused_on_a_public_address() {
+    let mut node = SingleNode::keyless_at("0.0.0.0:7101", &["--plain"]);
+    assert!(!node.wait_for_exit());
     let log = node.log();
     assert!(log.contains("--keyless is for a cluster on one machine"), "{log}");
 }

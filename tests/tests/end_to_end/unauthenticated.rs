@@ -1,5 +1,5 @@
-//! Callers without a certificate or a key pair, at a gRPC port that strangers reach: every service of both programs refuses them
-//! before it reads what they send.
+//! Callers without a certificate or key pair on a public gRPC port. Each service of both servers
+//! refuses them before it reads the request body.
 
 use std::pin::Pin;
 use std::process::{Child, Command, Stdio};
@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame};
 use prost::Message as _;
 use queue_client::CertReloader;
-use tests::local::binary;
-use tests::lone::LoneNode;
+use tests::local::{binary, temp_dir};
+use tests::single_node::SingleNode;
 use tls::{Connector, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -21,21 +21,21 @@ use tonic::client::GrpcService as _;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// A refusal comes at once. The time that a body has is half a minute.
+/// Shorter than the server's 30 s timeout for request bodies.
 const REFUSED_WITHIN: Duration = Duration::from_secs(20);
-const READY_MAX: Duration = Duration::from_secs(60);
-/// The length that each call announces: more than any service takes from a stranger.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The announced message length, more than any service accepts from an anonymous caller.
 const ANNOUNCED_BYTES: u32 = 39 * 1024 * 1024;
-const PIECE_BYTES: usize = 64 * 1024;
-/// What each call sends of it, as far as it is let.
-const PIECES: usize = 32;
+const CHUNK_BYTES: usize = 64 * 1024;
+/// How much of the message each call tries to send.
+const CHUNKS: usize = 32;
 const CALLS_PER_METHOD: usize = 4;
 const MEMORY_MAX: u64 = 128 * 1024 * 1024;
 
-/// A message that never becomes whole.
-struct Unfinished(usize);
+/// A request body that is never completed.
+struct IncompleteBody(usize);
 
-impl Body for Unfinished {
+impl Body for IncompleteBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -49,27 +49,27 @@ impl Body for Unfinished {
                 let head = [&[0][..], &ANNOUNCED_BYTES.to_be_bytes()].concat();
                 Poll::Ready(Some(Ok(Frame::data(head.into()))))
             }
-            2..=PIECES => Poll::Ready(Some(Ok(Frame::data(vec![0; PIECE_BYTES].into())))),
+            2..=CHUNKS => Poll::Ready(Some(Ok(Frame::data(vec![0; CHUNK_BYTES].into())))),
             _ => Poll::Pending,
         }
     }
 }
 
-/// Every call of the contracts, and those that stand beside them.
+/// All methods of the public contracts, the internal and standard services, and an unknown one.
 fn methods() -> Vec<String> {
     let files = prost_types::FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)
-        .expect("the contracts are whole");
+        .expect("decode the descriptors");
     let mut methods = Vec::new();
     for file in &files.file {
         for service in &file.service {
-            let of = |method: &prost_types::MethodDescriptorProto| {
+            let path = |method: &prost_types::MethodDescriptorProto| {
                 format!("/{}.{}/{}", file.package(), service.name(), method.name())
             };
-            methods.extend(service.method.iter().map(of));
+            methods.extend(service.method.iter().map(path));
         }
     }
     assert!(methods.len() > 50, "{methods:?}");
-    let beside = [
+    let others = [
         "/tercet.replica.v1.Replication/Call",
         "/tercet.replica.v1.Replication/Stay",
         "/tercet.replica.v1.Replication/Append",
@@ -78,55 +78,61 @@ fn methods() -> Vec<String> {
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         "/tercet.added.v1.Later/Call",
     ];
-    methods.extend(beside.map(str::to_owned));
+    methods.extend(others.map(str::to_owned));
     methods
 }
 
-/// How a call ends whose message never becomes whole.
-async fn refusal(mut channel: Channel, node: String, method: String) -> (String, Status) {
+/// Returns the method and the status that the call ended with.
+async fn call_with_incomplete_body(
+    mut channel: Channel,
+    node: String,
+    method: String,
+) -> (String, Status) {
     let call = http::Request::post(format!("http://{node}{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .body(tonic::body::Body::new(Unfinished(0)))
+        .body(tonic::body::Body::new(IncompleteBody(0)))
         .expect("a request");
-    let answer = async {
+    let response = async {
         std::future::poll_fn(|context| channel.poll_ready(context)).await?;
         channel.call(call).await
     };
-    let answered = timeout(REFUSED_WITHIN, answer).await;
-    let response = answered.unwrap_or_else(|_| panic!("{method} of {node} waits for the body"));
-    let response = response.expect("the connection stays");
+    let result = timeout(REFUSED_WITHIN, response).await;
+    let response = result.unwrap_or_else(|_| panic!("{method} of {node} waits for the body"));
+    let response = response.expect("the connection stays open");
     let mut status = Status::from_header_map(response.headers());
     let mut body = response.into_body();
-    // A stream says it behind its answers.
+    // A streaming call has its status in the trailers.
     while status.is_none() {
         let frame = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context));
         let frame = timeout(REFUSED_WITHIN, frame).await;
         let frame = frame.unwrap_or_else(|_| panic!("{method} of {node} waits for the body"));
         let Some(frame) = frame else { break };
-        status =
-            frame.expect("the connection stays").trailers_ref().and_then(Status::from_header_map);
+        status = frame
+            .expect("the connection stays open")
+            .trailers_ref()
+            .and_then(Status::from_header_map);
     }
-    (method, status.expect("it ends with a status"))
+    (method, status.expect("the call ends with a status"))
 }
 
-/// Makes every call several times over one connection. Returns how each ended.
-async fn refusals(way: &Connector, node: &str) -> Vec<(String, Status)> {
-    let endpoint = Endpoint::from_shared(format!("http://{node}")).expect("an address");
-    let channel = way.connected(&endpoint).await.expect("strangers reach the port");
+/// Calls each method several times on one connection. Returns each status.
+async fn call_all_methods(connector: &Connector, node: &str) -> Vec<(String, Status)> {
+    let endpoint = Endpoint::from_shared(format!("http://{node}")).expect("address");
+    let channel = connector.connected(&endpoint).await.expect("connect");
     let mut calls = JoinSet::new();
     for method in methods().into_iter().flat_map(|method| vec![method; CALLS_PER_METHOD]) {
-        calls.spawn(refusal(channel.clone(), node.to_owned(), method));
+        calls.spawn(call_with_incomplete_body(channel.clone(), node.to_owned(), method));
     }
     calls.join_all().await
 }
 
-/// A node of the app, alone; it ends with the test.
+/// A single app node. Dropping it kills the process.
 struct App(Child);
 
 impl Drop for App {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Fails if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -134,40 +140,41 @@ impl Drop for App {
 
 impl App {
     fn resident_bytes(&self) -> u64 {
-        tests::lone::resident_bytes(self.0.id())
+        tests::single_node::resident_bytes(self.0.id())
     }
 }
 
-/// An authority in `folder`, and certificates of it for both nodes. Returns what a stranger has: the authority alone.
-fn certificates(folder: &std::path::Path) -> Arc<CertReloader> {
-    let run = |words: &[&str]| {
+/// Creates a CA and certificates for both nodes. Returns the TLS configuration of an anonymous
+/// client, which has only the CA's certificate.
+fn certificates(dir: &std::path::Path) -> Arc<CertReloader> {
+    let run = |args: &[&str]| {
         let mut command = Command::new(binary("tercet"));
-        let done = command.current_dir(folder).arg("cert").args(words).output();
-        let done = done.expect("the command runs");
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        let output = command.current_dir(dir).arg("cert").args(args).output();
+        let output = output.expect("run tercet");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     run(&["init", "ca"]);
     run(&["issue", "queue", "--ca", "ca", "--node", "1", "--host", "127.0.0.1"]);
     run(&["issue", "app", "--ca", "ca", "--app", "1", "--host", "127.0.0.1"]);
-    std::fs::create_dir(folder.join("stranger")).expect("the folder can be made");
-    std::fs::copy(folder.join("ca/ca.crt"), folder.join("stranger/ca.crt")).expect("it is copied");
-    CertReloader::open(&folder.join("stranger"), None).expect("an authority is enough")
+    std::fs::create_dir(dir.join("anonymous")).expect("create the directory");
+    std::fs::copy(dir.join("ca/ca.crt"), dir.join("anonymous/ca.crt")).expect("copy the file");
+    CertReloader::open(&dir.join("anonymous"), None).expect("load the CA's certificate")
 }
 
-async fn start_app(folder: &std::path::Path, [grpc, http]: [&str; 2]) -> App {
-    let log = std::fs::File::create(folder.join("app.log")).expect("the log can be made");
+async fn start_app(dir: &std::path::Path, [grpc, http]: [&str; 2]) -> App {
+    let log = std::fs::File::create(dir.join("app.log")).expect("create the log file");
     let node = Command::new(binary("redpacket-app"))
         .args(["--node", "1", "--grpc", grpc, "--http", http, "--member", &format!("1={grpc}")])
         .args(["--queue", "127.0.0.1:9", "--tls-open", "grpc", "--plain", "--tls"])
-        .arg(folder.join("app"))
+        .arg(dir.join("app"))
         .arg("--data")
-        .arg(folder.join("data"))
+        .arg(dir.join("data"))
         .env("TERCET_SESSION_KEY", "a-session-key-of-no-worth-0123456789")
         .stdin(Stdio::null())
         .stderr(log)
         .spawn();
-    let node = App(node.expect("the node starts"));
-    let until = Instant::now() + READY_MAX;
+    let node = App(node.expect("start the node"));
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         if let Ok(mut stream) = Connector::default().stream(http, Protocol::Http).await {
             let request = b"GET /readyz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
@@ -179,25 +186,26 @@ async fn start_app(folder: &std::path::Path, [grpc, http]: [&str; 2]) -> App {
                 return node;
             }
         }
-        let log = || std::fs::read_to_string(folder.join("app.log")).unwrap_or_default();
-        assert!(Instant::now() < until, "the node is not ready: {}", log());
+        let log = || std::fs::read_to_string(dir.join("app.log")).unwrap_or_default();
+        assert!(Instant::now() < deadline, "the node is not ready: {}", log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_service_refuses_a_stranger_before_it_reads_the_body() {
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a temporary folder can be made");
-    let way = Connector::new(Some(certificates(folder.path())));
-    let papers = folder.path().join("queue");
-    let papers = papers.to_str().expect("UTF-8");
-    let queue = LoneNode::with_keys(&["--tls", papers, "--tls-open", "grpc", "--plain"]).ready();
-    let [grpc, http, _] = tests::lone::ports().map(|port| format!("127.0.0.1:{port}"));
-    let app = start_app(folder.path(), [&grpc, &http]).await;
+async fn each_service_refuses_anonymous_callers_before_reading_the_body() {
+    let dir = temp_dir();
+    let connector = Connector::new(Some(certificates(dir.path())));
+    let certs = dir.path().join("queue");
+    let certs = certs.to_str().expect("UTF-8");
+    let queue = SingleNode::with_keys(&["--tls", certs, "--tls-open", "grpc", "--plain"])
+        .wait_until_ready();
+    let [grpc, http, _] = tests::single_node::free_ports().map(|port| format!("127.0.0.1:{port}"));
+    let app = start_app(dir.path(), [&grpc, &http]).await;
     let before = (queue.resident_bytes(), app.resident_bytes());
     for node in [&queue.grpc, &grpc] {
-        for (method, status) in refusals(&way, node).await {
-            // The reflection service ends its stream without an answer.
+        for (method, status) in call_all_methods(&connector, node).await {
+            // The reflection service ends its stream without an error.
             let is_reflection = method.contains("ServerReflection");
             assert!(is_reflection || status.code() != Code::Ok, "{method} of {node}");
             let is_replication = method.contains("Replication");
@@ -209,6 +217,6 @@ async fn every_service_refuses_a_stranger_before_it_reads_the_body() {
         }
     }
     for (now, before) in [(queue.resident_bytes(), before.0), (app.resident_bytes(), before.1)] {
-        assert!(now < before + MEMORY_MAX, "a node holds {now} bytes, and held {before}");
+        assert!(now < before + MEMORY_MAX, "memory grew from {before} to {now} bytes");
     }
 }

@@ -1,0 +1,259 @@
+//! A single queue node for one test, with flags of the test's choice.
+//!
+//! Dropping the node kills its process and removes its directory.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use queue_client::{Client, ClientConfig};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::local::{binary, temp_dir};
+
+/// Limit of each wait. Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The lowest port that is tried.
+const PORT_MIN: u16 = 10_000;
+/// The start of the ephemeral port range, if `/proc` does not show it.
+const PORT_MAX: u16 = 32_000;
+/// Id and secret of the operator's key pair on a node started with [`SingleNode::with_keys`].
+pub const OPERATOR: (&str, &str) = ("AKIDoperator", "a-secret-of-no-worth");
+
+/// The key pairs that a node accepts besides those created with `tercet key create`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Keys {
+    /// The node requires no key pair.
+    NotRequired,
+    /// The well-known key pair of local clusters.
+    Local,
+    /// The local key pair and the operator's.
+    Operator,
+}
+
+/// A running `queue-server` that is the only member of its cluster.
+pub struct SingleNode {
+    dir: TempDir,
+    child: Child,
+    /// The gRPC address.
+    pub grpc: String,
+    /// The HTTP address.
+    pub http: String,
+    /// The address of CMQ's TCP protocol.
+    pub tcp: String,
+}
+
+impl SingleNode {
+    /// Starts a node that requires key pairs and accepts [`OPERATOR`].
+    #[must_use]
+    pub fn with_keys(extra_args: &[&str]) -> Self {
+        Self::start(Keys::Operator, None, extra_args)
+    }
+
+    /// Starts a node that requires key pairs and accepts only `AKIDlocal` with the secret `local`.
+    #[must_use]
+    pub fn with_local_key(extra_args: &[&str]) -> Self {
+        Self::start(Keys::Local, None, extra_args)
+    }
+
+    /// Starts a node that requires no key pair.
+    #[must_use]
+    pub fn keyless(extra_args: &[&str]) -> Self {
+        Self::start(Keys::NotRequired, None, extra_args)
+    }
+
+    /// Starts a node that requires no key pair, with the gRPC address `grpc`.
+    #[must_use]
+    pub fn keyless_at(grpc: &str, extra_args: &[&str]) -> Self {
+        Self::start(Keys::NotRequired, Some(grpc), extra_args)
+    }
+
+    fn start(keys: Keys, grpc_address: Option<&str>, extra_args: &[&str]) -> Self {
+        let dir = temp_dir();
+        let [grpc, http, tcp] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+        let grpc = grpc_address.map_or(grpc, str::to_owned);
+        let mut command = Command::new(binary("queue-server"));
+        command.args([
+            "--node",
+            "1",
+            "--local-key",
+            "--push-allow",
+            "loopback",
+            "--member",
+            &format!("1={grpc}"),
+        ]);
+        command
+            .args(["--grpc", &grpc, "--http", &http, "--tcp", &tcp])
+            .arg("--data")
+            .arg(dir.path().join("1"));
+        match keys {
+            Keys::NotRequired => {
+                command.arg("--keyless");
+            }
+            Keys::Local => {}
+            Keys::Operator => {
+                command.arg("--operator-key").arg(operator_key(dir.path()));
+            }
+        }
+        let log = fs::File::create(dir.path().join("log")).expect("create the log file");
+        let child = command
+            .args(extra_args)
+            .stdin(Stdio::null())
+            .stderr(log)
+            .spawn()
+            .expect("start the node");
+        let pid = child.id();
+        let node = json!({ "node": "1", "pid": pid, "grpc": grpc, "http": http, "tcp": tcp });
+        let file = json!({ "queue": [node] });
+        fs::write(dir.path().join("cluster.json"), file.to_string()).expect("write cluster.json");
+        Self { dir, child, grpc, http, tcp }
+    }
+
+    /// Waits until the node serves.
+    #[must_use]
+    pub fn wait_until_ready(self) -> Self {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self
+            .http_get("/readyz")
+            .is_some_and(|page| page.contains("ready\n") && page.contains(" 200 "))
+        {
+            assert!(Instant::now() < deadline, "the node is not ready: {}", self.log());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        self
+    }
+
+    /// Waits until all groups have reached a feature level.
+    #[must_use]
+    pub fn wait_for_feature_level(self, level: u32) -> Self {
+        let (deadline, suffix) = (Instant::now() + TIMEOUT, format!(" {level}"));
+        let has_level = |page: String| {
+            let mut levels = page
+                .lines()
+                .filter(|line| line.starts_with("tercet_group_feature_level{"))
+                .peekable();
+            levels.peek().is_some() && levels.all(|line| line.ends_with(&suffix))
+        };
+        while !self.http_get("/metrics").is_some_and(has_level) {
+            assert!(Instant::now() < deadline, "feature level not reached: {}", self.log());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        self
+    }
+
+    /// Connects a new client without credentials.
+    pub async fn client(&self) -> Client {
+        Client::connect(ClientConfig::new([&self.grpc])).await.expect("connect to the node")
+    }
+
+    /// The response to a GET request, with its status line and headers. `None` if the request
+    /// fails.
+    #[must_use]
+    pub fn http_get(&self, path: &str) -> Option<String> {
+        self.http_get_with_headers(path, "")
+    }
+
+    /// Like [`Self::http_get`], with more headers. Each must end with CRLF.
+    #[must_use]
+    pub fn http_get_with_headers(&self, path: &str, headers: &str) -> Option<String> {
+        let mut stream = TcpStream::connect(&self.http).ok()?;
+        stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
+        write!(
+            stream,
+            "GET {path} HTTP/1.1\r\nhost: localhost\r\n{headers}connection: close\r\n\r\n"
+        )
+        .ok()?;
+        let mut page = String::new();
+        stream.read_to_string(&mut page).ok()?;
+        Some(page)
+    }
+
+    /// Runs `tercet` on this node, with the key file `key` if given.
+    #[must_use]
+    pub fn run(&self, args: &[&str], key: Option<&Path>) -> Output {
+        let mut command = Command::new(binary("tercet"));
+        command.args(args).arg("--dir").arg(self.dir.path());
+        if let Some(key) = key {
+            command.arg("--key").arg(key);
+        }
+        command.output().expect("run tercet")
+    }
+
+    /// The operator's key file.
+    #[must_use]
+    pub fn operator_key(&self) -> PathBuf {
+        self.dir.path().join("operator")
+    }
+
+    /// The node's temporary directory. Its data is in the subdirectory `1`.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The node's resident memory.
+    #[must_use]
+    pub fn resident_bytes(&self) -> u64 {
+        resident_bytes(self.child.id())
+    }
+
+    /// The node's log so far.
+    #[must_use]
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
+    /// Waits for the process to exit. Returns whether its exit code was 0.
+    pub fn wait_for_exit(&mut self) -> bool {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if let Some(status) = self.child.try_wait().expect("poll the process") {
+                return status.success();
+            }
+            assert!(Instant::now() < deadline, "the node did not exit: {}", self.log());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Drop for SingleNode {
+    fn drop(&mut self) {
+        // Fails if the process has already exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn operator_key(dir: &Path) -> PathBuf {
+    let file = dir.join("operator");
+    fs::write(&file, format!("{} {}", OPERATOR.0, OPERATOR.1)).expect("write the key file");
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("set the file mode");
+    file
+}
+
+/// The resident memory of a process.
+#[must_use]
+pub fn resident_bytes(pid: u32) -> u64 {
+    let status =
+        fs::read_to_string(format!("/proc/{pid}/status")).expect("read the process status");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = line.expect("VmRSS line").trim().trim_end_matches(" kB");
+    line.parse::<u64>().expect("parse VmRSS") * 1024
+}
+
+/// Free ports below the ephemeral range. An ephemeral port could be taken by any outgoing
+/// connection on this machine before the node binds it.
+#[must_use]
+pub fn free_ports() -> [u16; 3] {
+    let ephemeral =
+        fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let ephemeral = ephemeral.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
+    let first = rand::random_range(PORT_MIN..ephemeral.unwrap_or(PORT_MAX).max(PORT_MIN + 1));
+    let mut free = (first..u16::MAX).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+    [(); 3].map(|()| free.next().expect("a free port"))
+}

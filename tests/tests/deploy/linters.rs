@@ -1,0 +1,79 @@
+//! External linters. Each runs only where it is installed, and none may use the network.
+
+use serde_json::{Value, json};
+use tests::repository::read;
+
+use super::support::lint;
+
+/// All shell scripts.
+const SCRIPTS: [&str; 10] = [
+    ".ci/run",
+    "cluster/demo",
+    "cluster/peers/ledgers",
+    "cluster/peers/run",
+    "cluster/rocksdb",
+    "cluster/setup.sh",
+    "deploy/debian/build",
+    "fuzz/run",
+    "tests/cmq/venv",
+    "tests/run",
+];
+/// The variable that names a directory of schemas for kubeconform, which would otherwise download
+/// them.
+const SCHEMAS: &str = "TERCET_KUBERNETES_SCHEMAS";
+
+#[test]
+fn shellcheck_accepts_the_scripts() {
+    lint("shellcheck", &[&["--severity=warning", "--external-sources"][..], &SCRIPTS].concat());
+}
+
+#[test]
+fn hadolint_accepts_the_containerfile() {
+    // DL3008 demands pinned packages, but Debian keeps only the newest version of each.
+    lint("hadolint", &["--ignore", "DL3008", "deploy/container/Containerfile"]);
+}
+
+#[test]
+fn kubeconform_accepts_the_manifests() {
+    let Ok(schemas) = std::env::var(SCHEMAS) else {
+        eprintln!("skipped: set {SCHEMAS} to a directory of schemas for kubeconform");
+        return;
+    };
+    let files = ["deploy/kubernetes/queue.yaml", "deploy/kubernetes/app.yaml"];
+    lint(
+        "kubeconform",
+        &[&["-strict", "-summary", "-schema-location", &schemas][..], &files].concat(),
+    );
+}
+
+#[test]
+fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
+    lint("promtool", &["check", "rules", "deploy/grafana/alerts.json"]);
+    let board: Value = serde_json::from_str(&read("deploy/grafana/dashboard.json")).expect("JSON");
+    let panels = board["panels"].as_array().expect("panels");
+    let visible =
+        panels.iter().find(|panel| panel["title"] == "Visible").expect("the panel exists");
+    let series = |labels: &str, values: &str| {
+        let series = format!("tercet_queue_messages_visible{{queue=\"orders\",{labels}}}");
+        json!({ "series": series, "values": values })
+    };
+    // Two replicas of the first partition, one of them lagging, and two more partitions in one
+    // group.
+    let input = [
+        series(r#"group="1",instance="a""#, "7 7"),
+        series(r#"group="1",instance="b""#, "7 6"),
+        series(r#"partition="1",group="2",instance="a""#, "5 5"),
+        series(r#"partition="2",group="2",instance="a""#, "4 4"),
+    ];
+    let case = json!({
+        "expr": visible["targets"][0]["expr"],
+        "eval_time": "1m",
+        "exp_samples": [{ "labels": r#"{queue="orders"}"#, "value": 16 }],
+    });
+    let test = json!({ "interval": "1m", "input_series": input, "promql_expr_test": [case] });
+    let tests = json!({ "tests": [test] });
+    let folder = tempfile::tempdir().expect("create a temporary directory");
+    let file = folder.path().join("tests.json");
+    std::fs::write(&file, tests.to_string()).expect("write the tests");
+    lint("promtool", &["test", "rules", file.to_str().expect("UTF-8")]);
+}

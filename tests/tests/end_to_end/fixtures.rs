@@ -1,0 +1,32 @@
+//! Small helpers that several tests share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use queue_client::{Message, NewMessage};
+
+/// A message with a text body.
+pub(crate) fn message(body: &str) -> NewMessage {
+    NewMessage { body: Bytes::copy_from_slice(body.as_bytes()), ..NewMessage::default() }
+}
+
+/// The bodies of messages as text.
+pub(crate) fn bodies(messages: &[Message]) -> Vec<String> {
+    messages.iter().map(|message| String::from_utf8_lossy(&message.body).into_owned()).collect()
+}
+
+/// The 16-byte id of a user, an account or an order.
+pub(crate) fn id(number: u128) -> Bytes {
+    Bytes::copy_from_slice(&number.to_be_bytes())
+}
+
+/// Waits until a load has advanced its counter by `amount`.
+pub(crate) async fn wait_for_increase(counter: &AtomicU64, amount: u64) {
+    let target = counter.load(Ordering::Relaxed) + amount;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while counter.load(Ordering::Relaxed) < target {
+        assert!(Instant::now() < deadline, "the load makes no progress");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}

@@ -1,0 +1,378 @@
+//! A cluster with mutual TLS and key pairs: failover, certificate reloading, and the errors for
+//! clients without a valid certificate or key pair.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use queue_client::{
+    CertReloader, Client, ClientConfig, Credentials, NewMessage, QueueAttributes, Receive,
+};
+use tests::local::{LocalCluster, binary};
+use tests::raw_grpc::RawClient;
+use tls::{Connector, Protocol};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinHandle;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const QUEUE: &str = "orders";
+
+/// The operator's credentials for a cluster that requires certificates and key pairs.
+struct Operator {
+    dir: PathBuf,
+    nodes: Vec<String>,
+    credentials: Credentials,
+}
+
+impl Operator {
+    fn new(cluster: &LocalCluster) -> Self {
+        let credentials =
+            Credentials::read(&cluster.path().join("operator.key")).expect("read the key file");
+        Self { dir: cluster.path().to_owned(), nodes: cluster.queue_addresses(), credentials }
+    }
+
+    fn certs(&self, name: &str) -> Arc<CertReloader> {
+        CertReloader::open(&self.dir.join("certs").join(name), None).expect("load the certificates")
+    }
+
+    fn config(&self, certs: Option<Arc<CertReloader>>) -> ClientConfig {
+        ClientConfig {
+            tls: certs,
+            credentials: Some(self.credentials.clone()),
+            ..ClientConfig::new(&self.nodes)
+        }
+    }
+
+    /// Issues a certificate into `out`, replacing any existing one.
+    fn issue(&self, authority: &Path, out: &Path, identity: [&str; 2]) {
+        let mut command = Command::new(binary("tercet"));
+        command.args(["cert", "issue", "--host", "127.0.0.1"]).args(identity);
+        let issued = command.arg("--ca").arg(authority).arg(out).output().expect("run tercet");
+        assert!(issued.status.success(), "{}", String::from_utf8_lossy(&issued.stderr));
+    }
+
+    fn authority(&self) -> PathBuf {
+        self.dir.join("certs/authority")
+    }
+}
+
+/// Sends continuously and records the acknowledged numbers.
+struct Sender {
+    sent: Arc<Mutex<BTreeSet<u64>>>,
+    stop: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl Sender {
+    fn start(client: &Client) -> Self {
+        let (sent, stop) = (Arc::<Mutex<BTreeSet<u64>>>::default(), Arc::<AtomicBool>::default());
+        let (client, acknowledged, stopped) =
+            (client.clone(), Arc::clone(&sent), Arc::clone(&stop));
+        let task = tokio::spawn(async move {
+            for number in 0.. {
+                if stopped.load(Ordering::Relaxed) {
+                    return;
+                }
+                let message =
+                    NewMessage { body: Bytes::from(number.to_string()), ..NewMessage::default() };
+                client.send(QUEUE, vec![message]).await.expect("send");
+                acknowledged.lock().insert(number);
+            }
+        });
+        Self { sent, stop, task }
+    }
+
+    async fn wait_for_progress(&self) {
+        let (from, deadline) = (self.sent.lock().len(), Instant::now() + TIMEOUT);
+        while self.sent.lock().len() < from + 50 {
+            assert!(Instant::now() < deadline, "the sender makes no progress");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    async fn stop(self) -> BTreeSet<u64> {
+        self.stop.store(true, Ordering::Relaxed);
+        self.task.await.expect("join the producer");
+        std::mem::take(&mut self.sent.lock())
+    }
+}
+
+async fn drain(client: &Client) -> BTreeSet<u64> {
+    let mut found = BTreeSet::new();
+    loop {
+        let messages = client.receive(QUEUE, Receive::default()).await.expect("receive");
+        if messages.is_empty() {
+            return found;
+        }
+        found.extend(
+            messages
+                .iter()
+                .filter_map(|message| std::str::from_utf8(&message.body).ok()?.parse::<u64>().ok()),
+        );
+        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        client.ack(QUEUE, &receipts).await.expect("ack");
+    }
+}
+
+/// The error of connecting with this configuration.
+async fn connect_error(config: ClientConfig) -> String {
+    let config = ClientConfig { call_timeout: Duration::from_secs(3), ..config };
+    Client::connect(config)
+        .await
+        .err()
+        .map_or_else(|| "connected".to_owned(), |error| error.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--tls", "--keys", "--app"]);
+    let operator = Operator::new(&cluster);
+    let client =
+        Client::connect(operator.config(Some(operator.certs("operator")))).await.expect("connect");
+    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
+    let sender = Sender::start(&client);
+    sender.wait_for_progress().await;
+    cluster.run_ok(&["dev", "kill", "leader"]);
+    sender.wait_for_progress().await;
+    for node in ["1", "2", "3"] {
+        // Only the killed node cannot receive a signal.
+        if !cluster.run(&["dev", "kill", node, "--signal", "CONT"]).status.success() {
+            cluster.run_ok(&["dev", "start", node]);
+        }
+    }
+
+    // Renew the certificates of all queue nodes and of the operator, under load.
+    for node in ["1", "2", "3"] {
+        operator.issue(
+            &operator.authority(),
+            &cluster.path().join("certs").join(node),
+            ["--node", node],
+        );
+    }
+    operator.issue(
+        &operator.authority(),
+        &cluster.path().join("certs/operator"),
+        ["--client", "operator"],
+    );
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        // The cluster may be unhealthy here, because the killed node may still be catching up.
+        let status = cluster.run_json(&["cluster", "status"]);
+        let nodes = status["nodes"].as_array().expect("list of nodes");
+        assert!(nodes.iter().all(|node| node["certificate_trouble"] == ""), "{status}");
+        assert!(
+            nodes.iter().all(|node| node["certificate_days_left"].as_u64() > Some(300)),
+            "{status}"
+        );
+        let queue = nodes
+            .iter()
+            .filter(|node| !node["node"].as_str().is_some_and(|name| name.starts_with('a')));
+        if queue.filter(|node| node["certificate_renewed"].as_u64() > Some(0)).count() == 3 {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the new certificates were not loaded: {status}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    sender.wait_for_progress().await;
+    cluster.run_ok(&["group", "transfer-leader", "1"]);
+    sender.wait_for_progress().await;
+    let (sent, renewed) = (sender.stop().await, operator.config(Some(operator.certs("operator"))));
+    let found =
+        drain(&Client::connect(renewed).await.expect("connect with the new certificate")).await;
+    let lost: Vec<_> = sent.difference(&found).take(10).collect();
+    assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
+    cluster.run_ok(&["check", "replicas"]);
+    cluster.run_ok(&["audit"]);
+    cluster.bench_ok(&["check", "messages", "--secs", "1"]);
+
+    untrusted_clients_are_refused(&cluster, &operator).await;
+}
+
+async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operator) {
+    let other_ca = cluster.path().join("elsewhere");
+    let created = Command::new(binary("tercet")).args(["cert", "init"]).arg(&other_ca).output();
+    assert!(created.expect("run tercet").status.success());
+    let dir = |name: &str| cluster.path().join("certs").join(name);
+    // `bare` trusts the cluster's CA but has no certificate. `foreign` has a certificate of another
+    // CA and trusts only that. `mixed` has such a certificate and trusts both.
+    std::fs::create_dir(dir("bare")).expect("create the directory");
+    std::fs::copy(operator.authority().join("ca.crt"), dir("bare/ca.crt")).expect("copy the file");
+    operator.issue(&other_ca, &dir("foreign"), ["--client", "operator"]);
+    operator.issue(&other_ca, &dir("mixed"), ["--client", "operator"]);
+    let both = [operator.authority(), other_ca]
+        .map(|one| std::fs::read_to_string(one.join("ca.crt")).expect("read the certificate"));
+    std::fs::write(dir("mixed/ca.crt"), both.concat()).expect("write the file");
+    for (name, expected) in [
+        ("bare", "requires a client certificate"),
+        ("foreign", "from an unknown authority"),
+        ("mixed", "rejected the certificate"),
+    ] {
+        let reason = connect_error(operator.config(Some(operator.certs(name)))).await;
+        assert!(reason.contains(expected) && reason.starts_with("not applied"), "{name}: {reason}");
+    }
+    // A key pair without TLS is not enough.
+    let plain = connect_error(operator.config(None)).await;
+    assert!(!plain.contains("connected"), "{plain}");
+    let logs: String = ["1", "2", "3"]
+        .iter()
+        .map(|node| {
+            std::fs::read_to_string(cluster.path().join(format!("{node}.log")))
+                .expect("read the log")
+        })
+        .collect();
+    for line in ["does not use TLS", "has no certificate"] {
+        assert!(logs.contains(line), "no node logged: {line}");
+    }
+
+    // A client certificate with the operator's key does not give access to replication.
+    let connector = Connector::new(Some(operator.certs("operator")));
+    let mut raw =
+        RawClient::connect_with(&connector, &operator.nodes[0], Some(&operator.credentials)).await;
+    let response = raw.call("/tercet.replica.v1.Replication/Call", Bytes::new()).await;
+    let refused = response.expect_err("only nodes may replicate");
+    assert!(refused.message().contains("only nodes of this cluster"), "{refused}");
+    // Node 3 does not start with the certificate of node 2.
+    let mut command = Command::new(binary("queue-server"));
+    command.args([
+        "--node",
+        "3",
+        "--grpc",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--tcp",
+        "127.0.0.1:0",
+    ]);
+    command
+        .args(["--member", "3=127.0.0.1:1", "--data"])
+        .arg(cluster.path().join("false"))
+        .arg("--tls");
+    let output = command.arg(dir("2")).output().expect("run the server");
+    let text = String::from_utf8_lossy(&output.stderr).into_owned()
+        + &String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && text.contains("is for queue node 2"), "{text}");
+    // The other listeners require a client certificate too.
+    let file = cluster.cluster_file();
+    for (listener, protocol) in [("http", Protocol::Http), ("tcp", Protocol::CmqTcp)] {
+        let address = file["queue"][0][listener].as_str().expect("address");
+        let mut stream = Connector::new(Some(operator.certs("bare")))
+            .stream(address, protocol)
+            .await
+            .expect("connect");
+        let _ = stream
+            .write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+            .await;
+        let _ = stream.flush().await;
+        let mut response = Vec::new();
+        let ended = stream.read_to_end(&mut response).await;
+        assert!(ended.is_err() && response.is_empty(), "{listener}: {ended:?} {response:?}");
+    }
+    let address = file["queue"][0]["http"].as_str().expect("address");
+    let metrics = http_get(&connector, address, "/metrics", "").await;
+    assert!(
+        metrics.contains("tercet_tls_certificate_expires_seconds{certificate=\"authority\"} ")
+            && metrics.contains("tercet_tls_refused_total{listener=\"http\"} ")
+    );
+}
+
+/// The response to a GET request.
+async fn http_get(connector: &Connector, address: &str, path: &str, headers: &str) -> String {
+    let mut stream = connector.stream(address, Protocol::Http).await.expect("connect");
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.expect("write the request");
+    stream.flush().await.expect("write the request");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("read the response");
+    response
+}
+
+/// Commands that call the nodes, in an order in which all succeed.
+const COMMANDS: [&[&str]; 21] = [
+    &["cluster", "status"],
+    &["cluster", "health"],
+    &["queue", "create", "orders"],
+    &["queue", "update", "orders", "--retention", "10m"],
+    &["queue", "list"],
+    &["queue", "describe", "orders"],
+    &["queue", "peek", "orders"],
+    &["queue", "purge", "orders", "--yes"],
+    &["topic", "create", "news"],
+    &["topic", "list"],
+    &["topic", "describe", "news"],
+    &["topic", "delete", "news", "--yes"],
+    &["key", "create", "--grant", "orders*=send"],
+    &["key", "list"],
+    &["group", "transfer-leader", "1"],
+    &["group", "rebalance"],
+    &["node", "check-stop", "2", "--wait", "30s"],
+    &["node", "drain", "3"],
+    &["node", "undrain", "3"],
+    &["check", "replicas"],
+    &["queue", "delete", "orders", "--yes"],
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_command_needs_a_key_pair_and_works_with_one() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--keys"]);
+    let file = cluster.cluster_file();
+    let address = file["queue"][0]["grpc"].as_str().expect("address");
+    let key = cluster.path().join("operator.key");
+    let run = |args: &[&str], key: Option<&Path>| {
+        let mut command = Command::new(binary("tercet"));
+        command.args(args).args(["--server", address]).env_remove("TERCET_KEY");
+        if let Some(key) = key {
+            command.arg("--key").arg(key);
+        }
+        let output = command.output().expect("run tercet");
+        let text = String::from_utf8_lossy(&output.stdout).into_owned()
+            + &String::from_utf8_lossy(&output.stderr);
+        (output.status.success(), text)
+    };
+    for args in COMMANDS {
+        let (is_ok, text) = run(args, None);
+        assert!(!is_ok && text.contains("key pair"), "{args:?} unsigned: {text}");
+        let (is_ok, text) = run(args, Some(&key));
+        assert!(is_ok, "{args:?} signed: {text}");
+    }
+    for (command, out) in
+        [(&["backup", "create"][..], "copy"), (&["support-bundle"][..], "bundle.json")]
+    {
+        let out = cluster.path().join(out);
+        let args = [command, &[out.to_str().expect("UTF-8")]].concat();
+        assert!(!run(&args, None).0, "{args:?} unsigned");
+        let (is_ok, text) = run(&args, Some(&key));
+        assert!(is_ok, "{args:?}: {text}");
+    }
+    // With `--dir` the key file is found without a flag, and a new node uses key pairs too.
+    cluster.run_ok(&["node", "add"]);
+    cluster.run_ok(&["node", "remove", "4", "--yes"]);
+    // The console calls the other nodes with the user's key pair, so it requires one.
+    let pair = std::fs::read_to_string(&key).expect("read the key file");
+    let pair: Vec<&str> = pair.split_whitespace().collect();
+    let basic = base64::engine::general_purpose::STANDARD.encode(pair.join(":"));
+    let signed = format!("Authorization: Basic {basic}\r\n");
+    let deadline = Instant::now() + TIMEOUT;
+    for node in file["queue"].as_array().expect("list of nodes") {
+        let address = node["http"].as_str().expect("address");
+        let unsigned = http_get(&Connector::default(), address, "/console/api/cluster", "").await;
+        assert!(unsigned.starts_with("HTTP/1.1 401"), "{unsigned}");
+        loop {
+            let response =
+                http_get(&Connector::default(), address, "/console/api/cluster", &signed).await;
+            if response.contains("\"healthy\"") {
+                break;
+            }
+            assert!(!response.contains("key pair") && Instant::now() < deadline, "{response}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+}

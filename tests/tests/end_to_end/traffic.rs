@@ -1,0 +1,114 @@
+//! Background producers that measure how long an operation stalls sends.
+//!
+//! A gap is the time between two acknowledged sends to one queue. An operation may cause a gap of
+//! 3 s, plus a multiple of the gap without any operation, which shows how slow the machine is.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use queue_client::{Client, Receive};
+use tokio::task::JoinHandle;
+
+use crate::fixtures::{bodies, message};
+
+/// Enough queues that each group has some.
+pub(crate) const QUEUES: [&str; 4] = ["work-0", "work-1", "work-2", "work-3"];
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// A leadership transfer and the clients' redirect take milliseconds. The rest is a margin for five
+/// nodes that share one disk and a few cores.
+const GAP_MAX: Duration = Duration::from_secs(3);
+const BASELINE_FACTOR: u32 = 4;
+
+/// An acknowledged send: the index of its queue, its number, and the time.
+pub(crate) type Acknowledged = (usize, u64, Instant);
+
+/// The longest gap of any queue since `since`.
+pub(crate) fn longest_gap(sent: &[Acknowledged], since: Instant) -> Duration {
+    let gap = |index| {
+        let times: Vec<_> =
+            sent.iter().filter(|(queue, _, at)| *queue == index && *at >= since).collect();
+        times.windows(2).map(|pair| pair[1].2.duration_since(pair[0].2)).max().unwrap_or_default()
+    };
+    (0..QUEUES.len()).map(gap).max().unwrap_or_default()
+}
+
+/// The longest gap that an operation may cause, given the gap without any operation.
+pub(crate) fn max_gap(baseline: Duration) -> Duration {
+    GAP_MAX + baseline * BASELINE_FACTOR
+}
+
+/// One producer per queue that sends numbered messages continuously.
+pub(crate) struct Traffic {
+    sent: Arc<Mutex<Vec<Acknowledged>>>,
+    stop: Arc<AtomicBool>,
+    producers: Vec<JoinHandle<()>>,
+    /// The gap at the first call of [`Self::check_gap`].
+    baseline: OnceLock<Duration>,
+}
+
+impl Traffic {
+    pub(crate) fn start(client: &Client) -> Self {
+        let (sent, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+        let next = Arc::new(AtomicU64::new(0));
+        let produce = |(index, queue): (usize, &'static str)| {
+            let (client, next) = (client.clone(), Arc::clone(&next));
+            let (sent, stop) = (Arc::clone(&sent), Arc::clone(&stop));
+            tokio::spawn(async move {
+                while !stop.load(Ordering::Relaxed) {
+                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    let message = message(&format!("message {number} of some length"));
+                    client.send(queue, vec![message]).await.expect("send");
+                    sent.lock().push((index, number, Instant::now()));
+                }
+            })
+        };
+        let producers = QUEUES.into_iter().enumerate().map(produce).collect();
+        Self { sent, stop, producers, baseline: OnceLock::new() }
+    }
+
+    /// Waits for 100 more sends, checks the longest gap since `since`, and sets `since` to now.
+    pub(crate) async fn check_gap(&self, operation: &str, since: &mut Instant) {
+        let (target, deadline) = (self.sent.lock().len() + 100, Instant::now() + TIMEOUT);
+        while self.sent.lock().len() < target {
+            assert!(Instant::now() < deadline, "{operation}: the producers make no progress");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let gap = longest_gap(&self.sent.lock(), *since);
+        let limit = max_gap(*self.baseline.get_or_init(|| gap));
+        eprintln!("{operation}: longest gap of a queue {} ms", gap.as_millis());
+        assert!(gap < limit, "{operation}: sends stalled for {gap:?}, limit {limit:?}");
+        *since = Instant::now();
+    }
+
+    /// Stops the producers. Returns the numbers of all acknowledged messages.
+    pub(crate) async fn stop(self) -> BTreeSet<u64> {
+        self.stop.store(true, Ordering::Relaxed);
+        for producer in self.producers {
+            producer.await.expect("join the producer");
+        }
+        self.sent.lock().iter().map(|(_, number, _)| *number).collect()
+    }
+}
+
+/// Receives and acknowledges all messages of [`QUEUES`]. Returns their numbers.
+pub(crate) async fn drain(client: &Client) -> BTreeSet<u64> {
+    let mut numbers = BTreeSet::new();
+    for queue in QUEUES {
+        loop {
+            let lease = Some(Duration::from_secs(600));
+            let options = Receive { messages_max: 32, lease, ..Receive::default() };
+            let messages = client.receive(queue, options).await.expect("receive");
+            if messages.is_empty() {
+                break;
+            }
+            let number = |body: &String| body.split(' ').nth(1)?.parse::<u64>().ok();
+            numbers.extend(bodies(&messages).iter().filter_map(number));
+            let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+            client.ack(queue, &receipts).await.expect("ack");
+        }
+    }
+    numbers
+}
