@@ -35,6 +35,7 @@ mod queue_moves;
 mod recovery;
 mod restart;
 mod scenario;
+mod sqs;
 mod tls_and_keys;
 mod topics;
 mod traces;

@@ -1,0 +1,208 @@
+//! Unmodified AWS clients against a cluster of three nodes. The programs are in `tests/sqs`.
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tests::local::LocalCluster;
+use tests::repository::{python_program, root};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// The load balancer loses one of so many replies to sends.
+const LOSS_INTERVAL: u64 = 20;
+
+/// A client program. Its processes end with the test.
+struct ClientProcess {
+    child: Child,
+    stdout: PathBuf,
+    stderr: PathBuf,
+}
+
+impl ClientProcess {
+    fn start(cluster: &LocalCluster, name: &str, endpoint: &str, command: &mut Command) -> Self {
+        let [stdout, stderr] =
+            ["out", "err"].map(|end| cluster.path().join(format!("{name}.{end}")));
+        let child = command
+            .env("AWS_ENDPOINT_URL", format!("http://{endpoint}"))
+            .envs([("AWS_ACCESS_KEY_ID", "AKIDlocal"), ("AWS_SECRET_ACCESS_KEY", "local")])
+            .envs([("AWS_REGION", "eu-west-1"), ("AWS_DEFAULT_REGION", "eu-west-1")])
+            .envs([("AWS_CONFIG_FILE", "/dev/null"), ("no_proxy", "127.0.0.1")])
+            .env_remove("AWS_PROFILE")
+            .current_dir(cluster.path())
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(File::create(&stdout).expect("create a file"))
+            .stderr(File::create(&stderr).expect("create a file"))
+            .spawn()
+            .expect("start the client");
+        Self { child, stdout, stderr }
+    }
+
+    fn errors(&self) -> String {
+        let text = fs::read_to_string(&self.stderr).unwrap_or_default();
+        format!("{}:\n{text}", self.stderr.display())
+    }
+
+    /// Waits until the program has printed so many more lines, one for each round of sends.
+    fn wait_for_progress(&mut self, rounds: usize) {
+        let lines = || fs::read_to_string(&self.stdout).unwrap_or_default().lines().count();
+        let (target, deadline) = (lines() + rounds, Instant::now() + TIMEOUT);
+        while lines() < target {
+            let is_running = self.child.try_wait().expect("poll the client").is_none();
+            assert!(is_running && Instant::now() < deadline, "no progress: {}", self.errors());
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    fn close_stdin(&mut self) {
+        self.child.stdin.take();
+    }
+
+    /// Waits for a successful exit, and returns the output.
+    fn finish(mut self) -> String {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if let Some(status) = self.child.try_wait().expect("poll the client") {
+                assert!(status.success(), "{}", self.errors());
+                return fs::read_to_string(&self.stdout).expect("read the output");
+            }
+            assert!(Instant::now() < deadline, "the client does not exit: {}", self.errors());
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+impl Drop for ClientProcess {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+        let _ = self.child.wait();
+    }
+}
+
+/// Runs an installer, which does nothing after `tests/run`, and returns its output.
+fn install(script: &str) -> String {
+    let output = Command::new(root().join(script)).output().expect("run the installer");
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+fn program(interpreter: &str, file: &str) -> Command {
+    let mut command = Command::new(interpreter);
+    command.arg(root().join("tests/sqs").join(file));
+    command
+}
+
+/// The name and the HTTP address of each node.
+fn nodes(cluster: &LocalCluster) -> Vec<(String, String)> {
+    let file = cluster.cluster_file();
+    let nodes = file["queue"].as_array().expect("nodes in cluster.json");
+    let text = |value: &serde_json::Value| value.as_str().expect("a text").to_owned();
+    nodes.iter().map(|node| (text(&node["node"]), text(&node["http"]))).collect()
+}
+
+/// A TCP load balancer that prefers the first address.
+async fn balance(listener: TcpListener, addresses: Vec<String>, sends: Arc<AtomicU64>) {
+    while let Ok((client, _)) = listener.accept().await {
+        for address in &addresses {
+            if let Ok(node) = TcpStream::connect(address).await {
+                tokio::spawn(relay(client, node, Arc::clone(&sends)));
+                break;
+            }
+        }
+    }
+}
+
+/// Closes the connection in place of some replies to sends. The messages are stored by then, so the
+/// retry of the SDK would duplicate them.
+async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>) {
+    let _ = (client.set_nodelay(true), node.set_nodelay(true));
+    let ((mut from_client, mut to_client), (mut from_node, mut to_node)) =
+        (client.split(), node.split());
+    let replies = async {
+        let mut buffer = vec![0; 64 * 1024];
+        while let Ok(length @ 1..) = from_node.read(&mut buffer).await {
+            let reply = &buffer[..length];
+            let is_send = reply.starts_with(b"HTTP/")
+                && String::from_utf8_lossy(reply).contains("MD5OfMessageBody");
+            let is_lost =
+                is_send && sends.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOSS_INTERVAL);
+            if is_lost || to_client.write_all(reply).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        _ = tokio::io::copy(&mut from_client, &mut to_node) => {}
+        () = replies => {}
+    }
+}
+
+#[test]
+fn boto3_uses_every_action_with_both_protocols() {
+    let python = install("tests/sqs/venv");
+    let old_boto3 = Path::new(&python).ancestors().nth(2).expect("the venv").join("query");
+    let cluster = LocalCluster::start(false);
+    let nodes = nodes(&cluster);
+    let mut json = program(&python, "test_boto3.py");
+    json.env("SQS_PROTOCOL", "json");
+    let mut query = program(&python, "test_boto3.py");
+    query.env("SQS_PROTOCOL", "query").env("PYTHONPATH", old_boto3);
+    let mut example = Command::new(&python);
+    example.args(["-c", &python_program("docs/sqs.md", "import boto3")]);
+
+    let json = ClientProcess::start(&cluster, "json", &nodes[0].1, &mut json);
+    let query = ClientProcess::start(&cluster, "query", &nodes[1].1, &mut query);
+    let example = ClientProcess::start(&cluster, "example", &nodes[2].1, &mut example);
+    assert_eq!(example.finish(), "order 42\n");
+    json.finish();
+    query.finish();
+}
+
+#[test]
+fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() {
+    let python = install("tests/sqs/venv");
+    install("tests/web/install");
+    let cluster = LocalCluster::start(false);
+    let (names, addresses): (Vec<String>, Vec<String>) = nodes(&cluster).into_iter().unzip();
+    let runtime = Runtime::new().expect("start a runtime");
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
+    let endpoint = listener.local_addr().expect("its address").to_string();
+    let sends = Arc::new(AtomicU64::new(0));
+    runtime.spawn(balance(listener, addresses, Arc::clone(&sends)));
+
+    let python = python.as_str();
+    let mut clients =
+        [(python, "load_boto3.py"), ("node", "load_sdk.js"), (python, "load_celery.py")].map(
+            |(interpreter, file)| {
+                ClientProcess::start(&cluster, file, &endpoint, &mut program(interpreter, file))
+            },
+        );
+    let mut wait_for_progress =
+        || clients.iter_mut().for_each(|client| client.wait_for_progress(3));
+    wait_for_progress();
+    // First the node to which all clients are connected, then the leader twice.
+    for round in 0..3 {
+        let victim = if round == 0 {
+            cluster.run_ok(&["dev", "kill", &names[0], "--signal", "9"]);
+            names[0].clone()
+        } else {
+            cluster.kill_leader()
+        };
+        wait_for_progress();
+        cluster.run_ok(&["dev", "start", &victim]);
+        cluster.wait_until_healthy();
+    }
+    clients.iter_mut().for_each(ClientProcess::close_stdin);
+    for client in clients {
+        client.finish();
+    }
+    assert!(sends.load(Ordering::Relaxed) > 2 * LOSS_INTERVAL, "several replies were lost");
+}
