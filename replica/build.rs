@@ -1,4 +1,4 @@
-//! Generates the carrier of the replication protocol from `proto/replica.proto`, without protoc.
+//! Generates the gRPC code of the replication protocol from `proto/replica.proto`, without protoc.
 
 use std::error::Error;
 

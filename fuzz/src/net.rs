@@ -4,12 +4,12 @@
 
 #[path = "../../replica/src/net/message.rs"]
 mod message;
-#[path = "../../replica/src/net/parcel.rs"]
-mod parcel;
+#[path = "../../replica/src/net/vectored.rs"]
+mod vectored;
 
 use bytes::Bytes;
 use machine::Layout as _;
-use message::{Hello, ProposeAnswer, Request};
+use message::{Hello, ProposeResponse, Request};
 
 /// One message of a peer.
 pub(crate) fn play(bytes: Bytes) {
@@ -20,8 +20,8 @@ pub(crate) fn play(bytes: Bytes) {
             "a request reads back"
         );
     }
-    let _ = (Hello::from_bytes(&bytes), ProposeAnswer::from_bytes(&bytes));
+    let _ = (Hello::from_bytes(&bytes), ProposeResponse::from_bytes(&bytes));
     let _ =
         (message::read_vote_response(bytes.clone()), message::read_append_result(bytes.clone()));
-    let _ = message::read_answer(bytes);
+    let _ = message::read_response(bytes);
 }

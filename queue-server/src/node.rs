@@ -66,13 +66,14 @@ impl Node {
             self.queues.write().insert(id, group);
         }
         self.replica.start_serving();
+        self.replica.reclaim_leadership();
         Ok(())
     }
 
     /// Opens a group again whenever this node was removed from it, so that it can be added again.
     pub(crate) async fn reopen_left_group(&self, id: GroupId) {
         while let Some(group) = self.group(id) {
-            group.left().await;
+            group.wait_removed().await;
             match self.replica.reopen_group(&group).await {
                 Ok(reopened) => drop(self.queues.write().insert(id, reopened)),
                 Err(error) => {
@@ -153,13 +154,13 @@ impl Node {
     pub(crate) fn halted_groups(&self) -> Vec<String> {
         let halted = self.replica.status().into_iter().filter(is_halted);
         halted
-            .map(|it| format!("group {} has halted: {}", it.group.0, it.parked.unwrap_or_default()))
+            .map(|it| format!("group {} has halted: {}", it.group.0, it.halted.unwrap_or_default()))
             .collect()
     }
 }
 
 fn is_halted(group: &GroupStatus) -> bool {
-    group.parked.is_some() && group.role != Role::Stopped
+    group.halted.is_some() && group.role != Role::Stopped
 }
 
 /// Why this node is not ready because of a group. A halted group does not count: it may be halted

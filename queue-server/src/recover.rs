@@ -61,7 +61,7 @@ async fn run_and_print(command: &Recover) -> u8 {
 }
 
 async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartError> {
-    let inspection = Inspection::take(&command.data, FeatureLevel::LATEST)?;
+    let inspection = Inspection::read(&command.data, FeatureLevel::LATEST)?;
     if !inspection.groups.iter().any(|it| it.group == GroupId::META) {
         return Err(StartError::Recover(format!(
             "{} is not the data folder of a queue node; check --data",

@@ -33,7 +33,7 @@ pub(crate) async fn restore(
             let (id, backup, copy) = (GroupId(group.group), Arc::clone(&backup), group.clone());
             GroupBackup {
                 group: id,
-                founders: Some(config.initial_members(id)),
+                initial_members: Some(config.initial_members(id)),
                 hash: from_hex(&group.hash).unwrap_or_default(),
                 machine: match id {
                     GroupId::META => RestoreHooks::of::<DirectoryMachine>(),

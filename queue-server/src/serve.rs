@@ -157,13 +157,13 @@ async fn serve(config: Config) -> Result<(), RunError> {
 pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> RaftNodeConfig {
     RaftNodeConfig {
         node: config.node,
-        folder: config.data.clone(),
+        data_dir: config.data.clone(),
         members: config.members(),
         timers: RaftTimers::default(),
         wall: system_wall_clock(),
         linger: Duration::from_millis(config.linger_ms),
         tls: NodeTls::of(&tls_listeners.identity),
-        known: config.max_feature_level(),
+        max_feature_level: config.max_feature_level(),
         scrub: ScrubSchedule::default(),
     }
 }

@@ -311,7 +311,7 @@ impl App {
 /// while its copy is repaired. A halted group is ignored: it may have halted on every node, and the
 /// other groups serve.
 fn is_ready(group: &GroupStatus) -> bool {
-    let is_halted = group.parked.is_some() && group.role != Role::Stopped;
+    let is_halted = group.halted.is_some() && group.role != Role::Stopped;
     let has_caught_up = group.committed <= group.applied + READY_LAG_MAX;
     is_halted || group.leader.is_some() && has_caught_up
 }

@@ -40,8 +40,6 @@ pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
 const MIB: usize = 1024 * 1024;
 /// Committed entries that a ready node may still have to apply.
 pub(crate) const READY_LAG_MAX: u64 = 256;
-/// How often a node checks whether it should lead a group.
-pub(crate) const LEADER_CHECK_EVERY: Duration = Duration::from_secs(3);
 /// Groups of each kind; their numbers begin at 1 and at 101.
 pub(crate) const GROUPS_MAX: u32 = 100;
 /// Offset of the numbers of packet groups.

@@ -131,8 +131,6 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         let encode = api::grpc::encode_journal as JournalEncoder;
         workers::start_journal_publishers(&mut workers, &app, (topic, encode), &stopped);
     }
-    let connector = tls.identity.connector();
-    workers.spawn(api::grpc::leader_balancer::run(replica.clone(), connector, stopped));
     // The cell is empty: it is set only here.
     let _ = cell.set(app);
     tracing::info!(node = config.node, grpc = %config.grpc, http = %config.http, "the node is serving");
@@ -158,16 +156,16 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
 fn open(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
     let replica = RaftNode::open(RaftNodeConfig {
         node: config.node,
-        folder: config.data.clone(),
+        data_dir: config.data.clone(),
         members: config.member_map(),
         timers: RaftTimers::default(),
         linger: Duration::from_millis(config.linger_ms),
         wall: system_wall_clock(),
         tls: NodeTls::of(&tls.identity),
-        known: config.known_format(),
+        max_feature_level: config.known_format(),
         scrub: ScrubSchedule::default(),
     })?;
-    match config.group_mismatch(&replica.held().map_err(StartError::from)?) {
+    match config.group_mismatch(&replica.stored_groups().map_err(StartError::from)?) {
         Some(fault) => Err(NodeError::Config(fault)),
         None => Ok(replica.with_row_store_memory(ROWS_MEMORY)),
     }
@@ -188,6 +186,7 @@ async fn join_groups(config: &Config, replica: &RaftNode) -> Result<ShardMap, St
         packets.push(Arc::new(Shard::new(replica.add_group(id).await?, replica.recent_fsyncs())));
     }
     replica.start_serving();
+    replica.reclaim_leadership();
     Ok(ShardMap::new(ledger, packets))
 }
 

@@ -61,7 +61,7 @@ async fn run(command: &Recover) -> u8 {
 }
 
 async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
-    let survey = Inspection::take(&command.data, FeatureLevel::LATEST)?;
+    let survey = Inspection::read(&command.data, FeatureLevel::LATEST)?;
     if survey.groups.iter().any(|of| of.group == GroupId::META) {
         return Err(StartError::Recover("this is not the data of a payment server".to_owned()));
     }

@@ -28,7 +28,7 @@ pub(crate) async fn restore(
         let (backup, copy) = (Arc::clone(&backup), group.clone());
         GroupBackup {
             group: GroupId(group.group),
-            founders: None,
+            initial_members: None,
             hash: from_hex(&group.hash).unwrap_or_default(),
             machine: match group.group > PACKET_GROUPS_BASE {
                 true => RestoreHooks::of::<PacketsMachine>(),

@@ -1,17 +1,18 @@
-//! Load on three replicas in one process: how many bodies are kept a second, how late, at what price, and how many bytes reach the disk.
+//! Measures three replicas in one process: throughput, latency, processor time and disk writes.
 //!
 //! ```text
 //!  cargo bench -p replica --bench load -- IN_FLIGHT BODY_BYTES SECONDS LIVE [BODIES [STEPS]]
 //! ```
-//! IN_FLIGHT callers propose at a time. Each proposal keeps one body, or BODIES; the oldest of more than LIVE bodies are dropped
-//! (short-lived messages: a small LIVE; a backlog: a large one). Whoever made it makes STEPS more that keep nothing, before the next.
-//! Prints bodies per second, p50 and p99 of a round in microseconds, the processor time for a body, and the bytes written by the whole
-//! process for each byte of body and replica (0 where the system does not count them).
+//! IN_FLIGHT callers propose concurrently. Each proposal stores BODIES bodies, one by default.
+//! Beyond LIVE bodies the oldest are deleted: a small LIVE simulates short-lived messages, a large
+//! one a backlog. After each proposal its caller makes STEPS more without bodies.
 //!
-//! `16 1024 4 10000000 64` says what replication alone takes of 1,024 messages that are sent at a time, and `16 1024 4 20000 64 2` of
-//! such as are sent, received and acknowledged: here is no client on the net, no lease, and no deadline.
+//! Prints bodies per second, p50 and p99 of a round in microseconds, processor time per body, and
+//! the bytes written for each byte of body and replica (0 if the system does not count them).
 //!
-//! Must never: be compared across machines. Compare two builds by turns on one.
+//! `16 1024 4 10000000 64` is the replication cost of sending with 1,024 messages in flight, and
+//! `16 1024 4 20000 64 2` that of sending, receiving and acknowledging. Compare two builds only in
+//! alternating runs on one machine.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -34,17 +35,17 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const GROUP: GroupId = GroupId(1);
 const TOTAL: u8 = 0x10;
-const LINE: u8 = 0x11;
+const BODY: u8 = 0x11;
 const BODIES_MAX: usize = 4096;
 
 type Failure = Box<dyn std::error::Error>;
 
-/// A line of bodies: the newest `live` of them.
-struct Line {
+/// Stores the newest `live` bodies.
+struct BodyQueue {
     total: u64,
 }
 
-/// Keeps bodies, and lets those go that lie `live` before them.
+/// Adds bodies, and deletes those that are `live` older.
 struct Add {
     live: u64,
     bodies: Vec<Bytes>,
@@ -55,12 +56,12 @@ struct Added(u64);
 
 fn key(number: u64) -> Key {
     let mut out = Writer::with_capacity(9);
-    out.u8(LINE);
+    out.u8(BODY);
     out.u64(number);
     out.finish()
 }
 
-impl Machine for Line {
+impl Machine for BodyQueue {
     type Command = Add;
     type Reply = Added;
 
@@ -115,12 +116,12 @@ impl Layout for Added {
     }
 }
 
-struct Node {
+struct BenchNode {
     replica: RaftNode,
-    group: Group<Line>,
+    group: Group<BodyQueue>,
 }
 
-async fn start(folder: &std::path::Path) -> Result<Vec<Node>, Failure> {
+async fn start(folder: &std::path::Path) -> Result<Vec<BenchNode>, Failure> {
     let mut listeners = Vec::new();
     for _ in 0..3 {
         listeners.push(TcpListener::bind("127.0.0.1:0").await?);
@@ -134,25 +135,25 @@ async fn start(folder: &std::path::Path) -> Result<Vec<Node>, Failure> {
         let folder = folder.join(node.to_string());
         let config = RaftNodeConfig {
             node,
-            folder,
+            data_dir: folder,
             members: members.clone(),
             timers: RaftTimers::default(),
             linger: Duration::ZERO,
             wall: system_wall_clock(),
             tls: None,
-            known: machine::FeatureLevel::LATEST,
+            max_feature_level: machine::FeatureLevel::LATEST,
             scrub: ScrubSchedule::default(),
         };
         let replica = RaftNode::open(config)?;
         let served = tonic::transport::Server::builder().add_service(replica.service());
         let incoming = TcpListenerStream::new(listener).inspect(|socket| {
-            // A load without it would measure Nagle's algorithm.
+            // Otherwise this would measure Nagle's algorithm.
             let _ = socket.as_ref().map(|socket| socket.set_nodelay(true));
         });
         tokio::spawn(served.serve_with_incoming(incoming));
         boots.push(async move {
-            let group = replica.add_group::<Line>(GROUP).await?;
-            Ok::<_, replica::StartError>(Node { replica, group })
+            let group = replica.add_group::<BodyQueue>(GROUP).await?;
+            Ok::<_, replica::StartError>(BenchNode { replica, group })
         });
     }
     Ok(join_all(boots).await.into_iter().collect::<Result<_, _>>()?)
@@ -164,15 +165,15 @@ fn written() -> u64 {
     io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(0)
 }
 
-/// Processor time of this process. Units: ticks of 10 ms.
+/// Processor time of this process, in ticks of 10 ms.
 fn ticks() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Behind the name, which may hold anything: the 12th and 13th word.
+    // The 12th and 13th field after the name, which may contain spaces.
     let words = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     words.skip(11).take(2).filter_map(|word| word.parse::<u64>().ok()).sum()
 }
 
-/// What one caller does, round by round.
+/// The work of one caller in each round.
 struct Round {
     live: u64,
     bodies: Vec<Bytes>,
@@ -180,8 +181,8 @@ struct Round {
 }
 
 impl Round {
-    /// Goes round until a moment. Answers with the microseconds of each round.
-    async fn repeat(&self, group: &Group<Line>, until: Instant) -> Vec<u64> {
+    /// Repeats the round until `until`. Returns the microseconds of each round.
+    async fn repeat(&self, group: &Group<BodyQueue>, until: Instant) -> Vec<u64> {
         let mut times = Vec::new();
         while Instant::now() < until {
             let started = Instant::now();
@@ -196,14 +197,14 @@ impl Round {
         times
     }
 
-    async fn propose(&self, group: &Group<Line>, bodies: Vec<Bytes>) -> bool {
+    async fn propose(&self, group: &Group<BodyQueue>, bodies: Vec<Bytes>) -> bool {
         group.propose(RequestId::NONE, &Add { live: self.live, bodies }).await.is_ok()
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    // cargo adds a word of its own.
+    // cargo adds this argument.
     let words = std::env::args().skip(1).filter(|word| word != "--bench");
     let numbers: Vec<u64> = words.map(|word| word.parse()).collect::<Result<_, _>>()?;
     let [in_flight, bytes, seconds, live, ref more @ ..] = numbers[..] else {

@@ -1,14 +1,16 @@
-//! Which cluster a node belongs to, when a majority was lost and one node went on without it.
+//! The cluster epoch separates a recovered cluster from the nodes that it was recovered without.
 //!
 //! ```text
-//!  members 1 2 3, never recovered        cluster epoch none      1 and 2 may come back with what they held: 3 takes nothing of them
-//!  3 is recovered and goes on alone      cluster epoch 1-5f3a…   drawn; it stands in every message of 3
-//!  4, blank, is added by 3               takes the cluster epoch of the first message that it is sent
+//!  members 1 2 3, never recovered     epoch none
+//!  node 3 is recovered alone          epoch 1-5f3a…, partly random; in every message of node 3
+//!  blank node 4 is added by node 3    takes the epoch of the first vote, entry or snapshot
 //! ```
-//! Why: a lost member has votes, terms and entries of its own. If it came back it could lead 3 again, and undo what was
-//! answered since. Introductions alone are answered across lineages: they change nothing, and say who was left behind.
+//! A lost member has its own votes, terms and entries. If it came back, it could become the leader
+//! of node 3 and undo writes that were acknowledged since the recovery. So messages of another
+//! epoch are refused. Only `Hello` is answered: it changes nothing, and shows a lost member that it
+//! was superseded.
 //!
-//! Must never: change on a node that holds anything.
+//! Invariant: a node that has any data never takes the epoch of a peer.
 
 use std::fmt;
 use std::io;
@@ -17,17 +19,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Bits of what is drawn; the number of the recovery stands above them.
-const DRAWN_BITS: u32 = 48;
-/// How often it is said that somebody of another cluster calls: he may call many times a second.
-const SAID_EVERY: Duration = Duration::from_secs(60);
+/// The random part of an epoch. The higher bits count the recoveries.
+const RANDOM_BITS: u32 = 48;
+/// A refused node may call many times a second, so the warning is logged only this often.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A cluster epoch: how often a majority was lost, and what was drawn the last time.
+/// The number of recoveries of a cluster, and a random id of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterEpoch(u64);
 
 impl ClusterEpoch {
-    /// Of a cluster that was never recovered.
+    /// The epoch of a cluster that was never recovered.
     pub(crate) const NONE: Self = Self(0);
 
     pub(crate) const fn of(number: u64) -> Self {
@@ -38,19 +40,19 @@ impl ClusterEpoch {
         self.0
     }
 
-    /// The cluster epoch of a recovery from this one.
-    pub(crate) const fn next(self, drawn: u64) -> Self {
+    /// The epoch after one more recovery.
+    pub(crate) const fn next(self, random: u64) -> Self {
         let recovery = self.recovery().saturating_add(1);
-        Self(recovery << DRAWN_BITS | drawn & ((1 << DRAWN_BITS) - 1))
+        Self(recovery << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1))
     }
 
-    /// Whether it was left behind by `other`.
+    /// Whether `other` has more recoveries.
     pub(crate) const fn is_before(self, other: Self) -> bool {
         self.recovery() < other.recovery()
     }
 
     const fn recovery(self) -> u64 {
-        self.0 >> DRAWN_BITS
+        self.0 >> RANDOM_BITS
     }
 }
 
@@ -59,7 +61,7 @@ impl fmt::Display for ClusterEpoch {
         if *self == Self::NONE {
             return f.write_str("none");
         }
-        write!(f, "{}-{:012x}", self.recovery(), self.0 & ((1 << DRAWN_BITS) - 1))
+        write!(f, "{}-{:012x}", self.recovery(), self.0 & ((1 << RANDOM_BITS) - 1))
     }
 }
 
@@ -67,84 +69,84 @@ impl FromStr for ClusterEpoch {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let (recovery, drawn) = text.split_once('-').ok_or(())?;
-        let (recovery, drawn) = (recovery.parse::<u16>(), u64::from_str_radix(drawn, 16));
-        match (recovery, drawn) {
-            (Ok(recovery @ 1..), Ok(drawn)) if drawn >> DRAWN_BITS == 0 => {
-                Ok(Self(u64::from(recovery) << DRAWN_BITS | drawn))
+        let (recovery, random) = text.split_once('-').ok_or(())?;
+        let (recovery, random) = (recovery.parse::<u16>(), u64::from_str_radix(random, 16));
+        match (recovery, random) {
+            (Ok(recovery @ 1..), Ok(random)) if random >> RANDOM_BITS == 0 => {
+                Ok(Self(u64::from(recovery) << RANDOM_BITS | random))
             }
             _ => Err(()),
         }
     }
 }
 
-/// Keeps a cluster epoch durably.
-type Keep = dyn Fn(ClusterEpoch) -> io::Result<()> + Send + Sync;
+/// Stores an epoch durably.
+type StoreEpoch = dyn Fn(ClusterEpoch) -> io::Result<()> + Send + Sync;
 
-/// The cluster epoch of a node that runs.
+/// The epoch of a running node.
 pub(crate) struct EpochGuard {
-    /// `None`: the node is blank, and has not met its cluster.
+    /// `None`: the node is blank and has not joined a cluster yet.
     own: Mutex<Option<ClusterEpoch>>,
-    keep: Box<Keep>,
-    said: Mutex<Option<Instant>>,
+    store: Box<StoreEpoch>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Default for EpochGuard {
-    /// Of nodes that no other cluster reaches.
+    /// For nodes that no other cluster can reach.
     fn default() -> Self {
         Self::new(Some(ClusterEpoch::NONE), |_| Ok(()))
     }
 }
 
 impl EpochGuard {
-    /// `own`: none of a blank node.
+    /// `own` is `None` for a blank node.
     pub(crate) fn new(
         own: Option<ClusterEpoch>,
-        keep: impl Fn(ClusterEpoch) -> io::Result<()> + Send + Sync + 'static,
+        store: impl Fn(ClusterEpoch) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        Self { own: Mutex::new(own), keep: Box::new(keep), said: Mutex::new(None) }
+        Self { own: Mutex::new(own), store: Box::new(store), warned_at: Mutex::new(None) }
     }
 
-    /// This node's cluster_epoch.
+    /// This node's epoch.
     pub(crate) fn own(&self) -> ClusterEpoch {
         self.own.lock().unwrap_or_default()
     }
 
-    /// Whether this node holds nothing, and has not met its cluster.
+    /// Whether this node has no data and has not joined a cluster.
     pub(crate) fn is_blank(&self) -> bool {
         self.own.lock().is_none()
     }
 
-    /// Whether a node of cluster epoch `theirs` may be of this node's cluster.
-    pub(crate) fn may_be_of(&self, theirs: ClusterEpoch) -> bool {
+    /// Whether a node with epoch `theirs` can belong to this node's cluster.
+    pub(crate) fn is_compatible(&self, theirs: ClusterEpoch) -> bool {
         self.own.lock().is_none_or(|own| own == theirs)
     }
 
-    /// Whether what this node holds was left behind by a cluster of cluster epoch `theirs`.
-    pub(crate) fn is_left_behind_by(&self, theirs: ClusterEpoch) -> bool {
+    /// Whether a recovery to epoch `theirs` has made this node's data obsolete.
+    pub(crate) fn is_superseded_by(&self, theirs: ClusterEpoch) -> bool {
         self.own.lock().is_some_and(|own| own.is_before(theirs))
     }
 
-    /// Takes part in a cluster of cluster epoch `theirs`. A blank node belongs to the first one that leaves something with it; from
-    /// any other it hears what does not. Errors: text, it is another cluster, or the disk fails.
-    pub(crate) fn admit(&self, theirs: ClusterEpoch, leaves_something: bool) -> Result<(), String> {
+    /// Checks the epoch of a request. A blank node accepts any epoch, and adopts that of the first
+    /// request that `writes` to it. Fails for another cluster's epoch, or if the disk fails.
+    pub(crate) fn admit(&self, theirs: ClusterEpoch, writes: bool) -> Result<(), String> {
         let mut own = self.own.lock();
         match *own {
             Some(cluster_epoch) if cluster_epoch == theirs => Ok(()),
             Some(cluster_epoch) => {
-                self.say(cluster_epoch, theirs);
+                self.warn(cluster_epoch, theirs);
                 Err(format!(
-                    "this node's cluster was recovered apart from the caller's (cluster epoch {cluster_epoch}, the caller's {theirs}): \
-                     they never become one again; empty the folder of the one that was left behind, and add it under a new \
-                     number"
+                    "cluster epoch mismatch (this node {cluster_epoch}, the caller {theirs}): one \
+                     of the nodes was recovered without the other; empty the data directory of \
+                     the superseded node, and add it with a new node id"
                 ))
             }
-            None if !leaves_something => Ok(()),
+            None if !writes => Ok(()),
             None => {
                 if theirs != ClusterEpoch::NONE {
-                    (self.keep)(theirs)
-                        .map_err(|error| format!("the cluster_epoch cannot be kept: {error}"))?;
-                    tracing::info!(cluster_epoch = %theirs, "this blank node joins a cluster that was recovered");
+                    (self.store)(theirs)
+                        .map_err(|error| format!("cannot store the cluster epoch: {error}"))?;
+                    tracing::info!(cluster_epoch = %theirs, "joining a recovered cluster");
                 }
                 *own = Some(theirs);
                 Ok(())
@@ -152,11 +154,11 @@ impl EpochGuard {
         }
     }
 
-    fn say(&self, own: ClusterEpoch, theirs: ClusterEpoch) {
-        let mut said = self.said.lock();
-        if said.is_none_or(|at| at.elapsed() > SAID_EVERY) {
-            *said = Some(Instant::now());
-            tracing::warn!(%own, %theirs, "a node of another cluster calls, and is refused: one of the two was recovered");
+    fn warn(&self, own: ClusterEpoch, theirs: ClusterEpoch) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(%own, %theirs, "refused a node with another cluster epoch");
         }
     }
 }
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lineage_is_read_as_it_is_shown() {
+    fn epoch_round_trips_as_text() {
         let first = ClusterEpoch::NONE.next(u64::MAX);
         assert_eq!(first.to_string(), "1-ffffffffffff");
         assert_eq!(first.next(0x5f3a).to_string(), "2-000000005f3a");
@@ -182,51 +184,57 @@ mod tests {
     }
 
     #[test]
-    fn who_was_left_behind_is_known_by_the_number_of_the_recovery() {
-        let (first, beside) = (ClusterEpoch::NONE.next(1), ClusterEpoch::NONE.next(2));
+    fn epochs_are_ordered_by_the_number_of_recoveries() {
+        let (first, sibling) = (ClusterEpoch::NONE.next(1), ClusterEpoch::NONE.next(2));
         assert!(ClusterEpoch::NONE.is_before(first) && first.is_before(first.next(0)));
         assert!(
             !first.is_before(ClusterEpoch::NONE)
-                && !first.is_before(beside)
+                && !first.is_before(sibling)
                 && !first.is_before(first)
         );
     }
 
     #[test]
-    fn a_blank_node_belongs_to_the_first_cluster_it_meets_and_to_no_other() {
+    fn blank_node_joins_only_the_first_cluster() {
         let cluster_epoch = ClusterEpoch::NONE.next(5);
         for (first, second) in [
             (ClusterEpoch::NONE, cluster_epoch),
             (cluster_epoch, ClusterEpoch::NONE),
             (cluster_epoch, ClusterEpoch::NONE.next(6)),
         ] {
-            let kept = Arc::new(Mutex::new(Vec::new()));
-            let keep = Arc::clone(&kept);
-            let ancestry = Arc::new(EpochGuard::new(None, move |cluster_epoch| {
-                keep.lock().push(cluster_epoch);
+            let stored = Arc::new(Mutex::new(Vec::new()));
+            let store = Arc::clone(&stored);
+            let epoch_guard = Arc::new(EpochGuard::new(None, move |cluster_epoch| {
+                store.lock().push(cluster_epoch);
                 Ok(())
             }));
-            assert!(!ancestry.is_left_behind_by(cluster_epoch), "who holds nothing lost nothing");
-            assert_eq!(ancestry.admit(second, false), Ok(()), "a question leaves nothing");
-            assert!(ancestry.is_blank() && ancestry.may_be_of(first) && ancestry.may_be_of(second));
-            assert_eq!(ancestry.admit(first, true), Ok(()));
+            assert!(!epoch_guard.is_superseded_by(cluster_epoch), "a blank node has lost nothing");
+            assert_eq!(epoch_guard.admit(second, false), Ok(()), "a read-only request");
             assert!(
-                !ancestry.is_blank() && ancestry.may_be_of(first) && !ancestry.may_be_of(second)
+                epoch_guard.is_blank()
+                    && epoch_guard.is_compatible(first)
+                    && epoch_guard.is_compatible(second)
             );
-            assert_eq!(ancestry.admit(first, true), Ok(()));
-            let refused = ancestry.admit(second, true).expect_err("it is another cluster");
-            assert!(refused.contains("never become one again"), "{refused}");
-            assert_eq!(ancestry.own(), first);
+            assert_eq!(epoch_guard.admit(first, true), Ok(()));
+            assert!(
+                !epoch_guard.is_blank()
+                    && epoch_guard.is_compatible(first)
+                    && !epoch_guard.is_compatible(second)
+            );
+            assert_eq!(epoch_guard.admit(first, true), Ok(()));
+            let refused = epoch_guard.admit(second, true).expect_err("it is another cluster");
+            assert!(refused.contains("epoch mismatch"), "{refused}");
+            assert_eq!(epoch_guard.own(), first);
             let durable: Vec<_> =
                 [first].into_iter().filter(|first| *first != ClusterEpoch::NONE).collect();
-            assert_eq!(*kept.lock(), durable, "none is what a folder says by itself");
+            assert_eq!(*stored.lock(), durable, "epoch none is the default, and is not stored");
         }
     }
 
     #[test]
-    fn a_lineage_that_cannot_be_kept_is_not_taken() {
-        let ancestry = Arc::new(EpochGuard::new(None, |_| Err(io::Error::other("full"))));
-        assert!(ancestry.admit(ClusterEpoch::NONE.next(1), true).is_err());
-        assert_eq!(ancestry.admit(ClusterEpoch::NONE, true), Ok(()), "it is blank still");
+    fn epoch_is_not_adopted_if_it_cannot_be_stored() {
+        let epoch_guard = Arc::new(EpochGuard::new(None, |_| Err(io::Error::other("full"))));
+        assert!(epoch_guard.admit(ClusterEpoch::NONE.next(1), true).is_err());
+        assert_eq!(epoch_guard.admit(ClusterEpoch::NONE, true), Ok(()), "the node is still blank");
     }
 }

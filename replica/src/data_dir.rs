@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!  IDENTITY        the node's id, and the highest feature level of anything in the directory
-//!  FACES           the identities of this and other data directories
+//!  STORE_IDS       the store ids of this and other data directories
 //!  LOCK            locked while the process runs
 //!  DRAINED         exists while this node shall lead no group
 //!  RESTORED        a backup was restored; RESTORING: that is under way, or was interrupted
-//!  RECOVERING      a recovery is under way, or was interrupted; .drawn: it has its new epoch
+//!  RECOVERING      a recovery is under way, or was interrupted; .epoch: it has its new epoch
 //!  READONLY-1 …    group 1 was recovered, and accepts no writes until it was checked
 //!  log/            the log of all groups; log.synced: how far it was synced
 //!  group-0/ …      the rows of each group

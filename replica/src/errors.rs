@@ -1,56 +1,57 @@
-//! Why a replica does not start.
+//! Errors at the start of a node.
 
 use machine::{GroupId, LoadError};
 
-/// Why a replica, or one of its groups, does not start. Each asks for an operator; none is retried.
+/// Why a node or one of its groups does not start. Each needs an operator; none is retried.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data folder cannot be used.
-    #[error("data folder: {0}")]
-    Folder(#[from] std::io::Error),
-    /// Another process uses the data folder.
-    #[error("the data folder is in use by another process")]
+    /// The data directory cannot be read or written.
+    #[error("data directory: {0}")]
+    DataDir(#[from] std::io::Error),
+    /// Another process uses the data directory.
+    #[error("the data directory is in use by another process")]
     InUse,
-    /// The data folder belongs to another node.
-    #[error("the data folder belongs to node {found}, this is node {expected}")]
+    /// The data directory belongs to another node.
+    #[error("the data directory belongs to node {found}, but this is node {expected}")]
     WrongNode {
-        /// The node the folder was made for.
+        /// The node id in the data directory.
         found: u64,
         /// This node.
         expected: u64,
     },
-    /// The data folder was written by a release this one cannot read.
-    #[error("the data folder has format {0}, which this release cannot read")]
+    /// The identity file of the data directory cannot be parsed.
+    #[error("the IDENTITY file of the data directory is not valid: {0:?}")]
     WrongFormat(String),
-    /// The data folder, or a group in it, was written by a later release.
+    /// The data directory, or a group in it, was written by a newer release.
     #[error(
-        "the data folder has format {found}, and this release knows formats up to {known}: start the newer release again, \
-         or replace this node; a format never goes back"
+        "the data directory has feature level {found}, but this release supports only up to \
+         {supported}: start the newer release again, or replace this node"
     )]
-    NewerFormat {
-        /// The folder's.
+    NewerFeatureLevel {
+        /// The level of the data.
         found: u32,
-        /// What is known here.
-        known: u32,
+        /// The highest level of this build.
+        supported: u32,
     },
-    /// The log of all groups has lost what was synced.
-    #[error("the log is damaged on this node, which must be replaced: {0}")]
+    /// The log of all groups has lost synced data.
+    #[error("the log is damaged, and this node must be replaced: {0}")]
     LogDamaged(String),
-    /// Log or rows fail their checks.
-    #[error("group {group} is damaged on this node and must be replaced: {reason}", group = .group.0)]
+    /// The log or the rows of a group are damaged.
+    #[error("group {} is damaged on this node and must be replaced: {reason}", .group.0)]
     Damaged {
         /// The group.
         group: GroupId,
-        /// What was found.
+        /// The damage.
         reason: String,
     },
-    /// The log ends before what this node once acknowledged.
+    /// The log ends before an entry that this node has acknowledged.
     #[error(
-        "group {group} has lost entries on this node (it ends at {last}, peers saw {acknowledged} acknowledged): \
-         it must not vote under this node id again; remove it and join under a new one",
+        "group {group} has lost entries on this node (its log ends at {last}, but it acknowledged \
+         {acknowledged}): it must not vote with this node id again; remove the node, and add it \
+         with a new id",
         group = .group.0
     )]
-    Lost {
+    LostEntries {
         /// The group.
         group: GroupId,
         /// The last index found.
@@ -58,58 +59,54 @@ pub enum StartError {
         /// The index that was acknowledged.
         acknowledged: u64,
     },
-    /// A peer knows this node by another data folder.
+    /// A peer remembers another store id or a higher start counter of this node.
     #[error(
-        "node {by} knows this node by its data folder, and this is {folder}: what the node has acknowledged may be missing \
-         here, so it must not vote under its number again; put the folder back that it had, or `tercet node replace` it by a \
-         blank node with a new number"
+        "the data directory was replaced: it is {found} the one that node {by} remembers, so \
+         acknowledged data may be missing; put the original back, or use `tercet node replace` \
+         with a blank node and a new id"
     )]
-    OtherFolder {
+    DataDirReplaced {
         /// The peer.
         by: u64,
-        /// What this one is instead.
-        folder: &'static str,
+        /// How this directory differs, in words.
+        found: &'static str,
     },
-    /// A peer's cluster was recovered without this node.
+    /// The cluster was recovered without this node.
     #[error(
-        "this node was left behind: the majority of its cluster was given up for lost, and the node at {address} was \
-         recovered without it. What the folder holds is of the cluster before, and takes part in nothing any more; keep it \
-         for whoever looks for what was lost, and add a blank node under a new number"
+        "this node is superseded: the node at {address} was recovered without it after the loss \
+         of a majority; keep the data directory if lost writes must be looked up, and add a blank \
+         node with a new id"
     )]
-    LeftBehind {
+    Superseded {
         /// The peer's address.
         address: String,
     },
-    /// A recovery of the folder was begun and did not end.
-    #[error(
-        "a recovery of the data folder was broken off: give `tercet recover run` again, it goes on"
-    )]
-    HalfRecovered,
-    /// A group could not be recovered, and the folder stays half recovered.
-    #[error("group {group} could not be recovered, and the folder stays half recovered: {reason}", group = .group.0)]
-    BrokenOff {
+    /// A recovery of the data directory did not finish.
+    #[error("a recovery was interrupted: run `tercet recover run` again")]
+    RecoveryInterrupted,
+    /// A group could not be recovered. The recovery remains unfinished.
+    #[error("the recovery of group {} failed, and is unfinished: {reason}", .group.0)]
+    RecoveryFailed {
         /// The group.
         group: GroupId,
-        /// What stands in the way.
+        /// The cause.
         reason: String,
     },
-    /// There is nothing to recover, or it cannot be.
+    /// A recovery is not needed or not possible.
     #[error("nothing was recovered: {0}")]
     Recover(String),
-    /// A backup was being put in place, and that did not end.
-    #[error(
-        "a restore of the data folder was broken off: empty the folder, and give the backup again"
-    )]
-    HalfRestored,
-    /// What is to be restored is no whole backup, or not one of this cluster.
+    /// A restore from a backup did not finish.
+    #[error("a restore was interrupted: empty the data directory, and restore the backup again")]
+    RestoreInterrupted,
+    /// The backup is incomplete, or does not fit this cluster.
     #[error("nothing was restored: {0}")]
     Backup(String),
-    /// A backup cannot be put in place.
+    /// A group of a backup cannot be installed.
     #[error("group {group} cannot be restored: {reason}", group = .group.0)]
     Restore {
         /// The group.
         group: GroupId,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
     /// Raft refused to start.
@@ -118,7 +115,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// A log that does not open.
+    /// The error for a log that does not open.
     pub(crate) fn log(error: std::io::Error) -> Self {
         if error.kind() == std::io::ErrorKind::InvalidData {
             Self::LogDamaged(error.to_string())
@@ -127,11 +124,11 @@ impl StartError {
         }
     }
 
-    /// Rows that a machine cannot be made of.
+    /// The error for rows from which the state machine cannot be loaded.
     pub(crate) fn load(group: GroupId, error: &LoadError) -> Self {
         match error {
             LoadError::Newer { found, known } => {
-                Self::NewerFormat { found: found.0, known: known.0 }
+                Self::NewerFeatureLevel { found: found.0, supported: known.0 }
             }
             error => Self::damaged(group, error),
         }

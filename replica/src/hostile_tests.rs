@@ -1,6 +1,4 @@
-//! Hostile bytes from peers and from the disk: what does not decode is a failure with a text, never a panic.
-//!
-//! Must never: hold a decoder to more than that. What a mutated message means is the affair of whoever takes it.
+//! Mutated bytes from peers and from the disk must give an error or a value, never a panic.
 
 use std::fs;
 use std::path::Path;
@@ -17,12 +15,12 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
 use crate::log::{GroupLog, LogEngine, LogJob, LogOp, SegmentLog};
-use crate::net::{Hello, ProposeAnswer, Request, Roll};
+use crate::net::{Hello, MembershipInfo, ProposeResponse, Request};
 use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
 use crate::state::{Position, SnapshotFile};
 
 const ROUNDS: u64 = 20_000;
-/// Damaged logs that are opened: each is a folder of files.
+/// How many damaged logs are opened.
 const LOGS: usize = 150;
 const ENTRIES: u64 = 40;
 const GROUP: GroupId = GroupId(1);
@@ -55,76 +53,78 @@ fn messages() -> Vec<Bytes> {
         },
         Request::Hello { node: 2 },
         Request::ReadIndex,
-        Request::Roll,
-        Request::Errand { errand: Bytes::from_static(b"errand") },
+        Request::MembershipInfo,
+        Request::ForwardedCall { payload: Bytes::from_static(b"call") },
         Request::Body { body: BodyRef(7) },
         Request::Entry { index: 7 },
-        Request::SendRows { node: 2 },
+        Request::FetchSnapshot { node: 2 },
+        Request::ClaimLeadership { node: 2 },
     ];
-    let mut found: Vec<Bytes> = requests.iter().map(|request| request.encode(GroupId(1))).collect();
+    let mut messages: Vec<Bytes> =
+        requests.iter().map(|request| request.encode(GroupId(1))).collect();
     let hello = Hello {
         is_initialized: true,
         is_voter: true,
         acknowledged: Some(7),
         wall_ms: 9,
-        known: FeatureLevel::LATEST,
+        max_feature_level: FeatureLevel::LATEST,
         applied: 7,
         cluster_epoch: ClusterEpoch::of(9),
     };
-    found.push(hello.to_bytes());
-    found.push(ProposeAnswer::Unknown("no".to_owned()).to_bytes());
-    found.push(ProposeAnswer::Overloaded { load_hint: 7 }.to_bytes());
-    found.push(Position::default().to_bytes());
-    found.push(Roll::default().to_bytes());
-    found
+    messages.push(hello.to_bytes());
+    messages.push(ProposeResponse::Unknown("no".to_owned()).to_bytes());
+    messages.push(ProposeResponse::Overloaded { load_hint: 7 }.to_bytes());
+    messages.push(Position::default().to_bytes());
+    messages.push(MembershipInfo::default().to_bytes());
+    messages
 }
 
-fn mutate(bytes: &mut Vec<u8>, dice: &mut StdRng) {
-    for _ in 0..dice.random_range(1..4) {
-        let at = dice.random_range(0..=bytes.len());
-        match dice.random_range(0..5) {
-            0 if at < bytes.len() => bytes[at] ^= 1 << dice.random_range(0..8),
-            1 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][dice.random_range(0..5)],
+fn mutate(bytes: &mut Vec<u8>, rng: &mut StdRng) {
+    for _ in 0..rng.random_range(1..4) {
+        let at = rng.random_range(0..=bytes.len());
+        match rng.random_range(0..5) {
+            0 if at < bytes.len() => bytes[at] ^= 1 << rng.random_range(0..8),
+            1 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][rng.random_range(0..5)],
             2 => bytes.truncate(at),
             3 if at + 4 <= bytes.len() => {
                 bytes[at..at + 4].copy_from_slice(&u32::MAX.to_be_bytes());
             }
-            _ => bytes.insert(at, dice.random()),
+            _ => bytes.insert(at, rng.random()),
         }
     }
 }
 
 #[test]
-fn no_bytes_of_a_peer_or_a_disk_end_a_replica() {
+fn decoders_never_panic() {
     let seed = rand::random();
     eprintln!("seed {seed}");
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let messages = messages();
     let mut decoded = 0;
     for round in 0..ROUNDS {
-        let mut bytes = messages[dice.random_range(0..messages.len())].to_vec();
+        let mut bytes = messages[rng.random_range(0..messages.len())].to_vec();
         if round >= messages.len() as u64 * 10 {
-            mutate(&mut bytes, &mut dice);
+            mutate(&mut bytes, &mut rng);
         }
         let bytes = Bytes::from(bytes);
         decoded += u64::from(Request::decode(bytes.clone()).is_ok());
-        // Whatever they are, they are refused or read; which of both is not asked.
+        // Any result is fine, if there is no panic.
         let _ = codec::read_entry(&bytes);
         let _ = (
             Hello::from_bytes(&bytes),
-            ProposeAnswer::from_bytes(&bytes),
+            ProposeResponse::from_bytes(&bytes),
             Position::from_bytes(&bytes),
         );
-        let _ = Roll::from_bytes(&bytes);
+        let _ = MembershipInfo::from_bytes(&bytes);
     }
-    assert!(decoded > ROUNDS / 100, "too few were messages to show anything");
+    assert!(decoded > ROUNDS / 100, "too few mutated messages decode");
 }
 
 #[test]
-fn an_entry_that_changed_in_its_leaders_memory_is_refused_by_the_follower() {
+fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
     let leader_id = LeaderId { term: 3, node_id: 1 };
     let log_id = LogId::new(leader_id, 9);
-    let is_taken = |payload: Payload| {
+    let is_accepted = |payload: Payload| {
         let append = AppendEntriesRequest::<Config> {
             vote: Vote { leader_id, committed: true },
             prev_log_id: None,
@@ -135,20 +135,23 @@ fn an_entry_that_changed_in_its_leaders_memory_is_refused_by_the_follower() {
     };
     for bytes in [10, 5000] {
         let payload = Payload::new(Bytes::from(vec![7; bytes]));
-        assert!(is_taken(payload.clone()), "as it was proposed");
+        assert!(is_accepted(payload.clone()), "as it was proposed");
         let mut entry = Entry { log_id, payload: openraft::EntryPayload::Normal(payload) };
         let logged = codec::Frame::kept(&mut entry);
-        assert!(is_taken(Payload::framed(logged.head.clone(), logged.payload)), "as it was logged");
         assert!(
-            !is_taken(Payload::framed(logged.head, Bytes::from(vec![8; bytes]))),
-            "as it never was"
+            is_accepted(Payload::framed(logged.head.clone(), logged.payload)),
+            "as it was logged"
+        );
+        assert!(
+            !is_accepted(Payload::framed(logged.head, Bytes::from(vec![8; bytes]))),
+            "with changed bytes"
         );
     }
 }
 
 /// A log of several small segments.
-fn write_log(folder: &Path) {
-    let engine = SegmentLog::open_small(folder, 4096).expect("a new log opens");
+fn write_log(dir: &Path) {
+    let engine = SegmentLog::open_small(dir, 4096).expect("a new log opens");
     for index in 1..=ENTRIES {
         let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         let payload = Payload::new(Bytes::from(vec![7; 500]));
@@ -162,11 +165,11 @@ fn write_log(folder: &Path) {
 }
 
 #[test]
-fn no_damage_to_a_log_ends_who_opens_it() {
+fn damaged_log_never_causes_a_panic() {
     let seed = rand::random();
     eprintln!("seed {seed}");
-    let mut dice = StdRng::seed_from_u64(seed);
-    let work = tempfile::tempdir().expect("a temporary folder");
+    let mut rng = StdRng::seed_from_u64(seed);
+    let work = tempfile::tempdir().expect("a temporary directory");
     write_log(&work.path().join("log"));
     let items = fs::read_dir(work.path().join("log"))
         .expect("the log")
@@ -176,18 +179,18 @@ fn no_damage_to_a_log_ends_who_opens_it() {
     assert!(files.len() > 3, "the entries fill several segments");
     let mut refused = 0;
     for round in 0..LOGS {
-        let folder = work.path().join(format!("damaged-{round}"));
-        fs::create_dir(&folder).expect("made");
-        let hit = dice.random_range(0..files.len());
+        let dir = work.path().join(format!("damaged-{round}"));
+        fs::create_dir(&dir).expect("made");
+        let hit = rng.random_range(0..files.len());
         for (at, (path, bytes)) in files.iter().enumerate() {
             let mut bytes = bytes.clone();
             if at == hit {
-                mutate(&mut bytes, &mut dice);
+                mutate(&mut bytes, &mut rng);
             }
-            fs::write(folder.join(path.file_name().expect("a name")), bytes).expect("written");
+            fs::write(dir.join(path.file_name().expect("a name")), bytes).expect("written");
         }
-        // Refused or read, here or when the entries are asked for; never a panic.
-        let opened = SegmentLog::open_small(&folder, 4096).map(Arc::new);
+        // Opening or reading may fail, but must not panic.
+        let opened = SegmentLog::open_small(&dir, 4096).map(Arc::new);
         let read = opened.and_then(|engine| {
             GroupLog::open(GROUP, Arc::clone(&engine) as Arc<dyn LogEngine>)?;
             let frames = engine.read(GROUP, 1, ENTRIES + 1, usize::MAX)?;
@@ -196,7 +199,7 @@ fn no_damage_to_a_log_ends_who_opens_it() {
             })
         });
         refused += usize::from(read.is_err());
-        fs::remove_dir_all(&folder).expect("removed");
+        fs::remove_dir_all(&dir).expect("removed");
     }
     assert!(refused > LOGS / 20, "too little damage was seen: {refused}");
 }

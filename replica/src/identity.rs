@@ -16,27 +16,30 @@ use std::sync::Arc;
 
 use machine::FeatureLevel;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::data_dir::replace_file;
 use crate::errors::StartError;
-use crate::faces::Faces;
+use crate::store_id::StoreIds;
 
 const IDENTITY: &str = "IDENTITY";
 
 /// Stores a feature level durably, before data of that level is written.
 pub(crate) type LevelRecorder = Arc<dyn Fn(FeatureLevel) -> io::Result<()> + Send + Sync>;
 
-/// What the groups of a node need to know of the node and its data directory.
+/// The facts about a node and its data directory that its groups share.
 #[derive(Clone)]
 pub(crate) struct NodeMetadata {
     /// The feature level of this build.
     pub feature_level: FeatureLevel,
     pub record_level: LevelRecorder,
     /// The cluster of the data directory.
-    pub ancestry: Arc<EpochGuard>,
+    pub epoch_guard: Arc<EpochGuard>,
     /// The identities of this and other data directories.
-    pub faces: Arc<Faces>,
+    pub store_ids: Arc<StoreIds>,
+    /// When the node started.
+    pub started: Instant,
 }
 
 impl NodeMetadata {
@@ -45,8 +48,9 @@ impl NodeMetadata {
         Self {
             feature_level: FeatureLevel::LATEST,
             record_level: Arc::new(|_| Ok(())),
-            ancestry: Arc::default(),
-            faces: Arc::default(),
+            epoch_guard: Arc::default(),
+            store_ids: Arc::default(),
+            started: Instant::now(),
         }
     }
 }
@@ -92,9 +96,10 @@ impl DataDirIdentity {
     /// Fails if the directory has data that a build with level `supported` cannot read.
     pub(crate) fn check_supported(&self, supported: FeatureLevel) -> Result<(), StartError> {
         match self.feature_level > supported {
-            true => {
-                Err(StartError::NewerFormat { found: self.feature_level.0, known: supported.0 })
-            }
+            true => Err(StartError::NewerFeatureLevel {
+                found: self.feature_level.0,
+                supported: supported.0,
+            }),
             false => Ok(()),
         }
     }
@@ -140,14 +145,14 @@ impl IdentityFile {
     }
 
     /// The cluster epoch of this directory. If it is blank, it can take that of a cluster.
-    pub(crate) fn ancestry(self: &Arc<Self>, is_blank: bool) -> EpochGuard {
+    pub(crate) fn epoch_guard(self: &Arc<Self>, is_blank: bool) -> EpochGuard {
         let (identity, cluster_epoch) = (Arc::clone(self), self.content.lock().cluster_epoch);
         let own = (!is_blank || cluster_epoch != ClusterEpoch::NONE).then_some(cluster_epoch);
-        EpochGuard::new(own, move |cluster_epoch| identity.set_lineage(cluster_epoch))
+        EpochGuard::new(own, move |cluster_epoch| identity.set_cluster_epoch(cluster_epoch))
     }
 
     /// Stores a cluster epoch durably.
-    pub(crate) fn set_lineage(&self, cluster_epoch: ClusterEpoch) -> io::Result<()> {
+    pub(crate) fn set_cluster_epoch(&self, cluster_epoch: ClusterEpoch) -> io::Result<()> {
         self.update(|content| content.cluster_epoch = cluster_epoch)
     }
 
@@ -181,7 +186,7 @@ mod tests {
         assert!(open("feature-level 1\nnode 3\nepoch 2-00000000beef\n", 1).is_ok());
         assert!(matches!(
             open("feature-level 2\nnode 3\n", 1),
-            Err(StartError::NewerFormat { found: 2, known: 1 })
+            Err(StartError::NewerFeatureLevel { found: 2, supported: 1 })
         ));
         assert!(matches!(
             open("feature-level 1\nnode 4\n", 1),
@@ -198,7 +203,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let identity = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("a new directory");
         let cluster_epoch = ClusterEpoch::NONE.next(0xbeef);
-        identity.set_lineage(cluster_epoch).expect("written");
+        identity.set_cluster_epoch(cluster_epoch).expect("written");
         identity.level_recorder()(FeatureLevel(2)).expect("written");
         let text = fs::read_to_string(dir.path().join(IDENTITY)).expect("the file");
         assert_eq!(text, "feature-level 2\nnode 3\nepoch 1-00000000beef\n");
@@ -206,7 +211,11 @@ mod tests {
         let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_epoch };
         assert_eq!(content, expected);
         let again = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("it opens");
-        assert_eq!(again.ancestry(true).own(), cluster_epoch, "a blank node stays in its cluster");
+        assert_eq!(
+            again.epoch_guard(true).own(),
+            cluster_epoch,
+            "a blank node stays in its cluster"
+        );
     }
 
     #[test]

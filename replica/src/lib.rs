@@ -1,15 +1,15 @@
-//! Makes any pure machine a service of three copies: Raft, its log, its rows, its protocol.
+//! Runs pure state machines in Raft groups: log, row store, snapshots and replication protocol.
 //!
-//! Why: queues, ledgers and packets are decided in pure crates that know nothing of replication; this crate replicates
-//! them and knows nothing of queues or money. openraft and RocksDB are named here and nowhere else.
-//!
-//! Must never: answer yes before a majority has fsynced, apply an entry twice, or serve a read before its barrier.
+//! This crate contains nothing about queues or money, and is the only one that uses openraft and
+//! RocksDB.
 //!
 //! ```text
-//!  doors ─> Group::propose ─> road ─> Raft ─┬─> log (one fsync for all groups)
-//!                                           ├─> peers (pipelined)
-//!                                           └─> driver ─> Host<M> ─> rows (one batch) ─> answers
+//!  Group::propose ─> proposer ─> Raft ─┬─> log (one fsync for all groups)
+//!                                      ├─> followers (pipelined)
+//!                                      └─> apply loop ─> Host<M> ─> rows ─> replies
 //! ```
+//! Invariants: a reply is sent only after a majority has fsynced the entry. Each entry is applied
+//! once. A linearizable read waits for its read index.
 
 mod blocking;
 mod clock;
@@ -17,7 +17,6 @@ mod cluster_epoch;
 mod codec;
 mod data_dir;
 mod errors;
-mod faces;
 mod group;
 #[cfg(test)]
 mod hostile_tests;
@@ -25,30 +24,31 @@ mod identity;
 pub mod limits;
 mod log;
 mod net;
-mod process;
+mod node;
 mod raft_runtime;
 mod raft_types;
 mod recover;
 mod restore;
 mod rng;
-mod rounds;
 mod scrub;
 pub mod simulation;
 mod state;
+mod store_id;
+mod ticker;
 mod timers;
 
 pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
 pub use errors::StartError;
 pub use group::{
-    AdmissionController, Applied, CopyPart, Copying, Group, GroupStatus, Leader, MemberChange,
-    MemberError, ProposeError, ReadError, Receipt, Role, View, Waiting,
+    AdmissionController, Applied, ExportPart, ExportStream, Group, GroupStatus, Leader,
+    MemberChange, MemberError, OutboxStreamStatus, ProposeError, ReadError, Receipt, Role, View,
 };
 pub use log::{Fsync, FsyncDurations};
 pub use net::{
-    ForwardedCallHandler, GrpcTransport, Lane, NodeTls, Parcel, ReplicationService, Transport,
-    TransportError, wire,
+    ConnectionClass, ForwardedCallHandler, GrpcTransport, NodeTls, ReplicationService, Transport,
+    TransportError, VectoredMessage, wire,
 };
-pub use process::{Fsyncs, RaftNode, RaftNodeConfig};
+pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
 pub use recover::{GroupInspection, Inspection, Recovered, Recovery};
 pub use restore::{GroupBackup, PutFiles, RestoreHooks};
 pub use scrub::{ScrubSchedule, ScrubStats};

@@ -1,29 +1,29 @@
-//! Every limit of the replication road, in one place and related to each other.
+//! All limits of replication, with checks of their relations.
 
 use std::time::Duration;
 
 /// Members of one group, learners included.
 pub const MEMBERS_MAX: usize = 16;
-/// Voters that a group keeps: three copies are promised.
+/// Voters that a group must keep, because three copies are promised.
 pub const COPIES_MIN: usize = 3;
-/// Entries that a learner may lack when it is promoted: what is under way while a group is busy.
+/// Entries that a learner may lack when it is promoted. A busy group has some in flight.
 pub const PROMOTE_LAG_ENTRIES_MAX: u64 = 512;
 /// Bytes of a node's address.
 pub const NODE_ADDRESS_BYTES_MAX: usize = 256;
-/// Most bytes of entries in one append request; one entry may be larger and then travels alone.
+/// Bytes of entries in one append request. A larger entry is sent alone.
 pub const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Most bytes one message of the replication protocol may have.
+/// Bytes of one message of the replication protocol.
 pub const MESSAGE_BYTES_MAX: usize = 40 * 1024 * 1024;
-/// A message of the replication protocol is whole within this, from its first byte on.
-pub const MESSAGE_MAX: Duration = Duration::from_secs(60);
-/// Bytes of messages on their way that one node may hold at another; without certificates all nodes are one.
-pub const NODE_HELD_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Bytes of messages on their way that all nodes may hold at one.
-pub const NODES_HELD_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// Bytes that one fsync of the log makes durable, about.
+/// Time from the first to the last byte of a message of the replication protocol.
+pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes of partly received messages from one peer. Without TLS all peers count as one.
+pub const PEER_BUFFER_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Bytes of partly received messages from all peers.
+pub const PEERS_BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// Approximate bytes that one fsync of the log makes durable.
 pub const FSYNC_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// After several writes of at most this size, zeros are written where the next ones go. Their fsyncs
-/// are faster then.
+/// After several writes of at most this size, zeros are written where the next ones go. Their
+/// fsyncs are faster then.
 pub const SMALL_WRITE_BYTES: u64 = 16 * 1024;
 /// Zeros that are written at a time.
 pub const PREZERO_BYTES: u64 = 128 * 1024;
@@ -48,17 +48,17 @@ pub const READ_BUFFER_BYTES: usize = 128 * 1024;
 pub const READ_BUFFER_GAP_BYTES_MAX: usize = READ_BUFFER_BYTES / 16;
 /// Bytes of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
-/// Proposals waiting for the road, per group. Beyond it a proposal is refused as not applied.
+/// Proposals of one group that wait for a log entry. Further ones fail as not applied.
 pub const PROPOSALS_WAITING_MAX: usize = 16 * 1024;
-/// Their bytes. Of each group by itself: one that stands still must not take the road of the others.
+/// Their bytes. The limit is per group, so that a stalled group does not block the others.
 pub const PROPOSALS_WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// How long a command that no caller waits for may wait to share the log entry of others.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
 /// Commands of one group that linger at a time. With more of them an entry is worth its cost.
 pub const LINGERING_COMMANDS_MAX: usize = 1024;
-/// Entries proposed and not yet answered, per group: while they are under way the next batch collects.
+/// Proposed entries of one group that have no reply yet. Further commands wait for the next batch.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 32;
-/// Their bytes; a larger entry travels alone.
+/// Their bytes. A larger entry is in flight alone.
 pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Committed entries of a group that are applied before this replica has synced them.
 pub const APPLY_AHEAD_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -68,27 +68,24 @@ pub const APPLY_INLINE_BYTES_MAX: usize = 64 * 1024;
 /// A reader waits this long for a batch that is being applied. Then the other tasks of its thread
 /// move to another one.
 pub const APPLY_LOCK_WAIT_MAX: Duration = Duration::from_micros(50);
-/// How long a follower may not hear that entries are committed which it has, while nothing else is sent to it.
-pub const COMMIT_NEWS_MAX: Duration = Duration::from_millis(2);
-/// A follower is far behind that misses so many entries, or so many bytes, and is sent them at a pace.
+/// How long a new commit index waits for an entry with which it can be sent to a follower.
+pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
+/// A follower that lacks this many entries is far behind, and its catch-up is throttled.
 pub const CATCH_UP_ENTRIES: u64 = 128;
-/// As [`CATCH_UP_ENTRIES`]: twice what may be under way to a follower that keeps up.
+/// As [`CATCH_UP_ENTRIES`], in bytes: twice what can be in flight to a healthy follower.
 pub const CATCH_UP_BYTES: u64 = 2 * ENTRIES_IN_FLIGHT_BYTES_MAX as u64;
-/// That pace, for all groups of a node together, unless followers that keep up are sent more than half of it: then twice that.
+/// The catch-up rate of all groups of a node together, or twice the live traffic if that is more.
 pub const CATCH_UP_BYTES_PER_S: u64 = 32 * 1024 * 1024;
-/// A node that sends less than this to followers that keep up is quiet: nobody is in the way of one that is far behind.
+/// With less live traffic than this, catch-up is not throttled.
 pub const CATCH_UP_QUIET_BYTES_PER_S: u64 = 64 * 1024;
-/// The longest that one request to a follower that is far behind waits for its turn.
+/// The longest delay of one catch-up request.
 pub const CATCH_UP_SLEEP_MAX: Duration = Duration::from_millis(500);
-/// How often it is measured what they are sent.
-pub const CATCH_UP_LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long the start of a process asks again, at most, while a leader is silent that may remember more than the disk holds.
-pub const START_PATIENCE: Duration = Duration::from_secs(3);
-/// A data folder grows older so often while it is used: a copy from before is known for one. Each time costs every node the write of
-/// a small file.
-pub const FOLDER_AGES_EVERY: Duration = Duration::from_secs(60 * 60);
-/// Nodes whose data folders are remembered; more of them are not.
-pub const FACES_MAX: usize = 1024;
+/// How often the live traffic is measured.
+pub const CATCH_UP_MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a starting node retries its rejoin check while the leader does not answer.
+pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Peers for which a store id is remembered.
+pub const STORE_IDS_MAX: usize = 1024;
 /// Rows are flushed, and the log is purged, after so many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
 /// Bytes of the log of all groups that are kept, so that followers need no snapshot after a short
@@ -129,17 +126,17 @@ pub const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
 pub const SCRUB_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 /// From the start of a process, which needs the disk, to its first scrub.
 pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(10 * 60);
-/// The longest that a group stands still so that it can be copied.
-pub const STANDSTILL_MAX: Duration = Duration::from_secs(10);
-/// Average size of the pieces into which a backup divides the bodies of a group.
-pub const PIECE_BYTES: u64 = 4 * 1024 * 1024;
-/// Bytes of one part of a copy on its way.
-pub const COPY_PART_BYTES: usize = 1024 * 1024;
-/// Parts that wait for whoever takes a copy.
-pub const COPY_PARTS_WAITING_MAX: usize = 4;
-/// Bytes of one courier delivery.
+/// The longest write pause, in which a group is exported or its replicas are compared.
+pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Average size of the chunks into which a backup divides the bodies of a group.
+pub const BACKUP_CHUNK_BYTES: u64 = 4 * 1024 * 1024;
+/// Bytes of one part of an export.
+pub const EXPORT_PART_BYTES: usize = 1024 * 1024;
+/// Parts of an export that wait for the receiver.
+pub const EXPORT_PARTS_WAITING_MAX: usize = 4;
+/// Bytes of outbox records in one delivery.
 pub const OUTBOX_DELIVERY_BYTES_MAX: usize = 1024 * 1024;
-/// Courier tracks of a group that are offered records at the same time.
+/// Outbox streams of a group that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 /// A group's memtable is flushed at this size.
 pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;

@@ -1,6 +1,5 @@
-//! What Raft runs on: tokio, but for its dice, which are thrown in `chance`.
-//!
-//! Must never: do anything else than tokio does.
+//! The async runtime of openraft: tokio, except that random numbers come from [`crate::rng`], so
+//! that simulations are repeatable.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! The types openraft is instantiated with, under short names. Nothing outside `replica` sees them.
-//!
-//! Must never: carry serde or protobuf; what goes to disk or wire is laid out by hand in `codec`.
+//! The types with which openraft is instantiated. Their binary formats are in [`crate::codec`].
 
 use bytes::Bytes;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
@@ -12,21 +10,21 @@ use machine::Answer;
 
 use crate::raft_runtime::Runtime;
 
-/// An entry's payload: the bytes `machine::EntryView` reads, and what they were proved or summed with.
+/// The commands of an entry, as `machine::EntryView` reads them.
 #[derive(Clone, Default)]
 pub(crate) struct Payload {
     bytes: Bytes,
-    /// The head of the frame they stood in first: its checksum, and whose it is. Empty: they have not stood in any.
+    /// The head of their frame, with checksum and log id. Empty if they were never framed.
     head: Bytes,
 }
 
 impl Payload {
-    /// Commands that no frame has held yet.
+    /// Commands without a frame.
     pub(crate) const fn new(bytes: Bytes) -> Self {
         Self { bytes, head: Bytes::new() }
     }
 
-    /// Commands of a frame. Its head goes with them: they are not summed again, wherever they are written or sent.
+    /// Commands with the head of their frame, so that the checksum is computed only once.
     pub(crate) const fn framed(head: Bytes, bytes: Bytes) -> Self {
         Self { bytes, head }
     }
@@ -36,13 +34,13 @@ impl Payload {
         &self.bytes
     }
 
-    /// The head of their frame; empty, if there was none.
+    /// The head of their frame. Empty if there is none.
     pub(crate) const fn head(&self) -> &Bytes {
         &self.head
     }
 }
 
-/// Who summed them, and for which entry, makes no difference.
+/// The head is only a cache.
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
         self.bytes == other.bytes
@@ -63,27 +61,27 @@ impl std::fmt::Display for Payload {
     }
 }
 
-/// What applying an entry answers: one answer per command; empty for blank and membership entries.
+/// The result of applying an entry: one answer for each command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answers(pub Vec<Answer>);
 
-/// Calls back with the result of a write: from the apply loop when it is applied, from Raft's core when it is refused.
-pub(crate) struct CallBack<T>(Box<dyn FnOnce(T) + Send>);
+/// Receives the result of a write: from the apply loop, or from Raft if it refuses the entry.
+pub(crate) struct WriteCallback<T>(Box<dyn FnOnce(T) + Send>);
 
-impl<T> CallBack<T> {
-    /// Wraps a function that is called exactly once, or dropped if the replica stops.
+impl<T> WriteCallback<T> {
+    /// `call` runs once, or is dropped if the replica stops.
     pub(crate) fn new(call: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(call))
     }
 }
 
-impl<C: RaftTypeConfig, T: OptionalSend + 'static> Responder<C, T> for CallBack<T> {
+impl<C: RaftTypeConfig, T: OptionalSend + 'static> Responder<C, T> for WriteCallback<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }
 }
 
-/// Tercet's instantiation of openraft.
+/// The type configuration of openraft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Config;
 
@@ -99,7 +97,7 @@ impl RaftTypeConfig for Config {
     type Entry = openraft::Entry<LeaderId<u64, u64>, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = CallBack<T>
+        = WriteCallback<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>

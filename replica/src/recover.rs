@@ -1,16 +1,20 @@
-//! One node goes on alone: what a lost majority left in its folder becomes a cluster of one member.
+//! Offline recovery after the loss of a majority: one node becomes a cluster of one member.
 //!
 //! ```text
-//!  look (changes nothing):   log, rows ─> what each group holds, whose it was, what may be lost
-//!  do it:   mark ─> new cluster epoch ─> each group: every entry of the log applied, its bodies moved out of it,
-//!           its courier and machine renewed, this node its only member, the log purged ─> mark gone
+//!  inspect   reads the log and the rows, and reports what is kept and what may be lost
+//!  recover   set the marker ─> new cluster epoch ─> recover each group ─> remove the marker
 //! ```
-//! Why all entries count: one that is in this log may have been answered, and one that was not may be answered yet. Why the
-//! log goes: what the rows hold beyond it, a member that is added later must be sent as rows. Why the courier is renewed:
-//! groups end at different moments, and a number that its source gives out again would be passed over. Why the machine is:
-//! clients hold numbers that only the lost nodes knew, and would use them for what is given them anew.
+//! For each group the recovery
 //!
-//! Must never: open a folder that a process uses, or leave one that opens half recovered.
+//! - applies all entries of the log, since any of them may have been acknowledged;
+//! - restarts the outbox. Groups end at different times, and a receiver would drop a reused
+//!   sequence number as a duplicate;
+//! - fences old ids, because clients may hold ids that only the lost nodes had stored;
+//! - makes this node the only member;
+//! - moves the bodies out of the log and purges it, so that new members get a snapshot with these
+//!   changes.
+//!
+//! A node does not start while the marker exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -38,85 +42,87 @@ use crate::state::{
     read_position_offline, relocate_without_peers,
 };
 
-/// There while a recovery is under way whose cluster epoch was drawn.
-const DRAWN: &str = "RECOVERING.drawn";
+/// Exists once the current recovery has stored its cluster epoch.
+const EPOCH_STORED: &str = "RECOVERING.epoch";
 
-/// What the folder of a node that does not run holds.
+/// The content of the data directory of a stopped node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// Whose it is.
+    /// The node's id.
     pub node: u64,
-    /// The recovery that it goes back to; `none` in words.
+    /// Its cluster epoch as text; `none` if it was never recovered.
     pub cluster_epoch: String,
-    /// Its groups, by number.
+    /// Its groups, ordered by id.
     pub groups: Vec<GroupInspection>,
-    /// A recovery was begun and did not end.
-    pub is_half_recovered: bool,
+    /// A recovery was started and did not finish.
+    pub is_interrupted: bool,
 }
 
-/// What it holds of one group.
+/// The state of one group in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupInspection {
     /// The group.
     pub group: GroupId,
     /// Term and index of the last entry.
     pub last: (u64, u64),
-    /// The last entry known here to be committed: a hint, which may lag.
+    /// A lower bound of the commit index.
     pub committed: u64,
-    /// The last entry in the rows, as far as they were flushed. Those behind it lie in the log.
+    /// The last entry in the flushed rows. Later ones are only in the log.
     pub applied: u64,
-    /// The members, by node: address, and whether they vote. None: the group was never founded, or lives on other nodes.
+    /// The members by node id: address, and whether it is a voter. Empty if the group was never
+    /// initialized, or has no replica here.
     pub members: BTreeMap<u64, (String, bool)>,
-    /// Whom this node voted for or followed last.
-    pub followed: Option<u64>,
+    /// The node that this one last voted for or followed.
+    pub last_leader: Option<u64>,
 }
 
 impl Inspection {
-    /// Looks into a folder, and changes no byte of it.
-    ///
-    /// Errors: `InUse`; the folder is none of a node's, is of a later format, or damaged.
-    pub fn take(folder: &Path, known: FeatureLevel) -> Result<Self, StartError> {
-        let _lock = lock(folder)?;
-        Self::look(folder, known)
+    /// Reads a data directory without changing it. Fails if it is in use, damaged, of a newer
+    /// feature level, or no data directory.
+    pub fn read(data_dir: &Path, supported: FeatureLevel) -> Result<Self, StartError> {
+        let _lock = lock(data_dir)?;
+        Self::read_locked(data_dir, supported)
     }
 
-    fn look(folder: &Path, known: FeatureLevel) -> Result<Self, StartError> {
-        let said = DataDirIdentity::read(folder)?;
-        let said = said.ok_or_else(|| {
-            StartError::Recover(format!("{} is no node's folder", folder.display()))
+    fn read_locked(data_dir: &Path, supported: FeatureLevel) -> Result<Self, StartError> {
+        let identity = DataDirIdentity::read(data_dir)?;
+        let identity = identity.ok_or_else(|| {
+            StartError::Recover(format!("{} is not a data directory", data_dir.display()))
         })?;
-        said.check_supported(known)?;
+        identity.check_supported(supported)?;
         let log: Arc<dyn LogEngine> =
-            Arc::new(SegmentLog::open_read_only(&folder.join("log")).map_err(StartError::log)?);
+            Arc::new(SegmentLog::open_read_only(&data_dir.join("log")).map_err(StartError::log)?);
         let mut groups = Vec::new();
-        for group in groups_in(folder)? {
-            let survey = GroupInspection::look(group, &group_dir(folder, group), Arc::clone(&log));
-            groups.push(survey.map_err(|error| StartError::damaged(group, &error))?);
+        for group in groups_in(data_dir)? {
+            let inspection =
+                GroupInspection::read(group, &group_dir(data_dir, group), Arc::clone(&log));
+            groups.push(inspection.map_err(|error| StartError::damaged(group, &error))?);
         }
-        let is_half_recovered = folder.join(RECOVERING).exists();
+        let is_interrupted = data_dir.join(RECOVERING).exists();
         Ok(Self {
-            node: said.node,
-            cluster_epoch: said.cluster_epoch.to_string(),
+            node: identity.node,
+            cluster_epoch: identity.cluster_epoch.to_string(),
             groups,
-            is_half_recovered,
+            is_interrupted,
         })
     }
 
-    /// Why there is nothing to recover, or it cannot be. `None`: it can.
+    /// Why a recovery is not needed or not possible. `None`: it can run.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
-        let is_alone =
-            |of: &GroupInspection| of.members.len() == 1 && of.members.contains_key(&self.node);
-        let strange = |of: &&GroupInspection| !of.members.contains_key(&self.node);
+        let is_alone = |group: &GroupInspection| {
+            group.members.len() == 1 && group.members.contains_key(&self.node)
+        };
+        let is_missing = |group: &&GroupInspection| !group.members.contains_key(&self.node);
         if self.groups.is_empty() {
-            Some("the folder holds no group".to_owned())
-        } else if let Some(of) = self.groups.iter().find(strange) {
-            let way = "only a node that has every group can go on alone, and with more nodes than copies it may be that none has";
+            Some("the data directory has no group".to_owned())
+        } else if let Some(group) = self.groups.iter().find(is_missing) {
             Some(format!(
-                "node {} has no copy of group {}: {way}; then restore a backup into a new cluster",
-                self.node, of.group.0
+                "node {} has no replica of group {}, and only a node with all groups can be \
+                 recovered: use such a node, or restore a backup into a new cluster",
+                self.node, group.group.0
             ))
-        } else if self.groups.iter().all(is_alone) && !self.is_half_recovered {
+        } else if self.groups.iter().all(is_alone) && !self.is_interrupted {
             Some(format!("node {} is the only member of every group: start it", self.node))
         } else {
             None
@@ -125,9 +131,9 @@ impl Inspection {
 }
 
 impl GroupInspection {
-    fn look(group: GroupId, folder: &Path, log: Arc<dyn LogEngine>) -> io::Result<Self> {
+    fn read(group: GroupId, dir: &Path, log: Arc<dyn LogEngine>) -> io::Result<Self> {
         let log = GroupLog::open(group, log)?;
-        let position = read_position_offline(folder)?.unwrap_or_default();
+        let position = read_position_offline(dir)?.unwrap_or_default();
         let (found, applied) = (log.state(), position.applied.as_ref().map_or(0, |id| id.index));
         let mut membership = position.membership;
         let mut next = position.applied.as_ref().map_or(0, |id| id.index + 1);
@@ -135,7 +141,7 @@ impl GroupInspection {
             let entries = log.entries(next)?;
             let Some(last) = entries.last() else { break };
             if let Some(missing) =
-                gap(&entries, next, position.applied.is_some() || found.purged.is_some())
+                find_gap(&entries, next, position.applied.is_some() || found.purged.is_some())
             {
                 return Err(io::Error::other(missing));
             }
@@ -158,102 +164,102 @@ impl GroupInspection {
                 .nodes()
                 .map(|(node, at)| (*node, (at.addr.clone(), voters.contains(node))))
                 .collect(),
-            followed: found.vote.as_ref().map(|vote| vote.leader_id.node_id),
+            last_leader: found.vote.as_ref().map(|vote| vote.leader_id.node_id),
         })
     }
 }
 
 impl fmt::Display for Inspection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "folder of node {}, cluster epoch {}", self.node, self.cluster_epoch)?;
-        if self.is_half_recovered {
-            write!(f, "; a recovery was broken off, and goes on when it is given again")?;
+        write!(f, "data directory of node {}, cluster epoch {}", self.node, self.cluster_epoch)?;
+        if self.is_interrupted {
+            write!(f, "; a recovery was interrupted, and continues if it is run again")?;
         }
-        for of in &self.groups {
-            let ((term, last), unsure) = (of.last, of.last.1.saturating_sub(of.committed));
+        for group in &self.groups {
+            let ((term, last), unsure) = (group.last, group.last.1.saturating_sub(group.committed));
             let name = |(node, (_, is_voter)): (&u64, &(String, bool))| {
-                if *is_voter { node.to_string() } else { format!("{node} (copies)") }
+                if *is_voter { node.to_string() } else { format!("{node} (learner)") }
             };
-            let members: Vec<String> = of.members.iter().map(name).collect();
+            let members: Vec<String> = group.members.iter().map(name).collect();
             write!(
                 f,
                 "\ngroup {}: last entry {last} (term {term}), committed up to {} at least, ",
-                of.group.0, of.committed
+                group.group.0, group.committed
             )?;
-            write!(f, "flushed up to {}; members {}", of.applied, members.join(", "))?;
+            write!(f, "flushed up to {}; members {}", group.applied, members.join(", "))?;
             write!(f, "\n  kept: every entry up to {last}")?;
             if unsure > 0 {
-                write!(
-                    f,
-                    ", the last {unsure} too, of which nobody here knows whether they were answered"
-                )?;
+                write!(f, ", including the last {unsure}, which may not have been acknowledged")?;
             }
-            match of.followed {
+            match group.last_leader {
                 Some(node) if node == self.node => {
                     write!(
                         f,
-                        "\n  may be lost: what was answered after this node, which led last, was gone, "
+                        "\n  may be lost: writes acknowledged after this node, the last leader, \
+                         failed, or while its disk was behind the followers'"
                     )?;
-                    write!(f, "or while its disk was behind those of the others")?;
                 }
                 Some(node) => {
                     write!(
                         f,
-                        "\n  may be lost: what node {node}, which led last as far as it is known here, and its followers "
+                        "\n  may be lost: an unknown number of writes that node {node}, the last \
+                         known leader, acknowledged after entry {last}"
                     )?;
-                    write!(f, "answered behind entry {last}; nobody here knows how much")?;
                 }
-                None => write!(f, "\n  may be lost: whatever others answered behind entry {last}")?,
+                None => write!(f, "\n  may be lost: any writes acknowledged after entry {last}")?,
             }
         }
         Ok(())
     }
 }
 
-/// A recovery under way. Dropped before its end it goes on when it is begun again; until then the folder does not open.
+/// A recovery in progress. If it is interrupted, the node does not start until it is run again.
 pub struct Recovery {
-    folder: PathBuf,
-    survey: Inspection,
+    data_dir: PathBuf,
+    inspection: Inspection,
     cluster_epoch: ClusterEpoch,
     metadata: NodeMetadata,
     log: Arc<dyn LogEngine>,
     budget: RocksBudget,
-    /// Bodies that were let go so far.
+    /// Damaged bodies found so far.
     damaged: usize,
     _lock: File,
 }
 
 impl Recovery {
-    /// Begins: from here on the folder is of a cluster of its own. Errors: as [`Inspection::take`], and its refusal.
-    pub fn begin(folder: &Path, known: FeatureLevel) -> Result<Self, StartError> {
-        let lock = lock(folder)?;
-        let survey = Inspection::look(folder, known)?;
-        if let Some(refusal) = survey.refusal() {
+    /// Gives the data directory a new cluster epoch. Fails as [`Inspection::read`] does, or with
+    /// [`Inspection::refusal`].
+    pub fn begin(data_dir: &Path, supported: FeatureLevel) -> Result<Self, StartError> {
+        let lock = lock(data_dir)?;
+        let inspection = Inspection::read_locked(data_dir, supported)?;
+        if let Some(refusal) = inspection.refusal() {
             return Err(StartError::Recover(refusal));
         }
-        let identity = IdentityFile::open(folder, survey.node, known)?;
-        let mut cluster_epoch =
-            DataDirIdentity::read(folder)?.map_or(ClusterEpoch::NONE, |said| said.cluster_epoch);
-        // Given again, a recovery that was broken off goes on under the cluster epoch that it has: two that begin at one point
-        // have the same number, however often either was given.
-        if !(survey.is_half_recovered && folder.join(DRAWN).exists()) {
-            set_marker(folder, RECOVERING, true)?;
+        let identity = IdentityFile::open(data_dir, inspection.node, supported)?;
+        let mut cluster_epoch = DataDirIdentity::read(data_dir)?
+            .map_or(ClusterEpoch::NONE, |identity| identity.cluster_epoch);
+        // An interrupted recovery keeps its epoch, so that the number of recoveries does not depend
+        // on how often it was run.
+        if !(inspection.is_interrupted && data_dir.join(EPOCH_STORED).exists()) {
+            set_marker(data_dir, RECOVERING, true)?;
             cluster_epoch =
                 cluster_epoch.next(rand::rngs::OsRng.try_next_u64().map_err(io::Error::other)?);
-            identity.set_lineage(cluster_epoch)?;
-            set_marker(folder, DRAWN, true)?;
+            identity.set_cluster_epoch(cluster_epoch)?;
+            set_marker(data_dir, EPOCH_STORED, true)?;
         }
-        let log = SegmentLog::open(&folder.join("log"), Arc::default()).map_err(StartError::log)?;
-        let ancestry = Arc::new(EpochGuard::new(Some(cluster_epoch), |_| Ok(())));
+        let log =
+            SegmentLog::open(&data_dir.join("log"), Arc::default()).map_err(StartError::log)?;
+        let epoch_guard = Arc::new(EpochGuard::new(Some(cluster_epoch), |_| Ok(())));
         Ok(Self {
-            folder: folder.to_owned(),
-            survey,
+            data_dir: data_dir.to_owned(),
+            inspection,
             cluster_epoch,
             metadata: NodeMetadata {
-                feature_level: known,
+                feature_level: supported,
                 record_level: identity.level_recorder(),
-                ancestry,
-                faces: Arc::default(),
+                epoch_guard,
+                store_ids: Arc::default(),
+                started: tokio::time::Instant::now(),
             },
             log: Arc::new(log),
             budget: RocksBudget::default(),
@@ -262,22 +268,22 @@ impl Recovery {
         })
     }
 
-    /// The groups that are to be recovered, all of them.
+    /// The groups that must be recovered.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        let groups: Vec<GroupId> = self.survey.groups.iter().map(|of| of.group).collect();
+        let groups: Vec<GroupId> = self.inspection.groups.iter().map(|of| of.group).collect();
         groups.into_iter()
     }
 
-    /// Makes this node the only member of a group, which takes no command at first if it is to be found right before.
-    /// Errors: `BrokenOff`.
+    /// Makes this node the only member of a group. With `is_read_only` the group refuses writes
+    /// until an operator has checked it.
     pub async fn recover<M: Machine>(
         &mut self,
         id: GroupId,
         is_read_only: bool,
     ) -> Result<(), StartError> {
         let done = self.recover_group::<M>(id, is_read_only).await;
-        self.damaged +=
-            done.map_err(|error| StartError::BrokenOff { group: id, reason: error.to_string() })?;
+        self.damaged += done
+            .map_err(|error| StartError::RecoveryFailed { group: id, reason: error.to_string() })?;
         Ok(())
     }
 
@@ -289,40 +295,42 @@ impl Recovery {
     ) -> Result<usize, StartError> {
         let damaged = |error: &dyn fmt::Display| StartError::damaged(id, error);
         if is_read_only {
-            set_marker(&self.folder, &read_only_marker(id), true)?;
+            set_marker(&self.data_dir, &read_only_marker(id), true)?;
         }
         let mut log = GroupLog::open(id, Arc::clone(&self.log)).map_err(|error| damaged(&error))?;
         let rows = RocksRows::open(
-            &group_dir(&self.folder, id),
+            &group_dir(&self.data_dir, id),
             self.budget.clone(),
             log.clone(),
             M::DENSE_KEYS,
         );
         let rows = Arc::new(rows.map_err(|error| damaged(&error))?);
-        let stands_at = self.apply_all::<M>(id, &log, Arc::clone(&rows)).await?;
+        let last_applied = self.apply_all::<M>(id, &log, Arc::clone(&rows)).await?;
         let lost =
-            relocate_without_peers(&*rows, stands_at.index).map_err(|error| damaged(&error))?;
-        let mut renewed =
+            relocate_without_peers(&*rows, last_applied.index).map_err(|error| damaged(&error))?;
+        let mut changes =
             machine::restart_outbox(&*rows).map_err(|error| StartError::load(id, &error))?;
-        M::fence_old_ids(&*rows, &mut renewed).map_err(|error| StartError::load(id, &error))?;
-        let position =
-            Position { applied: Some(stands_at), membership: self.alone(id, stands_at)? };
-        rows.commit(Some(renewed), &[], &position).map_err(|error| damaged(&error))?;
-        // Rows have no log of their own: a checkpoint makes them durable before the log is let go.
+        M::fence_old_ids(&*rows, &mut changes).map_err(|error| StartError::load(id, &error))?;
+        let position = Position {
+            applied: Some(last_applied),
+            membership: self.single_member(id, last_applied)?,
+        };
+        rows.commit(Some(changes), &[], &position).map_err(|error| damaged(&error))?;
+        // The row store has no write-ahead log, so a checkpoint must precede the purge.
         rows.checkpoint().map_err(|error| damaged(&error))?;
-        log.purge(stands_at).await?;
+        log.purge(last_applied).await?;
         for (body, reason) in &lost {
             tracing::warn!(
                 group = id.0,
                 body = body.0,
                 reason,
-                "a body is damaged, and nobody is left to bring it"
+                "a body is damaged, and no other replica is left"
             );
         }
         Ok(lost.len())
     }
 
-    /// Applies what of the log the rows lack, and says where they stand then.
+    /// Applies the rest of the log, and returns the last applied entry.
     async fn apply_all<M: Machine>(
         &self,
         id: GroupId,
@@ -333,54 +341,54 @@ impl Recovery {
         let state = AppliedState::<M>::load(id, rows, self.metadata.clone());
         let state = Arc::new(state.map_err(|error| StartError::load(id, &error))?);
         state.record_feature_level(state.feature_level())?;
-        let mut driver = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log.clone());
-        if let Some(parked) = driver.replay().await.map_err(|error| damaged(&error))? {
-            let next = "recover it with a newer release, or from another node's folder";
-            return Err(StartError::Recover(format!("group {}: {parked}: {next}", id.0)));
+        let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log.clone());
+        if let Some(halted) = apply_loop.replay().await.map_err(|error| damaged(&error))? {
+            let next = "recover it with a newer release, or recover another node";
+            return Err(StartError::Recover(format!("group {}: {halted}: {next}", id.0)));
         }
         let applied = state.position.lock().applied;
         applied.ok_or_else(|| StartError::Recover(format!("group {} is empty", id.0)))
     }
 
-    /// This node as the only member.
-    fn alone(&self, id: GroupId, at: LogId) -> Result<StoredMembership, StartError> {
-        let node = self.survey.node;
-        let known = self
-            .survey
+    /// A membership with only this node.
+    fn single_member(&self, id: GroupId, at: LogId) -> Result<StoredMembership, StartError> {
+        let node = self.inspection.node;
+        let member = self
+            .inspection
             .groups
             .iter()
             .find(|of| of.group == id)
             .and_then(|of| of.members.get(&node));
-        let (address, _) = known
-            .ok_or_else(|| StartError::Recover(format!("no address of node {node} is known")))?;
+        let (address, _) = member
+            .ok_or_else(|| StartError::Recover(format!("the address of node {node} is unknown")))?;
         let nodes = BTreeMap::from([(node, BasicNode { addr: address.clone() })]);
         let membership = Membership::new(vec![BTreeSet::from([node])], nodes);
         let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
         Ok(StoredMembership::new(Some(at), membership))
     }
 
-    /// Ends: the node may be started. Errors: the disk; it is to be given again.
+    /// Finishes the recovery, so that the node can start. After an error it must be run again.
     pub fn end(self) -> Result<Recovered, StartError> {
-        // Who leads nothing cannot be alone.
-        set_marker(&self.folder, DRAINED, false)?;
-        set_marker(&self.folder, DRAWN, false)?;
-        set_marker(&self.folder, RECOVERING, false)?;
+        // The only member must be able to lead.
+        set_marker(&self.data_dir, DRAINED, false)?;
+        set_marker(&self.data_dir, EPOCH_STORED, false)?;
+        set_marker(&self.data_dir, RECOVERING, false)?;
         Ok(Recovered {
-            node: self.survey.node,
+            node: self.inspection.node,
             cluster_epoch: self.cluster_epoch.to_string(),
             damaged: self.damaged,
         })
     }
 }
 
-/// What a recovery has come to; its text is for whoever gave it.
+/// The result of a recovery. Its text is for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Who goes on alone.
+    /// The recovered node.
     pub node: u64,
     /// The new cluster epoch.
     pub cluster_epoch: String,
-    /// How many bodies are damaged, which no member can bring any more.
+    /// Damaged bodies, which cannot be repaired any more.
     pub damaged: usize,
 }
 
@@ -393,22 +401,22 @@ impl fmt::Display for Recovered {
         )?;
         match self.damaged {
             0 => Ok(()),
-            count => write!(f, "; {count} bodies are damaged, and nobody is left to bring them"),
+            count => write!(f, "; {count} bodies are damaged and cannot be repaired"),
         }
     }
 }
 
-/// What is missing before these entries, of which `next` should be the first. A log need not begin at index 0, unless
-/// something was taken from it (`is_begun`).
-fn gap(entries: &[Entry], next: u64, is_begun: bool) -> Option<String> {
+/// Reports a gap before `entries`, which should start at index `next`. Unless something was applied
+/// or purged (`is_begun`), a log may start at any index.
+fn find_gap(entries: &[Entry], next: u64, is_begun: bool) -> Option<String> {
     let first = entries.first().map_or(next, |entry| entry.log_id.index);
     (is_begun && first != next).then(|| format!("entry {next} is missing"))
 }
 
-/// Locks a folder that is there, and changes no byte of it. Errors: `InUse`; nobody ever used it.
-fn lock(folder: &Path) -> Result<File, StartError> {
-    let found = File::open(folder.join(LOCK));
-    let missing = || StartError::Recover(format!("{} is no node's folder", folder.display()));
+/// Locks an existing data directory without changing it.
+fn lock(data_dir: &Path) -> Result<File, StartError> {
+    let found = File::open(data_dir.join(LOCK));
+    let missing = || StartError::Recover(format!("{} is not a data directory", data_dir.display()));
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(missing()),
         lock => lock_data_dir(lock?),
@@ -420,41 +428,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_lacks_a_group_cannot_go_on_alone_and_is_told_what_can_be_done() {
+    fn node_without_all_groups_cannot_be_recovered() {
         let group = |id: u32, members: &[u64]| GroupInspection {
             group: GroupId(id),
             last: (1, 9),
             committed: 9,
             applied: 9,
             members: members.iter().map(|node| (*node, (format!("h{node}:1"), true))).collect(),
-            followed: None,
+            last_leader: None,
         };
-        let survey = |second: &[u64]| Inspection {
+        let inspection = |second: &[u64]| Inspection {
             node: 3,
             cluster_epoch: "none".to_owned(),
             groups: vec![group(1, &[1, 2, 3]), group(2, second)],
-            is_half_recovered: false,
+            is_interrupted: false,
         };
-        assert_eq!(survey(&[1, 2, 3]).refusal(), None);
+        assert_eq!(inspection(&[1, 2, 3]).refusal(), None);
         for second in [&[][..], &[1, 2, 4]] {
-            let refusal = survey(second).refusal().expect("it cannot go on alone");
+            let refusal = inspection(second).refusal().expect("a group is missing");
             assert!(
-                refusal.contains("no copy of group 2") && refusal.contains("restore a backup"),
+                refusal.contains("no replica of group 2") && refusal.contains("restore a backup"),
                 "{refusal}"
             );
         }
     }
 
     #[test]
-    fn who_recovered_a_node_is_told_its_lineage_and_what_nobody_can_bring() {
-        let said = |damaged| {
+    fn result_shows_the_epoch_and_damaged_bodies() {
+        let text = |damaged| {
             Recovered { node: 3, cluster_epoch: "1-5f3a".to_owned(), damaged }.to_string()
         };
         let whole = "recovered: node 3 is the only member of every group, cluster epoch 1-5f3a";
-        assert_eq!(said(0), whole);
-        assert_eq!(
-            said(2),
-            format!("{whole}; 2 bodies are damaged, and nobody is left to bring them")
-        );
+        assert_eq!(text(0), whole);
+        assert_eq!(text(2), format!("{whole}; 2 bodies are damaged and cannot be repaired"));
     }
 }

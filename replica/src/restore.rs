@@ -1,15 +1,12 @@
-//! Restoring: a node that is blank begins with the rows and bodies of a backup.
+//! Restores a backup into a blank node.
 //!
-//! ```text
-//!  backup ─ files of every group, checked ─> folder/restoring ─> RESTORING ─ each group: install, compare the hash, stand at
-//!                                                                            that index with the members it is told ─> RESTORED
-//! ```
+//! All files are first copied to a staging directory and checked. Then each group is installed, its
+//! hash is compared with the backup's, and it gets the members of the new cluster. A node does not
+//! start if this second step was interrupted or failed.
 //!
-//! All groups of a backup were copied at one instant, so their outboxes continue without loss or duplicates. Ids
-//! that were issued after the backup are skipped, since clients may still hold them.
-//!
-//! Must never: be put on a node that holds anything, begin before every file was found whole, or count as restored with
-//! another hash than it was taken with.
+//! All groups of a backup were exported at one instant, so their outboxes continue without loss or
+//! duplicates. Ids that were issued after the backup are skipped, since clients may still hold
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,17 +24,17 @@ use crate::data_dir::{RESTORING, group_dir, groups_in, set_marker};
 use crate::errors::StartError;
 use crate::group::hash_rows;
 use crate::log::{GroupLog, LogEngine};
-use crate::process::RaftNode;
+use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state::{Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, visit_all};
 
 const RESTORED: &str = "RESTORED";
 const STAGE: &str = "restoring";
 
-/// Puts a group's files into an empty folder, each checked.
+/// Writes the files of a group into an empty directory, and checks them.
 pub type PutFiles = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
 
-/// What a restore needs to know of a machine.
+/// The parts of a state machine that a restore needs.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreHooks {
     fence_old_ids: fn(&dyn RowSource, &mut Rows) -> Result<(), LoadError>,
@@ -45,63 +42,64 @@ pub struct RestoreHooks {
 }
 
 impl RestoreHooks {
-    /// Of this machine.
+    /// The hooks of the state machine `M`.
     #[must_use]
     pub const fn of<M: Machine>() -> Self {
         Self { fence_old_ids: M::fence_old_ids, dense: M::DENSE_KEYS }
     }
 }
 
-/// A group as a backup holds it.
+/// One group of a backup.
 pub struct GroupBackup {
     /// The group.
     pub group: GroupId,
-    /// Its first members; it is put here if this node is one. `None`: all nodes.
-    pub founders: Option<BTreeSet<u64>>,
-    /// The hash over its rows.
+    /// The nodes on which it is restored. `None`: all nodes.
+    pub initial_members: Option<BTreeSet<u64>>,
+    /// The hash of its rows.
     pub hash: Vec<u8>,
-    /// Its machine.
+    /// Its state machine.
     pub machine: RestoreHooks,
-    /// Brings its files.
+    /// Writes its files.
     pub put: PutFiles,
 }
 
 impl GroupBackup {
-    fn is_founded_by(&self, node: u64) -> bool {
-        self.founders.as_ref().is_none_or(|founders| founders.contains(&node))
+    fn is_restored_on(&self, node: u64) -> bool {
+        self.initial_members.as_ref().is_none_or(|initial_members| initial_members.contains(&node))
     }
 }
 
-/// Where a group is put.
-struct Place<'a> {
-    folder: PathBuf,
+/// Where a group is installed.
+struct RestoreTarget<'a> {
+    dir: PathBuf,
     members: &'a BTreeMap<u64, String>,
     log: Arc<dyn LogEngine>,
     budget: RocksBudget,
 }
 
 impl RaftNode {
-    /// The groups of which this node holds anything. Errors: the folder cannot be read.
-    pub fn held(&self) -> io::Result<BTreeSet<GroupId>> {
-        groups_in(&self.config.folder)
+    /// The groups that have data on this node.
+    pub fn stored_groups(&self) -> io::Result<BTreeSet<GroupId>> {
+        groups_in(&self.config.data_dir)
     }
 
-    /// Whether this node never ran and was never restored: it holds no group.
+    /// Whether this node has never opened a group and was never restored.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        !self.config.folder.join(RESTORED).exists() && self.held().is_ok_and(|held| held.is_empty())
+        !self.config.data_dir.join(RESTORED).exists()
+            && self.stored_groups().is_ok_and(|groups| groups.is_empty())
     }
 
-    /// Puts all groups of a backup in place, before any is added; they begin with their founders, which this node knows. Blocks.
+    /// Installs the groups of a backup. Call it before any group is added. Blocks.
     ///
-    /// Errors: a file is damaged, and the node is as blank as before; the rows of a group have another hash than they were
-    /// taken with, and the node does not start any more.
+    /// If a file is damaged, the node stays blank. If the rows of a group have the wrong hash, the
+    /// node does not start any more.
     pub async fn restore(&self, groups: &[GroupBackup]) -> Result<(), StartError> {
-        let folder = &self.config.folder;
-        let stage = folder.join(STAGE);
+        let dir = &self.config.data_dir;
+        let stage = dir.join(STAGE);
         let staged = |group: &GroupBackup| stage.join(group.group.0.to_string());
         let groups: Vec<&GroupBackup> =
-            groups.iter().filter(|group| group.is_founded_by(self.config.node)).collect();
+            groups.iter().filter(|group| group.is_restored_on(self.config.node)).collect();
         remove(&stage)?;
         for group in &groups {
             let put = fs::create_dir_all(staged(group)).and_then(|()| (group.put)(&staged(group)));
@@ -110,71 +108,78 @@ impl RaftNode {
                 return Err(StartError::Restore { group: group.group, reason: error.to_string() });
             }
         }
-        set_marker(folder, RESTORING, true)?;
-        // From here on this node is blank no more.
-        let admitted = self.metadata.ancestry.admit(ClusterEpoch::NONE, true);
-        admitted.map_err(|reason| StartError::Folder(io::Error::other(reason)))?;
+        set_marker(dir, RESTORING, true)?;
+        // The node is no longer blank.
+        let admitted = self.metadata.epoch_guard.admit(ClusterEpoch::NONE, true);
+        admitted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
         for group in &groups {
             let mut members = self.config.members.clone();
-            members.retain(|node, _| group.is_founded_by(*node));
+            members.retain(|node, _| group.is_restored_on(*node));
             let (log, budget) = (Arc::clone(&self.log), self.budget.clone());
-            let folder = group_dir(folder, group.group);
-            install(Place { folder, members: &members, log, budget }, group, staged(group)).await?;
+            let dir = group_dir(dir, group.group);
+            install(RestoreTarget { dir, members: &members, log, budget }, group, staged(group))
+                .await?;
             tracing::info!(group = group.group.0, "restored");
         }
         remove(&stage)?;
-        set_marker(folder, RESTORED, true)?;
-        set_marker(folder, RESTORING, false).map_err(StartError::Folder)
+        set_marker(dir, RESTORED, true)?;
+        set_marker(dir, RESTORING, false).map_err(StartError::DataDir)
     }
 }
 
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-async fn install(place: Place<'_>, group: &GroupBackup, files: PathBuf) -> Result<(), StartError> {
+async fn install(
+    target: RestoreTarget<'_>,
+    group: &GroupBackup,
+    files: PathBuf,
+) -> Result<(), StartError> {
     let id = group.group;
-    let no = |reason: &dyn std::fmt::Display| StartError::Restore {
+    let failed = |reason: &dyn std::fmt::Display| StartError::Restore {
         group: id,
         reason: reason.to_string(),
     };
-    let mut log = GroupLog::open(id, place.log).map_err(|error| no(&error))?;
-    let rows = RocksRows::open(&place.folder, place.budget, log.clone(), group.machine.dense)
-        .map_err(|error| no(&error))?;
-    let position = rows.position().map_err(|error| no(&error))?;
+    let mut log = GroupLog::open(id, target.log).map_err(|error| failed(&error))?;
+    let rows = RocksRows::open(&target.dir, target.budget, log.clone(), group.machine.dense)
+        .map_err(|error| failed(&error))?;
+    let position = rows.position().map_err(|error| failed(&error))?;
     if log.state().last.is_some() || log.state().vote.is_some() || position.applied.is_some() {
-        return Err(no(&"the node holds data of it already"));
+        return Err(failed(&"the node already has data of this group"));
     }
-    rows.install(&SnapshotData::of_folder(files)?).map_err(|error| no(&error))?;
-    if hash_rows(|visit| visit_all(&rows, visit)).map_err(|error| no(&error))? != group.hash {
-        return Err(no(&"its rows have another hash than they were taken with"));
+    rows.install(&SnapshotData::of_dir(files)?).map_err(|error| failed(&error))?;
+    if hash_rows(|visit| visit_all(&rows, visit)).map_err(|error| failed(&error))? != group.hash {
+        return Err(failed(&"the hash of its rows differs from the backup's"));
     }
-    let index = rows.position().map_err(|error| no(&error))?.applied.map_or(0, |id| id.index);
-    let stands_at: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
-    let mut renewed = Rows::default();
-    (group.machine.fence_old_ids)(&rows, &mut renewed).map_err(|error| no(&error))?;
-    let position =
-        Position { applied: Some(stands_at), membership: members(place.members, stands_at, &no)? };
-    rows.commit(Some(renewed), &[], &position).map_err(|error| no(&error))?;
-    // Rows have no log of their own: a checkpoint makes them durable before the log says that they are there.
-    rows.checkpoint().map_err(|error| no(&error))?;
-    log.purge(stands_at).await?;
+    let index = rows.position().map_err(|error| failed(&error))?.applied.map_or(0, |id| id.index);
+    let last_applied: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
+    let mut changes = Rows::default();
+    (group.machine.fence_old_ids)(&rows, &mut changes).map_err(|error| failed(&error))?;
+    let position = Position {
+        applied: Some(last_applied),
+        membership: members(target.members, last_applied, &failed)?,
+    };
+    rows.commit(Some(changes), &[], &position).map_err(|error| failed(&error))?;
+    // The row store has no write-ahead log, so a checkpoint must precede the purge.
+    rows.checkpoint().map_err(|error| failed(&error))?;
+    log.purge(last_applied).await?;
     Ok(())
 }
 
 fn members(
     members: &BTreeMap<u64, String>,
     at: LogId,
-    no: &dyn Fn(&dyn std::fmt::Display) -> StartError,
+    failed: &dyn Fn(&dyn std::fmt::Display) -> StartError,
 ) -> Result<StoredMembership, StartError> {
     let nodes: BTreeMap<u64, BasicNode> = members
         .iter()
         .map(|(node, address)| (*node, BasicNode { addr: address.clone() }))
         .collect();
     let voters: BTreeSet<u64> = members.keys().copied().collect();
-    let membership = Membership::new(vec![voters], nodes).map_err(|error| no(&error))?;
+    let membership = Membership::new(vec![voters], nodes).map_err(|error| failed(&error))?;
     Ok(StoredMembership::new(Some(at), membership))
 }

@@ -1,7 +1,6 @@
 //! Random numbers from the operating system, or from a seed in simulations.
 //!
-//! Outside of simulations nobody may be able to predict them: they decide the shares of red
-//! packets.
+//! Outside of simulations they must be unpredictable: they decide the shares of red packets.
 
 use std::cell::RefCell;
 

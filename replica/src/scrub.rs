@@ -187,7 +187,7 @@ impl ScrubTask {
         for group in (self.config.groups)() {
             let id = group.status().group;
             let Some(entries) = by_group.remove(&id) else { continue };
-            if let Err(error) = run_blocking(move || group.found_damaged(&entries)).await? {
+            if let Err(error) = run_blocking(move || group.on_damaged_entries(&entries)).await? {
                 tracing::error!(group = id.0, error, "bodies in damaged entries cannot be checked");
             }
         }

@@ -42,15 +42,15 @@ impl MetricsPage {
         gauge("group_last_index", "Last entry in the log of this node", |it| it.last);
         gauge("group_applied_index", "Last entry applied on this node", |it| it.applied);
         gauge("group_feature_level", "Feature level that all members support", |it| {
-            it.format.into()
+            it.feature_level.into()
         });
         gauge("group_repairing", "1 while a damaged replica is repaired from its peers", |it| {
             it.repairing.is_some().into()
         });
         let halted = groups.iter().map(|it| {
             let mut labels = group_label(it.group);
-            labels.extend(it.parked.clone().map(|reason| ("reason", reason)));
-            (labels, u64::from(it.parked.is_some()))
+            labels.extend(it.halted.clone().map(|reason| ("reason", reason)));
+            (labels, u64::from(it.halted.is_some()))
         });
         self.gauges("group_halted", "1 while the replica applies no entries", halted);
     }
@@ -59,7 +59,7 @@ impl MetricsPage {
         let fsyncs = FsyncMetric(replica.recent_fsyncs().durations());
         self.register("fsync_duration_seconds", "Duration of the fsyncs of the log", fsyncs);
         self.gauge("disk_free_bytes", "Free space on the data disk", replica.disk().0);
-        let scrub = replica.scrubbed();
+        let scrub = replica.scrub_stats();
         self.counter("scrub_read_bytes", "Bytes read to verify their checksums", scrub.bytes);
         self.counter("scrub_errors", "Damaged log entries and stores found", scrub.damaged);
         let help = "When the last scrub completed; 0 if none has";

@@ -141,7 +141,7 @@ async fn dispatch(pusher: Pusher) {
                 }
             }
             () = workers.ended.notified() => {}
-            () = pusher.group.ended() => return,
+            () = pusher.group.wait_closed() => return,
         }
     }
 }

@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use machine::GroupId;
 use proto::admin::v1::*;
-use replica::CopyPart;
+use replica::ExportPart;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::QueueService;
@@ -21,7 +21,8 @@ impl QueueService {
         let BackupRequest { group, index, known, hash_only } = call;
         let (id, at, replica) =
             (GroupId(group), (index > 0).then_some(index), self.node().replica());
-        let parts = if hash_only { replica.hash(id, at) } else { replica.copy(id, at, known) };
+        let parts =
+            if hash_only { replica.export_hash(id, at) } else { replica.export(id, at, known) };
         let parts = ReceiverStream::new(parts.map_err(ServiceError::not_applied)?);
         Ok(parts.map(|part| part.map(backup_part).map_err(ServiceError::not_applied)).boxed())
     }
@@ -44,8 +45,8 @@ impl QueueService {
     }
 }
 
-fn backup_part(part: CopyPart) -> BackupPart {
-    let CopyPart { index, hash, file, offset, data, piece } = part;
-    let (chunk_bytes, chunk) = piece.unwrap_or_default();
+fn backup_part(part: ExportPart) -> BackupPart {
+    let ExportPart { index, hash, file, offset, data, chunk } = part;
+    let (chunk_bytes, chunk) = chunk.unwrap_or_default();
     BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
 }

@@ -35,7 +35,7 @@ impl QueueService {
         let (node, replica) = (self.node(), self.node().replica());
         let (p50_us, p99_us, count) = replica.fsyncs();
         let (disk_free_bytes, disk_bytes) = replica.disk();
-        let ScrubStats { bytes, damaged, passed_ms } = replica.scrubbed();
+        let ScrubStats { bytes, damaged, passed_ms } = replica.scrub_stats();
         let (remote_groups, groups): (Vec<_>, Vec<_>) =
             replica.status().into_iter().partition(|status| status.is_non_member);
         StatusReply {
@@ -50,7 +50,7 @@ impl QueueService {
             disk_free_bytes,
             disk_bytes,
             uptime_ms: u64::try_from(node.uptime().as_millis()).unwrap_or(u64::MAX),
-            max_feature_level: replica.known().0,
+            max_feature_level: replica.max_feature_level().0,
             cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
             quarantined: String::new(),
             wall_ms: replica::system_wall_nanos() / 1_000_000,
@@ -281,9 +281,9 @@ impl QueueService {
                 let status = groups.find(|status| status.group == group);
                 ServiceError::NotLeader { leader: status.as_ref().and_then(leader_address) }
             }
-            MemberError::UnderWay
+            MemberError::InProgress
             | MemberError::Behind { .. }
-            | MemberError::HoldsFormer { .. } => {
+            | MemberError::StaleReplica { .. } => {
                 ServiceError::NotApplied { text: error.to_string(), hint }
             }
             MemberError::Unknown(_) => ServiceError::unknown(error),
@@ -308,7 +308,7 @@ fn leader_address(status: &ReplicaStatus) -> Option<String> {
 
 fn outbox(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {
     let source = group.id().0;
-    let waiting = group.courier_waiting().into_iter().map(|waiting| OutboxBacklog {
+    let waiting = group.outbox_backlog().into_iter().map(|waiting| OutboxBacklog {
         source,
         target: waiting.status.target.group.0,
         stream: waiting.status.target.stream.0.into(),
@@ -345,9 +345,9 @@ fn group_status(status: ReplicaStatus) -> GroupStatus {
         applied_index: status.applied,
         snapshot_index: status.snapshot,
         leader: status.leader.map_or_else(String::new, |node| node.to_string()),
-        halted: status.parked.unwrap_or_default(),
+        halted: status.halted.unwrap_or_default(),
         repairing: status.repairing.unwrap_or_default(),
-        feature_level: status.format,
+        feature_level: status.feature_level,
         read_only: status.is_read_only,
         members: status.members.into_iter().map(member).collect(),
     }

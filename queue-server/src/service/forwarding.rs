@@ -242,7 +242,7 @@ impl QueueService {
         let former = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
             let group = self.node().group(GroupId(id.group))?;
             // Without a local replica, the group's leader checks this.
-            let left = group.look(|machine| machine.migrated_queue_id(name).is_some());
+            let left = group.with_machine(|machine| machine.migrated_queue_id(name).is_some());
             left.unwrap_or(true).then_some(group)
         });
         match former {
@@ -385,7 +385,7 @@ impl QueueService {
             let former = || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
             machine.queue_id(name).or_else(former)
         };
-        if let Some(queue) = group.look(find)? {
+        if let Some(queue) = group.with_machine(find)? {
             return Ok((queue, request));
         }
         // A new leader may not have applied the creation of the queue yet.
@@ -402,8 +402,9 @@ impl QueueService {
         name: &str,
         request: RequestId,
     ) -> ServiceError {
-        let moves = group
-            .look(|machine| (machine.migrated_to(name), machine.incoming_queue_id(name).is_some()));
+        let moves = group.with_machine(|machine| {
+            (machine.migrated_to(name), machine.incoming_queue_id(name).is_some())
+        });
         match moves {
             Err(error) => return error.into(),
             Ok((Some(to), _)) => return ServiceError::Moved { group: Some(to.0) },

@@ -90,7 +90,7 @@ impl QueueService {
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
-        let status = group.look(|machine| machine.status(queue))?;
+        let status = group.with_machine(|machine| machine.status(queue))?;
         // Each check is counted when it is taken, so no more are taken than fit into the
         // reply.
         let fitting = status.map_or(u32::MAX, |status| fitting(&status.attributes));

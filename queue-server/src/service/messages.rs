@@ -196,7 +196,7 @@ impl QueueService {
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
         let lease_ms = match call.lease_ms {
             0 => {
-                let status = group.look(|machine| machine.status(queue))?;
+                let status = group.with_machine(|machine| machine.status(queue))?;
                 // If the queue is gone, the state machine refuses the command.
                 let attributes = status.map(|status| status.attributes).unwrap_or_default();
                 u64::from(attributes.visibility_timeout_s) * 1_000

@@ -20,7 +20,7 @@ impl QueueService {
         }
         let directory = self.router().directory()?;
         let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
-        let known = directory.look(spellings).map_err(ServiceError::not_applied)?;
+        let known = directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
         if known == [name] || self.exists_locally(kind, name)? {
             return Ok(name.to_owned());
         }
@@ -47,7 +47,7 @@ impl QueueService {
             NameKind::Topic => machine.topic_id(name).is_some(),
         };
         let route = self.router().resolve_locally(kind, name)?;
-        Ok(route.is_some_and(|route| route.group.look(exists).unwrap_or(false)))
+        Ok(route.is_some_and(|route| route.group.with_machine(exists).unwrap_or(false)))
     }
 }
 

@@ -81,7 +81,7 @@ struct LocalPartition {
 
 impl LocalPartition {
     fn has_messages(&self) -> bool {
-        let read = self.group.look(|machine| {
+        let read = self.group.with_machine(|machine| {
             machine.queue_id(&self.address).is_some_and(|queue| machine.has_ready(queue))
         });
         read.unwrap_or(false)
@@ -311,7 +311,7 @@ impl QueueService {
                 partition_address(queue, partition)
             };
             let group = self.router().resolve(NameKind::Queue, &address).await?.group;
-            if group.look(|_| ()).is_ok() {
+            if group.with_machine(|_| ()).is_ok() {
                 let applied = group.applied_index();
                 local.push(LocalPartition { partition, address, group, applied });
             } else {

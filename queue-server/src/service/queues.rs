@@ -164,7 +164,7 @@ impl QueueService {
         GetAttributesRequest { queue: name }: GetAttributesRequest,
     ) -> ServiceResult<QueueAttributes> {
         let (queue, request) = self.queue_in(group, &name, None).await?;
-        match group.look(|machine| machine.attributes(queue).cloned())? {
+        match group.with_machine(|machine| machine.attributes(queue).cloned())? {
             Some(attributes) => Ok(wire_attributes(&attributes)),
             None => Err(self.queue_missing(group, &name, request).await),
         }
@@ -192,7 +192,7 @@ impl QueueService {
         }
         let name = stored_name(&call.queue).to_owned();
         propose_change(group, request, &Command::SetQueueAttributes { name, changes }).await?;
-        let status = group.look(|machine| machine.status(machine.queue_id(&call.queue)?));
+        let status = group.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
         let status = status.map_err(|error| ServiceError::from(error).after_change())?;
         let status = status.ok_or(ServiceRefusal::QueueNotFound)?;
         Ok(SetQueueAttributesReply { attributes: Some(wire_attributes(&status.attributes)) })

@@ -138,7 +138,7 @@ impl MessageSource for QueueSource<'_> {
             return Ok(ReadyMessages::Propose);
         }
         // If the queue is gone, the state machine refuses the command under the request id.
-        let ready = self.group.look(|machine| machine.ready(self.queue))?;
+        let ready = self.group.with_machine(|machine| machine.ready(self.queue))?;
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
     }
 
@@ -322,7 +322,7 @@ impl QueueService {
         }
         // If the queue is gone, the state machine refuses the command.
         let attributes =
-            group.look(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
+            group.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
         let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
         let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
         let is_valid =
@@ -417,7 +417,7 @@ fn messages_to_lease(
     if requested <= always_fitting {
         return Ok(requested);
     }
-    let totals = group.look(|machine| machine.status(queue).map(|status| status.totals))?;
+    let totals = group.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
     let estimate = mean_bytes.and_then(|mean| (BODY_BYTES_PER_CALL_MAX as u64).checked_div(mean));
     let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());

@@ -56,7 +56,7 @@ impl Router {
         kind: NameKind,
         name: &str,
     ) -> ServiceResult<Option<Route>> {
-        let found = self.directory()?.look(|directory| find(directory, kind, name));
+        let found = self.directory()?.with_machine(|directory| find(directory, kind, name));
         let found = found.map_err(ServiceError::not_applied)?;
         found.map(|found| self.route(kind, name, found)).transpose()
     }
@@ -81,7 +81,7 @@ impl Router {
     ) -> ServiceResult<Route> {
         for _ in 0..MOVES_FOLLOWED_MAX {
             let group = self.group(location.group)?;
-            let moved = group.look(|machine| machine.migrated_to(name)).ok().flatten();
+            let moved = group.with_machine(|machine| machine.migrated_to(name)).ok().flatten();
             match moved.filter(|_| kind == NameKind::Queue) {
                 Some(to) => {
                     location = QueueLocation { group: to, epoch: location.epoch.saturating_add(1) };

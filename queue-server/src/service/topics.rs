@@ -178,7 +178,7 @@ impl QueueService {
         call: PublishRequest,
     ) -> ServiceResult<PublishReply> {
         let request = request_id(call.request, group.id())?;
-        let topic = match group.look(|machine| machine.topic_id(&call.topic))? {
+        let topic = match group.with_machine(|machine| machine.topic_id(&call.topic))? {
             Some(topic) => topic,
             // A new leader may not have applied yet what created the topic.
             None => group
@@ -226,7 +226,7 @@ fn subscription(machine: &QueueMachine, topic: &str, name: &str) -> Option<Subsc
 /// The secret that signs the pushes of a subscription. It is read back, for a repeated call has
 /// drawn another one, which is not used. Empty: the subscription was removed since.
 fn secret(group: &Group<QueueMachine>, topic: &str, name: &str) -> ServiceResult<String> {
-    let found = group.look(|machine| subscription(machine, topic, name));
+    let found = group.with_machine(|machine| subscription(machine, topic, name));
     let status = found.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status.map_or_else(String::new, |status| status.attributes.secret.expose().to_owned()))
 }

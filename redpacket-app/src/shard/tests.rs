@@ -29,12 +29,12 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
     let data = tempfile::tempdir().expect("a folder can be made");
     let replica = RaftNode::open(RaftNodeConfig {
         node,
-        folder: data.path().to_owned(),
+        data_dir: data.path().to_owned(),
         members,
         timers: RaftTimers::default(),
         linger: Duration::ZERO,
         wall: system_wall_clock(),
-        known: FeatureLevel::LATEST,
+        max_feature_level: FeatureLevel::LATEST,
         scrub: ScrubSchedule::default(),
         tls: None,
     });

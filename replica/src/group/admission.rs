@@ -5,16 +5,17 @@
 //!                                      └─yes─> proposer ─> … ─> reply, with a load hint
 //! ```
 //!
-//! The caller and the leader may be two nodes, so the priority travels with the command and the load
-//! hint with the reply. Both are 8 opaque bytes here; the process defines what they mean. Commands that
-//! the group itself proposes are not controlled.
+//! The caller and the leader may be two nodes, so the priority travels with the command and the
+//! load hint with the reply. Both are 8 opaque bytes here; the process defines what they mean.
+//! Commands that the group itself proposes are not controlled.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Admission control for one group. It is called only on the node that leads the group.
 pub trait AdmissionController: Send + Sync {
-    /// Whether a command with this priority is accepted. Priority 0 means "not given" and must be accepted.
+    /// Whether a command with this priority is accepted. Priority 0 means "not given" and must be
+    /// accepted.
     fn admit(&self, priority: u64) -> bool;
 
     /// Whether no caller waits for a command with this priority, so that it may wait for

@@ -1,52 +1,52 @@
-//! Why a proposal or a read was not answered, sorted by the one question that matters: may it have happened?
+//! Errors of proposals and reads. Each shows whether the command may have been applied.
 
 use machine::SessionRefusal;
 
-/// Who leads a group, as far as the asked node knows.
+/// The leader of a group, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// The node.
     pub node: u64,
-    /// Its address, for peers and clients alike.
+    /// Its address, for peers and clients.
     pub address: String,
 }
 
 /// Why a proposal has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Refused for good by the request's session; certainly not applied now.
+    /// The request's session refuses it. It was not applied now, and a retry will not help.
     #[error("{0}")]
     Refused(SessionRefusal),
-    /// Another node leads, or none does at the moment. Surely not applied.
+    /// Not applied: another node leads, or none.
     #[error("this node does not lead the group{}", leader_text(.leader.as_ref()))]
     NotLeader {
         /// The leader, if one is known.
         leader: Option<Leader>,
     },
-    /// Surely not applied: the leader's usher did not let it on, and says this.
-    #[error("turned away")]
+    /// Not applied: the leader's admission controller rejected it.
+    #[error("the leader is overloaded")]
     Overloaded {
-        /// The usher's load_hint.
+        /// The admission controller's load hint.
         load_hint: u64,
     },
-    /// Surely not applied, for another reason (too much waits, the command is too large, the replica is stopping).
+    /// Not applied for another reason, such as too many waiting commands or a stopping replica.
     #[error("not applied: {0}")]
     NotApplied(String),
-    /// It may have been applied, or may be yet: repeat it with the same request id.
+    /// It may have been applied, or may be later. Retry with the same request id.
     #[error("unknown: {0}")]
     Unknown(String),
 }
 
-/// Why a linearizable read has no answer. Reads change nothing, so all of them may be repeated.
+/// Why a read failed. Reads change nothing, so they can always be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another node leads, or none does at the moment.
+    /// Another node leads, or none.
     #[error("this node does not lead the group{}", leader_text(.leader.as_ref()))]
     NotLeader {
         /// The leader, if one is known.
         leader: Option<Leader>,
     },
-    /// The group stands still at an entry that this release cannot apply, or the replica is stopping.
+    /// The group is halted, or the replica is stopping.
     #[error("the group cannot be read: {0}")]
     Stopped(String),
 }

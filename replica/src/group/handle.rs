@@ -1,4 +1,4 @@
-//! The handle of a group: what doors, workers and the courier hold.
+//! The handle through which a process proposes to a group and reads from it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use super::admission::{AdmissionController, GroupAdmission};
 use super::errors::{Leader, ProposeError, ReadError};
-use super::held::HeldTracks;
+use super::leadership::Leadership;
+use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, bytes_of};
-use super::standing::Standing;
-use super::standstill::Places;
+use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
 use crate::limits::{BACKGROUND_LINGER, OUTBOX_DELIVERY_BYTES_MAX};
 use crate::log::GroupLog;
@@ -28,23 +28,24 @@ use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
 use crate::rng;
 use crate::state::{self, ApplyLoop, ChangeListener};
+use crate::ticker::Ticker;
 
-/// What whoever would change a group is told that is not yet known to be right.
+/// The error for writes to a recovered group that has not been checked yet.
 pub(super) const READ_ONLY: &str =
-    "the group was recovered from the loss of a majority: it is read-only until it is found right";
+    "the group is read-only after a recovery: run `tercet recover unlock`, which audits it first";
 
-/// A reply and the proof of its durability.
+/// The reply to a command that is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied<R> {
-    /// What the machine said.
+    /// The state machine's reply.
     pub reply: R,
-    /// Where it stands in the log.
+    /// The command's position in the log.
     pub receipt: Receipt,
-    /// What the leader's usher says; 0, where there is none.
+    /// The load hint of the leader's admission controller; 0 without one.
     pub load_hint: u64,
 }
 
-/// The proof that a command is durable.
+/// Where a committed command is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The group.
@@ -53,47 +54,48 @@ pub struct Receipt {
     pub term: u64,
     /// Index of the entry.
     pub index: u64,
-    /// Replicas that had fsynced the entry when it was committed: a majority, at least.
+    /// A lower bound of the replicas that had fsynced the entry: a majority.
     pub copies: u32,
 }
 
-/// Applied state at one position, for the time of a read.
+/// The applied state at one index, for the duration of a read.
 pub struct View<'a, M> {
-    /// The machine.
+    /// The state machine.
     pub machine: &'a M,
     /// Its rows.
     pub rows: &'a dyn RowSource,
-    /// Machine time: now on the leader, the last stamp elsewhere.
+    /// The machine time: current on the leader, that of the last entry on other members.
     pub now: TimestampMs,
-    /// The index applied last.
+    /// The last applied index.
     pub index: u64,
 }
 
-pub(super) struct Inner<M: Machine> {
+pub(super) struct GroupInner<M: Machine> {
     pub id: GroupId,
     pub node: u64,
     pub raft: Raft<Config, ApplyLoop>,
     pub state: Arc<state::AppliedState<M>>,
     pub log: GroupLog,
     pub clock: Arc<MachineClock>,
-    pub standing: Arc<Standing>,
+    pub leadership: Arc<Leadership>,
+    pub ticker: Ticker,
     pub transport: Arc<dyn Transport>,
     pub proposals: mpsc::Sender<Proposal>,
     pub admission: GroupAdmission,
     /// How long a command waits for others before an entry is made for it.
     pub linger: Duration,
-    pub in_flight: Places,
-    /// Bytes of proposals that may still wait.
+    pub in_flight: InFlightSlots,
+    /// Bytes that are left for waiting proposals.
     pub waiting_bytes: Arc<Semaphore>,
     pub closed: watch::Sender<bool>,
-    pub held: HeldTracks,
-    /// Taken while rows are sent to a parked member.
+    pub outbox_backoffs: OutboxBackoffs,
+    /// Taken while a snapshot is sent to a halted member.
     pub sending: Arc<Semaphore>,
     pub tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// A Raft group in this process. Cheap to clone.
-pub struct Group<M: Machine>(pub(super) Arc<Inner<M>>);
+pub struct Group<M: Machine>(pub(super) Arc<GroupInner<M>>);
 
 impl<M: Machine> Clone for Group<M> {
     fn clone(&self) -> Self {
@@ -102,13 +104,13 @@ impl<M: Machine> Clone for Group<M> {
 }
 
 impl<M: Machine> Group<M> {
-    /// The group's number.
+    /// The group's id.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.0.id
     }
 
-    /// Proposes a machine command to this node, which must lead. Errors: [`ProposeError`].
+    /// Proposes a command on this node, which must lead.
     pub async fn propose(
         &self,
         request: RequestId,
@@ -120,9 +122,8 @@ impl<M: Machine> Group<M> {
         self.applied(answer, log_id, self.0.admission.load_hint())
     }
 
-    /// Names who is told which rows of this group change, once.
+    /// Sets the listener for changed rows. Only the first call has an effect.
     pub fn set_change_listener(&self, change_listener: Arc<dyn ChangeListener>) {
-        // The first one stays.
         let _ = self.0.state.change_listener.set(change_listener);
     }
 
@@ -131,24 +132,25 @@ impl<M: Machine> Group<M> {
         self.0.admission.set(controller);
     }
 
-    /// The group's format: what all its members know.
+    /// The feature level that all members of the group support.
     #[must_use]
-    pub fn format(&self) -> FeatureLevel {
+    pub fn feature_level(&self) -> FeatureLevel {
         self.0
-            .standing
-            .outside()
-            .map_or_else(|| self.0.state.feature_level(), |roll| FeatureLevel(roll.format))
+            .leadership
+            .non_member_info()
+            .map_or_else(|| self.0.state.feature_level(), |info| FeatureLevel(info.feature_level))
     }
 
     /// Refuses a command that a member might not be able to apply.
     pub(super) fn check_feature_level(&self, command: &M::Command) -> Result<(), ProposeError> {
-        let (since, has) = (M::required_level(command), self.format());
-        if since <= has {
+        let (required, current) = (M::required_level(command), self.feature_level());
+        if required <= current {
             return Ok(());
         }
         Err(ProposeError::NotApplied(format!(
-            "the command came with format {}, and the group has format {} until every member runs the newer release",
-            since.0, has.0
+            "the command needs feature level {}, but the group has level {} until every member \
+             runs the newer release",
+            required.0, current.0
         )))
     }
 
@@ -189,19 +191,19 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Refuses what a parked group, or one that was recovered, does not take.
-    fn may_take(&self, command: &Command) -> Result<(), ProposeError> {
+    /// Refuses commands that a halted or read-only group does not accept.
+    fn check_accepts(&self, command: &Command) -> Result<(), ProposeError> {
         let refused = |reason: String| Err(ProposeError::NotApplied(reason));
         if let Command::System(SystemCommand::Skip { index }) = command {
             return match self.0.state.halted_at() == Some(*index) {
                 true => Ok(()),
-                false => refused(format!("the group is not parked at entry {}", index.0)),
+                false => refused(format!("the group is not halted at entry {}", index.0)),
             };
         }
-        if let Some(reason) = self.parked() {
+        if let Some(reason) = self.halted() {
             return refused(reason);
         }
-        // What only says which formats all members know changes nothing of what is to be looked at.
+        // A feature level upgrade changes no data, so it is allowed while the group is read-only.
         if self.is_read_only()
             && !matches!(command, Command::System(SystemCommand::SetFeatureLevel { .. }))
         {
@@ -210,8 +212,8 @@ impl<M: Machine> Group<M> {
         Ok(())
     }
 
-    /// Why the group is parked, if it is.
-    pub(super) fn parked(&self) -> Option<String> {
+    /// Why the group is halted, if it is.
+    pub(super) fn halted(&self) -> Option<String> {
         self.0.state.halted.lock().as_ref().map(ToString::to_string)
     }
 
@@ -227,7 +229,7 @@ impl<M: Machine> Group<M> {
         u32::try_from(voters / 2 + 1).unwrap_or(u32::MAX)
     }
 
-    /// Proposes a command that no priority was given for.
+    /// Proposes a command without a priority.
     pub(crate) async fn submit(
         &self,
         request: RequestId,
@@ -268,8 +270,8 @@ impl<M: Machine> Group<M> {
         {
             return Err(not_applied("the command is larger than a log entry may be"));
         }
-        self.may_take(&command)?;
-        if self.0.standing.is_cut_off() {
+        self.check_accepts(&command)?;
+        if self.0.leadership.is_cut_off() {
             return Err(ProposeError::NotLeader { leader: None });
         }
         if self.is_non_member() {
@@ -295,18 +297,19 @@ impl<M: Machine> Group<M> {
         tokio::select! {
             biased;
             reply = replied => {
-                reply.unwrap_or_else(|_| unknown("the replica stopped, or the group is parked"))
+                reply.unwrap_or_else(|_| unknown("the replica stopped, or the group is halted"))
             }
-            () = self.0.standing.cut_off() => unknown("the leader has lost its majority"),
+            () = self.0.leadership.cut_off() => unknown("the leader has lost its majority"),
         }
     }
 
-    /// Reads applied state after a read-index barrier: it holds everything that was acknowledged before the call.
+    /// A linearizable read on the leader: it sees every write that was acknowledged before the
+    /// call.
     pub async fn read<T>(&self, read: impl FnOnce(&View<'_, M>) -> T) -> Result<T, ReadError> {
-        if let Some(reason) = self.parked() {
+        if let Some(reason) = self.halted() {
             return Err(ReadError::Stopped(reason));
         }
-        match confirm_lead(&self.0.raft, &self.0.standing).await {
+        match confirm_leadership(&self.0.raft, &self.0.leadership).await {
             Ok(true) => self.read_stale(read),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
                 Err(ReadError::NotLeader { leader: self.leader() })
@@ -318,40 +321,41 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// The index up to which a replica must have applied to read everything that was acknowledged before this call.
+    /// The index that a replica must have applied for a linearizable read that starts now.
     pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
         self.read(|view| view.index).await
     }
 
-    /// The reply that this request got before, as far as this replica has applied. `None`: it is new, or forgotten.
+    /// The stored reply of a repeated request, in this replica's state. `None`: it is new, or too
+    /// old.
     pub fn cached_reply(&self, request: RequestId) -> Option<M::Reply> {
         let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok()??;
         M::Reply::from_bytes(&reply).ok()
     }
 
-    /// Whether the group will apply this request instead of answering it from its session, as far as this replica has applied.
+    /// Whether the request would be applied rather than answered from its session, in this
+    /// replica's state.
     #[must_use]
     pub fn is_new(&self, request: RequestId) -> bool {
         self.0.state.read_host().is_new(request)
     }
 
-    /// Reads what this replica has applied; it may lie behind what was acknowledged. Errors: `NotLeader`, if this node is no
-    /// member and has nothing.
+    /// Reads this replica's state, which may lack acknowledged writes. Fails on a non-member.
     pub fn read_stale<T>(&self, read: impl FnOnce(&View<'_, M>) -> T) -> Result<T, ReadError> {
-        self.can_be_read()?;
+        self.check_readable()?;
         let host = self.0.state.read_host();
         let now = self.now(&host);
         let index = *self.0.state.applied_index.borrow();
         Ok(read(&View { machine: host.machine(), rows: &*self.0.state.rows, now, index }))
     }
 
-    /// Reads the rows that this replica holds now, and their machine time, while later entries are applied: for scans, which take
-    /// long. Blocks. Errors: as [`Self::read_stale`]; the rows cannot be read.
+    /// As [`Self::read_stale`], for long scans: reads a snapshot of the rows while later entries
+    /// are applied. Blocks.
     pub fn scan<T>(
         &self,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
     ) -> Result<T, ReadError> {
-        self.can_be_read()?;
+        self.check_readable()?;
         let host = self.0.state.read_host();
         let now = self.now(&host);
         let (mut host, mut scan, mut scanned) = (Some(host), Some(scan), None);
@@ -364,26 +368,25 @@ impl<M: Machine> Group<M> {
         scanned.ok_or_else(|| ReadError::Stopped(unread.to_string()))
     }
 
-    /// The rows as they are at each moment, for what is read after a look at the machine. It may have changed since.
+    /// The live rows, without a lock. They may be newer than the result of an earlier read.
     #[must_use]
     pub fn rows(&self) -> &dyn RowSource {
         &*self.0.state.rows
     }
 
-    /// Machine time: now on the leader, the last stamp elsewhere.
+    /// The machine time: current on the leader, that of the last entry on other members.
     fn now(&self, host: &Host<M>) -> TimestampMs {
         if self.is_leader() { self.0.clock.now().max(host.now()) } else { host.now() }
     }
 
-    /// As [`Self::read_stale`], of what the machine itself knows: for who looks things up with every call, and needs neither rows
-    /// nor the time.
-    pub fn look<T>(&self, look: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
-        self.can_be_read()?;
-        Ok(look(self.0.state.read_host().machine()))
+    /// A cheaper [`Self::read_stale`] for lookups that need neither the rows nor the time.
+    pub fn with_machine<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
+        self.check_readable()?;
+        Ok(read(self.0.state.read_host().machine()))
     }
 
-    fn can_be_read(&self) -> Result<(), ReadError> {
-        if let Some(reason) = self.parked() {
+    fn check_readable(&self) -> Result<(), ReadError> {
+        if let Some(reason) = self.halted() {
             return Err(ReadError::Stopped(reason));
         }
         if self.is_non_member() {
@@ -392,25 +395,25 @@ impl<M: Machine> Group<M> {
         Ok(())
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Whether this node leads. The result may be stale.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.0.standing.is_leader(&self.0.raft)
+        self.0.leadership.is_leader(&self.0.raft)
     }
 
-    /// The leader, as far as this node knows.
+    /// The leader, as this node sees it.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
-        self.0.standing.leader(&self.0.raft)
+        self.0.leadership.leader(&self.0.raft)
     }
 
-    /// Whether this node is no member of the group, and knows who the members are.
+    /// Whether the members have reported a membership without this node.
     #[must_use]
     pub fn is_non_member(&self) -> bool {
-        self.0.standing.outside().is_some()
+        self.0.leadership.non_member_info().is_some()
     }
 
-    /// The members of the group: node and address.
+    /// The ids and addresses of the members.
     #[must_use]
     pub fn members(&self) -> Vec<(u64, String)> {
         let metrics = self.0.raft.server_metrics();
@@ -423,31 +426,31 @@ impl<M: Machine> Group<M> {
             .collect()
     }
 
-    /// Whether this node leads and the group takes commands: else there is nothing to be done for it.
+    /// Whether this node leads and the group accepts writes.
     #[must_use]
     pub fn is_active_leader(&self) -> bool {
         self.is_leader() && !self.is_read_only()
     }
 
-    /// Whether the group takes no command, because it was recovered and is not yet known to be right.
+    /// Whether the group refuses writes, because it was recovered and not checked yet.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.0.standing.is_read_only()
+        self.0.leadership.is_read_only()
     }
 
-    /// Follows the index applied last: a hint to look again, never an event that may be relied on one by one.
+    /// Watches the last applied index. A receiver does not see every value.
     #[must_use]
     pub fn applied_index(&self) -> watch::Receiver<u64> {
         self.0.state.applied_index.subscribe()
     }
 
-    /// Targets with courier records waiting.
+    /// The outbox streams that have records.
     #[must_use]
     pub fn outbox_status(&self) -> Vec<OutboxStatus> {
         self.0.state.read_host().outbox_status()
     }
 
-    /// Records waiting on a track for [`GroupId::OUTSIDE`], which the process carries itself. Errors: the rows cannot be read.
+    /// The next records of a stream for [`GroupId::OUTSIDE`], which the process delivers itself.
     pub fn outside_records(
         &self,
         stream: OutboxStream,
@@ -461,18 +464,28 @@ impl<M: Machine> Group<M> {
         let host = self.0.state.read_host();
         read(&host, &*self.0.state.rows)
     }
+
+    /// Runs a background task until it ends or the group closes.
+    pub(super) async fn until_closed(&self, task: impl Future<Output = ()>) {
+        tokio::select! {
+            () = task => {}
+            () = self.wait_closed() => {}
+        }
+    }
 }
 
-/// Asks a majority whether this node still leads, and waits until it has applied what was acknowledged before. False: nobody knows.
-async fn confirm_lead(
+/// Confirms this node's leadership with a majority, and waits until the read index is applied.
+/// False: no majority answered in time.
+async fn confirm_leadership(
     raft: &Raft<Config, ApplyLoop>,
-    standing: &Standing,
+    leadership: &Leadership,
 ) -> Result<bool, RaftError<Config, LinearizableReadError<Config>>> {
-    let asked = Instant::now();
-    // Boxed: openraft's own futures nest so deeply that callers would meet the compiler's limit.
+    let started = Instant::now();
+    // Boxed: openraft's futures nest so deeply that callers would reach the compiler's recursion
+    // limit.
     let applied = Box::pin(raft.ensure_linearizable(ReadPolicy::ReadIndex)).await?;
-    // Raft may have taken an answer that waited for one to what it has sent since.
-    Ok(standing.is_followed(raft, applied.log_id().leader_id, asked).await)
+    // openraft may have counted an old response as a new one; see `HeartbeatAcks`.
+    Ok(leadership.is_confirmed(raft, applied.log_id().leader_id, started).await)
 }
 
 pub(super) fn unknown<T>(reason: &str) -> Result<T, ProposeError> {

@@ -1,43 +1,44 @@
-//! One Raft group as its users see it: propose, read, watch, status.
+//! One Raft group: proposals, reads, status, and the background tasks of a replica.
 //!
 //! ```text
-//!  propose ─> Road (batches what waits) ─> Raft ─> ApplyLoop ─> answer
-//!  read    ─> read-index barrier ─> host and rows under one lock
-//!  a node that is no member proposes through the leader, and asks the members who that is
+//!  propose ─> proposer (batches commands) ─> Raft ─> apply loop ─> reply
+//!  read    ─> read index ─> state machine and rows under one lock
 //! ```
+//! A node that is not a member finds the leader through the members, and forwards proposals to it.
 
 mod admission;
-mod anywhere;
-mod asking;
-mod copying;
-mod courier;
 mod errors;
+mod export;
+mod fast_failover;
+mod feature_level;
+mod forward;
+mod halt;
 mod handle;
-mod held;
-mod introduction;
-mod keeping;
-mod leading;
+mod heartbeat;
+mod leader_balance;
+mod leadership;
+mod maintenance;
 mod membership;
+mod non_member;
 mod open;
-mod outside;
-mod parking;
-mod peer_port;
+mod outbox_relay;
+mod peer_queries;
 mod proposer;
-mod raising;
+mod rejoin_check;
 mod repair;
-mod standing;
-mod standstill;
+mod retention;
+mod rpc_handler;
 mod status;
-mod succession;
+mod write_pause;
 
 pub use admission::AdmissionController;
-pub(crate) use copying::hash_rows;
-pub use copying::{CopyPart, Copying};
-pub(crate) use courier::Addressee;
-pub use courier::Waiting;
 pub use errors::{Leader, ProposeError, ReadError};
+pub(crate) use export::hash_rows;
+pub use export::{ExportPart, ExportStream};
 pub use handle::{Applied, Group, Receipt, View};
 pub use membership::{MemberChange, MemberError};
 pub(crate) use open::GroupSetup;
+pub(crate) use outbox_relay::OutboxSink;
+pub use outbox_relay::OutboxStreamStatus;
 pub(crate) use status::GroupControl;
 pub use status::{GroupStatus, Role};

@@ -1,4 +1,4 @@
-//! Opens a group: log, rows, machine, the damage check, then Raft and the tasks around it.
+//! Opens a group: loads its state, runs the rejoin check, and starts Raft and the background tasks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,103 +10,106 @@ use openraft::impls::BasicNode;
 use openraft::{Config as RaftConfig, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
 
-use super::courier::{Addressee, carry};
-use super::handle::{Group, Inner};
-use super::held::HeldTracks;
-use super::peer_port::PeerPort;
+use super::admission::GroupAdmission;
+use super::handle::{Group, GroupInner};
+use super::leader_balance::preferred_leader;
+use super::leadership::Leadership;
+use super::outbox_relay::{OutboxBackoffs, OutboxSink};
 use super::proposer::Proposer;
-use super::repair::{Others, repair};
-use super::{admission::GroupAdmission, succession::succeed};
-use super::{leading::lead, outside::look_out, parking::watch_over_parking, raising::raise};
-use super::{standing::Standing, standstill::Places};
+use super::repair::PeerLogReader;
+use super::rpc_handler::RpcHandler;
+use super::write_pause::InFlightSlots;
+use super::{
+    fast_failover, feature_level, halt, heartbeat, maintenance, non_member, outbox_relay, repair,
+};
 use crate::clock::{MachineClock, WallClock};
 use crate::cluster_epoch::ClusterEpoch;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
 use crate::limits::{PROPOSALS_WAITING_BYTES_MAX, PROPOSALS_WAITING_MAX};
 use crate::log::GroupLog;
-use crate::net::{CatchUp, Peers, Switchboard, Transport};
+use crate::net::{CatchUpThrottle, GroupRouter, Peers, Transport};
 use crate::raft_types::Config;
 use crate::state::{AppliedState, Applier, ApplyLoop, RowEngine};
+use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
 
 const BOOTSTRAP_EVERY: Duration = Duration::from_millis(100);
 
-/// Everything a group is made from.
+/// Everything that is needed to open a group.
 pub(crate) struct GroupSetup {
     pub id: GroupId,
     pub node: u64,
     /// The nodes that this one was started with.
     pub nodes: BTreeMap<u64, String>,
-    /// Those of them that found the group, if it does not exist yet.
-    pub founders: BTreeSet<u64>,
+    /// The members of the group, if it is new.
+    pub initial_members: BTreeSet<u64>,
     pub timers: RaftTimers,
     pub linger: Duration,
     pub log: GroupLog,
     pub rows: Arc<dyn RowEngine>,
     pub transport: Arc<dyn Transport>,
-    pub catch_up: Arc<CatchUp>,
-    pub switchboard: Arc<Switchboard>,
-    pub addressee: Arc<dyn Addressee>,
+    pub catch_up: Arc<CatchUpThrottle>,
+    pub router: Arc<GroupRouter>,
+    pub outbox_sink: Arc<dyn OutboxSink>,
     pub wall: WallClock,
     pub metadata: NodeMetadata,
-    /// The group was recovered, and takes no command until it is found right.
+    /// The group was recovered, and refuses writes until it has been checked.
     pub is_read_only: bool,
-    /// Until then a leader that is silent is asked again what this node has acknowledged; for all groups of a process together.
-    pub patience: Instant,
-    /// Told why, when the replica fails for good.
+    /// Receives the reason if the replica fails.
     pub failed: watch::Sender<Option<String>>,
 }
 
 impl GroupSetup {
-    /// Opens the group. Errors: damage of log or rows; a log that ends before what peers know to be acknowledged.
+    /// Fails if the log or the rows are damaged, or the rejoin check fails.
     pub(crate) async fn open<M: Machine>(self) -> Result<Group<M>, StartError> {
         let log = self.log.clone();
         let found = log.state();
         let state = AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone())
             .map_err(|error| StartError::load(self.id, &error))?;
-        // Rows that a backup or a snapshot brought know it better than the folder.
+        // Rows from a backup or a snapshot can have a higher level than the identity file.
         (self.metadata.record_level)(state.feature_level())?;
         state
             .relocated_index
             .store(found.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
         let state = Arc::new(state);
         let last = found.last.as_ref().map(|id| id.index);
-        self.refuse_if_lost(last, found.last.is_none() && found.vote.is_none()).await?;
+        self.check_rejoin(last, found.last.is_none() && found.vote.is_none()).await?;
 
-        log.set_remote_log(Arc::new(Others {
+        log.set_remote_log(Arc::new(PeerLogReader {
             id: self.id,
             node: self.node,
             state: Arc::downgrade(&state),
-            first: self.nodes.clone(),
+            seed_nodes: self.nodes.clone(),
             transport: Arc::clone(&self.transport),
         }));
-        let standing =
-            Arc::new(Standing::new(self.id, self.node, self.timers, self.failed.clone()));
-        standing.set_read_only(self.is_read_only);
-        let raft = self.begin(Arc::clone(&state) as Arc<dyn Applier>, &log, &standing).await?;
+        let leadership =
+            Arc::new(Leadership::new(self.id, self.node, self.timers, self.failed.clone()));
+        leadership.set_read_only(self.is_read_only);
+        let raft =
+            self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
         let clock = Arc::new(MachineClock::new(Arc::clone(&self.wall)));
         let (proposals, waiting) = mpsc::channel(PROPOSALS_WAITING_MAX);
-        let (admission, in_flight) = (GroupAdmission::default(), Places::default());
+        let (admission, in_flight) = (GroupAdmission::default(), InFlightSlots::default());
         let proposer = Proposer {
             raft: raft.clone(),
             clock: Arc::clone(&clock),
-            standing: Arc::clone(&standing),
+            leadership: Arc::clone(&leadership),
             proposals: waiting,
             pending: VecDeque::new(),
             admission: admission.clone(),
             in_flight: in_flight.clone(),
         };
-        let group = Group(Arc::new(Inner {
+        let group = Group(Arc::new(GroupInner {
             id: self.id,
             node: self.node,
             raft,
             state,
             log,
             clock,
-            standing,
+            leadership,
+            ticker: Ticker::new(self.metadata.started, self.timers),
             transport: Arc::clone(&self.transport),
             proposals,
             admission,
@@ -114,41 +117,51 @@ impl GroupSetup {
             in_flight,
             waiting_bytes: Arc::new(Semaphore::new(PROPOSALS_WAITING_BYTES_MAX)),
             closed: watch::Sender::new(false),
-            held: HeldTracks::default(),
+            outbox_backoffs: OutboxBackoffs::default(),
             sending: Arc::new(Semaphore::new(1)),
             tasks: Mutex::default(),
         }));
-        self.switchboard.add(self.id, Arc::new(PeerPort::new(group.clone())));
-        let mut tasks = vec![
-            tokio::spawn(proposer.run(group.0.closed.subscribe())),
-            tokio::spawn(lead(group.clone())),
-            tokio::spawn(succeed(group.clone())),
-            tokio::spawn(repair(group.clone())),
-            tokio::spawn(raise(group.clone())),
-            tokio::spawn(watch_over_parking(group.clone())),
-            tokio::spawn(carry(group.clone(), Arc::clone(&self.addressee))),
-            tokio::spawn(look_out(group.clone(), self.nodes.clone(), Arc::clone(&self.addressee))),
-        ];
-        if found.last.is_none() && found.vote.is_none() && self.founders.first() == Some(&self.node)
-        {
+        self.router.add(self.id, Arc::new(RpcHandler::new(group.clone())));
+        let mut tasks = vec![tokio::spawn(proposer.run(group.0.closed.subscribe()))];
+        tasks.extend(self.spawn_tasks(&group));
+        let initial: Vec<u64> = self.initial_members.iter().copied().collect();
+        let is_blank = found.last.is_none() && found.vote.is_none();
+        if is_blank && preferred_leader(self.id, &initial) == Some(self.node) {
             tasks.push(tokio::spawn(self.bootstrap(group.clone())));
         }
         *group.0.tasks.lock() = tasks;
         Ok(group)
     }
 
-    /// Begins to take part. Knows no machine: the whole of Raft is compiled here, once.
-    async fn begin(
+    fn spawn_tasks<M: Machine>(&self, group: &Group<M>) -> [tokio::task::JoinHandle<()>; 8] {
+        let sink = || Arc::clone(&self.outbox_sink);
+        [
+            tokio::spawn(heartbeat::run(group.clone())),
+            tokio::spawn(maintenance::run(group.clone())),
+            tokio::spawn(fast_failover::run(group.clone())),
+            tokio::spawn(repair::run(group.clone())),
+            tokio::spawn(feature_level::run(group.clone())),
+            tokio::spawn(halt::run(group.clone())),
+            tokio::spawn(outbox_relay::run(group.clone(), sink())),
+            tokio::spawn(non_member::run(group.clone(), self.nodes.clone(), sink())),
+        ]
+    }
+
+    /// Not generic over the state machine, so that openraft is compiled only once.
+    async fn start_raft(
         &self,
         state: Arc<dyn Applier>,
         log: &GroupLog,
-        standing: &Standing,
+        leadership: &Leadership,
     ) -> Result<Raft<Config, ApplyLoop>, StartError> {
         let (transport, catch_up) = (Arc::clone(&self.transport), Arc::clone(&self.catch_up));
-        let (tip, left, following) = (log.last_index(), log.purge_limit(), standing.following());
-        let peers = Peers { group: self.id, transport, tip, left, catch_up, following };
-        let (config, driver) = (Arc::new(self.raft_config()?), ApplyLoop::new(state, log.clone()));
-        let raft = Raft::build(self.node, config, peers, log.clone(), driver).await;
+        let (last_index, purge_limit, heartbeat_acks) =
+            (log.last_index(), log.purge_limit(), leadership.heartbeat_acks());
+        let peers =
+            Peers { group: self.id, transport, last_index, purge_limit, catch_up, heartbeat_acks };
+        let (config, apply_loop) =
+            (Arc::new(self.raft_config()?), ApplyLoop::new(state, log.clone()));
+        let raft = Raft::build(self.node, config, peers, log.clone(), apply_loop).await;
         let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
         raft.run();
         Ok(raft)
@@ -162,48 +175,51 @@ impl GroupSetup {
             election_timeout_max: self.timers.election_ms_max,
             install_snapshot_timeout: 10_000,
             max_payload_entries: 1024,
-            // Only a follower whose entries are purged needs a snapshot, however far behind it is.
+            // A follower needs a snapshot only if entries that it lacks are purged.
             replication_lag_threshold: u64::MAX / 2,
             snapshot_policy: SnapshotPolicy::Never,
-            // What may be purged is decided in `keeping`, by bytes too.
+            // `retention` decides what is purged.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // Followers are sent an entry while the leader's own fsync begins. Batches are made on the road, not by waiting.
+            // Entries are sent to followers while the leader's own fsync runs.
             broadcast_submitted_on_append: Some(true),
+            // `heartbeat` sends them.
+            enable_heartbeat: false,
             enable_pre_vote: Some(true),
-            // A restarted leader must win an election: its lease may have passed to another node while it was away.
+            // A restarted leader must win an election: another node may have led meanwhile.
             enable_leader_restore: Some(false),
             ..Default::default()
         };
         config.validate().map_err(|error| StartError::Raft(error.to_string()))
     }
 
-    /// Gives a new group its first members: the lowest of them does it, once all other nodes answer that they are blank too.
-    /// One that is a member, or knows of some, answers otherwise, and the group is left alone.
+    /// Initializes a new group, once all other nodes have reported that they are blank too. Runs
+    /// only on the preferred leader.
     async fn bootstrap<M: Machine>(self, group: Group<M>) {
         loop {
             tokio::time::sleep(BOOTSTRAP_EVERY).await;
             if !group.status().members.is_empty() || group.0.proposals.is_closed() {
                 return;
             }
-            let answers = self.ask_peers().await;
+            let answers = self.hello_all().await;
             if answers.iter().filter_map(|peer| peer.hello).any(|hello| hello.is_initialized) {
                 return;
             }
             if answers.iter().any(|peer| peer.hello.is_none()) {
                 continue;
             }
-            let founders = self.nodes.iter().filter(|(node, _)| self.founders.contains(node));
+            let initial_members =
+                self.nodes.iter().filter(|(node, _)| self.initial_members.contains(node));
             let members: BTreeMap<u64, BasicNode> =
-                founders.map(|(node, at)| (*node, BasicNode { addr: at.clone() })).collect();
-            // From here on this node is blank no more.
-            if let Err(reason) = self.metadata.ancestry.admit(ClusterEpoch::NONE, true) {
-                tracing::warn!(group = self.id.0, reason, "the group is not made anew");
+                initial_members.map(|(node, at)| (*node, BasicNode { addr: at.clone() })).collect();
+            // The node is no longer blank.
+            if let Err(reason) = self.metadata.epoch_guard.admit(ClusterEpoch::NONE, true) {
+                tracing::warn!(group = self.id.0, reason, "cannot initialize the group");
                 return;
             }
             match group.0.raft.initialize(members).await {
                 Ok(()) => return,
                 Err(error) => {
-                    tracing::warn!(group = self.id.0, %error, "the group could not be initialized yet");
+                    tracing::warn!(group = self.id.0, %error, "cannot initialize the group yet");
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! The proposer: collects the commands of a group into log entries and gives them to Raft.
 //!
-//! Commands that are ready at the same time share an entry. While the maximum number of entries is in
-//! flight, new commands wait and share the next one. A command may also linger: it waits for a limited
-//! time until others join it.
+//! Commands that are ready at the same time share an entry. While the maximum number of entries is
+//! in flight, new commands wait and share the next one. A command may also linger: it waits for a
+//! limited time until others join it.
 //!
 //! Invariants: commands enter the log in the order in which they arrived. An entry is proposed only
 //! while this node leads and its machine time is running.
@@ -21,11 +21,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::GroupAdmission;
 use super::errors::{Leader, ProposeError};
-use super::standing::Standing;
-use super::standstill::Places;
+use super::leadership::Leadership;
+use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
 use crate::limits::{ENTRIES_IN_FLIGHT_BYTES_MAX, LINGERING_COMMANDS_MAX};
-use crate::raft_types::{CallBack, Config, LogId, Payload};
+use crate::raft_types::{Config, LogId, Payload, WriteCallback};
 use crate::rng;
 use crate::state::ApplyLoop;
 
@@ -60,12 +60,12 @@ pub(super) fn bytes_of(command: &Command) -> usize {
 pub(super) struct Proposer {
     pub raft: Raft<Config, ApplyLoop>,
     pub clock: Arc<MachineClock>,
-    pub standing: Arc<Standing>,
+    pub leadership: Arc<Leadership>,
     pub proposals: mpsc::Receiver<Proposal>,
     /// Received from `proposals`, and not in an entry yet.
     pub pending: VecDeque<Proposal>,
     pub admission: GroupAdmission,
-    pub in_flight: Places,
+    pub in_flight: InFlightSlots,
 }
 
 impl Proposer {
@@ -81,9 +81,9 @@ impl Proposer {
     async fn propose_entries(&mut self) {
         let bytes_in_flight = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_BYTES_MAX));
         while self.collect().await {
-            let Some(slot) = self.in_flight.one().await else { return };
+            let Some(slot) = self.in_flight.acquire().await else { return };
             if !self.wait_until_writable().await {
-                let leader = self.standing.leader(&self.raft);
+                let leader = self.leadership.leader(&self.raft);
                 for proposal in self.pending.drain(..) {
                     // The caller may have gone away.
                     let _ = proposal
@@ -92,8 +92,8 @@ impl Proposer {
                 }
                 continue;
             }
-            // tokio runs the task that was woken last first. Without this yield a busy node would make
-            // one entry for each command.
+            // tokio runs the task that was woken last first. Without this yield a busy node would
+            // make one entry for each command.
             yield_now().await;
             let (mut entry, mut replies, mut bytes) = (EntryWriter::default(), Vec::new(), 0);
             while let Some(proposal) =
@@ -124,20 +124,20 @@ impl Proposer {
                 return;
             };
             let payload = Payload::new(entry.finish(self.clock.now(), rng::random_u64()));
-            let on_complete = CallBack::new(move |result| {
+            let on_complete = WriteCallback::new(move |result| {
                 drop((slot, bytes));
                 send_replies(result, replies);
             });
             if let Err(fatal) = self.raft.client_write_ff(payload, Some(on_complete)).await {
                 // Raft dropped the callback with its senders, so the callers get `Unknown`.
-                self.standing.judge(&fatal);
+                self.leadership.report_fatal(&fatal);
                 return;
             }
         }
     }
 
-    /// Waits for at least one command, and for more while all of them may linger. False: the group is
-    /// closed.
+    /// Waits for at least one command, and for more while all of them may linger. False: the group
+    /// is closed.
     async fn collect(&mut self) -> bool {
         if self.pending.is_empty() {
             let Some(first) = self.proposals.recv().await else { return false };
@@ -156,16 +156,16 @@ impl Proposer {
         true
     }
 
-    /// Waits while this node leads, but its machine time is not running yet or a majority is slow to
-    /// answer. A time stamp from before the clock was set would create leases that end at once; without
-    /// a lease Raft would reject the entry. False: this node does not lead.
+    /// Waits while this node leads, but its machine time is not running yet or a majority is slow
+    /// to answer. A time stamp from before the clock was set would create leases that end at once;
+    /// without a lease Raft would reject the entry. False: this node does not lead.
     async fn wait_until_writable(&self) -> bool {
         let mut running = self.clock.running();
         loop {
-            if !self.standing.is_leader(&self.raft) {
+            if !self.leadership.is_leader(&self.raft) {
                 return false;
             }
-            if *running.borrow_and_update() && self.standing.has_lease(&self.raft) {
+            if *running.borrow_and_update() && self.leadership.has_lease(&self.raft) {
                 return true;
             }
             // Either end of the wait leads to the next check.

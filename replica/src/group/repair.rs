@@ -1,14 +1,13 @@
-//! Repair: what is damaged on this disk is fetched from the members that have it whole.
+//! Repairs damaged bodies and log entries with copies from the other members.
 //!
 //! ```text
-//!  a read or a move finds a wrong checksum ──> quarantine ──> Request::Body to the others ──> checksum right ──> the store
+//!  wrong checksum ─> quarantine ─> fetch from a peer ─> check against the stored checksum ─> store
 //! ```
-//! Entries of the log that Raft reads, at a start, to apply them, or for a follower that was away, are brought at once.
+//! A damaged entry that Raft reads, to apply it or to send it to a follower, is fetched at once.
 //!
-//! A leader that cannot repair at once hands its lead over. A replica stops when all the others have said for [`REPAIR_MAX`]
-//! that they lack what it lost; while one of them is away it waits, and its status says what for.
-//!
-//! Must never: take bytes for whole because a peer sent them. Their checksum is the one that was written with the place.
+//! A leader that cannot repair a body transfers its leadership. A replica stops if all other
+//! members have lacked the body for [`REPAIR_MAX`]. While one of them is down, it keeps waiting and
+//! shows that in its status.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -20,153 +19,164 @@ use machine::{BodyRef, GroupId, Machine, Reader};
 use tokio::time::Instant;
 
 use super::handle::Group;
-use super::keeping::{flush, stop};
+use super::retention::{flush, stop};
 use super::status::GroupControl as _;
 use crate::codec;
 use crate::limits::{BODY_BYTES_MAX, MESSAGE_BYTES_MAX, REPAIRS_AT_ONCE_MAX};
 use crate::log::RemoteLog;
-use crate::net::{Lane, Request, Transport, call};
+use crate::net::{ConnectionClass, Request, Transport, call};
 use crate::raft_types::Entry;
 use crate::state::AppliedState;
 
-/// How long a replica goes on with a body that no member has.
+/// How long a replica continues with a damaged body that no member has.
 const REPAIR_MAX: Duration = Duration::from_secs(10);
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// One peer has so long to bring one body.
+/// Between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The timeout for one body from one peer.
 const FETCH_MAX: Duration = Duration::from_millis(500);
-/// And so long to bring one entry, which may be large.
+/// The timeout for one entry, which may be large.
 const FETCH_ENTRY_MAX: Duration = Duration::from_secs(2);
 
-/// What asking the other members for one body came to.
+/// The result of fetching one body from the other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fetched {
-    /// It is whole again.
-    Whole,
+enum FetchResult {
+    /// It is repaired.
+    Repaired,
     /// All others answered, and none of them has it.
-    Nowhere,
-    /// Somebody who may have it did not answer.
+    Missing,
+    /// A member that may have it did not answer.
     Unknown,
 }
 
-/// Runs on every replica: repairs what is set aside.
-pub(super) async fn repair<M: Machine>(group: Group<M>) {
-    let (mut nowhere_since, mut handed_over): (Option<Instant>, Option<Instant>) = (None, None);
-    let mut turn = 0_usize;
-    let mut look = tokio::time::interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+/// Runs on every replica, and repairs the bodies in quarantine.
+pub(super) async fn run<M: Machine>(group: Group<M>) {
+    let (mut missing_since, mut transferred_at): (Option<Instant>, Option<Instant>) = (None, None);
+    let (mut cursor, mut is_repairing) = (0_usize, false);
     loop {
-        look.tick().await;
-        if group.0.proposals.is_closed() || group.0.standing.has_failed(&group.0.raft) {
+        let pause = async {
+            match is_repairing {
+                true => tokio::time::sleep(RETRY_PAUSE).await,
+                false => group.0.ticker.tick().await,
+            }
+        };
+        tokio::select! {
+            () = pause => {}
+            () = group.wait_closed() => return,
+        }
+        if group.0.proposals.is_closed() || group.0.leadership.has_failed(&group.0.raft) {
             return;
         }
         let damaged = group.0.state.rows.quarantine();
+        is_repairing = !damaged.is_empty();
         let Some((_, reason)) = damaged.first() else {
-            nowhere_since = None;
+            missing_since = None;
             continue;
         };
-        // In turn: those that nobody can bring now must not stand before those that somebody can.
-        let from = turn % damaged.len();
+        // Round robin, so that unavailable bodies do not block the others.
+        let from = cursor % damaged.len();
         let count = REPAIRS_AT_ONCE_MAX.min(damaged.len());
         let bodies: Vec<BodyRef> =
             damaged.iter().cycle().skip(from).take(count).map(|(body, _)| *body).collect();
-        turn = from + count;
+        cursor = from + count;
         let fetched = join_all(bodies.iter().map(|body| fetch(&group, *body))).await;
-        let whole = fetched.iter().filter(|fetched| **fetched == Fetched::Whole).count();
-        if whole > 0 {
+        let repaired = fetched.iter().filter(|fetched| **fetched == FetchResult::Repaired).count();
+        if repaired > 0 {
             tracing::warn!(
                 group = group.0.id.0,
-                whole,
+                repaired,
                 reason,
-                "damaged bodies were brought back from a peer"
+                "repaired damaged bodies from a peer"
             );
-            // A snapshot from before names the damaged places, and a crash would bring them back.
+            // The last snapshot refers to the damaged locations, and a crash would restore them.
             flush(&group).await;
         }
-        if !fetched.contains(&Fetched::Nowhere) {
-            nowhere_since = None;
-        } else if let Some(since) = nowhere_since {
+        if !fetched.contains(&FetchResult::Missing) {
+            missing_since = None;
+        } else if let Some(since) = missing_since {
             if since.elapsed() > REPAIR_MAX && is_wanted(&group, &bodies, &fetched) {
                 return stop(&group, &format!("{reason}; no member has it")).await;
             }
         } else if has_caught_up(&group).await {
-            nowhere_since = Some(Instant::now());
+            missing_since = Some(Instant::now());
         }
-        // The next one may be damaged too, and a lead that is passed on at each look serves nobody.
-        let may_hand_over = handed_over.is_none_or(|at| at.elapsed() > REPAIR_MAX);
-        if whole == 0 && may_hand_over && group.is_leader() {
-            handed_over = Some(Instant::now());
-            tracing::error!(group = group.0.id.0, reason, "a damaged leader hands its lead over");
-            // Nobody may be there to take it; then the next attempt, or the stop, comes.
+        // The next leader may be damaged too, so transfers must be rare.
+        let may_transfer = transferred_at.is_none_or(|at| at.elapsed() > REPAIR_MAX);
+        if repaired == 0 && may_transfer && group.is_leader() {
+            transferred_at = Some(Instant::now());
+            tracing::error!(group = group.0.id.0, reason, "damaged: transferring the leadership");
+            // If this fails, the next attempt or the stop follows.
             let _ = group.transfer_leader(None).await;
         }
     }
 }
 
-/// Whether this replica knows what the others know: what they dropped by right is not lost, and one that lags, or is
-/// parked, still wants it.
+/// Whether this replica has applied all committed entries. One that lags or is halted may still
+/// need a body that the others have deleted.
 async fn has_caught_up<M: Machine>(group: &Group<M>) -> bool {
-    group.parked().is_none() && group.read_via_leader(REPAIR_MAX, |_| ()).await.is_ok()
+    group.halted().is_none() && group.read_via_leader(REPAIR_MAX, |_| ()).await.is_ok()
 }
 
-/// Whether one of the bodies that no member has is still wanted here.
-fn is_wanted<M: Machine>(group: &Group<M>, bodies: &[BodyRef], fetched: &[Fetched]) -> bool {
-    let held = group.0.state.rows.quarantine();
-    let is_held = |body: &BodyRef| held.iter().any(|(other, _)| other == body);
-    bodies.iter().zip(fetched).any(|(body, fetched)| *fetched == Fetched::Nowhere && is_held(body))
+/// Whether a body that no member has is still in quarantine.
+fn is_wanted<M: Machine>(group: &Group<M>, bodies: &[BodyRef], fetched: &[FetchResult]) -> bool {
+    let quarantined = group.0.state.rows.quarantine();
+    let is_quarantined = |body: &BodyRef| quarantined.iter().any(|(other, _)| other == body);
+    bodies
+        .iter()
+        .zip(fetched)
+        .any(|(body, fetched)| *fetched == FetchResult::Missing && is_quarantined(body))
 }
 
-/// Asks the other members for a body until one brings the right bytes.
-async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> Fetched {
-    let mut outcome = Fetched::Nowhere;
+/// Tries the other members until one sends the right bytes.
+async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
+    let mut outcome = FetchResult::Missing;
     for (_, address) in group.members().into_iter().filter(|(node, _)| *node != group.0.node) {
         let request = Request::Body { body }.encode(group.0.id);
-        let Ok(answer) =
-            call(&*group.0.transport, Lane::Forward, &address, request, FETCH_MAX).await
+        let Ok(response) =
+            call(&*group.0.transport, ConnectionClass::Forward, &address, request, FETCH_MAX).await
         else {
-            outcome = Fetched::Unknown;
+            outcome = FetchResult::Unknown;
             continue;
         };
-        let Some(bytes) = read_answer(answer, BODY_BYTES_MAX) else { continue };
+        let Some(bytes) = read_optional_bytes(response, BODY_BYTES_MAX) else { continue };
         match group.0.state.rows.repair(body, &bytes) {
-            Ok(true) => return Fetched::Whole,
+            Ok(true) => return FetchResult::Repaired,
             Ok(false) => tracing::warn!(
                 group = group.0.id.0,
                 body = body.0,
                 address,
-                "a peer brought other bytes"
+                "a peer sent a body with the wrong checksum"
             ),
             Err(failure) => {
-                tracing::error!(group = group.0.id.0, %failure, "a body could not be put back");
-                outcome = Fetched::Unknown;
+                tracing::error!(group = group.0.id.0, %failure, "cannot store a repaired body");
+                outcome = FetchResult::Unknown;
             }
         }
     }
     outcome
 }
 
-/// The bytes that a peer sent. `None`: it has none.
-fn read_answer(answer: Bytes, bytes_max: usize) -> Option<Bytes> {
-    let mut input = Reader::new(answer);
+/// The bytes that a peer sent. `None`: it does not have them.
+fn read_optional_bytes(response: Bytes, bytes_max: usize) -> Option<Bytes> {
+    let mut input = Reader::new(response);
     let bytes = if input.bool().ok()? { input.bytes().ok() } else { None };
     bytes.filter(|bytes| bytes.len() <= bytes_max)
 }
 
-/// The other members, for a log that has lost an entry.
-pub(super) struct Others<M: Machine> {
+/// Fetches damaged log entries from the other members.
+pub(super) struct PeerLogReader<M: Machine> {
     pub id: GroupId,
     pub node: u64,
-    /// The log is in the state: it must not keep itself alive.
+    /// Weak, because the state owns the log that owns this.
     pub state: Weak<AppliedState<M>>,
-    /// The members, where no rows say yet who they are.
-    pub first: BTreeMap<u64, String>,
+    /// Used until the rows contain a membership.
+    pub seed_nodes: BTreeMap<u64, String>,
     pub transport: Arc<dyn Transport>,
 }
 
-impl<M: Machine> Others<M> {
+impl<M: Machine> PeerLogReader<M> {
     fn addresses(&self) -> Vec<String> {
         let applied = self.state.upgrade().map(|state| state.position.lock().membership.clone());
-        let mut members = self.first.clone();
+        let mut members = self.seed_nodes.clone();
         if let Some(membership) = applied.filter(|membership| membership.nodes().next().is_some()) {
             members = membership.nodes().map(|(node, at)| (*node, at.addr.clone())).collect();
         }
@@ -177,32 +187,34 @@ impl<M: Machine> Others<M> {
             .collect()
     }
 
-    async fn ask(&self, address: &str, index: u64) -> Option<Entry> {
+    async fn fetch_from(&self, address: &str, index: u64) -> Option<Entry> {
         let request = Request::Entry { index }.encode(self.id);
-        let answer =
-            call(&*self.transport, Lane::Forward, address, request, FETCH_ENTRY_MAX).await.ok()?;
-        let entry = codec::read_entry(&read_answer(answer, MESSAGE_BYTES_MAX)?).ok()?;
+        let response =
+            call(&*self.transport, ConnectionClass::Forward, address, request, FETCH_ENTRY_MAX)
+                .await
+                .ok()?;
+        let entry = codec::read_entry(&read_optional_bytes(response, MESSAGE_BYTES_MAX)?).ok()?;
         (entry.log_id.index == index).then_some(entry)
     }
 }
 
-impl<M: Machine> RemoteLog for Others<M> {
+impl<M: Machine> RemoteLog for PeerLogReader<M> {
     fn fetch(&self, index: u64) -> BoxFuture<'_, Option<Entry>> {
         Box::pin(async move {
             let until = Instant::now() + REPAIR_MAX;
             while Instant::now() < until {
                 for address in self.addresses() {
-                    if let Some(entry) = self.ask(&address, index).await {
+                    if let Some(entry) = self.fetch_from(&address, index).await {
                         tracing::warn!(
                             group = self.id.0,
                             index,
                             address,
-                            "a damaged entry was brought by a peer"
+                            "fetched a damaged entry from a peer"
                         );
                         return Some(entry);
                     }
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
             None
         })

@@ -1,4 +1,4 @@
-//! What a group tells operators, and what the process does to a group without knowing its machine.
+//! The status of a group, and the operations on it that do not depend on its state machine.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -11,24 +11,25 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::copying::Copying;
-use super::courier::{Addressee, deliver_to};
+use super::export::ExportStream;
 use super::handle::Group;
+use super::leader_balance;
 use super::membership::{self, MemberChange, MemberError};
+use super::outbox_relay::{OutboxSink, deliver_to};
 use crate::state::StoreScrubStep;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
-const FLUSH_LOOK_EVERY: Duration = Duration::from_millis(20);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a replica does in a group.
+/// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Takes proposals.
+    /// Accepts proposals.
     Leader,
-    /// Follows a leader and votes. So each replica begins.
+    /// Follows a leader and votes.
     #[default]
     Follower,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
     /// Follows and does not vote.
     Learner,
@@ -37,7 +38,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The word for it.
+    /// The role in lower case.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -71,65 +72,60 @@ pub struct GroupStatus {
     pub purged: u64,
     /// The leader's node id, if known.
     pub leader: Option<u64>,
-    /// This node is no member, and knows who the members are.
+    /// The members have reported a membership without this node.
     pub is_non_member: bool,
-    /// Members: node, address, and on the leader the index it has acknowledged. None, where this node is none of them.
+    /// The members: id, address, and on the leader the last acknowledged index. Empty on a
+    /// non-member.
     pub members: Vec<(u64, String, Option<u64>)>,
     /// The members that vote.
     pub voters: Vec<u64>,
-    /// The group's format: what all its members know.
-    pub format: u32,
-    /// The group takes no command: it was recovered, and has not been found right yet.
+    /// The feature level that all members support.
+    pub feature_level: u32,
+    /// The group was recovered, and refuses writes until it has been checked.
     pub is_read_only: bool,
-    /// Why the group stands still here, if it does: at an entry that this release cannot apply, or the replica has stopped.
-    pub parked: Option<String>,
-    /// What of this copy is damaged, if anything is: the other members mend it, and the group serves meanwhile.
+    /// Why this replica is halted at an entry or has stopped, if it has.
+    pub halted: Option<String>,
+    /// What is damaged and being repaired, if anything. The group serves meanwhile.
     pub repairing: Option<String>,
 }
 
-/// A group whose machine does not matter.
-pub(crate) trait GroupControl: Addressee {
+/// A group without the type of its state machine. See [`crate::RaftNode`] for most methods.
+pub(crate) trait GroupControl: OutboxSink {
     fn status(&self) -> GroupStatus;
     fn state_hash(&self) -> Result<(u64, Bytes), String>;
     fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), String>>;
     fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>>;
-    /// Skips the entry at which the group is parked, on every member.
     fn skip_entry(&self, index: u64) -> BoxFuture<'_, Result<(), MemberError>>;
-    /// Whether this node leads no more, and asks for no lead.
     fn drain(&self, is_drained: bool);
-    /// The group takes commands again.
+    fn reclaim_leadership(&self);
     fn clear_read_only(&self);
     fn flush(&self, kept: u64) -> BoxFuture<'_, Result<(), String>>;
-    /// Entries of the log were found damaged: the bodies in them go the way of a damaged body that is read.
-    fn found_damaged(&self, entries: &BTreeSet<u64>) -> Result<(), String>;
-    /// Reads a part of the bodies in the store, from one on. Errors: one is damaged, as when it is read.
+    /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
+    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String>;
+    /// Checks the stored bodies from id `from` on, up to `bytes_max`.
     fn scrub_store(&self, from: u64, bytes_max: u64) -> Result<StoreScrubStep, String>;
-    /// Copies the group, at this index if it names one; pieces that are known already are named and not sent.
-    fn copy(&self, at: Option<u64>, known: Vec<Bytes>) -> Copying;
-    /// As a copy, without the files: the hash over the rows alone.
-    fn hash(&self, at: Option<u64>) -> Copying;
-    /// Lets nothing on to the log, for so long at most; the index at which it stands. Errors: text.
+    fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream;
+    fn export_hash(&self, at: Option<u64>) -> ExportStream;
     fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, String>>;
-    /// Ends a standstill; the index at which the group stood until now. Errors: text.
     fn resume_writes(&self) -> BoxFuture<'_, Result<u64, String>>;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Tells what stands still from what is mended: `parked` and `repairing` of a status.
-fn told_apart(
-    parked: Option<String>,
+/// Returns `halted` and `repairing` of a status.
+fn halted_and_repairing(
+    halted: Option<String>,
     damaged: Option<String>,
     stopped: Option<String>,
 ) -> (Option<String>, Option<String>) {
     match stopped {
-        // Nothing is mended here any more: what could not be is why.
-        Some(stopped) => (parked.or(damaged).or(Some(stopped)), None),
-        None => (parked, damaged),
+        // A stopped replica repairs nothing, and the damage is the reason for the stop.
+        Some(stopped) => (halted.or(damaged).or(Some(stopped)), None),
+        None => (halted, damaged),
     }
 }
 
 impl<M: Machine> Group<M> {
-    /// Which bodies are damaged here, if any are.
+    /// Describes the damaged bodies, if there are any.
     fn quarantined(&self) -> Option<String> {
         let damaged = self.0.state.rows.quarantine();
         let (_, reason) = damaged.first()?;
@@ -139,15 +135,15 @@ impl<M: Machine> Group<M> {
         ))
     }
 
-    /// Which entry of the log is damaged here, if one is.
+    /// Describes a damaged log entry, if there is one.
     fn damaged_entry(&self) -> Option<String> {
         let index = self.0.log.damaged()?;
         Some(format!(
-            "entry {index} of its log is damaged, and is let go when no follower or body needs it"
+            "log entry {index} is damaged; it is purged once no follower or body needs it"
         ))
     }
 
-    /// What this replica knows of the group and itself.
+    /// The status of this replica.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
         let metrics = self.0.raft.metrics();
@@ -159,13 +155,17 @@ impl<M: Machine> Group<M> {
             .err()
             .map(|fatal| format!("the replica has stopped: {fatal}"));
         let damaged = self.quarantined().or_else(|| self.damaged_entry());
-        let (parked, repairing) =
-            told_apart(self.parked().or_else(|| self.0.state.rows.damage()), damaged, stopped);
+        let (halted, repairing) = halted_and_repairing(
+            self.halted().or_else(|| self.0.state.rows.damage()),
+            damaged,
+            stopped,
+        );
         let acknowledged = |node: &u64| {
             metrics.replication.as_ref().and_then(|replication| replication.get(node)).map(index)
         };
-        let outside = self.0.standing.outside();
-        let members = metrics.membership_config.membership().nodes().filter(|_| outside.is_none());
+        let non_member_info = self.0.leadership.non_member_info();
+        let members =
+            metrics.membership_config.membership().nodes().filter(|_| non_member_info.is_none());
         GroupStatus {
             group: self.0.id,
             role: match metrics.state {
@@ -178,12 +178,12 @@ impl<M: Machine> Group<M> {
             term: metrics.current_term,
             last: metrics.last_log_index.unwrap_or(0),
             committed: index(&metrics.local_committed),
-            // Raft does not know where the group is parked.
+            // Raft counts the entries after a halt as applied.
             applied: *self.0.state.applied_index.borrow(),
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),
-            leader: outside.as_ref().map_or(metrics.current_leader, |roll| roll.leader),
-            is_non_member: outside.is_some(),
+            leader: non_member_info.as_ref().map_or(metrics.current_leader, |info| info.leader),
+            is_non_member: non_member_info.is_some(),
             members: members
                 .map(|(node, at)| (*node, at.addr.clone(), acknowledged(node)))
                 .collect(),
@@ -191,17 +191,17 @@ impl<M: Machine> Group<M> {
                 .membership_config
                 .membership()
                 .voter_ids()
-                .filter(|_| outside.is_none())
+                .filter(|_| non_member_info.is_none())
                 .collect(),
-            format: self.format().0,
+            feature_level: self.feature_level().0,
             is_read_only: self.is_read_only(),
-            parked,
+            halted,
             repairing,
         }
     }
 }
 
-impl<M: Machine> Addressee for Group<M> {
+impl<M: Machine> OutboxSink for Group<M> {
     fn deliver(
         &self,
         _target: GroupId,
@@ -226,14 +226,13 @@ impl<M: Machine> GroupControl for Group<M> {
             if status.role != Role::Leader {
                 return Err("this node does not lead the group".to_owned());
             }
-            // The follower that has most of the log needs the shortest time to take over.
-            // A learner never leads.
+            // The voter with the longest log takes over fastest.
             let others = status.members.iter().filter(|(node, _, _)| status.voters.contains(node));
             let others = others.filter(|(node, _, _)| *node != self.0.node);
             let best = others.max_by_key(|(_, _, matched)| *matched).map(|(node, _, _)| *node);
             let to = to.or(best).ok_or("the group has no other member")?;
             if !status.voters.contains(&to) {
-                return Err(format!("node {to} is no voter of the group"));
+                return Err(format!("node {to} is not a voter of the group"));
             }
             self.0.raft.trigger().transfer_leader(to).await.map_err(|error| error.to_string())
         })
@@ -248,12 +247,20 @@ impl<M: Machine> GroupControl for Group<M> {
     }
 
     fn drain(&self, is_drained: bool) {
-        self.0.standing.set_drained(is_drained);
+        self.0.leadership.set_drained(is_drained);
         self.0.raft.runtime_config().elect(!is_drained && !self.is_non_member());
     }
 
+    fn reclaim_leadership(&self) {
+        let group = self.clone();
+        let task = async move { group.until_closed(leader_balance::reclaim(&group)).await };
+        let mut tasks = self.0.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(tokio::spawn(task));
+    }
+
     fn clear_read_only(&self) {
-        self.0.standing.set_read_only(false);
+        self.0.leadership.set_read_only(false);
     }
 
     fn flush(&self, kept: u64) -> BoxFuture<'_, Result<(), String>> {
@@ -268,16 +275,16 @@ impl<M: Machine> GroupControl for Group<M> {
                 if Instant::now() > until {
                     return Err("the rows could not be flushed in time".to_owned());
                 }
-                // A flush that is under way already may know nothing of this wish: it is asked for again.
+                // A flush that was already running may have missed this request, so it is repeated.
                 state.unrelocated_max.store(kept, Ordering::Relaxed);
                 raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
-                tokio::time::sleep(FLUSH_LOOK_EVERY).await;
+                tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
             }
             raft.trigger().purge_log(upto).await.map_err(|error| error.to_string())
         })
     }
 
-    fn found_damaged(&self, entries: &BTreeSet<u64>) -> Result<(), String> {
+    fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String> {
         entries.last().into_iter().for_each(|last| self.0.log.record_damage(*last));
         self.0.state.rows.scrub_entries(entries).map_err(|failure| failure.0)
     }
@@ -286,12 +293,12 @@ impl<M: Machine> GroupControl for Group<M> {
         self.0.state.rows.scrub_store(from, bytes_max).map_err(|failure| failure.0)
     }
 
-    fn copy(&self, at: Option<u64>, known: Vec<Bytes>) -> Copying {
-        Self::copy(self, at, known)
+    fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream {
+        Self::export(self, at, known)
     }
 
-    fn hash(&self, at: Option<u64>) -> Copying {
-        Self::hash(self, at)
+    fn export_hash(&self, at: Option<u64>) -> ExportStream {
+        Self::export_hash(self, at)
     }
 
     fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, String>> {
@@ -309,7 +316,7 @@ impl<M: Machine> GroupControl for Group<M> {
                 tracing::warn!(group = self.0.id.0, %error, "the group did not stop cleanly");
             }
             let tasks = std::mem::take(&mut *self.0.tasks.lock());
-            // A task that panicked has said so itself.
+            // A panic of a task is already logged.
             let _ = join_all(tasks).await;
         })
     }
@@ -320,9 +327,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_is_mended_does_not_stand_still() {
+    fn repairing_replica_is_not_reported_as_halted() {
         let table = [
-            // parked, damaged, stopped: stands still, is mended
+            // halted, damaged, stopped; expected: halted, repairing
             (["", "", ""], ["", ""]),
             (["entry 7", "", ""], ["entry 7", ""]),
             (["", "a body", ""], ["", "a body"]),
@@ -330,10 +337,14 @@ mod tests {
             (["", "", "disk"], ["disk", ""]),
             (["", "a body", "disk"], ["a body", ""]),
         ];
-        let said = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        for ([parked, damaged, stopped], [still, mended]) in table {
-            let found = told_apart(said(parked), said(damaged), said(stopped));
-            assert_eq!(found, (said(still), said(mended)), "{parked} {damaged} {stopped}");
+        let reason = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        for ([halted, damaged, stopped], [is_halted, is_repairing]) in table {
+            let found = halted_and_repairing(reason(halted), reason(damaged), reason(stopped));
+            assert_eq!(
+                found,
+                (reason(is_halted), reason(is_repairing)),
+                "{halted} {damaged} {stopped}"
+            );
         }
     }
 }

@@ -66,7 +66,7 @@ impl MemoryDisk {
     }
 
     /// As [`Self::cut_power`] during a write: the first `written_percent` of the unsynced changes
-    /// are on the disk, though nobody was told so.
+    /// are on the disk, though their completion was not reported.
     pub(crate) fn tear(&self, written_percent: usize) {
         self.power_failures.fetch_add(1, Ordering::Relaxed);
         let unsynced = std::mem::take(&mut *self.unsynced.lock());

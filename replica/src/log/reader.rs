@@ -26,7 +26,7 @@ impl GroupLog {
         *self.remote.lock() = Some(remote);
     }
 
-    /// As [`Self::read`]; if the first entry is damaged, another member is asked for it.
+    /// As [`Self::read`]; if the first entry is damaged, it is fetched from another member.
     async fn read_or_fetch(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         match self.read(from, to, bytes_max) {
             Err(damage) if is_damage(&damage) => {
@@ -89,7 +89,7 @@ impl RaftLogReader<Config> for GroupLog {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let read = self.read_or_fetch(start, end, APPEND_BYTES_MAX).await;
-        // Raft can purge entries that it still reads for a follower whose connection has ended. The
+        // Raft can purge entries that it still reads for a follower that has disconnected. The
         // reader must not get later entries instead, and the error must not stop the replica.
         let is_purged = self.state().purged.is_some_and(|purged| purged.index >= start);
         if is_purged { Ok(Vec::new()) } else { read }

@@ -1,4 +1,4 @@
-//! A small file that tells how far the log was synced.
+//! A small file that records how far the log was synced.
 //!
 //! After a crash, damage at the end of the log can be a torn write, which is normal, or a flipped
 //! bit in a synced record. Records before the marker were synced, so damage there is an error. The

@@ -1,10 +1,10 @@
-//! The messages of the replication protocol and their layouts.
+//! The messages of the replication protocol and their binary formats.
 //!
 //! ```text
-//!  request:  version u8=1 | group u32 | kind u8 | body          answer:  0 | body,  or  1 | text of the failure
+//!  request:    version u8 = 1 | group u32 | kind u8 | body
+//!  response:   0 | body,   or   1 | error text
 //! ```
-//!
-//! Must never: panic on any bytes; what does not decode is answered with a failure.
+//! Decoding never panics. An invalid request is answered with an error.
 
 use bytes::Bytes;
 use machine::{
@@ -15,7 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
-use super::parcel::{Packer, Parcel};
+use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
@@ -24,9 +24,9 @@ use crate::state::SnapshotFile;
 const VERSION: u8 = 1;
 const ENTRIES_MAX: usize = 1 << 20;
 const FILES_MAX: usize = 100_000;
-/// What a message takes besides entries and chunks.
+/// Bytes of a message besides entries and chunks, at most.
 const MESSAGE_HEAD_BYTES: usize = 256;
-/// What an entry takes besides its commands.
+/// Bytes of an entry besides its commands.
 const ENTRY_HEAD_BYTES: usize = codec::FRAME_HEADER_BYTES + 4;
 
 /// A request from one node to another.
@@ -36,7 +36,7 @@ pub(crate) enum Request {
     PreVote(VoteRequest<Config>),
     TransferLeader(TransferLeaderRequest<Config>),
     Append(AppendEntriesRequest<Config>),
-    /// "I have this snapshot for you": answered with the bytes already received of each file.
+    /// Starts or resumes a snapshot transfer. The response has the received bytes of each file.
     SnapshotOffer {
         id: u64,
         files: Vec<SnapshotFile>,
@@ -52,86 +52,89 @@ pub(crate) enum Request {
         vote: Vote,
         meta: SnapshotMeta,
     },
-    /// A command for the group's leader, from a node that is not it. The bytes are one `machine::Command`.
+    /// A command that is forwarded to the leader.
     Propose {
         request: RequestId,
-        /// What the caller says to the leader's usher.
+        /// For the leader's admission controller.
         priority: u64,
         is_system: bool,
         command: Bytes,
     },
-    /// "Up to which index must I have applied to read what is acknowledged now?" Answered by the leader.
+    /// Requests the leader's read index.
     ReadIndex,
-    /// "Mine is damaged: have you this body?" Answered with it, if the asked replica has it whole.
+    /// Requests a body for a repair.
     Body {
         body: BodyRef,
     },
-    /// "Mine is damaged: have you this entry?" Answered with its frame, if the asked replica has it whole and knows that it is
-    /// committed.
+    /// Requests the frame of a committed entry for a repair.
     Entry {
         index: u64,
     },
-    /// "What do you know of this group, of me (`node`), and of the time?"
+    /// Requests a [`Hello`]. `node` is the sender.
     Hello {
         node: u64,
     },
-    /// "Who belongs to this group, and who leads?" Answered by members.
-    Roll,
-    /// Node `node` is parked at an entry. The leader sends it its rows, if it has applied the entry.
-    SendRows {
+    /// Requests the committed membership and the leader. Only members answer.
+    MembershipInfo,
+    /// Node `node` is halted, and requests a snapshot from the leader.
+    FetchSnapshot {
         node: u64,
     },
-    /// Something that the processes of two nodes have to do with each other; replication does not read it.
-    Errand {
-        errand: Bytes,
+    /// Node `node` is the preferred leader, and requests a leader transfer.
+    ClaimLeadership {
+        node: u64,
+    },
+    /// A call that one process forwards to another. It is opaque to this crate.
+    ForwardedCall {
+        payload: Bytes,
     },
 }
 
-/// The answer to `Hello`.
+/// The response to [`Request::Hello`]: the state of the responding node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The group has a membership here, or elsewhere.
+    /// The group has a membership, on this node or on others.
     pub is_initialized: bool,
-    /// The asking node votes in it.
+    /// The sender of the request is a voter.
     pub is_voter: bool,
-    /// The highest index the asked node, as leader, has seen acknowledged by the asking one.
+    /// On the leader: the highest index that the sender of the request has acknowledged.
     pub acknowledged: Option<u64>,
-    /// The asked node's wall clock, milliseconds.
+    /// The wall clock in milliseconds.
     pub wall_ms: u64,
-    /// The latest format the asked node knows.
-    pub known: FeatureLevel,
-    /// The last entry that the asked node has applied.
+    /// The highest supported feature level.
+    pub max_feature_level: FeatureLevel,
+    /// The last applied index.
     pub applied: u64,
-    /// The asked node's cluster epoch; it stands in the message if it has one.
+    /// Encoded only if the cluster was recovered.
     pub cluster_epoch: ClusterEpoch,
 }
 
-/// The answer to `Propose`.
+/// The response to [`Request::Propose`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProposeAnswer {
+pub(crate) enum ProposeResponse {
     Applied {
         answer: Answer,
         log_id: LogId,
-        /// What the leader's usher says.
+        /// From the leader's admission controller.
         load_hint: u64,
     },
     /// Surely not applied.
     NotApplied(String),
-    /// It may have been applied, or may be yet.
+    /// It may have been applied, or may be later.
     Unknown(String),
-    /// Surely not applied: the leader's usher did not let it on.
+    /// Not applied: the leader's admission controller rejected it.
     Overloaded { load_hint: u64 },
 }
 
 impl Request {
     pub(crate) fn encode(&self, group: GroupId) -> Bytes {
-        self.pack(group).join()
+        self.encode_vectored(group).join()
     }
 
-    /// The message in parts.
-    pub(crate) fn pack(&self, group: GroupId) -> Parcel {
-        let mut packer = Packer::with_capacity(self.size_hint());
-        let out = &mut packer.out;
+    /// Encodes the request without copying large entries.
+    pub(crate) fn encode_vectored(&self, group: GroupId) -> VectoredMessage {
+        let mut writer = VectoredWriter::with_capacity(self.size_hint());
+        let out = &mut writer.out;
         out.u8(VERSION);
         out.u32(group.0);
         match self {
@@ -143,7 +146,7 @@ impl Request {
                 out.u64(*transfer.to_node_id());
                 codec::write_optional_log_id(out, transfer.last_log_id());
             }
-            Self::Append(append) => write_append(&mut packer, append),
+            Self::Append(append) => write_append(&mut writer, append),
             Self::SnapshotOffer { id, files } => {
                 out.u8(5);
                 out.u64(*id);
@@ -187,31 +190,36 @@ impl Request {
                 out.u8(9);
                 out.u64(*node);
             }
-            Self::Roll => out.u8(12),
-            Self::SendRows { node } => {
+            Self::MembershipInfo => out.u8(12),
+            Self::FetchSnapshot { node } => {
                 out.u8(15);
                 out.u64(*node);
             }
-            Self::Errand { errand } => {
+            Self::ClaimLeadership { node } => {
+                out.u8(16);
+                out.u64(*node);
+            }
+            Self::ForwardedCall { payload } => {
                 out.u8(13);
-                out.bytes(errand);
+                out.bytes(payload);
             }
         }
-        packer.finish()
+        writer.finish()
     }
 
-    /// Bytes of the message that are copied, or a little more.
+    /// An upper bound of the bytes that are copied.
     fn size_hint(&self) -> usize {
         MESSAGE_HEAD_BYTES
             + match self {
                 Self::Append(append) => {
-                    let copied =
-                        |entry| Packer::copied(codec::payload_bytes(entry)) + ENTRY_HEAD_BYTES;
+                    let copied = |entry| {
+                        VectoredWriter::copied(codec::payload_bytes(entry)) + ENTRY_HEAD_BYTES
+                    };
                     append.entries.iter().map(copied).sum()
                 }
                 Self::SnapshotChunk { chunk, .. } => chunk.len(),
                 Self::Propose { command, .. } => command.len(),
-                Self::Errand { errand } => errand.len(),
+                Self::ForwardedCall { payload } => payload.len(),
                 _ => 0,
             }
     }
@@ -258,10 +266,11 @@ impl Request {
             9 => Self::Hello { node: input.u64()? },
             10 => Self::ReadIndex,
             11 => Self::Body { body: BodyRef::decode(&mut input)? },
-            12 => Self::Roll,
-            13 => Self::Errand { errand: input.bytes()? },
+            12 => Self::MembershipInfo,
+            13 => Self::ForwardedCall { payload: input.bytes()? },
             14 => Self::Entry { index: input.u64()? },
-            15 => Self::SendRows { node: input.u64()? },
+            15 => Self::FetchSnapshot { node: input.u64()? },
+            16 => Self::ClaimLeadership { node: input.u64()? },
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
         input.end()?;
@@ -283,8 +292,8 @@ fn read_vote_request(input: &mut Reader) -> Result<VoteRequest<Config>, DecodeEr
     Ok(request)
 }
 
-fn write_append(packer: &mut Packer, append: &AppendEntriesRequest<Config>) {
-    let out = &mut packer.out;
+fn write_append(writer: &mut VectoredWriter, append: &AppendEntriesRequest<Config>) {
+    let out = &mut writer.out;
     out.u8(4);
     codec::write_vote(out, &append.vote);
     codec::write_optional_log_id(out, append.prev_log_id.as_ref());
@@ -292,9 +301,9 @@ fn write_append(packer: &mut Packer, append: &AppendEntriesRequest<Config>) {
     out.len(append.entries.len());
     for entry in &append.entries {
         let frame = codec::Frame::of(entry);
-        packer.out.len(frame.len());
-        packer.out.raw(&frame.head);
-        packer.add(&frame.payload);
+        writer.out.len(frame.len());
+        writer.out.raw(&frame.head);
+        writer.add(&frame.payload);
     }
 }
 
@@ -331,7 +340,7 @@ pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse<Config>, De
     Ok(VoteResponse::new(vote, codec::read_optional_log_id(&mut input)?, is_granted))
 }
 
-/// What a follower says to one append request.
+/// A follower's response to one append request.
 pub(crate) type AppendResult = Result<Option<LogId>, StreamAppendError<Config>>;
 
 pub(crate) fn write_append_result(result: &AppendResult) -> Bytes {
@@ -370,7 +379,7 @@ impl Layout for Hello {
         out.bool(self.acknowledged.is_some());
         out.u64(self.acknowledged.unwrap_or(0));
         out.u64(self.wall_ms);
-        out.u32(self.known.0);
+        out.u32(self.max_feature_level.0);
         out.u64(self.applied);
         if self.cluster_epoch != ClusterEpoch::NONE {
             out.u64(self.cluster_epoch.number());
@@ -379,16 +388,24 @@ impl Layout for Hello {
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let (is_initialized, is_voter) = (input.bool()?, input.bool()?);
-        let (is_known, index) = (input.bool()?, input.u64()?);
-        let (acknowledged, wall_ms) = (is_known.then_some(index), input.u64()?);
-        let (known, applied) = (FeatureLevel(input.u32()?), input.u64()?);
+        let (has_acknowledged, index) = (input.bool()?, input.u64()?);
+        let (acknowledged, wall_ms) = (has_acknowledged.then_some(index), input.u64()?);
+        let (max_feature_level, applied) = (FeatureLevel(input.u32()?), input.u64()?);
         let cluster_epoch =
             if input.left() > 0 { ClusterEpoch::of(input.u64()?) } else { ClusterEpoch::NONE };
-        Ok(Self { is_initialized, is_voter, acknowledged, wall_ms, known, applied, cluster_epoch })
+        Ok(Self {
+            is_initialized,
+            is_voter,
+            acknowledged,
+            wall_ms,
+            max_feature_level,
+            applied,
+            cluster_epoch,
+        })
     }
 }
 
-impl Layout for ProposeAnswer {
+impl Layout for ProposeResponse {
     fn encode(&self, out: &mut Writer) {
         match self {
             Self::Applied { answer: Answer::Reply(reply), log_id, load_hint } => {
@@ -437,15 +454,15 @@ impl Layout for ProposeAnswer {
             2 => Self::NotApplied(input.str()?),
             3 => Self::Unknown(input.str()?),
             4 => Self::Overloaded { load_hint: input.u64()? },
-            tag => return Err(DecodeError::Unknown { what: "answer to a proposal", tag }),
+            tag => return Err(DecodeError::Unknown { what: "response to a proposal", tag }),
         })
     }
 }
 
-/// Wraps an answer for the wire.
-pub(crate) fn write_answer(answer: Result<Bytes, String>) -> Bytes {
+/// Encodes a response.
+pub(crate) fn write_response(response: Result<Bytes, String>) -> Bytes {
     let mut out = Writer::default();
-    match answer {
+    match response {
         Ok(body) => {
             out.u8(0);
             out.raw(&body);
@@ -458,9 +475,9 @@ pub(crate) fn write_answer(answer: Result<Bytes, String>) -> Bytes {
     out.finish()
 }
 
-/// Unwraps an answer: the body, or the failure's text.
-pub(crate) fn read_answer(answer: Bytes) -> Result<Bytes, String> {
-    let mut input = Reader::new(answer);
+/// Decodes a response: its body, or the error text.
+pub(crate) fn read_response(response: Bytes) -> Result<Bytes, String> {
+    let mut input = Reader::new(response);
     let status = input.u8().map_err(|error| error.to_string())?;
     let left = input.left();
     let body = input.raw(left).map_err(|error| error.to_string())?;

@@ -1,44 +1,44 @@
-//! The replication protocol: what nodes say to each other, over any transport.
+//! The replication protocol between nodes, over any transport.
 //!
 //! ```text
-//!  openraft ─> Peer ──message──> Transport (gRPC, or the simulated net) ──> Switchboard ─> the group's port ─> openraft
+//!  openraft ─> Peer ─> Transport (gRPC or simulated) ─> GroupRouter ─> RpcHandler ─> openraft
 //! ```
 
-mod carrier;
-mod following;
-mod frames;
+mod append_stream;
+mod catch_up;
+mod commit_notifier;
+mod grpc;
+mod heartbeat_acks;
+mod membership_info;
 mod message;
-mod news;
-mod pace;
-mod parcel;
 mod peer;
-mod port;
-mod roll;
+mod peer_identity;
+mod router;
 mod service;
 mod snapshot;
-mod speaker;
 mod transport;
+mod vectored;
 
-pub(crate) use carrier::Carrier;
-pub use carrier::{GrpcTransport, NodeTls};
-pub(crate) use following::{Following, Lead};
+pub(crate) use catch_up::CatchUpThrottle;
+pub(crate) use grpc::GrpcHandler;
+pub use grpc::{GrpcTransport, NodeTls};
+pub(crate) use heartbeat_acks::{HeartbeatAcks, TermLeader};
+pub(crate) use membership_info::MembershipInfo;
 pub(crate) use message::{
-    AppendResult, Hello, ProposeAnswer, Request, read_answer, write_append_result,
+    AppendResult, Hello, ProposeResponse, Request, read_response, write_append_result,
     write_vote_response,
 };
-pub(crate) use pace::CatchUp;
-pub use parcel::Parcel;
 pub(crate) use peer::Peers;
-pub use port::ForwardedCallHandler;
-pub(crate) use port::{GroupPort, Switchboard};
-pub(crate) use roll::Roll;
+pub(crate) use peer_identity::PeerIdentity;
+pub use router::ForwardedCallHandler;
+pub(crate) use router::{GroupRouter, GroupRpc};
 pub use service::ReplicationService;
-pub(crate) use snapshot::{Incoming, Recipient, Slot, send_snapshot};
-pub(crate) use speaker::Speaker;
-pub(crate) use transport::{Answers, call};
-pub use transport::{Lane, Transport, TransportError};
+pub(crate) use snapshot::{IncomingSnapshot, OfferDecision, SnapshotRecipient, send_snapshot};
+pub use transport::{ConnectionClass, Transport, TransportError};
+pub(crate) use transport::{ResponseStream, call};
+pub use vectored::VectoredMessage;
 
-/// The generated carrier: one frame, three calls.
+/// The generated gRPC code.
 #[expect(clippy::allow_attributes, clippy::too_many_lines, reason = "generated code")]
 pub mod wire {
     tonic::include_proto!("tercet.replica.v1");

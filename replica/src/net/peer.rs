@@ -1,4 +1,4 @@
-//! The client side: openraft's requests to one peer, as messages on a transport.
+//! The client side: sends openraft's requests to one peer over a transport.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,47 +20,49 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, sleep_until};
 
-use super::following::Following;
-use super::message::{AppendResult, Request, read_answer, read_append_result, read_vote_response};
-use super::news::gathered;
-use super::pace::{CatchUp, Load, Pace};
-use super::snapshot::{Recipient, send_snapshot};
-use super::transport::{Lane, Transport, TransportError, call};
+use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
+use super::commit_notifier::coalesce_commits;
+use super::heartbeat_acks::HeartbeatAcks;
+use super::message::{
+    AppendResult, Request, read_append_result, read_response, read_vote_response,
+};
+use super::snapshot::{SnapshotRecipient, send_snapshot};
+use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::codec;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::SnapshotData;
 
-/// Between two attempts to reach a dead peer: short, so that one that comes back catches up soon.
-const BACK_OFF: Duration = Duration::from_millis(100);
+/// Between two attempts to reach a dead peer. Short, so that it catches up soon after a restart.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A heartbeat that has not arrived after this tells nothing any more.
-const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
+/// A later answer to a heartbeat is useless.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Makes a [`Peer`] for each member of a group.
 pub(crate) struct Peers {
     pub group: GroupId,
     pub transport: Arc<dyn Transport>,
-    /// The last entry of this node's own log of the group.
-    pub tip: Arc<AtomicU64>,
-    /// Up to here this node's log is kept for nobody.
-    pub left: Arc<AtomicU64>,
-    pub catch_up: Arc<CatchUp>,
-    pub following: Arc<Following>,
+    /// The last index of this node's log.
+    pub last_index: Arc<AtomicU64>,
+    /// The log up to this index is not kept even for slow followers.
+    pub purge_limit: Arc<AtomicU64>,
+    pub catch_up: Arc<CatchUpThrottle>,
+    pub heartbeat_acks: Arc<HeartbeatAcks>,
 }
 
 impl Peers {
-    fn peer(&self, lane: Lane, target: u64, node: &BasicNode) -> Peer {
-        self.transport.meet(target, &node.addr);
+    fn peer(&self, class: ConnectionClass, target: u64, node: &BasicNode) -> Peer {
+        self.transport.register_peer(target, &node.addr);
         Peer {
             group: self.group,
-            lane,
+            class,
             node: target,
             address: node.addr.clone(),
             transport: Arc::clone(&self.transport),
-            tip: Arc::clone(&self.tip),
-            left: Arc::clone(&self.left),
+            last_index: Arc::clone(&self.last_index),
+            purge_limit: Arc::clone(&self.purge_limit),
             catch_up: Arc::clone(&self.catch_up),
-            following: Arc::clone(&self.following),
+            heartbeat_acks: Arc::clone(&self.heartbeat_acks),
         }
     }
 }
@@ -69,83 +71,93 @@ impl RaftNetworkFactory<Config> for Peers {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(Lane::Log, target, node)
+        self.peer(ConnectionClass::Log, target, node)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(Lane::Control, target, node)
+        self.peer(ConnectionClass::Control, target, node)
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(Lane::Snapshot, target, node)
+        self.peer(ConnectionClass::Snapshot, target, node)
     }
 }
 
-/// One peer, for one group and one lane.
+/// One peer, for one group and one connection class.
 pub(crate) struct Peer {
     group: GroupId,
-    lane: Lane,
+    class: ConnectionClass,
     node: u64,
     address: String,
     transport: Arc<dyn Transport>,
-    tip: Arc<AtomicU64>,
-    left: Arc<AtomicU64>,
-    catch_up: Arc<CatchUp>,
-    following: Arc<Following>,
+    last_index: Arc<AtomicU64>,
+    purge_limit: Arc<AtomicU64>,
+    catch_up: Arc<CatchUpThrottle>,
+    heartbeat_acks: Arc<HeartbeatAcks>,
 }
 
 impl Peer {
-    async fn ask(&self, request: &Request, option: &RPCOption) -> Result<Bytes, RPCError<Config>> {
+    async fn request_control(
+        &self,
+        request: &Request,
+        option: &RPCOption,
+    ) -> Result<Bytes, RPCError<Config>> {
         // Votes and transfers must not queue behind entries.
-        let answer = call(
+        let response = call(
             &*self.transport,
-            Lane::Control,
+            ConnectionClass::Control,
             &self.address,
             request.encode(self.group),
             option.hard_ttl(),
         )
         .await;
-        answer.map_err(|error| rpc_error(&error))
+        response.map_err(|error| rpc_error(&error))
     }
 
-    /// Sends a heartbeat on its way. openraft gives one up after an interval, long before a peer without CPU has looked at
-    /// it, and what it drops would not arrive: so the message travels in a task of its own, which hears the answer too.
+    /// Sends a heartbeat. openraft drops this future after one interval, which would cancel the
+    /// request before a busy peer has read it. So the request runs in its own task.
     async fn heartbeat(
         &self,
         heartbeat: AppendEntriesRequest<Config>,
     ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
-        let (lead, sent) = (heartbeat.vote.leader_id, Instant::now());
+        let (leader_id, sent) = (heartbeat.vote.leader_id, Instant::now());
         let message = Request::Append(heartbeat).encode(self.group);
         let (transport, address) = (Arc::clone(&self.transport), self.address.clone());
-        let (following, node) = (Arc::clone(&self.following), self.node);
+        let (heartbeat_acks, node) = (Arc::clone(&self.heartbeat_acks), self.node);
         let answered = tokio::spawn(async move {
-            let body = call(&*transport, Lane::Control, &address, message, HEARTBEAT_MAX).await;
-            let answer =
-                read_append_result(body.map_err(|error| rpc_error(&error))?).map_err(bad_answer)?;
-            if answer.is_ok() {
-                following.answered(lead, node, sent);
+            let body =
+                call(&*transport, ConnectionClass::Control, &address, message, HEARTBEAT_TIMEOUT)
+                    .await;
+            let response = read_append_result(body.map_err(|error| rpc_error(&error))?)
+                .map_err(bad_response)?;
+            if response.is_ok() {
+                heartbeat_acks.answered(leader_id, node, sent);
             }
-            Ok::<_, RPCError<Config>>(answer)
+            Ok::<_, RPCError<Config>>(response)
         });
         answered.await.map_err(|error| network_error(error.to_string()))?
     }
 }
 
-/// What a follower says to entries, if the log is kept for it. Errors: it is not. Raft lets the log go then, and sends the rows.
-fn kept_for(answer: AppendResult, left: u64) -> Result<AppendResult, RPCError<Config>> {
-    let is_left = matches!(&answer, Ok(Some(matched)) if matched.index < left);
-    if is_left {
-        Err(network_error("it is too far behind for the log".to_owned()))
+/// Fails for a follower that is behind `purge_limit`. Raft then purges the log and sends a
+/// snapshot.
+fn check_purge_limit(
+    response: AppendResult,
+    purge_limit: u64,
+) -> Result<AppendResult, RPCError<Config>> {
+    let is_too_far_behind = matches!(&response, Ok(Some(matched)) if matched.index < purge_limit);
+    if is_too_far_behind {
+        Err(network_error("the follower is too far behind".to_owned()))
     } else {
-        Ok(answer)
+        Ok(response)
     }
 }
 
-fn load(append: &AppendEntriesRequest<Config>, tip: u64) -> Load {
+fn append_info(append: &AppendEntriesRequest<Config>, last_index: u64) -> AppendInfo {
     let bytes = append.entries.iter().map(|entry| codec::payload_bytes(entry) as u64).sum();
     let committed = append.leader_commit.as_ref().map_or(0, |id| id.index);
     let last = append.entries.last().map_or(committed, |entry| entry.log_id.index);
-    Load { bytes, entries: append.entries.len() as u64, last, committed, tip }
+    AppendInfo { bytes, entries: append.entries.len() as u64, last, committed, last_index }
 }
 
 impl RaftNetworkV2<Config> for Peer {
@@ -157,13 +169,13 @@ impl RaftNetworkV2<Config> for Peer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
         let input = futures::stream::iter([rpc]);
-        let mut answers = self.stream_append(input, option).await?;
+        let mut responses = self.stream_append(input, option).await?;
         let lost = || {
             RPCError::Network(NetworkError::from_string(
                 "the append stream ended without an answer",
             ))
         };
-        answers.next().await.ok_or_else(lost)?.map(AppendEntriesResponse::from)
+        responses.next().await.ok_or_else(lost)?.map(AppendEntriesResponse::from)
     }
 
     fn stream_append<'s, S>(
@@ -180,42 +192,50 @@ impl RaftNetworkV2<Config> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
-        let (group, tip, pace) =
-            (self.group, Arc::clone(&self.tip), Pace::new(Arc::clone(&self.catch_up)));
-        let left = Arc::clone(&self.left);
+        let (group, last_index, throttle) = (
+            self.group,
+            Arc::clone(&self.last_index),
+            StreamThrottle::new(Arc::clone(&self.catch_up)),
+        );
+        let purge_limit = Arc::clone(&self.purge_limit);
         Box::pin(async move {
-            // openraft waits out its back-off inside the input: a stream opened before its first request would try a dead
-            // peer again at once, thousands of times a second.
-            // It may end before its first request, and must not be polled after that.
+            // openraft waits for its backoff inside the input, so opening the stream before the
+            // first request would retry a dead peer in a busy loop. The input may end before its
+            // first request, and must not be polled after that.
             let mut input = input.fuse();
             let first = input.next().await;
-            if let (Lane::Control, Some(heartbeat)) = (self.lane, &first) {
-                let answer = self.heartbeat(heartbeat.clone()).await?;
-                return Ok(futures::stream::iter([Ok(answer)]).boxed());
+            if let (ConnectionClass::Control, Some(heartbeat)) = (self.class, &first) {
+                let response = self.heartbeat(heartbeat.clone()).await?;
+                return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
-            // Who is being sent the rows is told of commits all the same.
+            // A follower that receives a snapshot still gets commit notifications.
             let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
-            let requests = gathered(futures::stream::iter(first).chain(input));
-            let paced = requests.scan(pace, move |pace, append| {
-                let due = pace.due(load(&append, tip.load(Ordering::Relaxed)), Instant::now());
+            let requests = coalesce_commits(futures::stream::iter(first).chain(input));
+            let throttled = requests.scan(throttle, move |throttle, append| {
+                let due = throttle
+                    .due(append_info(&append, last_index.load(Ordering::Relaxed)), Instant::now());
                 async move {
-                    // Most are due at once, and a timer has its price.
+                    // Most requests are due at once, and need no timer.
                     if due > Instant::now() {
                         sleep_until(due).await;
                     }
                     Some(append)
                 }
             });
-            let messages = paced.map(move |append| Request::Append(append).pack(group)).boxed();
-            let opened = self.transport.stream(self.lane, &self.address, messages);
-            let answers = opened.await.map_err(|error| rpc_error(&error))?;
-            let read = move |answer: Result<Bytes, TransportError>| {
-                let body = read_answer(answer.map_err(|error| rpc_error(&error))?)
+            let messages =
+                throttled.map(move |append| Request::Append(append).encode_vectored(group)).boxed();
+            let opened = self.transport.stream(self.class, &self.address, messages);
+            let responses = opened.await.map_err(|error| rpc_error(&error))?;
+            let read = move |response: Result<Bytes, TransportError>| {
+                let body = read_response(response.map_err(|error| rpc_error(&error))?)
                     .map_err(network_error)?;
-                let answer = read_append_result(body).map_err(bad_answer)?;
-                kept_for(answer, if has_entries { left.load(Ordering::Relaxed) } else { 0 })
+                let response = read_append_result(body).map_err(bad_response)?;
+                check_purge_limit(
+                    response,
+                    if has_entries { purge_limit.load(Ordering::Relaxed) } else { 0 },
+                )
             };
-            Ok(answers.map(read).boxed())
+            Ok(responses.map(read).boxed())
         })
     }
 
@@ -224,7 +244,8 @@ impl RaftNetworkV2<Config> for Peer {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        read_vote_response(self.ask(&Request::Vote(rpc), &option).await?).map_err(bad_answer)
+        read_vote_response(self.request_control(&Request::Vote(rpc), &option).await?)
+            .map_err(bad_response)
     }
 
     async fn pre_vote(
@@ -232,7 +253,8 @@ impl RaftNetworkV2<Config> for Peer {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        read_vote_response(self.ask(&Request::PreVote(rpc), &option).await?).map_err(bad_answer)
+        read_vote_response(self.request_control(&Request::PreVote(rpc), &option).await?)
+            .map_err(bad_response)
     }
 
     async fn full_snapshot(
@@ -242,8 +264,11 @@ impl RaftNetworkV2<Config> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
-        let to =
-            Recipient { group: self.group, transport: &*self.transport, address: &self.address };
+        let to = SnapshotRecipient {
+            group: self.group,
+            transport: &*self.transport,
+            address: &self.address,
+        };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send_snapshot(&to, vote, snapshot, option.hard_ttl()) => sent,
@@ -251,7 +276,7 @@ impl RaftNetworkV2<Config> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(BACK_OFF)))
+        Some(Backoff::new(std::iter::repeat(RETRY_PAUSE)))
     }
 
     async fn transfer_leader(
@@ -259,11 +284,11 @@ impl RaftNetworkV2<Config> for Peer {
         req: TransferLeaderRequest<Config>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
-        self.ask(&Request::TransferLeader(req), &option).await.map(|_| Ok(()))
+        self.request_control(&Request::TransferLeader(req), &option).await.map(|_| Ok(()))
     }
 }
 
-/// Unreachable peers are backed off from; a broken connection is tried again at once.
+/// Raft backs off from an unreachable peer, and retries a broken connection at once.
 fn rpc_error(error: &TransportError) -> RPCError<Config> {
     match error {
         TransportError::Unreachable { .. } => RPCError::Unreachable(Unreachable::new(error)),
@@ -275,9 +300,9 @@ fn network_error(text: String) -> RPCError<Config> {
     RPCError::Network(NetworkError::from_string(text))
 }
 
-fn bad_answer(error: DecodeError) -> RPCError<Config> {
+fn bad_response(error: DecodeError) -> RPCError<Config> {
     RPCError::Network(NetworkError::from_string(format!(
-        "the peer's answer does not decode: {error}"
+        "the peer's response does not decode: {error}"
     )))
 }
 
@@ -289,14 +314,14 @@ mod tests {
     use crate::raft_types::LogId;
 
     #[test]
-    fn the_log_is_not_kept_for_ever_for_who_is_slow() {
+    fn log_is_not_kept_for_a_follower_behind_the_purge_limit() {
         let at = |index| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
-        for (left, matched, is_kept) in
+        for (purge_limit, matched, is_kept) in
             [(0, 0, true), (100, 99, false), (100, 100, true), (100, 5000, true)]
         {
-            let answer = kept_for(Ok(Some(at(matched))), left);
-            assert_eq!(answer.is_ok(), is_kept, "{left} {matched}: {answer:?}");
+            let response = check_purge_limit(Ok(Some(at(matched))), purge_limit);
+            assert_eq!(response.is_ok(), is_kept, "{purge_limit} {matched}: {response:?}");
         }
-        assert!(kept_for(Ok(None), 100).is_ok(), "what it has is not known yet");
+        assert!(check_purge_limit(Ok(None), 100).is_ok(), "its position is not known yet");
     }
 }

@@ -1,12 +1,8 @@
-//! The replication service as a server mounts it: it authenticates the calling node before it reads the request's body.
+//! The replication service as a server mounts it. It authenticates the peer before it reads any
+//! byte of a request's body: with TLS by a node certificate, without TLS by a loopback address.
 //!
-//! ```text
-//!  request ─> with TLS: a certificate of a node; without TLS: an address of this machine ─> body, limited ─> Carrier
-//! ```
-//!
-//! Why here and not in each server: whoever may call this service may write any command into any group.
-//!
-//! Must never: read a byte of a body before it is known which node sends it.
+//! The check is here and not in each server, because a caller of this service can write any command
+//! to any group.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,10 +18,12 @@ use tonic::codegen::{Bytes, Service, StdError};
 use tonic::server::NamedService;
 use tonic::transport::server::TcpConnectInfo;
 
-use super::carrier::{Carrier, NodeTls};
-use super::speaker::Speaker;
+use super::grpc::{GrpcHandler, NodeTls};
+use super::peer_identity::PeerIdentity;
 use super::wire::replication_server::ReplicationServer;
-use crate::limits::{MESSAGE_BYTES_MAX, MESSAGE_MAX, NODE_HELD_BYTES_MAX, NODES_HELD_BYTES_MAX};
+use crate::limits::{
+    MESSAGE_BYTES_MAX, MESSAGE_TIMEOUT, PEER_BUFFER_BYTES_MAX, PEERS_BUFFER_BYTES_MAX,
+};
 
 /// The call that streams requests.
 const APPEND: &str = "/tercet.replica.v1.Replication/Append";
@@ -33,41 +31,44 @@ const APPEND: &str = "/tercet.replica.v1.Replication/Append";
 /// The service that peers call. Add it to the server that listens on the node's address.
 #[derive(Clone)]
 pub struct ReplicationService {
-    carrier: ReplicationServer<Carrier>,
+    handler: ReplicationServer<GrpcHandler>,
     tls: Option<NodeTls>,
     bodies: Arc<SharedBudget>,
 }
 
 impl ReplicationService {
-    pub(crate) fn new(carrier: Carrier, tls: Option<NodeTls>) -> Self {
-        let carrier = ReplicationServer::new(carrier)
+    pub(crate) fn new(handler: GrpcHandler, tls: Option<NodeTls>) -> Self {
+        let handler = ReplicationServer::new(handler)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let bodies = Arc::new(SharedBudget::new(NODES_HELD_BYTES_MAX, NODE_HELD_BYTES_MAX));
-        Self { carrier, tls, bodies }
+        let bodies = Arc::new(SharedBudget::new(PEERS_BUFFER_BYTES_MAX, PEER_BUFFER_BYTES_MAX));
+        Self { handler, tls, bodies }
     }
 
-    /// The node that calls, by its connection. Errors: the caller is not a node of this cluster.
-    fn authenticate(&self, connection: &Extensions) -> Result<Speaker, Status> {
-        let met = connection.get::<PeerInfo>().cloned().unwrap_or_default();
+    /// Authenticates the peer of a connection. Fails unless it is a node of this cluster.
+    fn authenticate(&self, connection: &Extensions) -> Result<PeerIdentity, Status> {
+        let info = connection.get::<PeerInfo>().cloned().unwrap_or_default();
         let tcp = connection.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
-        let address = met.address.or(tcp);
-        let (speaker, text) = match &self.tls {
+        let address = info.address.or(tcp);
+        let (peer, text) = match &self.tls {
             Some(tls) => (
-                tls.node(&met).map(Speaker::Node),
-                "only nodes of this cluster replicate, by their certificates",
+                tls.node(&info).map(PeerIdentity::Node),
+                "replication requires a node certificate of this cluster",
             ),
             None => (
-                address.filter(|address| is_loopback(address.ip())).map(|_| Speaker::Anybody),
-                "without TLS only nodes on this machine replicate: give every node certificates with --tls",
+                address
+                    .filter(|address| is_loopback(address.ip()))
+                    .map(|_| PeerIdentity::Anonymous),
+                "without TLS only nodes on this machine may replicate: give every node \
+                 certificates with --tls",
             ),
         };
-        if speaker.is_some() {
-            met.authenticated();
+        if peer.is_some() {
+            info.authenticated();
         }
-        speaker.ok_or_else(|| {
-            // No warning: a stranger would fill the log.
-            tracing::debug!(?address, names = ?met.names, "a call to the replication service was refused: {text}");
+        peer.ok_or_else(|| {
+            // Not a warning, or any client could fill the log.
+            tracing::debug!(?address, names = ?info.names, text, "refused a replication call");
             Status::permission_denied(text)
         })
     }
@@ -86,29 +87,29 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let speaker = match self.authenticate(request.extensions()) {
-            Ok(speaker) => speaker,
+        let peer = match self.authenticate(request.extensions()) {
+            Ok(peer) => peer,
             Err(status) => return ready(Ok(status.into_http())).boxed(),
         };
-        request.extensions_mut().insert(speaker);
+        request.extensions_mut().insert(peer);
         let limits = BodyLimits {
-            budget: self.bodies.of(&speaker.number().to_string()),
-            within: MESSAGE_MAX,
+            budget: self.bodies.of(&peer.number().to_string()),
+            within: MESSAGE_TIMEOUT,
             is_stream: request.uri().path() == APPEND,
-            answer: cut_off,
+            answer: body_error,
         };
-        self.carrier.call(request.map(|body| LimitedBody::new(body, limits)))
+        self.handler.call(request.map(|body| LimitedBody::new(body, limits)))
     }
 }
 
 impl NamedService for ReplicationService {
-    const NAME: &'static str = <ReplicationServer<Carrier> as NamedService>::NAME;
+    const NAME: &'static str = <ReplicationServer<GrpcHandler> as NamedService>::NAME;
 }
 
-fn cut_off(fault: BodyError) -> Status {
-    match fault {
+fn body_error(error: BodyError) -> Status {
+    match error {
         BodyError::NoRoom => {
-            Status::resource_exhausted("too many bytes of this node are on their way")
+            Status::resource_exhausted("too many bytes from this node are in flight")
         }
         BodyError::Late => Status::deadline_exceeded("the message did not arrive in time"),
     }

@@ -1,4 +1,4 @@
-//! Snapshots between nodes: offered, sent in chunks from where the last attempt ended, installed.
+//! Snapshot transfers: an offer, chunks from where the last attempt ended, and the installation.
 
 use std::time::Duration;
 
@@ -9,58 +9,58 @@ use openraft::raft::SnapshotResponse;
 use tokio::time::timeout;
 
 use super::message::Request;
-use super::speaker::Speaker;
-use super::transport::{Lane, Transport, TransportError, call};
+use super::peer_identity::PeerIdentity;
+use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::blocking::run_blocking;
 use crate::codec;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotWriter};
 
-/// A snapshot that is arriving.
+/// A snapshot that is being received.
 #[derive(Debug)]
-pub(crate) struct Incoming {
-    /// Who sends it; nobody else may add to it.
-    pub from: Speaker,
+pub(crate) struct IncomingSnapshot {
+    /// Only this peer may add to it.
+    pub from: PeerIdentity,
     pub id: u64,
     pub files: Vec<SnapshotFile>,
     pub writer: SnapshotWriter,
 }
 
-/// What becomes of a snapshot that is offered while another one is under way.
+/// The response to an offer during another snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Slot {
-    /// It is the one that is under way, and goes on.
-    GoesOn,
-    /// It takes the other's place.
-    Takes,
+pub(crate) enum OfferDecision {
+    /// It is the same snapshot, and the transfer resumes.
+    Resume,
+    /// It replaces the other snapshot.
+    Replace,
 }
 
-impl Slot {
-    /// Errors: text; what the leader sends is not pushed aside by another node's.
+impl OfferDecision {
+    /// Fails if another node tries to replace a transfer from the leader.
     pub(crate) fn of(
-        known: (Speaker, u64),
-        offered: (Speaker, u64),
+        current: (PeerIdentity, u64),
+        offered: (PeerIdentity, u64),
         leader: Option<u64>,
     ) -> Result<Self, String> {
-        if known == offered {
-            return Ok(Self::GoesOn);
+        if current == offered {
+            return Ok(Self::Resume);
         }
-        let is_leaders = leader.is_some_and(|leader| known.0 == Speaker::Node(leader));
-        if known.0 != offered.0 && is_leaders {
-            return Err("a snapshot of the leader is under way".to_owned());
+        let is_from_leader = leader.is_some_and(|leader| current.0 == PeerIdentity::Node(leader));
+        if current.0 != offered.0 && is_from_leader {
+            return Err("a snapshot transfer from the leader is in progress".to_owned());
         }
-        Ok(Self::Takes)
+        Ok(Self::Replace)
     }
 }
 
-impl Incoming {
-    /// Who sends it, and under which id: parts of anybody else are none of it.
-    pub(crate) const fn whose(&self) -> (Speaker, u64) {
+impl IncomingSnapshot {
+    /// The sender and the snapshot's id, which each chunk must match.
+    pub(crate) const fn key(&self) -> (PeerIdentity, u64) {
         (self.from, self.id)
     }
 
-    /// What the sender may skip: the bytes already here, file by file.
+    /// The received bytes of each file, which the sender can skip.
     pub(crate) fn progress(&self) -> Bytes {
         let mut out = Writer::default();
         for file in &self.files {
@@ -70,42 +70,45 @@ impl Incoming {
     }
 }
 
-/// Whom a snapshot is sent to.
-pub(crate) struct Recipient<'a> {
+/// The receiver of a snapshot.
+pub(crate) struct SnapshotRecipient<'a> {
     pub group: GroupId,
     pub transport: &'a dyn Transport,
     pub address: &'a str,
 }
 
-impl Recipient<'_> {
-    async fn ask(
+impl SnapshotRecipient<'_> {
+    async fn send(
         &self,
         request: &Request,
         deadline: Duration,
     ) -> Result<Bytes, StreamingError<Config>> {
-        let answer = call(
+        let response = call(
             self.transport,
-            Lane::Snapshot,
+            ConnectionClass::Snapshot,
             self.address,
             request.encode(self.group),
             deadline,
         )
         .await;
-        answer.map_err(|error| streaming_error(&error))
+        response.map_err(|error| streaming_error(&error))
     }
 
-    /// Makes sure that somebody is there. Any answer will do: who is blank knows of no members.
-    async fn reach(&self, deadline: Duration) -> Result<(), StreamingError<Config>> {
-        let asked =
-            self.transport.call(Lane::Snapshot, self.address, Request::Roll.encode(self.group));
+    /// Checks that the node is reachable. Any response counts: a blank node answers with an error.
+    async fn check_reachable(&self, deadline: Duration) -> Result<(), StreamingError<Config>> {
+        let request = self.transport.call(
+            ConnectionClass::Snapshot,
+            self.address,
+            Request::MembershipInfo.encode(self.group),
+        );
         let silent = |_| {
             Err(TransportError::Broken {
                 address: self.address.to_owned(),
-                reason: "it does not answer".to_owned(),
+                reason: "no response in time".to_owned(),
             })
         };
-        let answer = timeout(deadline, asked).await.unwrap_or_else(silent);
-        answer.map(drop).map_err(|error| streaming_error(&error))
+        let response = timeout(deadline, request).await.unwrap_or_else(silent);
+        response.map(drop).map_err(|error| streaming_error(&error))
     }
 }
 
@@ -118,19 +121,20 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
 
 /// Sends a snapshot and waits until it is installed.
 pub(crate) async fn send_snapshot(
-    to: &Recipient<'_>,
+    to: &SnapshotRecipient<'_>,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
     deadline: Duration,
 ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
-    // What the snapshot lacks may be gigabytes, and there is a new one every few seconds: they are not written for who is away.
-    to.reach(deadline).await?;
+    // Completing a snapshot can write gigabytes, and Raft retries every few seconds. So that is not
+    // done for a node that is down.
+    to.check_reachable(deadline).await?;
     let Snapshot { meta, snapshot } = snapshot;
     let whole = run_blocking(move || snapshot.complete()).await.map_err(failed)?.map_err(failed)?;
     let snapshot = Snapshot { meta, snapshot: whole };
     let files = snapshot.snapshot.files.clone();
     let id = snapshot_id(&snapshot);
-    let progress = to.ask(&Request::SnapshotOffer { id, files: files.clone() }, deadline).await?;
+    let progress = to.send(&Request::SnapshotOffer { id, files: files.clone() }, deadline).await?;
     let mut progress = Reader::new(progress);
     for file in &files {
         let mut offset = progress.u64().map_err(failed)?;
@@ -139,18 +143,18 @@ pub(crate) async fn send_snapshot(
                 snapshot.snapshot.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES).map_err(failed)?;
             let sent = chunk.len() as u64;
             let name = file.name.clone();
-            to.ask(&Request::SnapshotChunk { id, name, offset, chunk }, deadline).await?;
+            to.send(&Request::SnapshotChunk { id, name, offset, chunk }, deadline).await?;
             offset += sent;
         }
     }
-    // Installing opens a database and loads a machine: it may take longer than a chunk.
+    // The installation opens a database and loads a state machine, so it may take longer.
     let install = Request::SnapshotInstall { id, vote, meta: snapshot.meta };
-    let answer = to.ask(&install, deadline.max(Duration::from_secs(60))).await?;
-    let vote = codec::read_vote(&mut Reader::new(answer)).map_err(failed)?;
+    let response = to.send(&install, deadline.max(Duration::from_secs(60))).await?;
+    let vote = codec::read_vote(&mut Reader::new(response)).map_err(failed)?;
     Ok(SnapshotResponse::new(vote))
 }
 
-/// Names a snapshot by what it holds, so that a transfer resumes only with the same files.
+/// An id from the snapshot's content, so that a transfer resumes only with the same files.
 fn snapshot_id(snapshot: &Snapshot<SnapshotData>) -> u64 {
     let position = Position {
         applied: snapshot.meta.last_log_id,
@@ -178,25 +182,25 @@ mod tests {
     use futures::future::BoxFuture;
     use futures::stream::BoxStream;
 
-    use super::super::parcel::Parcel;
-    use super::super::transport::Answers;
+    use super::super::transport::ResponseStream;
+    use super::super::vectored::VectoredMessage;
     use super::*;
     use crate::raft_types::SnapshotMeta;
 
-    /// A net in which nobody can be reached.
-    struct Desert;
+    /// A transport that reaches no node.
+    struct UnreachableTransport;
 
     fn unreachable(address: &str) -> TransportError {
         TransportError::Unreachable {
             address: address.to_owned(),
-            reason: "nobody listens".to_owned(),
+            reason: "connection refused".to_owned(),
         }
     }
 
-    impl Transport for Desert {
+    impl Transport for UnreachableTransport {
         fn call(
             &self,
-            _: Lane,
+            _: ConnectionClass,
             address: &str,
             _: Bytes,
         ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
@@ -205,31 +209,35 @@ mod tests {
 
         fn stream(
             &self,
-            _: Lane,
+            _: ConnectionClass,
             address: &str,
-            _: BoxStream<'static, Parcel>,
-        ) -> BoxFuture<'static, Result<Answers, TransportError>> {
+            _: BoxStream<'static, VectoredMessage>,
+        ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
             Box::pin(std::future::ready(Err(unreachable(address))))
         }
 
-        fn gone(&self, _: &str) -> BoxFuture<'static, ()> {
+        fn wait_until_gone(&self, _: &str) -> BoxFuture<'static, ()> {
             Box::pin(std::future::ready(()))
         }
     }
 
     #[tokio::test]
-    async fn what_a_snapshot_lacks_is_not_written_for_who_is_away() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let copy = folder.path().join("checkpoint");
+    async fn snapshot_is_not_completed_for_an_unreachable_node() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let copy = dir.path().join("checkpoint");
         std::fs::create_dir(&copy).expect("made");
         let is_written = Arc::new(AtomicBool::new(false));
         let written = Arc::clone(&is_written);
-        let snapshot = SnapshotData::of_folder(copy).expect("read").completed_by(move || {
+        let snapshot = SnapshotData::of_dir(copy).expect("read").completed_by(move || {
             written.store(true, Ordering::Relaxed);
             Ok(())
         });
         let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
-        let to = Recipient { group: GroupId(1), transport: &Desert, address: "nowhere:1" };
+        let to = SnapshotRecipient {
+            group: GroupId(1),
+            transport: &UnreachableTransport,
+            address: "nowhere:1",
+        };
         let sent =
             send_snapshot(&to, Vote::new_committed(1, 1), snapshot, Duration::from_secs(1)).await;
         assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");
@@ -237,25 +245,26 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_its_senders_and_the_leaders_is_not_pushed_aside() {
-        let (one, two, anybody) = (Speaker::Node(1), Speaker::Node(2), Speaker::Anybody);
+    fn only_the_leader_replaces_its_own_transfer() {
+        let (one, two, anonymous) =
+            (PeerIdentity::Node(1), PeerIdentity::Node(2), PeerIdentity::Anonymous);
         let table = [
-            // under way, offered, leader, outcome
-            ((one, 7), (one, 7), Some(1), Some(Slot::GoesOn)),
-            ((one, 7), (one, 8), Some(1), Some(Slot::Takes)),
+            // in progress, offered, leader, expected
+            ((one, 7), (one, 7), Some(1), Some(OfferDecision::Resume)),
+            ((one, 7), (one, 8), Some(1), Some(OfferDecision::Replace)),
             ((one, 7), (two, 7), Some(1), None),
             ((one, 7), (two, 8), Some(1), None),
-            ((one, 7), (two, 7), Some(2), Some(Slot::Takes)),
-            ((one, 7), (two, 7), None, Some(Slot::Takes)),
-            ((two, 7), (one, 7), Some(1), Some(Slot::Takes)),
-            ((anybody, 7), (anybody, 7), Some(1), Some(Slot::GoesOn)),
-            ((anybody, 7), (anybody, 8), Some(1), Some(Slot::Takes)),
+            ((one, 7), (two, 7), Some(2), Some(OfferDecision::Replace)),
+            ((one, 7), (two, 7), None, Some(OfferDecision::Replace)),
+            ((two, 7), (one, 7), Some(1), Some(OfferDecision::Replace)),
+            ((anonymous, 7), (anonymous, 7), Some(1), Some(OfferDecision::Resume)),
+            ((anonymous, 7), (anonymous, 8), Some(1), Some(OfferDecision::Replace)),
         ];
-        for (known, offered, leader, expected) in table {
+        for (current, offered, leader, expected) in table {
             assert_eq!(
-                Slot::of(known, offered, leader).ok(),
+                OfferDecision::of(current, offered, leader).ok(),
                 expected,
-                "{known:?} {offered:?} {leader:?}"
+                "{current:?} {offered:?} {leader:?}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! What carries messages between nodes.
+//! The interface for sending messages to other nodes.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-use super::message::read_answer;
-use super::parcel::Parcel;
+use super::message::read_response;
+use super::vectored::VectoredMessage;
 
-/// Messages of one kind share a connection, so that neither a snapshot nor what waits for an fsync delays a heartbeat.
+/// Each class has its own connection, so that snapshots and entries never delay heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
-    /// Votes, heartbeats, introductions.
+pub enum ConnectionClass {
+    /// Votes, heartbeats and other small requests.
     Control,
-    /// Proposals and reads on their way to the leader.
+    /// Proposals and reads that are forwarded to the leader, and repairs.
     Forward,
-    /// What the processes of two nodes have to do with each other. Some of it waits for long.
-    Errand,
+    /// Calls that a process forwards to another. Some of them wait for a long time.
+    ForwardedCall,
     /// Log entries.
     Log,
     /// Snapshots.
     Snapshot,
 }
 
-/// A message that may or may not have arrived.
+/// Why a request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
     /// The peer cannot be reached; the message surely did not arrive.
@@ -32,7 +32,7 @@ pub enum TransportError {
     Unreachable {
         /// The peer's address.
         address: String,
-        /// What the connection said.
+        /// The cause.
         reason: String,
     },
     /// The connection broke; the message may have arrived.
@@ -40,53 +40,53 @@ pub enum TransportError {
     Broken {
         /// The peer's address.
         address: String,
-        /// What the connection said.
+        /// The cause.
         reason: String,
     },
 }
 
-/// The answers of a stream, in the order of its requests.
-pub(crate) type Answers = BoxStream<'static, Result<Bytes, TransportError>>;
+/// The responses of a stream, in the order of its requests.
+pub(crate) type ResponseStream = BoxStream<'static, Result<Bytes, TransportError>>;
 
-/// Carries messages to other nodes.
+/// Sends messages to other nodes.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     fn call(
         &self,
-        lane: Lane,
+        class: ConnectionClass,
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Sends requests in order; answers come in the same order, while later requests are under way.
+    /// Sends pipelined requests. The responses have the same order.
     fn stream(
         &self,
-        lane: Lane,
+        class: ConnectionClass,
         address: &str,
-        requests: BoxStream<'static, Parcel>,
-    ) -> BoxFuture<'static, Result<Answers, TransportError>>;
+        requests: BoxStream<'static, VectoredMessage>,
+    ) -> BoxFuture<'static, Result<ResponseStream, TransportError>>;
 
-    /// `node` is at `address`: who is called there must be it, where nodes prove who they are.
-    fn meet(&self, node: u64, address: &str) {
+    /// Records that `node` is at `address`. With TLS, the peer there must have its certificate.
+    fn register_peer(&self, node: u64, address: &str) {
         let _ = (node, address);
     }
 
-    /// Completes once the process at `address` is gone: it has said so, or its connection has ended and nobody listens
-    /// there any more. Silence is not enough: a process that hangs, or cannot be reached, is not gone.
-    fn gone(&self, address: &str) -> BoxFuture<'static, ()>;
+    /// Completes when the process at `address` is gone: it has announced its stop, or its
+    /// connection has ended and a new one is refused. A hung or unreachable process is not gone.
+    fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()>;
 }
 
-/// Sends a request and waits at most `deadline` for the body of its answer.
+/// Sends a request, and waits at most `deadline` for the body of its response.
 pub(crate) async fn call(
     transport: &dyn Transport,
-    lane: Lane,
+    class: ConnectionClass,
     address: &str,
     request: Bytes,
     deadline: Duration,
 ) -> Result<Bytes, TransportError> {
     let broken = |reason: String| TransportError::Broken { address: address.to_owned(), reason };
-    match tokio::time::timeout(deadline, transport.call(lane, address, request)).await {
-        Ok(answer) => read_answer(answer?).map_err(broken),
-        Err(_) => Err(broken(format!("no answer within {} ms", deadline.as_millis()))),
+    match tokio::time::timeout(deadline, transport.call(class, address, request)).await {
+        Ok(response) => read_response(response?).map_err(broken),
+        Err(_) => Err(broken(format!("no response within {} ms", deadline.as_millis()))),
     }
 }

@@ -17,13 +17,12 @@ use super::weather::{SimulatedNetwork, WeatherTransport};
 use crate::clock::WallClock;
 use crate::errors::StartError;
 use crate::group::{
-    Addressee, Applied, Group, GroupControl as _, GroupSetup, MemberChange, MemberError,
+    Applied, Group, GroupControl as _, GroupSetup, MemberChange, MemberError, OutboxSink,
     ProposeError, ReadError, View,
 };
 use crate::identity::NodeMetadata;
-use crate::limits::START_PATIENCE;
 use crate::log::{GroupLog, MemoryDisk, MemoryLog, RowsFile};
-use crate::net::Switchboard;
+use crate::net::GroupRouter;
 use crate::rng;
 use crate::state::MemoryRows;
 use crate::timers::RaftTimers;
@@ -225,8 +224,8 @@ impl<M: Machine> SimulatedCluster<M> {
             return Ok(());
         };
         at.failed.send_replace(None);
-        let switchboard = Arc::new(Switchboard::default());
-        self.weather.connect(node, Arc::clone(&switchboard));
+        let router = Arc::new(GroupRouter::default());
+        self.weather.connect(node, Arc::clone(&router));
         let weather = Arc::clone(&self.weather);
         let (started, clock_ms) = (self.started, Arc::clone(&at.clock_ms));
         let wall: WallClock = Arc::new(move || shown(started, clock_ms.load(Ordering::Relaxed)));
@@ -241,7 +240,7 @@ impl<M: Machine> SimulatedCluster<M> {
             id: self.group,
             node,
             nodes: (1..=self.members).map(|node| (node, node.to_string())).collect(),
-            founders: (1..=self.members).collect(),
+            initial_members: (1..=self.members).collect(),
             timers: RaftTimers::default(),
             linger: Duration::ZERO,
             log,
@@ -251,12 +250,11 @@ impl<M: Machine> SimulatedCluster<M> {
             }),
             transport: Arc::new(WeatherTransport { node, weather: Arc::clone(&self.weather) }),
             catch_up: Arc::default(),
-            switchboard,
-            addressee: Arc::clone(&self.mail) as Arc<dyn Addressee>,
+            router,
+            outbox_sink: Arc::clone(&self.mail) as Arc<dyn OutboxSink>,
             wall,
             metadata: NodeMetadata::latest(),
             is_read_only: false,
-            patience: Instant::now() + START_PATIENCE,
             failed: at.failed.clone(),
         };
         match setup.open().await {

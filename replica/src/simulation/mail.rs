@@ -14,20 +14,20 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::group::Addressee;
+use crate::group::OutboxSink;
 
 /// The running members of every group that shares it. Empty: records lead nowhere.
 pub struct OutboxNetwork(Mutex<Houses>);
 
 struct Houses {
     dice: StdRng,
-    members: BTreeMap<(GroupId, u64), Arc<dyn Addressee>>,
+    members: BTreeMap<(GroupId, u64), Arc<dyn OutboxSink>>,
     lost_in_thousand: u32,
 }
 
 /// What becomes of one delivery.
 struct Fate {
-    member: Arc<dyn Addressee>,
+    member: Arc<dyn OutboxSink>,
     is_lost: bool,
     is_answer_lost: bool,
 }
@@ -48,7 +48,7 @@ impl OutboxNetwork {
         self.0.lock().lost_in_thousand = lost_in_thousand;
     }
 
-    pub(super) fn move_in(&self, group: GroupId, node: u64, member: Arc<dyn Addressee>) {
+    pub(super) fn move_in(&self, group: GroupId, node: u64, member: Arc<dyn OutboxSink>) {
         self.0.lock().members.insert((group, node), member);
     }
 
@@ -67,7 +67,7 @@ impl OutboxNetwork {
     }
 }
 
-impl Addressee for OutboxNetwork {
+impl OutboxSink for OutboxNetwork {
     fn deliver(
         &self,
         target: GroupId,

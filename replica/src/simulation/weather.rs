@@ -14,7 +14,9 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::sync::watch;
 
-use crate::net::{Answers, Lane, Parcel, Switchboard, Transport, TransportError};
+use crate::net::{
+    ConnectionClass, GroupRouter, ResponseStream, Transport, TransportError, VectoredMessage,
+};
 
 /// How long a sender believes in a connection over which nothing comes any more.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -32,7 +34,7 @@ pub struct SimulatedNetwork {
 
 struct Sky {
     dice: StdRng,
-    nodes: BTreeMap<u64, Arc<Switchboard>>,
+    nodes: BTreeMap<u64, Arc<GroupRouter>>,
     /// Hosts that are down: they do not even say that nobody listens.
     silent: BTreeSet<u64>,
     cuts: BTreeSet<(u64, u64)>,
@@ -151,10 +153,10 @@ impl SimulatedNetwork {
         Duration::from_micros(sky.dice.random_range(range)) + more.unwrap_or_default()
     }
 
-    pub(super) fn connect(&self, node: u64, switchboard: Arc<Switchboard>) {
+    pub(super) fn connect(&self, node: u64, router: Arc<GroupRouter>) {
         self.shift(|sky| {
             sky.silent.remove(&node);
-            sky.nodes.insert(node, switchboard);
+            sky.nodes.insert(node, router);
         });
     }
 
@@ -166,12 +168,12 @@ impl SimulatedNetwork {
             }
             sky.nodes.remove(&node)
         });
-        if let Some(switchboard) = gone {
-            switchboard.close();
+        if let Some(router) = gone {
+            router.close();
         }
     }
 
-    fn switchboard(&self, node: u64) -> Option<Arc<Switchboard>> {
+    fn router(&self, node: u64) -> Option<Arc<GroupRouter>> {
         self.sky.lock().nodes.get(&node).map(Arc::clone)
     }
 
@@ -219,9 +221,9 @@ pub(super) struct WeatherTransport {
 }
 
 impl WeatherTransport {
-    fn target(&self, address: &str) -> Result<(u64, Arc<Switchboard>), TransportError> {
+    fn target(&self, address: &str) -> Result<(u64, Arc<GroupRouter>), TransportError> {
         let node = address.parse().ok();
-        let found = node.and_then(|node| Some((node, self.weather.switchboard(node)?)));
+        let found = node.and_then(|node| Some((node, self.weather.router(node)?)));
         let unreachable = || TransportError::Unreachable {
             address: address.to_owned(),
             reason: "it is down".to_owned(),
@@ -240,32 +242,32 @@ fn broken(address: &str) -> TransportError {
 impl Transport for WeatherTransport {
     fn call(
         &self,
-        _: Lane,
+        _: ConnectionClass,
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (weather, me, address) = (Arc::clone(&self.weather), self.node, address.to_owned());
         let target = self.target(&address);
         Box::pin(async move {
-            let (peer, switchboard) = target?;
+            let (peer, router) = target?;
             if !weather.carry(me, peer).await {
                 return Err(broken(&address));
             }
-            let answer = switchboard.call(request).await;
+            let answer = router.call(request).await;
             if weather.carry(peer, me).await { Ok(answer) } else { Err(broken(&address)) }
         })
     }
 
     fn stream(
         &self,
-        _: Lane,
+        _: ConnectionClass,
         address: &str,
-        requests: BoxStream<'static, Parcel>,
-    ) -> BoxFuture<'static, Result<Answers, TransportError>> {
+        requests: BoxStream<'static, VectoredMessage>,
+    ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
         let (weather, me, address) = (Arc::clone(&self.weather), self.node, address.to_owned());
         let target = self.target(&address);
         Box::pin(async move {
-            let (peer, switchboard) = target?;
+            let (peer, router) = target?;
             let there = Arc::clone(&weather);
             let arriving = requests
                 .then(move |message| {
@@ -274,7 +276,7 @@ impl Transport for WeatherTransport {
                 })
                 .take_while(|message| futures::future::ready(message.is_some()))
                 .filter_map(futures::future::ready);
-            let answers = switchboard.stream(arriving.boxed()).await;
+            let answers = router.stream(arriving.boxed()).await;
             let returning = answers.then(move |answer| {
                 let (back, address) = (Arc::clone(&weather), address.clone());
                 async move {
@@ -285,7 +287,7 @@ impl Transport for WeatherTransport {
         })
     }
 
-    fn gone(&self, address: &str) -> BoxFuture<'static, ()> {
+    fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
         let (weather, me, peer) = (Arc::clone(&self.weather), self.node, address.parse());
         Box::pin(async move {
             let Ok(peer) = peer else { return std::future::pending().await };

@@ -16,7 +16,7 @@ use std::path::Path;
 use bytes::Bytes;
 use machine::{BodyRef, DecodeError, LogIndex, Reader, StoreFailure, Writer};
 
-use crate::limits::{BODY_BYTES_MAX, PIECE_BYTES};
+use crate::limits::{BACKUP_CHUNK_BYTES, BODY_BYTES_MAX};
 use crate::log::BodyLocation;
 
 pub(super) const BODIES_FILE: &str = "bodies.log";
@@ -175,12 +175,12 @@ pub(super) fn decode_bodies(
     Ok(())
 }
 
-/// The end of the piece that begins at `from`, for incremental backups. At most `end`.
+/// The end of the chunk that begins at `from`, for incremental backups. At most `end`.
 ///
-/// A piece ends after a body whose number says so, and not after a number of bytes. So the same
-/// bodies make the same pieces, whatever was deleted before them or added later. Multiplying by the
-/// golden ratio spreads consecutive numbers evenly, so that pieces have [`PIECE_BYTES`] on average.
-pub(super) fn bodies_piece_end(file: &File, from: u64, end: u64) -> io::Result<u64> {
+/// The ids of the bodies decide where a chunk ends, and not a number of bytes. So the same bodies
+/// make the same chunks, no matter what was deleted before them or added later. Multiplying by the
+/// golden ratio spreads consecutive numbers evenly, so that chunks have [`BACKUP_CHUNK_BYTES`] on average.
+pub(super) fn bodies_chunk_end(file: &File, from: u64, end: u64) -> io::Result<u64> {
     let mut at = from;
     while at < end {
         let mut header = [0; HEADER_BYTES];
@@ -191,7 +191,7 @@ pub(super) fn bodies_piece_end(file: &File, from: u64, end: u64) -> io::Result<u
         let (body, count) = (fields.u64().map_err(short)?, fields.u32().map_err(short)?);
         let record_bytes = u64::from(count) + HEADER_BYTES as u64;
         at += record_bytes;
-        if (body.wrapping_mul(GOLDEN_RATIO) >> 32) * PIECE_BYTES < record_bytes << 32 {
+        if (body.wrapping_mul(GOLDEN_RATIO) >> 32) * BACKUP_CHUNK_BYTES < record_bytes << 32 {
             break;
         }
     }
@@ -224,32 +224,32 @@ mod tests {
         assert_eq!(entries.locate(&Bytes::from(vec![1; 10])), None, "equal bytes elsewhere");
     }
 
-    /// The pieces of a file with these bodies.
-    fn pieces(bodies: impl Iterator<Item = u64>) -> Vec<Vec<u8>> {
+    /// The chunks of a file with these bodies.
+    fn chunks(bodies: impl Iterator<Item = u64>) -> Vec<Vec<u8>> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut writer = BodiesWriter::create(dir.path()).expect("created");
         bodies.for_each(|body| writer.add(BodyRef(body), &[7; 16 * 1024]).expect("written"));
         writer.finish().expect("synced");
         let bytes = std::fs::read(dir.path().join(BODIES_FILE)).expect("read");
         let file = File::open(dir.path().join(BODIES_FILE)).expect("opened");
-        let (mut pieces, mut from) = (Vec::new(), 0);
+        let (mut chunks, mut from) = (Vec::new(), 0);
         while from < bytes.len() {
-            let end = bodies_piece_end(&file, from as u64, bytes.len() as u64).expect("read");
+            let end = bodies_chunk_end(&file, from as u64, bytes.len() as u64).expect("read");
             let end = usize::try_from(end).expect("small");
-            pieces.push(bytes[from..end].to_vec());
+            chunks.push(bytes[from..end].to_vec());
             from = end;
         }
-        pieces
+        chunks
     }
 
     #[test]
-    fn bodies_make_the_same_pieces_after_others_were_deleted_and_added() {
-        let before = pieces(1000..3000);
-        assert!((4..=16).contains(&before.len()), "32 MiB make about 8 pieces: {}", before.len());
-        assert!(before.iter().all(|piece| (piece.len() as u64) < 4 * PIECE_BYTES));
-        let after = pieces(1300..3300);
-        let common = before.iter().filter(|piece| after.contains(piece)).count();
-        assert!(common + 3 >= before.len(), "{common} of {} pieces are the same", before.len());
+    fn bodies_make_the_same_chunks_after_others_were_deleted_and_added() {
+        let before = chunks(1000..3000);
+        assert!((4..=16).contains(&before.len()), "32 MiB make about 8 chunks: {}", before.len());
+        assert!(before.iter().all(|chunk| (chunk.len() as u64) < 4 * BACKUP_CHUNK_BYTES));
+        let after = chunks(1300..3300);
+        let common = before.iter().filter(|chunk| after.contains(chunk)).count();
+        assert!(common + 3 >= before.len(), "{common} of {} chunks are the same", before.len());
     }
 
     #[test]

@@ -193,7 +193,7 @@ pub(super) fn write_snapshot_bodies(
     }
 }
 
-/// Reads the bodies of the snapshot in `dir` into `db`, whose index is that of the sender, and
+/// Reads the bodies of the snapshot in `dir` into `db`, which has the sender's index, and
 /// flushes.
 pub(super) fn load_snapshot_bodies(db: &DB, dir: &Path) -> Result<(), StoreFailure> {
     let (bodies, mut batch) = (family(db, BODIES)?, WriteBatch::default());

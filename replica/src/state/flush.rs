@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  commit ──full──> wait for the last flush ─> freeze the memtable
-//!  thread           wait until the log has synced the entries ─> one write batch ─> drop the memtable
+//!  thread           wait for the fsync of the entries ─> one write batch ─> drop the memtable
 //! ```
 //! Waiting for the log keeps RocksDB from having changes of entries that a power failure takes from
 //! the log. A failed flush stops the replica; the log brings the changes back.

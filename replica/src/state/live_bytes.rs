@@ -6,7 +6,7 @@
 //! decided by the body index.
 //!
 //! ```text
-//!  commit                 + bodies that it adds to the log, − deleted bodies (at their average size)
+//!  commit                 + bodies that it adds to the log, − deleted bodies (at average size)
 //!  relocation, restart    all entries of the body index are counted
 //! ```
 
@@ -53,7 +53,7 @@ pub(super) struct LiveBytes(Arc<Mutex<Total>>);
 #[derive(Default)]
 struct Total {
     bytes: u64,
-    /// Groups whose bodies were not counted since the start.
+    /// Groups that have not counted their bodies since the start.
     uncounted_groups: usize,
 }
 
@@ -109,7 +109,7 @@ impl GroupLiveBytes {
         });
     }
 
-    /// Returns whether the caller should count the bodies: nobody did, and nobody is doing it.
+    /// Returns whether the caller should count the bodies: no count has run or is running.
     pub(super) fn start_count(&self) -> bool {
         let mut own = self.own.lock();
         !own.is_counted && !std::mem::replace(&mut own.is_being_counted, true)

@@ -385,7 +385,7 @@ impl RowEngine for RocksRows {
         let copy = DB::open_cf_for_read_only(&Options::default(), &path, [POSITION], false);
         let position = copy.map_err(failed).and_then(|copy| read_position_of(&copy))?;
         let (log, dir, quarantine) = (self.log.clone(), path.clone(), Arc::clone(&self.quarantine));
-        let data = SnapshotData::of_folder(path).map_err(failed)?;
+        let data = SnapshotData::of_dir(path).map_err(failed)?;
         // Most snapshots are never sent, and need no bodies.
         let complete = move || write_snapshot_bodies(&dir, &log.hold(), &quarantine);
         Ok((position, data.completed_by(complete)))
@@ -396,7 +396,7 @@ impl RowEngine for RocksRows {
         // A received snapshot is complete already.
         let data = data.complete().map_err(failed)?;
         let source = data
-            .folder()
+            .dir()
             .ok_or_else(|| StoreFailure("the snapshot is not in a directory".to_owned()))?;
         let path = self.new_path("rows");
         link_tables(source, &path).map_err(failed)?;
@@ -424,7 +424,7 @@ impl RowEngine for RocksRows {
         }
         let dir = self.dir.join(name);
         fs::create_dir_all(&dir).map_err(failed)?;
-        Ok(SnapshotWriter::Folder(dir))
+        Ok(SnapshotWriter::Dir(dir))
     }
 
     fn read_snapshot(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
-use super::bodies::{BODIES_FILE, bodies_piece_end};
+use super::bodies::{BODIES_FILE, bodies_chunk_end};
 
 /// A file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl std::fmt::Debug for SnapshotData {
 
 impl SnapshotData {
     /// A snapshot of all files in a directory, which it owns from now on.
-    pub(crate) fn of_folder(dir: PathBuf) -> io::Result<Self> {
+    pub(crate) fn of_dir(dir: PathBuf) -> io::Result<Self> {
         let files = files_in(&dir)?;
         Ok(Self { files, storage: SnapshotStorage::Dir(Arc::new(OwnedDir(dir))), completion: None })
     }
@@ -105,7 +105,7 @@ impl SnapshotData {
     /// Whether the files are gone or could not be completed, so that a newer snapshot is needed.
     /// False while they are being completed.
     pub(crate) fn has_failed(&self) -> bool {
-        if self.folder().is_some_and(|dir| !dir.exists()) {
+        if self.dir().is_some_and(|dir| !dir.exists()) {
             return true;
         }
         let state = self.completion.as_ref().and_then(|completion| completion.state.try_lock());
@@ -142,19 +142,19 @@ impl SnapshotData {
         }
     }
 
-    /// The end of the backup piece that begins at `from`. The file with bodies has many pieces. All
-    /// others never change, and are one piece each.
-    pub(crate) fn piece_end(&self, file: &SnapshotFile, from: u64) -> io::Result<u64> {
-        match self.folder() {
+    /// The end of the backup chunk that begins at `from`. The file with bodies has many chunks. All
+    /// others never change, and are one chunk each.
+    pub(crate) fn chunk_end(&self, file: &SnapshotFile, from: u64) -> io::Result<u64> {
+        match self.dir() {
             Some(dir) if file.name == BODIES_FILE => {
-                bodies_piece_end(&File::open(dir.join(&file.name))?, from, file.bytes)
+                bodies_chunk_end(&File::open(dir.join(&file.name))?, from, file.bytes)
             }
             _ => Ok(file.bytes),
         }
     }
 
     /// The directory, if the snapshot is on disk.
-    pub(crate) fn folder(&self) -> Option<&Path> {
+    pub(crate) fn dir(&self) -> Option<&Path> {
         if let SnapshotStorage::Dir(dir) = &self.storage { Some(&dir.0) } else { None }
     }
 }
@@ -181,7 +181,7 @@ fn is_safe_name(name: &str) -> bool {
 /// Receives a snapshot. On disk a transfer resumes after a lost connection or a restart.
 #[derive(Debug)]
 pub(crate) enum SnapshotWriter {
-    Folder(PathBuf),
+    Dir(PathBuf),
     Memory(BTreeMap<String, BytesMut>),
 }
 
@@ -189,7 +189,7 @@ impl SnapshotWriter {
     /// Bytes of a file that were received already.
     pub(crate) fn received(&self, name: &str) -> u64 {
         match self {
-            Self::Folder(dir) => fs::metadata(dir.join(name)).map_or(0, |data| data.len()),
+            Self::Dir(dir) => fs::metadata(dir.join(name)).map_or(0, |data| data.len()),
             Self::Memory(files) => files.get(name).map_or(0, |bytes| bytes.len() as u64),
         }
     }
@@ -203,7 +203,7 @@ impl SnapshotWriter {
             return Err(io::Error::other("a snapshot chunk is out of order"));
         }
         match self {
-            Self::Folder(dir) => {
+            Self::Dir(dir) => {
                 fs::create_dir_all(&*dir)?;
                 let mut file = File::options().create(true).append(true).open(dir.join(name))?;
                 file.write_all(chunk)?;
@@ -224,7 +224,7 @@ impl SnapshotWriter {
             return Err(io::Error::other(format!("snapshot file {} is not complete", short.name)));
         }
         match self {
-            Self::Folder(dir) => {
+            Self::Dir(dir) => {
                 for file in expected {
                     // Creates empty files, for which no chunk was received.
                     File::options()
@@ -234,7 +234,7 @@ impl SnapshotWriter {
                         .sync_all()?;
                 }
                 File::open(&dir)?.sync_all()?;
-                SnapshotData::of_folder(dir)
+                SnapshotData::of_dir(dir)
             }
             Self::Memory(files) => Ok(SnapshotData::of_memory(
                 files.into_iter().map(|(name, bytes)| (name, bytes.freeze())).collect(),

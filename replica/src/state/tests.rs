@@ -428,7 +428,7 @@ fn lost_rows_are_applied_again_from_the_log() {
     let image = store.dir.path().join("image");
     fs::create_dir_all(image.join("rows-0")).expect("made");
     fs::write(image.join("CURRENT"), "rows-0").expect("written");
-    let from = flushed.folder().expect("on disk");
+    let from = flushed.dir().expect("on disk");
     for item in fs::read_dir(from).expect("a checkpoint") {
         let item = item.expect("an item");
         fs::copy(item.path(), image.join("rows-0").join(item.file_name())).expect("copied");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use machine::{GroupId, RequestId};
-use replica::{CopyPart, Copying};
+use replica::{ExportPart, ExportStream};
 
 use crate::loopback::{DEADLINE, Loopback};
 use crate::register::Command;
@@ -23,7 +23,7 @@ fn write(number: u64) -> Command {
 }
 
 /// All parts. Errors: as the copy says.
-async fn read(mut copy: Copying) -> Result<Vec<CopyPart>, String> {
+async fn read(mut copy: ExportStream) -> Result<Vec<ExportPart>, String> {
     let mut parts = Vec::new();
     while let Some(part) = copy.recv().await {
         parts.push(part?);
@@ -31,7 +31,7 @@ async fn read(mut copy: Copying) -> Result<Vec<CopyPart>, String> {
     Ok(parts)
 }
 
-fn bytes(parts: &[CopyPart]) -> usize {
+fn bytes(parts: &[ExportPart]) -> usize {
     parts.iter().map(|part| part.data.len()).sum()
 }
 
@@ -52,12 +52,12 @@ async fn a_group_that_stands_still_is_copied_at_its_index_and_goes_on() {
             async move { group.propose_via_leader(RequestId::NONE, &late, DEADLINE).await },
         );
     assert!(
-        read(follower.copy(GROUP, Some(index + 1), Vec::new()).expect("served")).await.is_err(),
+        read(follower.export(GROUP, Some(index + 1), Vec::new()).expect("served")).await.is_err(),
         "it is not there"
     );
-    let mut copy = follower.copy(GROUP, Some(index), Vec::new()).expect("served");
+    let mut copy = follower.export(GROUP, Some(index), Vec::new()).expect("served");
     let first = copy.recv().await.expect("it begins").expect("it stands there");
-    assert_eq!(first, CopyPart { index, ..CopyPart::default() });
+    assert_eq!(first, ExportPart { index, ..ExportPart::default() });
     assert!(!late.is_finished(), "what is sent meanwhile waits");
     assert_eq!(leader.resume_writes(GROUP).await, Ok(index), "nothing has happened");
     let late = late.await.expect("the task ends well").expect("and is done afterwards");
@@ -92,9 +92,9 @@ async fn replicas_that_are_written_to_tell_their_hashes_at_one_index() {
         let index = leader.pause_writes(GROUP, LONG).await.expect("it stands");
         let mut begun = Vec::new();
         for node in cluster.nodes.values() {
-            let mut hash = node.replica.hash(GROUP, Some(index)).expect("served");
+            let mut hash = node.replica.export_hash(GROUP, Some(index)).expect("served");
             let first = hash.recv().await.expect("it begins");
-            assert_eq!(first, Ok(CopyPart { index, ..CopyPart::default() }));
+            assert_eq!(first, Ok(ExportPart { index, ..ExportPart::default() }));
             begun.push(hash);
         }
         assert_eq!(leader.resume_writes(GROUP).await, Ok(index), "nothing has happened");
@@ -125,10 +125,11 @@ async fn a_later_copy_of_the_same_replica_sends_what_is_new() {
         cluster.propose(GROUP, &big(number)).await.expect("written");
     }
     let node = cluster.follower(GROUP).await;
-    let copy = |known| read(cluster.nodes[&node].replica.copy(GROUP, None, known).expect("served"));
+    let copy =
+        |known| read(cluster.nodes[&node].replica.export(GROUP, None, known).expect("served"));
     let whole = copy(Vec::new()).await.expect("it is whole");
     let known: BTreeSet<Bytes> =
-        whole.iter().filter_map(|part| Some(part.piece.as_ref()?.1.clone())).collect();
+        whole.iter().filter_map(|part| Some(part.chunk.as_ref()?.1.clone())).collect();
     for number in 96..100 {
         cluster.propose(GROUP, &big(number)).await.expect("written");
     }

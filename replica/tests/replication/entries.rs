@@ -127,7 +127,7 @@ async fn who_is_patient_rides_from_any_node_and_goes_alone_after_a_while() {
         group.set_admission_controller(Arc::new(Notes));
     }
     // The rise of the group is an entry, too, and would take somebody along.
-    while groups.iter().any(|group| group.format() < FeatureLevel::LATEST) {
+    while groups.iter().any(|group| group.feature_level() < FeatureLevel::LATEST) {
         sleep(Duration::from_millis(10)).await;
     }
     let command = write(1, 1);

@@ -54,7 +54,7 @@ async fn a_leader_that_is_silent_for_a_moment_is_heard_before_a_node_begins_on_o
         cluster.weather().heal();
     };
     let (started, ()) = tokio::join!(cluster.restart(follower), healed);
-    assert!(matches!(started, Err(StartError::Lost { .. })), "{started:?}");
+    assert!(matches!(started, Err(StartError::LostEntries { .. })), "{started:?}");
     end(cluster).await;
 }
 

@@ -195,13 +195,13 @@ impl Loopback {
     ) -> impl Future<Output = Result<Node, StartError>> + use<> {
         let config = RaftNodeConfig {
             node,
-            folder: self.folder.path().join(node.to_string()),
+            data_dir: self.folder.path().join(node.to_string()),
             members: self.members.clone(),
             timers: RaftTimers::default(),
             linger: Duration::ZERO,
             wall: system_wall_clock(),
             tls: None,
-            known: self.known.get(&node).copied().unwrap_or(FeatureLevel::LATEST),
+            max_feature_level: self.known.get(&node).copied().unwrap_or(FeatureLevel::LATEST),
             scrub: self.scrub,
         };
         let ids = self.groups.clone();
@@ -373,5 +373,11 @@ impl Loopback {
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.stop(node).await;
         }
+    }
+
+    /// How often the worker threads of a node have gone to sleep.
+    pub(crate) fn wakeups(&self, node: u64) -> u64 {
+        let metrics = self.nodes[&node].runtime.handle().metrics();
+        (0..NODE_THREADS).map(|worker| metrics.worker_park_count(worker)).sum()
     }
 }

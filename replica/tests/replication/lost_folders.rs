@@ -22,7 +22,7 @@ const WRITES: u64 = 20;
 
 /// The faces that a node has on its disk, its own first.
 fn faces(cluster: &Loopback, node: u64) -> Vec<String> {
-    let text = fs::read_to_string(cluster.folder_of(node).join("FACES")).expect("its faces");
+    let text = fs::read_to_string(cluster.folder_of(node).join("STORE_IDS")).expect("its faces");
     text.lines().map(str::to_owned).collect()
 }
 
@@ -42,12 +42,12 @@ fn copy(from: &Path, to: &Path) {
 /// At its start; or a moment later, where nobody answered in time who could have said so.
 async fn is_refused(cluster: &mut Loopback, node: u64, started: Result<(), StartError>) {
     match started {
-        Err(StartError::OtherFolder { .. } | StartError::Lost { .. }) => {}
+        Err(StartError::DataDirReplaced { .. } | StartError::LostEntries { .. }) => {}
         Err(other) => panic!("refused for another reason: {other}"),
         Ok(()) => {
             let ends = timeout(DEADLINE, cluster.nodes[&node].replica.failed()).await;
             let reason = ends.expect("a node without its data takes part");
-            assert!(reason.contains("knows this node by its data folder"), "{reason}");
+            assert!(reason.contains("the data directory was replaced"), "{reason}");
             cluster.stop(node).await;
         }
     }

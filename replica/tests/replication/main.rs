@@ -27,6 +27,7 @@ mod courier;
 mod entries;
 mod failing_disks;
 mod failover;
+mod idle;
 mod introductions;
 mod loopback;
 mod lost_folders;

@@ -19,7 +19,7 @@ async fn change(cluster: &Loopback, change: MemberChange) {
         let error = match leader {
             Some(node) => match node.replica.change_member(GROUP, change.clone()).await {
                 Ok(()) => return,
-                Err(error @ MemberError::Leads { .. }) => {
+                Err(error @ MemberError::IsLeader { .. }) => {
                     node.replica.transfer_leader(GROUP, None).await.expect("others vote");
                     error
                 }
@@ -67,9 +67,9 @@ async fn who_is_no_member_serves_through_the_leader_and_may_come_and_go() {
     change(&cluster, MemberChange::Promote { node: SPARE }).await;
     change(&cluster, MemberChange::Remove { node: left }).await;
     let former = cluster.group(left, GROUP).clone();
-    timeout(DEADLINE, former.left()).await.expect("who was removed hears of it");
+    timeout(DEADLINE, former.wait_removed()).await.expect("who was removed hears of it");
     let renewed = cluster.nodes[&left].replica.reopen_group(&former).await.expect("it lets go");
-    timeout(DEADLINE, former.ended()).await.expect("the old replica has ended");
+    timeout(DEADLINE, former.wait_closed()).await.expect("the old replica has ended");
     drop(former);
     cluster.nodes.get_mut(&left).expect("it runs").groups.insert(GROUP, renewed);
     serves_from_outside(&cluster, left, 3).await;

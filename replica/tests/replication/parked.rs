@@ -33,9 +33,9 @@ fn is_refused(skipped: &Result<(), MemberError>, reason: &str) -> bool {
 async fn halted_at(cluster: &Loopback) -> u64 {
     let mut indexes = Vec::new();
     for node in cluster.nodes.values() {
-        let status = || Some(node.groups[&GROUP].status()).filter(|status| status.parked.is_some());
+        let status = || Some(node.groups[&GROUP].status()).filter(|status| status.halted.is_some());
         let status = wait_for("the group is parked", status).await;
-        let (reason, index) = (status.parked.unwrap_or_default(), status.applied + 1);
+        let (reason, index) = (status.halted.unwrap_or_default(), status.applied + 1);
         assert!(reason.contains(&format!("entry {index} ")), "{reason}");
         assert!(reason.contains("a planted assertion"), "{reason}");
         indexes.push(index);
@@ -67,7 +67,7 @@ async fn a_panic_in_apply_halts_its_group_alone_until_an_operator_skips_the_entr
         );
     }
 
-    assert!(is_refused(&skip(&cluster, index + 1).await, "is parked at entry"));
+    assert!(is_refused(&skip(&cluster, index + 1).await, "is halted at entry"));
     let leader = cluster.leader(GROUP).await;
     let follower = cluster.follower(GROUP).await;
     cluster.stop(follower).await;
@@ -104,7 +104,7 @@ async fn a_replica_that_panics_alone_continues_from_the_rows_of_the_leader() {
         let panics = Command::Panics { nodes: 1 << hit };
         // The outcome is unknown if the leader was hit.
         let _ = cluster.group(leader, GROUP).propose(RequestId::NONE, &panics).await;
-        let parked = || cluster.group(hit, GROUP).status().parked;
+        let parked = || cluster.group(hit, GROUP).status().halted;
         wait_for("the replica is parked", parked).await;
         let led_by_other = || {
             let leader = cluster.group(hit, GROUP).leader()?.node;
@@ -112,7 +112,7 @@ async fn a_replica_that_panics_alone_continues_from_the_rows_of_the_leader() {
         };
         wait_for("another replica leads", led_by_other).await;
         cluster.propose(GROUP, &write(1, number)).await.expect("the group serves");
-        let is_back = || cluster.group(hit, GROUP).status().parked.is_none().then_some(());
+        let is_back = || cluster.group(hit, GROUP).status().halted.is_none().then_some(());
         wait_for("the replica has the leader's rows", is_back).await;
         cluster.propose(GROUP, &write(2, number)).await.expect("the group serves");
         cluster.converge(GROUP).await;

@@ -92,8 +92,8 @@ async fn a_look_changes_no_byte_and_no_folder_in_use_is_looked_at() {
     let mut cluster = lost_majority().await;
     let folder = cluster.folder_of(LEFT);
     let before = bytes_of(&folder);
-    let survey = Inspection::take(&folder, FeatureLevel::LATEST).expect("looked at");
-    let again = Inspection::take(&folder, FeatureLevel::LATEST).expect("looked at");
+    let survey = Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at");
+    let again = Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at");
     assert!(before == bytes_of(&folder), "a look has changed a file");
     assert_eq!(survey, again);
     assert_eq!((survey.node, survey.refusal()), (LEFT, None));
@@ -106,7 +106,7 @@ async fn a_look_changes_no_byte_and_no_folder_in_use_is_looked_at() {
     assert!(survey.to_string().contains("may be lost"), "{survey}");
 
     cluster.restart(LEFT).await.expect("the node starts: nothing was done");
-    let refused = Inspection::take(&folder, FeatureLevel::LATEST).expect_err("it is in use");
+    let refused = Inspection::read(&folder, FeatureLevel::LATEST).expect_err("it is in use");
     assert!(matches!(refused, StartError::InUse), "{refused}");
     assert!(matches!(
         Recovery::begin(&folder, FeatureLevel::LATEST).err(),
@@ -195,7 +195,7 @@ async fn lost_members_that_come_back_change_nothing_and_are_told_so() {
     let free = cluster.group(LEFT, FREE).clone();
     wait_for("it leads", || free.is_leader().then_some(())).await;
     let refused = cluster.restart(1).await.expect_err("it was left behind");
-    assert!(matches!(refused, StartError::LeftBehind { .. }), "{refused}");
+    assert!(matches!(refused, StartError::Superseded { .. }), "{refused}");
     propose(&free, &write(3, 1)).await.expect("it takes writes");
     drop(free);
     cluster.stop(LEFT).await;
@@ -233,8 +233,8 @@ async fn a_recovery_that_broke_off_goes_on_and_until_then_nothing_opens() {
     recovery.recover::<Register>(FREE, false).await.expect("one group of two");
     drop(recovery);
     let refused = cluster.restart(LEFT).await.expect_err("it is neither the old one nor a new one");
-    assert!(matches!(refused, StartError::HalfRecovered), "{refused}");
-    assert!(Inspection::take(&folder, FeatureLevel::LATEST).expect("looked at").is_half_recovered);
+    assert!(matches!(refused, StartError::RecoveryInterrupted), "{refused}");
+    assert!(Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at").is_interrupted);
     recover(&folder).await;
     cluster.restart(LEFT).await.expect("it starts alone");
     let free = cluster.group(LEFT, FREE).clone();
@@ -242,7 +242,7 @@ async fn a_recovery_that_broke_off_goes_on_and_until_then_nothing_opens() {
     assert_eq!((times(&free, 1, 1), times(&free, 1, WRITES)), (1, 1));
     drop(free);
     cluster.stop(LEFT).await;
-    let refused = Inspection::take(&folder, FeatureLevel::LATEST).expect("looked at").refusal();
+    let refused = Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at").refusal();
     assert!(
         refused.is_some_and(|refusal| refusal.contains("only member")),
         "there is nothing more to do"

@@ -42,8 +42,8 @@ async fn scrubbing() -> Loopback {
 async fn passes(cluster: &Loopback, node: u64) {
     let replica = &cluster.nodes[&node].replica;
     for _ in 0..2 {
-        let before = replica.scrubbed();
-        wait_for("a pass", || (replica.scrubbed().passed_ms > before.passed_ms).then_some(()))
+        let before = replica.scrub_stats();
+        wait_for("a pass", || (replica.scrub_stats().passed_ms > before.passed_ms).then_some(()))
             .await;
     }
 }
@@ -73,11 +73,11 @@ async fn a_body_that_nobody_reads_is_repaired_before_its_peers_are_gone() {
     let mut cluster = scrubbing().await;
     let node = cluster.follower(GROUP).await;
     passes(&cluster, node).await;
-    let whole = cluster.nodes[&node].replica.scrubbed();
+    let whole = cluster.nodes[&node].replica.scrub_stats();
     assert!(whole.damaged == 0 && whole.bytes > 20 * 1000, "{whole:?}");
     flip(&cluster, node, &body(3));
     let replica = &cluster.nodes[&node].replica;
-    wait_for("the scrub finds it", || (replica.scrubbed().damaged > 0).then_some(())).await;
+    wait_for("the scrub finds it", || (replica.scrub_stats().damaged > 0).then_some(())).await;
     let is_let_go = || cluster.group(node, GROUP).status().purged >= 3;
     wait_for("the log is let go up to the entry", || is_let_go().then_some(())).await;
     wait_for("nothing is damaged", || {
@@ -85,10 +85,10 @@ async fn a_body_that_nobody_reads_is_repaired_before_its_peers_are_gone() {
     })
     .await;
     passes(&cluster, node).await;
-    let damaged = cluster.nodes[&node].replica.scrubbed().damaged;
+    let damaged = cluster.nodes[&node].replica.scrub_stats().damaged;
     passes(&cluster, node).await;
     assert_eq!(
-        cluster.nodes[&node].replica.scrubbed().damaged,
+        cluster.nodes[&node].replica.scrub_stats().damaged,
         damaged,
         "what is gone is found no more"
     );
@@ -161,7 +161,7 @@ async fn a_scrub_under_way_holds_no_stop_up() {
     cluster.scrub = ScrubSchedule { first_after: Duration::ZERO, bytes_per_s: 2, ..cluster.scrub };
     cluster.restart(node).await.expect("the node starts again");
     let replica = &cluster.nodes[&node].replica;
-    wait_for("it has begun", || (replica.scrubbed().bytes > 0).then_some(())).await;
+    wait_for("it has begun", || (replica.scrub_stats().bytes > 0).then_some(())).await;
     tokio::time::timeout(Duration::from_secs(5), cluster.stop(node))
         .await
         .expect("it stops at once");

@@ -165,7 +165,7 @@ async fn a_damaged_body_waits_aside_until_a_peer_brings_it() {
         repairing.contains("1 bodies are damaged") && repairing.contains("checksum"),
         "{repairing}"
     );
-    assert_eq!(status.parked, None, "the group serves meanwhile");
+    assert_eq!(status.halted, None, "the group serves meanwhile");
     for other in &others {
         cluster.restart(*other).await.expect("the node starts again");
     }
@@ -195,7 +195,7 @@ async fn a_damaged_body_that_nobody_can_bring_stops_a_replica() {
         || groups.iter().map(|group| group.status()).find(|status| status.role == Role::Stopped);
     let stopped = wait_for("a replica stops", stopped).await;
     assert!(
-        stopped.parked.as_ref().is_some_and(|parked| parked.contains("checksum")),
+        stopped.halted.as_ref().is_some_and(|parked| parked.contains("checksum")),
         "{stopped:?}"
     );
     cluster.stop_all().await;
@@ -231,7 +231,7 @@ async fn a_node_whose_data_is_gone_may_not_come_back_under_its_id() {
     cluster.stop(lost).await;
     std::fs::remove_dir_all(cluster.folder_of(lost)).expect("the folder is removed");
     match cluster.restart(lost).await {
-        Err(StartError::Lost { group, last: 0, .. }) => assert_eq!(group, GROUP),
+        Err(StartError::LostEntries { group, last: 0, .. }) => assert_eq!(group, GROUP),
         Err(other) => panic!("refused for another reason: {other}"),
         Ok(()) => panic!("a blank node voted under an id that had acknowledged"),
     }

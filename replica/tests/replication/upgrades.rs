@@ -68,7 +68,7 @@ async fn start(known: FeatureLevel) -> Loopback {
 }
 
 fn refused<T: std::fmt::Debug>(proposed: &Result<T, ProposeError>) -> bool {
-    matches!(proposed, Err(ProposeError::NotApplied(text)) if text.contains("format 2"))
+    matches!(proposed, Err(ProposeError::NotApplied(text)) if text.contains("feature level 2"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,13 +91,13 @@ async fn a_rolling_upgrade_under_load_loses_nothing_and_raises_the_format_at_its
             let newer =
                 cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Newer).await;
             assert!(refused(&newer), "a member would not know it: {newer:?}");
-            assert_eq!(cluster.group(leader, GROUP).status().format, OLD.0);
+            assert_eq!(cluster.group(leader, GROUP).status().feature_level, OLD.0);
         }
         books.append(&mut load.end().await);
     }
     for node in cluster.nodes.values() {
         wait_for("the format rises", || {
-            (node.groups[&GROUP].status().format == NEW.0).then_some(())
+            (node.groups[&GROUP].status().feature_level == NEW.0).then_some(())
         })
         .await;
     }
@@ -126,12 +126,15 @@ async fn an_older_release_is_refused_on_newer_data_with_the_reason() {
     let mut cluster = start(NEW).await;
     for node in cluster.nodes.values() {
         wait_for("the format rises", || {
-            (node.groups[&GROUP].status().format == NEW.0).then_some(())
+            (node.groups[&GROUP].status().feature_level == NEW.0).then_some(())
         })
         .await;
     }
     let refused = cluster.replace_by(3, OLD).await.expect_err("a format never goes back");
-    assert!(matches!(refused, StartError::NewerFormat { found: 2, known: 1 }), "{refused:?}");
+    assert!(
+        matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }),
+        "{refused:?}"
+    );
     assert!(refused.to_string().contains("start the newer release again"), "{refused}");
     // As a folder would be whose file an operator has set back: the rows know it too.
     std::fs::write(cluster.folder_of(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
@@ -143,7 +146,10 @@ async fn an_older_release_is_refused_on_newer_data_with_the_reason() {
     std::fs::write(cluster.folder_of(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
         .expect("written");
     let refused = cluster.replace_by(3, OLD).await.expect_err("the rows are of the newer release");
-    assert!(matches!(refused, StartError::NewerFormat { found: 2, known: 1 }), "{refused:?}");
+    assert!(
+        matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }),
+        "{refused:?}"
+    );
     cluster.replace_by(3, NEW).await.expect("the newer release goes on");
     let leader = cluster.leader(GROUP).await;
 
@@ -173,7 +179,7 @@ async fn a_command_of_a_newer_release_parks_the_group_until_that_release_runs() 
     );
     for node in cluster.nodes.values() {
         let parked =
-            wait_for("the replica is parked", || node.groups[&GROUP].status().parked).await;
+            wait_for("the replica is parked", || node.groups[&GROUP].status().halted).await;
         assert!(parked.contains("needs feature level 2, this build supports up to 1"), "{parked}");
         assert_eq!(
             node.groups[&GROUP].status().applied,
@@ -196,7 +202,7 @@ async fn a_command_of_a_newer_release_parks_the_group_until_that_release_runs() 
         "the entry that parked it was applied, once"
     );
     cluster.converge(GROUP).await;
-    assert!(cluster.nodes.values().all(|node| node.groups[&GROUP].status().parked.is_none()));
+    assert!(cluster.nodes.values().all(|node| node.groups[&GROUP].status().halted.is_none()));
     cluster.stop_all().await;
 }
 
@@ -207,7 +213,7 @@ async fn a_parked_group_keeps_no_node_from_starting_again_on_the_same_release() 
     let newer = cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Smuggled).await;
     assert!(matches!(newer, Err(ProposeError::Unknown(_))), "{newer:?}");
     for node in cluster.nodes.values() {
-        wait_for("the replica is parked", || node.groups[&GROUP].status().parked).await;
+        wait_for("the replica is parked", || node.groups[&GROUP].status().halted).await;
     }
     // Twice: who leads next writes behind the entry, and that it is committed.
     for _ in 0..2 {
@@ -217,7 +223,7 @@ async fn a_parked_group_keeps_no_node_from_starting_again_on_the_same_release() 
     }
     for node in cluster.nodes.values() {
         let parked =
-            wait_for("the replica is parked again", || node.groups[&GROUP].status().parked).await;
+            wait_for("the replica is parked again", || node.groups[&GROUP].status().halted).await;
         assert!(parked.contains("needs feature level 2, this build supports up to 1"), "{parked}");
     }
     cluster.propose(GroupId(2), &write(1, 1)).await.expect("other groups go on");

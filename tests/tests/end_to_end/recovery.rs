@@ -160,7 +160,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
             .contains(r#""cluster_epoch":"1-"#)
     );
     let (is_refused, log) = start_with_old_members(&cluster, &before, "1");
-    assert!(is_refused && log.contains("left behind"), "{log}");
+    assert!(is_refused && log.contains("is superseded"), "{log}");
 
     cluster.run_ok(&["node", "add"]);
     cluster.run_ok(&["node", "add"]);

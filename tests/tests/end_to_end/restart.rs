@@ -88,7 +88,7 @@ fn second_process_on_a_data_directory_is_refused() {
     let output = command.output().expect("run the server");
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.contains("the data folder is in use by another process"), "{text}");
+    assert!(text.contains("the data directory is in use by another process"), "{text}");
     assert!(node.http_get("/readyz").is_some_and(|page| page.contains(" 200 ")), "{}", node.log());
 }
 

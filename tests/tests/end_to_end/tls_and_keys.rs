@@ -237,7 +237,7 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
         RawClient::connect_with(&connector, &operator.nodes[0], Some(&operator.credentials)).await;
     let response = raw.call("/tercet.replica.v1.Replication/Call", Bytes::new()).await;
     let refused = response.expect_err("only nodes may replicate");
-    assert!(refused.message().contains("only nodes of this cluster"), "{refused}");
+    assert!(refused.message().contains("requires a node certificate"), "{refused}");
     // Node 3 does not start with the certificate of node 2.
     let mut command = Command::new(binary("queue-server"));
     command.args([

@@ -47,7 +47,7 @@ fn rolling_upgrade_under_load_raises_the_feature_level_and_blocks_a_downgrade() 
     cluster.run_ok(&["dev", "kill", "2"]);
     let refused = cluster.run(&["dev", "start", "2"]);
     let text = output_text(&refused);
-    let reason = format!("format {next}, and this release knows formats up to {current}");
+    let reason = format!("level {next}, but this release supports only up to {current}");
     assert!(!refused.status.success() && text.contains(&reason), "{text}");
     cluster.run_ok_with_env(&["dev", "start", "2"], &[("TERCET_FORMAT", &next.to_string())]);
     load.stop_and_check();

@@ -223,7 +223,7 @@ async fn operate(run: Arc<Run>) {
         tokio::time::sleep(SKIP_EVERY).await;
         let leader = run.stage.cluster.leader().and_then(|node| run.stage.cluster.group(node));
         let Some(status) = leader.map(|leader| leader.status()) else { continue };
-        if status.parked.is_some() {
+        if status.halted.is_some() {
             let skipped = run.stage.cluster.skip_entry(status.applied + 1).await;
             run.stage.tell(&format!("skip entry {}: {skipped:?}", status.applied + 1));
         }

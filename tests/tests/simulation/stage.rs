@@ -193,7 +193,7 @@ impl<M: Machine> Stage<M> {
             self.cluster.exchange_disk(node);
             self.restart(node).await?;
             return match error {
-                StartError::Lost { .. } => {
+                StartError::LostEntries { .. } => {
                     Ok(format!("the files of {node} go back, and it refuses them"))
                 }
                 other => Err(format!(

@@ -31,12 +31,12 @@ impl Admin for ApiService {
         let app = self.app()?;
         let (p50_us, p99_us, count) = app.replica.fsyncs();
         let (disk_free_bytes, disk_bytes) = app.replica.disk();
-        let ScrubStats { bytes, damaged, passed_ms } = app.replica.scrubbed();
+        let ScrubStats { bytes, damaged, passed_ms } = app.replica.scrub_stats();
         Ok(Response::new(StatusReply {
             node: node_name(app.replica.node()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             groups: app.replica.status().iter().map(group_status).collect(),
-            max_feature_level: app.replica.known().0,
+            max_feature_level: app.replica.max_feature_level().0,
             drained: app.replica.is_drained(),
             cluster_epoch: app.replica.cluster_epoch().unwrap_or_default(),
             fsync: Some(FsyncStatus { count, p50_us, p99_us }),
@@ -108,11 +108,11 @@ impl Admin for ApiService {
         let ledger = app
             .shards
             .ledger_shards()
-            .map(|shard| (shard.group.id(), shard.group.courier_waiting()));
+            .map(|shard| (shard.group.id(), shard.group.outbox_backlog()));
         let packets = app
             .shards
             .packet_shards()
-            .map(|shard| (shard.group.id(), shard.group.courier_waiting()));
+            .map(|shard| (shard.group.id(), shard.group.outbox_backlog()));
         let pairs = ledger.chain(packets).flat_map(|(source, targets)| {
             targets.into_iter().map(move |waiting| OutboxBacklog {
                 source: source.0,
@@ -213,9 +213,9 @@ fn group_status(status: &replica::GroupStatus) -> GroupStatus {
         applied_index: status.applied,
         snapshot_index: status.snapshot,
         leader: status.leader.map(node_name).unwrap_or_default(),
-        halted: status.parked.clone().unwrap_or_default(),
+        halted: status.halted.clone().unwrap_or_default(),
         repairing: status.repairing.clone().unwrap_or_default(),
-        feature_level: status.format,
+        feature_level: status.feature_level,
         read_only: status.is_read_only,
         members: members.collect(),
     }

@@ -12,7 +12,7 @@ use proto::admin::v1::{
     ResumeWritesRequest,
 };
 use proto::outcome::{Hint, not_applied};
-use replica::CopyPart;
+use replica::ExportPart;
 use tonic::{Request, Response, Status};
 
 use super::service::ApiService;
@@ -28,7 +28,8 @@ impl Backups for ApiService {
         let BackupRequest { group, index, known, hash_only } = request.into_inner();
         let (id, at, replica) =
             (GroupId(group), (index > 0).then_some(index), &self.app()?.replica);
-        let parts = if hash_only { replica.hash(id, at) } else { replica.copy(id, at, known) };
+        let parts =
+            if hash_only { replica.export_hash(id, at) } else { replica.export(id, at, known) };
         let parts = parts.map_err(|reason| failed(&reason))?;
         tracing::info!(group, index, hash_only, "an operator copies the group");
         let parts =
@@ -60,8 +61,8 @@ fn failed(reason: &str) -> Status {
     not_applied(reason, Hint::default())
 }
 
-fn encode(part: CopyPart) -> BackupPart {
-    let CopyPart { index, hash, file, offset, data, piece } = part;
-    let (chunk_bytes, chunk) = piece.unwrap_or_default();
+fn encode(part: ExportPart) -> BackupPart {
+    let ExportPart { index, hash, file, offset, data, chunk } = part;
+    let (chunk_bytes, chunk) = chunk.unwrap_or_default();
     BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
 }

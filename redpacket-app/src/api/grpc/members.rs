@@ -39,7 +39,7 @@ fn failed(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status {
             });
             not_applied(&error.to_string(), Hint { leader, ..Hint::default() })
         }
-        MemberError::UnderWay | MemberError::Behind { .. } | MemberError::HoldsFormer { .. } => {
+        MemberError::InProgress | MemberError::Behind { .. } | MemberError::StaleReplica { .. } => {
             not_applied(&error.to_string(), Hint::default())
         }
         MemberError::Unknown(_) => unknown(&error.to_string(), Hint::default()),

@@ -15,7 +15,6 @@ pub(super) mod decode;
 mod encode_ledger;
 pub(super) mod encode_packet;
 mod encode_pay;
-pub(crate) mod leader_balancer;
 mod ledger_accounts;
 mod ledger_batch;
 mod ledger_holds;

@@ -4,7 +4,7 @@
 //!  segment-00000000000000000007   a sealed segment
 //!  segment-00000000000000000008   the newest one
 //!  new                            the next one, renamed when its first records are synced
-//!  spare-0                        a deleted segment whose file the next one can use
+//!  spare-0                        the file of a deleted segment, for the next one to reuse
 //!  spare-copy                     entries that are copied to the end of the log (see `gc`)
 //! ```
 //! Segments are deleted oldest first, and the directory is synced each time. So their numbers have
@@ -256,7 +256,7 @@ impl LogDir {
         }
     }
 
-    /// Seals the file beside the log, whose records end at `end`, and makes it the newest segment.
+    /// Seals the file beside the log, with records up to `end`, and makes it the newest segment.
     pub(super) fn add_copy(
         &self,
         copy: Segment,

@@ -8,7 +8,7 @@
 //!  └─┬─┘                        └───> 34 has copies of these entries, then 1 to 19 are deleted
 //!    └─ a little after each write ─> a file beside the log ─┘
 //! ```
-//! The file gets a segment's name only when it is complete and synced. Its footer tells that its
+//! The file gets a segment's name only when it is complete and synced. Its footer shows that its
 //! groups have no entries before it, so it does not matter whether the old segments still exist.
 
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! ```text
 //!  segment   header | record | record | … | footer, if the segment is sealed
 //!
-//!  header    "TERCETLG" | version u32 = 1 | number u64 | salt u64 | crc32 u32             (32 bytes)
-//!  record    0x7e5e u16 | kind u8 | is first u8 | group u32 | frame bytes u32 | crc32 u32 (16 bytes)
+//!  header    "TERCETLG" | version u32 = 1 | number u64 | salt u64 | crc32 u32               (32 B)
+//!  record    0x7e5e u16 | kind u8 | is first u8 | group u32 | frame bytes u32 | crc32 u32   (16 B)
 //!            frame: crc32 u32 | payload
 //!            zeros up to a multiple of 8
 //! ```

@@ -1,4 +1,4 @@
-//! Reads the log at a start, and tells damage from a torn last write.
+//! Reads the log at a start, and distinguishes damage from a torn last write.
 //!
 //! ```text
 //!  sealed segments    only the footer is read

@@ -128,8 +128,8 @@ impl LogWriter {
     }
 
     /// Writes zeros where the next small writes go. The first fsync of a block takes twice as long
-    /// as later ones, because the file system also records that the block was written. Between large
-    /// writes zeros would cost more than they save.
+    /// as later ones, because the file system also records that the block was written. Between
+    /// large writes zeros would cost more than they save.
     fn write_zeros_ahead(&mut self) -> io::Result<()> {
         // Segments of tests are small.
         let bytes = PREZERO_BYTES.min(self.dir.segment_bytes() / 8);

@@ -1,11 +1,10 @@
-//! Proposals and reads from any node: what a node cannot do by itself it asks the leader for.
+//! Proposals and linearizable reads on any node, by way of the leader.
 //!
 //! ```text
-//!  propose: this node leads? ─no─> forward to whoever does ──answer──> caller
-//!  read:    an index from the leader ─> wait until this replica has applied it ─> read here
+//!  propose   forward the command to the leader, and return its reply
+//!  read      get the read index from the leader ─> wait until it is applied here ─> read here
 //! ```
-//!
-//! Must never: send a command a second time that may have been applied.
+//! Invariant: a command that may have been applied is never sent again.
 
 use std::time::Duration;
 
@@ -15,22 +14,22 @@ use tokio::time::Instant;
 
 use super::errors::{Leader, ProposeError, ReadError};
 use super::handle::{Applied, Group, View, unknown};
-use crate::net::{Lane, ProposeAnswer, Request, TransportError, call};
+use crate::net::{ConnectionClass, ProposeResponse, Request, TransportError, call};
 use crate::raft_types::LogId;
 
-/// How long a follower waits for the leader to name an index before it asks again.
+/// How long a follower waits for the leader's read index before it retries.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long to wait for a leader before the next look: first, and at most.
-const LEAD_PAUSE: Duration = Duration::from_millis(10);
-const LEAD_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The first and the longest pause while there is no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// A leader that was followed by another one may still answer what it had committed.
-const LAST_WORD: Duration = Duration::from_millis(20);
+/// How long a deposed leader may still reply for entries that it has committed.
+const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
 
 impl<M: Machine> Group<M> {
-    /// Proposes a machine command to whichever node leads, within `deadline`. A leader that is not known yet is waited
-    /// for; once a proposal may have arrived, its failure is `Unknown` and is not repeated here.
+    /// Proposes a command to the leader, on any node. Waits for a leader until `deadline`. If the
+    /// command may have arrived, a failure is `Unknown` and is not retried here.
     pub async fn propose_via_leader(
         &self,
         request: RequestId,
@@ -40,7 +39,7 @@ impl<M: Machine> Group<M> {
         self.propose_with_priority(0, request, command, deadline).await
     }
 
-    /// As [`Self::propose_via_leader`], with a priority to the leader's usher. Errors: `Overloaded`, too.
+    /// As [`Self::propose_via_leader`], with a priority for the leader's admission controller.
     pub async fn propose_with_priority(
         &self,
         priority: u64,
@@ -51,11 +50,11 @@ impl<M: Machine> Group<M> {
         self.check_feature_level(command)?;
         let command = Command::Machine(command.to_bytes());
         let (answer, log_id, load_hint) =
-            self.submit_anywhere(priority, request, command, deadline).await?;
+            self.submit_via_leader(priority, request, command, deadline).await?;
         self.applied(answer, log_id, load_hint)
     }
 
-    pub(crate) async fn submit_anywhere(
+    pub(crate) async fn submit_via_leader(
         &self,
         priority: u64,
         request: RequestId,
@@ -63,70 +62,70 @@ impl<M: Machine> Group<M> {
         deadline: Duration,
     ) -> Result<(Answer, LogId, u64), ProposeError> {
         let until = Instant::now() + deadline;
-        let mut pause = LEAD_PAUSE;
+        let mut pause = RETRY_PAUSE;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
+            let remaining = until.saturating_duration_since(Instant::now());
             let result = match self.leader() {
-                // Boxed: whoever proposes where the leader is would have room for it, too.
+                // Boxed, so that proposals on the leader do not pay for the size of this future.
                 Some(leader) if leader.node != self.0.node => {
-                    Box::pin(self.forward(&leader, (priority, request), &command, left)).await
+                    Box::pin(self.forward(&leader, (priority, request), &command, remaining)).await
                 }
                 _ => match tokio::time::timeout(
-                    left,
+                    remaining,
                     self.submit_with_priority(priority, request, command.clone()),
                 )
                 .await
                 {
                     Ok(result) => result
                         .map(|(answer, log_id)| (answer, log_id, self.0.admission.load_hint())),
-                    Err(_) => unknown("no answer in time"),
+                    Err(_) => unknown("no reply in time"),
                 },
             };
             match result {
-                Err(ProposeError::NotLeader { .. }) if left > pause => {
-                    self.0.standing.ask_again();
-                    self.wait_for_a_lead(pause).await;
-                    pause = (pause * 2).min(LEAD_PAUSE_MAX);
+                Err(ProposeError::NotLeader { .. }) if remaining > pause => {
+                    self.0.leadership.request_refresh();
+                    self.pause_for_leader(pause).await;
+                    pause = (pause * 2).min(RETRY_PAUSE_MAX);
                 }
                 other => return other,
             }
         }
     }
 
-    /// Waits until the lead changes, or for `pause`: a new leader may not serve yet, and an old one be gone.
-    async fn wait_for_a_lead(&self, pause: Duration) {
-        let now = match self.0.standing.outside() {
-            Some(roll) => roll.leader,
+    /// Waits until the leader changes, or for `pause`: a new leader may not be ready yet.
+    async fn pause_for_leader(&self, pause: Duration) {
+        let now = match self.0.leadership.non_member_info() {
+            Some(info) => info.leader,
             None => self.0.raft.server_metrics().borrow_watched().current_leader,
         };
-        // Either end of the pause will do.
-        let _ = tokio::time::timeout(pause, self.other_leader(now)).await;
+        // Both results lead to a retry.
+        let _ = tokio::time::timeout(pause, self.wait_for_new_leader(now)).await;
     }
 
-    /// Completes once this node follows another leader than `leader`, or hears of one if it is no member.
-    async fn other_leader(&self, leader: Option<u64>) {
+    /// Completes when this node sees another leader than `leader`.
+    async fn wait_for_new_leader(&self, leader: Option<u64>) {
         if self.is_non_member() {
-            return self.0.standing.led_by_other(leader).await;
+            return self.0.leadership.wait_for_new_leader(leader).await;
         }
         let mut metrics = self.0.raft.server_metrics();
         while metrics.borrow_and_update().current_leader == leader {
             if metrics.changed().await.is_err() {
-                // A Raft that has stopped changes no more.
+                // Raft has stopped.
                 return std::future::pending().await;
             }
         }
     }
 
-    /// Does `work`, which waits for an answer of `leader`, as long as that node leads, and a little longer. A leader that
-    /// hangs does not end a connection; that another one leads is seen much sooner than its silence is long enough.
+    /// Runs `work`, a request to `leader`, until shortly after another node has become the leader.
+    /// The connection to a hung leader stays open, and a timeout would take much longer.
     async fn while_led_by<T>(&self, leader: u64, work: impl Future<Output = T>) -> Option<T> {
         let mut work = std::pin::pin!(work);
         tokio::select! {
             biased;
             done = &mut work => return Some(done),
-            () = self.other_leader(Some(leader)) => {}
+            () = self.wait_for_new_leader(Some(leader)) => {}
         }
-        tokio::time::timeout(LAST_WORD, work).await.ok()
+        tokio::time::timeout(DEPOSED_LEADER_GRACE, work).await.ok()
     }
 
     async fn forward(
@@ -134,7 +133,7 @@ impl<M: Machine> Group<M> {
         leader: &Leader,
         (priority, request): (u64, RequestId),
         command: &Command,
-        left: Duration,
+        remaining: Duration,
     ) -> Result<(Answer, LogId, u64), ProposeError> {
         let (is_system, bytes) = match command {
             Command::System(system) => (true, system.to_bytes()),
@@ -142,32 +141,32 @@ impl<M: Machine> Group<M> {
         };
         let message =
             Request::Propose { request, priority, is_system, command: bytes }.encode(self.0.id);
-        let forwarded = call(&*self.0.transport, Lane::Forward, &leader.address, message, left);
+        let forwarded =
+            call(&*self.0.transport, ConnectionClass::Forward, &leader.address, message, remaining);
         let body = match self.while_led_by(leader.node, forwarded).await {
-            None => return unknown("the leader changed before it answered"),
+            None => return unknown("the leader changed before it replied"),
             Some(Ok(body)) => body,
             Some(Err(TransportError::Unreachable { .. })) => {
                 return Err(ProposeError::NotLeader { leader: None });
             }
             Some(Err(error @ TransportError::Broken { .. })) => return unknown(&error.to_string()),
         };
-        match ProposeAnswer::from_bytes(&body) {
-            Ok(ProposeAnswer::Applied { answer, log_id, load_hint }) => {
+        match ProposeResponse::from_bytes(&body) {
+            Ok(ProposeResponse::Applied { answer, log_id, load_hint }) => {
                 Ok((answer, log_id, load_hint))
             }
-            Ok(ProposeAnswer::Overloaded { load_hint }) => {
+            Ok(ProposeResponse::Overloaded { load_hint }) => {
                 Err(ProposeError::Overloaded { load_hint })
             }
-            Ok(ProposeAnswer::NotApplied(_)) => Err(ProposeError::NotLeader { leader: None }),
-            Ok(ProposeAnswer::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
-            Err(error) => {
-                Err(ProposeError::Unknown(format!("the leader's answer does not decode: {error}")))
-            }
+            Ok(ProposeResponse::NotApplied(_)) => Err(ProposeError::NotLeader { leader: None }),
+            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
+            Err(error) => Err(ProposeError::Unknown(format!(
+                "the leader's response does not decode: {error}"
+            ))),
         }
     }
 
-    /// Reads like [`Self::read`], on this node whoever leads: the leader names an index, this replica waits for it. Errors:
-    /// `NotLeader` at once, if this node is no member: it has nothing to read.
+    /// As [`Self::read`], on any member. Fails with `NotLeader` at once on a non-member.
     pub async fn read_via_leader<T>(
         &self,
         deadline: Duration,
@@ -178,9 +177,9 @@ impl<M: Machine> Group<M> {
                 if self.is_non_member() {
                     return Err(ReadError::NotLeader { leader: self.leader() });
                 }
-                match self.barrier_index().await {
+                match self.leader_read_index().await {
                     Ok(index) => return Ok(index),
-                    Err(ReadError::NotLeader { .. }) => self.wait_for_a_lead(LEAD_PAUSE).await,
+                    Err(ReadError::NotLeader { .. }) => self.pause_for_leader(RETRY_PAUSE).await,
                     Err(stopped) => return Err(stopped),
                 }
             }
@@ -197,16 +196,21 @@ impl<M: Machine> Group<M> {
         self.read_stale(read)
     }
 
-    async fn barrier_index(&self) -> Result<u64, ReadError> {
+    async fn leader_read_index(&self) -> Result<u64, ReadError> {
         let Some(leader) = self.leader().filter(|leader| leader.node != self.0.node) else {
             return self.read_index().await;
         };
         let message = Request::ReadIndex.encode(self.0.id);
-        let asked =
-            call(&*self.0.transport, Lane::Forward, &leader.address, message, READ_INDEX_TIMEOUT);
-        let asked = self.while_led_by(leader.node, asked).await;
+        let response = call(
+            &*self.0.transport,
+            ConnectionClass::Forward,
+            &leader.address,
+            message,
+            READ_INDEX_TIMEOUT,
+        );
+        let response = self.while_led_by(leader.node, response).await;
         let index =
-            asked.and_then(Result::ok).and_then(|body| machine::Reader::new(body).u64().ok());
+            response.and_then(Result::ok).and_then(|body| machine::Reader::new(body).u64().ok());
         index.ok_or(ReadError::NotLeader { leader: Some(leader) })
     }
 }

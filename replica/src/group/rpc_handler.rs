@@ -1,4 +1,4 @@
-//! The group as its peers reach it: votes, appends, snapshots, forwarded proposals, introductions.
+//! Handles the requests of peers to one group.
 
 use std::sync::Arc;
 
@@ -9,49 +9,54 @@ use futures::stream::BoxStream;
 use machine::{Command, Layout as _, Machine, SystemCommand, Writer};
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::errors::ProposeError;
 use super::handle::Group;
+use super::leader_balance;
+use super::leadership::Leadership;
 use crate::blocking::run_blocking;
 use crate::codec;
 use crate::net::{
-    AppendResult, GroupPort, Hello, Incoming, ProposeAnswer, Request, Slot, Speaker,
-    write_append_result, write_vote_response,
+    AppendResult, GroupRpc, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse,
+    Request, write_append_result, write_vote_response,
 };
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::state::{ApplyLoop, SnapshotFile};
 
-pub(super) struct PeerPort<M: Machine> {
+pub(super) struct RpcHandler<M: Machine> {
     group: Group<M>,
-    incoming: Mutex<Option<Incoming>>,
-    /// Taken while a snapshot is installed: nobody may offer, or touch, its files meanwhile.
+    incoming: Mutex<Option<IncomingSnapshot>>,
+    /// Taken while a snapshot is installed, so that no other transfer touches its files.
     install: Arc<Semaphore>,
 }
 
-impl<M: Machine> PeerPort<M> {
+impl<M: Machine> RpcHandler<M> {
     pub(super) fn new(group: Group<M>) -> Self {
         Self { group, incoming: Mutex::new(None), install: Arc::new(Semaphore::new(1)) }
     }
 
-    async fn answer_request(&self, speaker: Speaker, request: Request) -> Result<Bytes, String> {
+    async fn handle_request(&self, peer: PeerIdentity, request: Request) -> Result<Bytes, String> {
         let raft = &self.group.0.raft;
         match request {
-            Request::TransferLeader(transfer) if !self.takes(&transfer) => {
+            Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer) => {
                 Err("this node is drained".to_owned())
             }
-            Request::Vote(_)
-            | Request::PreVote(_)
-            | Request::TransferLeader(_)
-            | Request::Append(_) => consult(raft, request).await,
-            Request::SnapshotOffer { id, files } => self.offer(speaker, id, files),
+            Request::Vote(_) | Request::PreVote(_) | Request::TransferLeader(_) => {
+                call_raft(raft, request).await
+            }
+            Request::Append(heartbeat) => {
+                let result = self.append(futures::stream::iter([heartbeat]).boxed()).next().await;
+                result.ok_or("the heartbeat was not answered")?.map(|it| write_append_result(&it))
+            }
+            Request::SnapshotOffer { id, files } => self.offer(peer, id, files),
             Request::SnapshotChunk { id, name, offset, chunk } => {
-                self.chunk((speaker, id), &name, offset, &chunk)
+                self.chunk((peer, id), &name, offset, &chunk)
             }
             Request::SnapshotInstall { id, vote, meta } => {
-                self.install((speaker, id), vote, meta).await
+                self.install((peer, id), vote, meta).await
             }
             Request::Propose { request, priority, is_system, command } => {
                 let command = if is_system {
@@ -60,7 +65,7 @@ impl<M: Machine> PeerPort<M> {
                     Command::Machine(command)
                 };
                 let answer = self.group.submit_with_priority(priority, request, command).await;
-                Ok(propose_answer(answer, self.group.0.admission.load_hint()).to_bytes())
+                Ok(propose_response(answer, self.group.0.admission.load_hint()).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
             Request::ReadIndex => {
@@ -69,45 +74,57 @@ impl<M: Machine> PeerPort<M> {
                 Ok(out.finish())
             }
             Request::Body { body } => {
-                // Who is damaged too has none to give.
-                Ok(lent(self.group.0.state.rows.body(body).ok().flatten()))
+                // A replica with the same damage answers that it has none.
+                Ok(optional_bytes(self.group.0.state.rows.body(body).ok().flatten()))
             }
             Request::Entry { index } => {
-                // Committed in this log, not only applied: below a new snapshot may lie what a former lead left.
+                // The entry must be committed in this log. Below a new snapshot there can be
+                // uncommitted entries of a former leader.
                 let committed = self.group.0.log.state().committed;
                 let is_committed = committed.is_some_and(|committed| index <= committed.index);
                 let entry = is_committed.then(|| self.group.0.log.entry(index)).flatten();
-                Ok(lent(entry.map(|entry| codec::Frame::of(&entry).join())))
+                Ok(optional_bytes(entry.map(|entry| codec::Frame::of(&entry).join())))
             }
-            Request::Roll => self
+            Request::MembershipInfo => self
                 .group
-                .roll()
-                .map(|roll| roll.to_bytes())
-                .ok_or("this node is no member".to_owned()),
-            Request::SendRows { node } => self.group.send_rows(node).map(|()| Bytes::new()),
-            Request::Errand { .. } => Err("a group runs no errands".to_owned()),
+                .membership_info()
+                .map(|info| info.to_bytes())
+                .ok_or("this node is not a member".to_owned()),
+            Request::FetchSnapshot { node } => {
+                self.group.send_snapshot_to_halted(node).map(|()| Bytes::new())
+            }
+            Request::ClaimLeadership { node } => {
+                leader_balance::grant(&self.group, node).await.map(|()| Bytes::new())
+            }
+            Request::ForwardedCall { .. } => Err("a forwarded call is not for a group".to_owned()),
         }
     }
 
-    /// A drained node takes no lead; of one that passes to another it must hear all the same.
-    fn takes(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
-        *transfer.to_node_id() != self.group.0.node || !self.group.0.standing.is_drained()
+    /// A drained node refuses to become the leader, but must learn of transfers to other nodes.
+    fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
+        *transfer.to_node_id() != self.group.0.node || !self.group.0.leadership.is_drained()
     }
 
-    /// One snapshot at a time, and each in a place of its sender's: no node's bytes get among another's.
-    fn offer(&self, from: Speaker, id: u64, files: Vec<SnapshotFile>) -> Result<Bytes, String> {
+    /// Receives one snapshot at a time. Each sender has its own directory, so that files are never
+    /// mixed.
+    fn offer(
+        &self,
+        from: PeerIdentity,
+        id: u64,
+        files: Vec<SnapshotFile>,
+    ) -> Result<Bytes, String> {
         let leader = self.group.leader().map(|leader| leader.node);
         let mut incoming = self.incoming.lock();
         if self.install.available_permits() == 0 {
             return Err("a snapshot is being installed".to_owned());
         }
-        if let Some(known) = incoming.as_ref()
-            && Slot::of(known.whose(), (from, id), leader)? == Slot::GoesOn
+        if let Some(transfer) = incoming.as_ref()
+            && OfferDecision::of(transfer.key(), (from, id), leader)? == OfferDecision::Resume
         {
-            return Ok(known.progress());
+            return Ok(transfer.progress());
         }
         let writer = self.group.0.state.rows.receive(from.number(), id).map_err(text)?;
-        let new = Incoming { from, id, files, writer };
+        let new = IncomingSnapshot { from, id, files, writer };
         let progress = new.progress();
         *incoming = Some(new);
         Ok(progress)
@@ -115,39 +132,39 @@ impl<M: Machine> PeerPort<M> {
 
     fn chunk(
         &self,
-        whose: (Speaker, u64),
+        key: (PeerIdentity, u64),
         name: &str,
         offset: u64,
         chunk: &Bytes,
     ) -> Result<Bytes, String> {
         let mut incoming = self.incoming.lock();
-        let Some(known) = incoming.as_mut().filter(|known| known.whose() == whose) else {
-            return Err("no such snapshot is under way".to_owned());
+        let Some(transfer) = incoming.as_mut().filter(|transfer| transfer.key() == key) else {
+            return Err("no such snapshot transfer".to_owned());
         };
-        if !known
+        if !transfer
             .files
             .iter()
             .any(|file| file.name == name && offset + chunk.len() as u64 <= file.bytes)
         {
             return Err("the chunk lies outside the offered files".to_owned());
         }
-        known.writer.write(name, offset, chunk).map_err(text)?;
+        transfer.writer.write(name, offset, chunk).map_err(text)?;
         Ok(Bytes::new())
     }
 
     async fn install(
         &self,
-        whose: (Speaker, u64),
+        key: (PeerIdentity, u64),
         vote: Vote,
         meta: SnapshotMeta,
     ) -> Result<Bytes, String> {
         let permit = Arc::clone(&self.install).try_acquire_owned().map_err(text)?;
-        let taken = self.incoming.lock().take_if(|known| known.whose() == whose);
-        let Incoming { files, writer, .. } = taken.ok_or("no such snapshot is under way")?;
+        let taken = self.incoming.lock().take_if(|transfer| transfer.key() == key);
+        let IncomingSnapshot { files, writer, .. } = taken.ok_or("no such snapshot transfer")?;
         let group = self.group.clone();
-        // In a task of its own: a sender that gives up does not end it.
+        // Its own task, so that it finishes even if the sender gives up.
         let installed = tokio::spawn(async move {
-            // Waits for the disk to have all of it.
+            // Syncs the files.
             let data =
                 run_blocking(move || writer.finish(&files)).await.map_err(text)?.map_err(text)?;
             let last = meta.last_log_id;
@@ -155,14 +172,14 @@ impl<M: Machine> PeerPort<M> {
             let installed = group.0.raft.install_full_snapshot(vote, snapshot.clone());
             let response = installed.await.map_err(text)?;
             if response.vote == vote {
-                // Raft takes only rows that are ahead of its log.
+                // Raft installs only snapshots that are ahead of its log.
                 group.continue_from(snapshot).await?;
             }
-            // Of a snapshot that ends nowhere the log never comes to know.
+            // An empty snapshot has no last index to wait for.
             if response.vote == vote
                 && let Some(last) = last
             {
-                log_follows(&group, last.index).await?;
+                wait_for_log(&group, last.index).await?;
             }
             drop(permit);
             Ok::<_, String>(response)
@@ -183,28 +200,28 @@ impl<M: Machine> PeerPort<M> {
             is_voter: membership.voter_ids().any(|voter| voter == node),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             wall_ms: self.group.0.clock.wall_ms(),
-            known: self.group.0.state.metadata.feature_level,
-            cluster_epoch: self.group.0.state.metadata.ancestry.own(),
+            max_feature_level: self.group.0.state.metadata.feature_level,
+            cluster_epoch: self.group.0.state.metadata.epoch_guard.own(),
             applied: *self.group.0.state.applied_index.borrow(),
         }
     }
 }
 
-impl<M: Machine> GroupPort for PeerPort<M> {
-    fn answer(&self, speaker: Speaker, request: Request) -> BoxFuture<'_, Result<Bytes, String>> {
-        Box::pin(self.answer_request(speaker, request))
+impl<M: Machine> GroupRpc for RpcHandler<M> {
+    fn handle(&self, peer: PeerIdentity, request: Request) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(self.handle_request(peer, request))
     }
 
     fn append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<Config>>,
     ) -> BoxStream<'static, Result<AppendResult, String>> {
-        append(&self.group.0.raft, requests)
+        append(&self.group.0.raft, Arc::clone(&self.group.0.leadership), requests)
     }
 }
 
-/// Answers what Raft alone can. Errors: it has stopped; the request is another's.
-async fn consult(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, String> {
+/// Passes a vote or a leader transfer to Raft.
+async fn call_raft(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, String> {
     match request {
         Request::Vote(vote) => {
             raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(text)
@@ -218,27 +235,29 @@ async fn consult(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Byt
             .map_err(text)?
             .map(|()| Bytes::new())
             .map_err(text),
-        Request::Append(heartbeat) => {
-            let answer = append(raft, futures::stream::iter([heartbeat]).boxed()).next().await;
-            answer
-                .ok_or("the heartbeat was not answered")?
-                .map(|result| write_append_result(&result))
-        }
-        _ => Err("this is no request to Raft".to_owned()),
+        _ => Err("not a request for Raft".to_owned()),
     }
 }
 
 fn append(
     raft: &Raft<Config, ApplyLoop>,
+    leadership: Arc<Leadership>,
     requests: BoxStream<'static, AppendEntriesRequest<Config>>,
 ) -> BoxStream<'static, Result<AppendResult, String>> {
-    // openraft's stream panics if it is polled after its end, and what carries it may do so.
-    raft.stream_append(requests).map(|result| result.map_err(text)).fuse().boxed()
+    let results = raft.stream_append(requests).map(move |result| {
+        // Raft has accepted the sender as its leader, and restarted its election timeout.
+        if matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
+            leadership.set_leader_heard();
+        }
+        result.map_err(text)
+    });
+    // openraft's stream panics if it is polled after its end, which the transport may do.
+    results.fuse().boxed()
 }
 
-/// Waits until the log, too, says for good that rows stand for its entries up to `last`. Raft answers before it has let them go. A
-/// node that dies in between would be refused when it starts again: it has acknowledged more than its log knows.
-async fn log_follows<M: Machine>(group: &Group<M>, last: u64) -> Result<(), String> {
+/// Waits until the log durably records that a snapshot covers it up to `last`. Raft answers before
+/// that. After a crash in between, the node would fail the rejoin check.
+async fn wait_for_log<M: Machine>(group: &Group<M>, last: u64) -> Result<(), String> {
     let mut closed = group.0.closed.subscribe();
     tokio::select! {
         reached = group.0.log.wait_synced(last) => reached.map_err(text),
@@ -246,8 +265,8 @@ async fn log_follows<M: Machine>(group: &Group<M>, last: u64) -> Result<(), Stri
     }
 }
 
-/// What a member is given that has lost it.
-fn lent(bytes: Option<Bytes>) -> Bytes {
+/// The response with a body or an entry for a repair.
+fn optional_bytes(bytes: Option<Bytes>) -> Bytes {
     let mut out = Writer::default();
     out.bool(bytes.is_some());
     if let Some(bytes) = bytes {
@@ -256,15 +275,15 @@ fn lent(bytes: Option<Bytes>) -> Bytes {
     out.finish()
 }
 
-fn propose_answer(
+fn propose_response(
     result: Result<(machine::Answer, crate::raft_types::LogId), ProposeError>,
     load_hint: u64,
-) -> ProposeAnswer {
+) -> ProposeResponse {
     match result {
-        Ok((answer, log_id)) => ProposeAnswer::Applied { answer, log_id, load_hint },
-        Err(ProposeError::Overloaded { load_hint }) => ProposeAnswer::Overloaded { load_hint },
-        Err(ProposeError::Unknown(reason)) => ProposeAnswer::Unknown(reason),
-        Err(other) => ProposeAnswer::NotApplied(other.to_string()),
+        Ok((answer, log_id)) => ProposeResponse::Applied { answer, log_id, load_hint },
+        Err(ProposeError::Overloaded { load_hint }) => ProposeResponse::Overloaded { load_hint },
+        Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
+        Err(other) => ProposeResponse::NotApplied(other.to_string()),
     }
 }
 

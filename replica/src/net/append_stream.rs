@@ -1,12 +1,9 @@
-//! The append call of gRPC with a body of our own: the parts of a parcel go to the socket as they are.
+//! The gRPC call `Append` with its own request body, which sends entries without copying them.
 //!
 //! ```text
-//!  a frame of gRPC:  0 | length u32 | message `Frame`: 0x0a | length as a varint | the parcel's parts | in the first, who sends it
+//!  0 | length u32 | 0x0a | varint length | the message's parts | first frame only: the sender
 //! ```
-//! Why not by tonic's codec: it copies each message into a buffer of its own first, and the entries are the greater part of
-//! what a leader sends. On the wire nothing differs.
-//!
-//! Must never: end a stream whose requests go on.
+//! tonic's codec would copy each message into a buffer first. The bytes on the wire are the same.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::parcel::Parcel;
+use super::vectored::VectoredMessage;
 use super::wire::Frame;
 use crate::limits::MESSAGE_BYTES_MAX;
 
@@ -34,16 +31,16 @@ const PATH: &str = "/tercet.replica.v1.Replication/Append";
 const DATA: u32 = 1;
 
 /// The body of the call.
-struct Parcels {
-    /// Fused, because it may be polled on after the end.
-    requests: Fuse<BoxStream<'static, Parcel>>,
-    /// What is left of the parcel under way.
+struct AppendBody {
+    /// Fused, because it may be polled after its end.
+    requests: Fuse<BoxStream<'static, VectoredMessage>>,
+    /// The rest of the current message.
     parts: VecDeque<Bytes>,
-    /// What the first frame says beside its data.
+    /// The other fields of the first frame.
     sender: Frame,
 }
 
-impl Body for Parcels {
+impl Body for AppendBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -52,19 +49,19 @@ impl Body for Parcels {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<BodyFrame<Bytes>, Infallible>>> {
         if self.parts.is_empty() {
-            let Some(parcel) = ready!(self.requests.poll_next_unpin(context)) else {
+            let Some(vectored) = ready!(self.requests.poll_next_unpin(context)) else {
                 return Poll::Ready(None);
             };
-            self.parts = framed(parcel, &std::mem::take(&mut self.sender));
+            self.parts = framed(vectored, &std::mem::take(&mut self.sender));
         }
         Poll::Ready(self.parts.pop_front().map(|part| Ok(BodyFrame::data(part))))
     }
 }
 
-/// The parts, with what stands before and behind them. A small first part goes in one piece with its head.
-fn framed(parcel: Parcel, sender: &Frame) -> VecDeque<Bytes> {
-    let bytes = parcel.len() as u64;
-    let mut parts: VecDeque<Bytes> = parcel.parts().collect();
+/// Frames a message. Its first part is small, and is joined with the header.
+fn framed(vectored: VectoredMessage, sender: &Frame) -> VecDeque<Bytes> {
+    let bytes = vectored.len() as u64;
+    let mut parts: VecDeque<Bytes> = vectored.parts().collect();
     let first = parts.pop_front().unwrap_or_default();
     let (mut head, tail) = (BytesMut::with_capacity(11), prost::Message::encode_to_vec(sender));
     encode_key(DATA, WireType::LengthDelimited, &mut head);
@@ -82,18 +79,16 @@ fn framed(parcel: Parcel, sender: &Frame) -> VecDeque<Bytes> {
     parts
 }
 
-/// Opens a stream of append requests. `sender`: whose they are, in a frame without data.
-///
-/// Errors: the status of the call; the peer cannot be reached.
+/// Opens a stream of append requests. `sender` is a frame without data that identifies this node.
 pub(super) async fn append(
     mut channel: Channel,
-    requests: BoxStream<'static, Parcel>,
+    requests: BoxStream<'static, VectoredMessage>,
     sender: Frame,
 ) -> Result<Streaming<Frame>, Status> {
     std::future::poll_fn(|context| channel.poll_ready(context))
         .await
         .map_err(|error| Status::from_error(error.into()))?;
-    let body = tonic::body::Body::new(Parcels {
+    let body = tonic::body::Body::new(AppendBody {
         requests: requests.fuse(),
         parts: VecDeque::new(),
         sender,
@@ -116,30 +111,30 @@ pub(super) async fn append(
 mod tests {
     use prost::Message as _;
 
-    use super::super::parcel::Packer;
-    use super::super::wire::Face;
+    use super::super::vectored::VectoredWriter;
+    use super::super::wire::StoreIdentity;
     use super::*;
 
     #[test]
-    fn the_frames_are_those_of_the_generated_message() {
-        let face = |node| Face { node, birth: u64::MAX, age: 300 };
+    fn frames_equal_those_of_the_generated_code() {
+        let store = |node| StoreIdentity { node, store_id: u64::MAX, starts: 300 };
         for (payload, cluster_epoch) in
             [(0, 0), (1, 1), (100, 0), (5_000, 0), (5_000, u64::MAX), (300_000, 300)]
         {
-            let (from, to) = ((payload > 1).then(|| face(1)), (payload > 100).then(|| face(2)));
+            let (from, to) = ((payload > 1).then(|| store(1)), (payload > 100).then(|| store(2)));
             let payload = Bytes::from(vec![9; payload]);
-            let mut packer = Packer::default();
-            packer.out.raw(b"head");
-            packer.add(&payload);
-            packer.out.raw(b"tail");
-            let parcel = packer.finish();
+            let mut writer = VectoredWriter::default();
+            writer.out.raw(b"head");
+            writer.add(&payload);
+            writer.out.raw(b"tail");
+            let vectored = writer.finish();
             let message =
-                Frame { data: parcel.clone().join(), cluster_epoch, from, to }.encode_to_vec();
+                Frame { data: vectored.clone().join(), cluster_epoch, from, to }.encode_to_vec();
             let length = u32::try_from(message.len()).expect("it is short").to_be_bytes();
             let expected = [&[0][..], &length, &message].concat();
             let sender = Frame { cluster_epoch, from, to, ..Frame::default() };
             assert_eq!(
-                framed(parcel, &sender).into_iter().flatten().collect::<Vec<u8>>(),
+                framed(vectored, &sender).into_iter().flatten().collect::<Vec<u8>>(),
                 expected
             );
         }

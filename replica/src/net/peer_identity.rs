@@ -1,60 +1,60 @@
-//! Who speaks on a connection, and what it may say: a node speaks for itself alone.
+//! The authenticated peer of a connection. It may send messages only in its own name.
 //!
-//! Why in the messages and not only at the door: every node has a certificate of the same authority, and a vote or an
-//! entry says by itself whose it is.
-//!
-//! Must never: pass a message that bears another node's number.
+//! All nodes have certificates of the same authority, so the node id in each vote or entry is
+//! compared with the certificate.
 
 use super::message::Request;
 
-/// Who speaks.
+/// The peer of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Speaker {
-    /// Not known: nodes show no certificates here.
-    Anybody,
-    /// The node whose certificate was shown.
+pub(crate) enum PeerIdentity {
+    /// The cluster runs without certificates.
+    Anonymous,
+    /// The node id in the peer's certificate.
     Node(u64),
 }
 
-impl Speaker {
-    /// The number in the name of what it sends; 0: of whoever.
+impl PeerIdentity {
+    /// The node id; 0 for an anonymous peer.
     pub(crate) const fn number(self) -> u64 {
         match self {
-            Self::Anybody => 0,
+            Self::Anonymous => 0,
             Self::Node(node) => node,
         }
     }
 
-    /// Whether it may be this node.
+    /// Whether the peer can be `node`.
     pub(crate) fn may_be(self, node: u64) -> bool {
-        self == Self::Anybody || self == Self::Node(node)
+        self == Self::Anonymous || self == Self::Node(node)
     }
 
-    /// Whether the message may be its own. Errors: text.
-    pub(crate) fn may_say(self, request: &Request) -> Result<(), String> {
+    /// Fails if the request claims to come from another node.
+    pub(crate) fn authorize(self, request: &Request) -> Result<(), String> {
         let (Self::Node(node), Some(claimed)) = (self, claimed(request)) else { return Ok(()) };
         if node == claimed {
             return Ok(());
         }
-        tracing::warn!(node, claimed, "a node speaks as another: its message is dropped");
-        Err(format!("the certificate is node {node}'s, and the message speaks as node {claimed}"))
+        tracing::warn!(node, claimed, "refused a message in the name of another node");
+        Err(format!("the certificate is for node {node}, but the message is from node {claimed}"))
     }
 }
 
-/// The node that a message says it is from.
+/// The sender that a request names.
 fn claimed(request: &Request) -> Option<u64> {
     match request {
         Request::Vote(vote) | Request::PreVote(vote) => Some(vote.vote.leader_id.node_id),
         Request::TransferLeader(transfer) => Some(transfer.from_leader().leader_id.node_id),
         Request::Append(append) => Some(append.vote.leader_id.node_id),
         Request::SnapshotInstall { vote, .. } => Some(vote.leader_id.node_id),
-        Request::Hello { node } | Request::SendRows { node } => Some(*node),
-        // Commands are their clients'; a snapshot's parts belong to who offered it, which the group knows; whoever asks for a body
-        // changes nothing.
+        Request::Hello { node }
+        | Request::FetchSnapshot { node }
+        | Request::ClaimLeadership { node } => Some(*node),
+        // Commands come from clients, the group checks the sender of snapshot chunks, and the other
+        // requests change nothing.
         Request::Propose { .. }
         | Request::ReadIndex
-        | Request::Roll
-        | Request::Errand { .. }
+        | Request::MembershipInfo
+        | Request::ForwardedCall { .. }
         | Request::Body { .. }
         | Request::Entry { .. }
         | Request::SnapshotOffer { .. }
@@ -71,7 +71,7 @@ mod tests {
     use crate::raft_types::{SnapshotMeta, Vote};
 
     #[test]
-    fn a_node_speaks_for_itself_alone() {
+    fn node_sends_only_in_its_own_name() {
         let vote = Vote { leader_id: LeaderId { term: 7, node_id: 2 }, committed: true };
         let append = AppendEntriesRequest {
             vote,
@@ -86,13 +86,14 @@ mod tests {
             Request::Append(append),
             Request::SnapshotInstall { id: 1, vote, meta: SnapshotMeta::default() },
             Request::Hello { node: 2 },
-            Request::SendRows { node: 2 },
+            Request::FetchSnapshot { node: 2 },
+            Request::ClaimLeadership { node: 2 },
         ];
         for request in table {
-            assert!(Speaker::Node(2).may_say(&request).is_ok(), "{request:?}");
-            assert!(Speaker::Anybody.may_say(&request).is_ok(), "{request:?}");
-            assert!(Speaker::Node(3).may_say(&request).is_err(), "{request:?}");
+            assert!(PeerIdentity::Node(2).authorize(&request).is_ok(), "{request:?}");
+            assert!(PeerIdentity::Anonymous.authorize(&request).is_ok(), "{request:?}");
+            assert!(PeerIdentity::Node(3).authorize(&request).is_err(), "{request:?}");
         }
-        assert!(Speaker::Node(3).may_say(&Request::ReadIndex).is_ok());
+        assert!(PeerIdentity::Node(3).authorize(&Request::ReadIndex).is_ok());
     }
 }

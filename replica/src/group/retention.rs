@@ -1,20 +1,19 @@
-//! What a replica keeps: rows are flushed when enough was applied, and the log is purged behind them, by its bytes.
+//! Log retention: flushes the rows of a group, and purges its log behind them.
 //!
 //! ```text
-//!  log:  purged | …… LOG_BYTES_KEPT, for followers away for a moment; more while half is alive ……  | newest
-//!               | settled: no flushed row names a body before here
-//!               └ up to LOG_BYTES_SLACK more, until a flush moves the bodies that are left there
+//!  purged | up to LOG_BYTES_SLACK, until a flush relocates its bodies | LOG_BYTES_KEPT | newest
 //! ```
-//! Where an entry is damaged on the disk, all up to it is let go at once: bodies are moved or brought by peers, and a follower
-//! that needs the entries is sent the rows.
+//! The kept part serves followers that were away briefly. It grows while half of it is live
+//! bodies. For a slow member, or one that receives a snapshot, up to `LOG_KEPT_TIMES_MAX` times as
+//! much is kept. A member that needs more gets a snapshot.
 //!
-//! What a slow member reads, or one that is being sent the rows will want next, is kept beyond that: up to `LOG_KEPT_TIMES_MAX` times as
-//! much. Who needs more is sent the rows, again if need be.
+//! The bytes count for all groups together. An idle group is flushed and purged too, or its few old
+//! entries would keep all later segments.
 //!
-//! The bytes are those of all groups together: a group that was idle while others filled the log is flushed and purged too,
-//! or its few old entries would keep every segment behind them.
+//! If an entry is damaged, the log is purged up to it at once. Its bodies are relocated or fetched
+//! from peers.
 //!
-//! Must never: purge what is not in flushed rows, or an entry that holds a body they name.
+//! Invariant: an entry is purged only if the flushed rows include it and need no body in it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,27 +24,27 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::handle::Group;
-use super::membership::is_copying;
+use super::membership::is_sending_snapshot;
 use crate::limits::FLUSH_AFTER_LOG_BYTES;
 
-/// How often a replica looks what it may purge.
+/// How often a replica checks what it can purge.
 const PURGE_EVERY: Duration = Duration::from_secs(1);
 
 /// Flushes and purges one group.
-pub(super) struct Keeping {
+pub(super) struct Retention {
     purge_after: Instant,
     has_stopped: bool,
 }
 
-impl Default for Keeping {
+impl Default for Retention {
     fn default() -> Self {
         Self { purge_after: Instant::now() + PURGE_EVERY, has_stopped: false }
     }
 }
 
-impl Keeping {
-    /// Does what is due.
-    pub(super) async fn look<M: Machine>(&mut self, group: &Group<M>) {
+impl Retention {
+    /// Flushes and purges if that is due.
+    pub(super) async fn run_due<M: Machine>(&mut self, group: &Group<M>) {
         if self.has_stopped {
             return;
         }
@@ -72,52 +71,56 @@ impl Keeping {
         if group.0.state.needs_live_count() {
             count_live_log_bytes(group);
         }
-        let settled = group.0.state.relocated_index.load(Ordering::Relaxed);
+        let relocated = group.0.state.relocated_index.load(Ordering::Relaxed);
         if group.0.state.needs_relocation(&group.0.log) {
             flush(group).await;
         }
         let damaged =
             group.0.state.damaged_purge_index(&group.0.log).filter(|damaged| *damaged <= applied);
-        if let Some(damaged) = damaged.filter(|damaged| *damaged > settled) {
+        if let Some(damaged) = damaged.filter(|damaged| *damaged > relocated) {
             group.0.state.unrelocated_max.fetch_min(applied - damaged, Ordering::Relaxed);
             flush(group).await;
         }
         let upto = group.0.state.retention_index(&group.0.log).max(damaged.unwrap_or(0));
-        let upto = upto.min(applied).min(flushed).min(settled);
+        let upto = upto.min(applied).min(flushed).min(relocated);
         if upto <= purged || group.0.log.is_held() {
             return;
         }
-        let for_nobody = group.0.state.purge_limit_index(&group.0.log).min(upto);
-        let upto = if damaged.is_none() && is_copying(group, purged) { for_nobody } else { upto };
+        let purge_limit = group.0.state.purge_limit_index(&group.0.log).min(upto);
+        let upto = if damaged.is_none() && is_sending_snapshot(group, purged) {
+            purge_limit
+        } else {
+            upto
+        };
         if upto > purged
             && let Err(error) = group.0.raft.trigger().purge_log(upto).await
         {
-            tracing::warn!(group = group.0.id.0, %error, "the log could not be purged");
+            tracing::warn!(group = group.0.id.0, %error, "cannot purge the log");
         }
-        // Raft itself would keep what a follower reads, however long that takes.
-        group.0.log.purge_limit().fetch_max(for_nobody, Ordering::Relaxed);
+        // Raft itself would keep entries for a slow follower without limit.
+        group.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
     }
 }
 
-/// Counts what of the log is alive, beside all else.
+/// Counts the live bytes of the log in the background.
 fn count_live_log_bytes<M: Machine>(group: &Group<M>) {
     let (id, rows) = (group.0.id.0, Arc::clone(&group.0.state.rows));
     tokio::task::spawn_blocking(move || {
         if let Err(error) = rows.count_live_log_bytes() {
-            tracing::warn!(group = id, %error, "the bodies in the log could not be counted");
+            tracing::warn!(group = id, %error, "cannot count the live bodies in the log");
         }
     });
 }
 
-/// A replica whose disk has lost what it promised, and that no peer could repair, takes no further part: the others have it.
+/// Stops a replica with damage that cannot be repaired. The other members continue.
 pub(super) async fn stop<M: Machine>(group: &Group<M>, damage: &str) {
     tracing::error!(
         group = group.0.id.0,
         damage,
-        "the replica stops: its data is damaged, it must be replaced"
+        "the replica stops: its data is damaged, and the node must be replaced"
     );
     if group.0.state.needs_live_count() {
-        // The other groups wait for it, and nobody looks after this one any more.
+        // The other groups need this count to purge the log.
         count_live_log_bytes(group);
     }
     if let Err(error) = group.0.raft.shutdown().await {
@@ -125,10 +128,10 @@ pub(super) async fn stop<M: Machine>(group: &Group<M>, damage: &str) {
     }
 }
 
-/// Makes what was applied and repaired so far outlive a crash.
+/// Makes all applied entries and repairs durable in the row store.
 pub(super) async fn flush<M: Machine>(group: &Group<M>) {
     group.0.state.unflushed_bytes.store(0, Ordering::Relaxed);
     if let Err(error) = group.0.raft.trigger().snapshot().await {
-        tracing::warn!(group = group.0.id.0, %error, "rows could not be flushed");
+        tracing::warn!(group = group.0.id.0, %error, "cannot flush the rows");
     }
 }

@@ -1,33 +1,31 @@
-//! A message in parts: what is large lies where it was, and is not copied to stand behind its head.
+//! A message in several buffers, so that large payloads are not copied.
 //!
 //! ```text
-//!  heads of entries (copied) | payload | heads | payload | ...        on the wire as if it were one piece
+//!  headers (copied) | payload | headers | payload | …
 //! ```
-//!
-//! Must never: be more than one message.
 
 use bytes::{Bytes, BytesMut};
 use machine::Writer;
 
-/// A part of its own costs a frame of its own; what is smaller is copied.
+/// Each part needs its own HTTP/2 frame, so smaller ones are copied.
 const PART_BYTES_MIN: usize = 4 * 1024;
 
-/// One message.
+/// One message in several buffers.
 #[derive(Clone, Debug, Default)]
-pub struct Parcel(Vec<Bytes>);
+pub struct VectoredMessage(Vec<Bytes>);
 
-impl Parcel {
+impl VectoredMessage {
     /// Bytes of all parts.
     pub(super) fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    /// The parts, in their order.
+    /// The parts, in order.
     pub(super) fn parts(self) -> impl Iterator<Item = Bytes> {
         self.0.into_iter()
     }
 
-    /// The message in one piece.
+    /// The message in one buffer.
     pub(crate) fn join(mut self) -> Bytes {
         if self.0.len() == 1 {
             return self.0.pop().unwrap_or_default();
@@ -38,26 +36,26 @@ impl Parcel {
     }
 }
 
-/// Makes a parcel.
+/// Builds a [`VectoredMessage`].
 #[derive(Debug, Default)]
-pub(super) struct Packer {
+pub(super) struct VectoredWriter {
     parts: Vec<Bytes>,
-    /// The part that small things are written to.
+    /// The current part, for small fields.
     pub out: Writer,
 }
 
-impl Packer {
-    /// With room for `bytes` of small things.
+impl VectoredWriter {
+    /// With capacity for `bytes` of small fields.
     pub(super) fn with_capacity(bytes: usize) -> Self {
         Self { parts: Vec::new(), out: Writer::with_capacity(bytes) }
     }
 
-    /// Bytes that `add` copies of such a piece.
+    /// How many bytes [`Self::add`] copies of a payload of this size.
     pub(super) const fn copied(bytes: usize) -> usize {
         if bytes < PART_BYTES_MIN { bytes } else { 0 }
     }
 
-    /// The bytes, with no length.
+    /// Appends a payload, without its length.
     pub(super) fn add(&mut self, bytes: &Bytes) {
         if Self::copied(bytes.len()) == bytes.len() {
             self.out.raw(bytes);
@@ -67,12 +65,12 @@ impl Packer {
         }
     }
 
-    pub(super) fn finish(mut self) -> Parcel {
+    pub(super) fn finish(mut self) -> VectoredMessage {
         let last = self.out.finish();
         if !last.is_empty() {
             self.parts.push(last);
         }
-        Parcel(self.parts)
+        VectoredMessage(self.parts)
     }
 }
 
@@ -81,19 +79,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_large_is_not_copied_and_the_whole_is_in_order() {
+    fn large_parts_are_not_copied_and_stay_in_order() {
         let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![7; PART_BYTES_MIN]));
-        let mut packer = Packer::default();
-        packer.out.u8(1);
-        packer.add(&small);
-        packer.add(&large);
-        packer.add(&small);
-        let parcel = packer.finish();
-        let parts: Vec<Bytes> = parcel.clone().parts().collect();
+        let mut writer = VectoredWriter::default();
+        writer.out.u8(1);
+        writer.add(&small);
+        writer.add(&large);
+        writer.add(&small);
+        let vectored = writer.finish();
+        let parts: Vec<Bytes> = vectored.clone().parts().collect();
         assert_eq!(parts.len(), 3);
-        assert!(parts.iter().any(|part| part.as_ptr() == large.as_ptr()), "it lies where it was");
+        assert!(parts.iter().any(|part| part.as_ptr() == large.as_ptr()), "it was not copied");
         let whole = [&[1][..], &small, &large, &small].concat();
-        assert_eq!((parcel.len(), parcel.join()), (whole.len(), Bytes::from(whole)));
-        assert_eq!(Packer::default().finish().join(), Bytes::new());
+        assert_eq!((vectored.len(), vectored.join()), (whole.len(), Bytes::from(whole)));
+        assert_eq!(VectoredWriter::default().finish().join(), Bytes::new());
     }
 }

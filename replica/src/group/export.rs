@@ -1,0 +1,263 @@
+//! Exports the rows and bodies of a group at one index, for backups and to compare replicas.
+//!
+//! ```text
+//!  apply is blocked:   check the index ─> send the first part ─> checkpoint (hard links)
+//!  apply continues:    add the bodies from the log ─> hash the rows ─> send the files
+//! ```
+//! Files are sent in chunks that are identified by their SHA-256. Table files never change, and
+//! bodies are divided by their ids, so a later export has most chunks in common with this one. The
+//! bytes of chunks that the receiver has already are left out.
+//!
+//! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use machine::{Machine, StoreFailure};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::handle::Group;
+use crate::limits::{EXPORT_PART_BYTES, EXPORT_PARTS_WAITING_MAX, WRITE_PAUSE_MAX};
+use crate::state::{SnapshotData, SnapshotFile, visit_all, visit_checkpoint_rows};
+
+/// How long an export waits until this replica has applied all acknowledged entries.
+const BARRIER_MAX: Duration = Duration::from_secs(10);
+
+/// One message of an export.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExportPart {
+    /// The last entry in the export.
+    pub index: u64,
+    /// The [`crate::RaftNode::state_hash`] at that index. Empty in a first part that only confirms
+    /// the index.
+    pub hash: Bytes,
+    /// The file's name. Empty in the first and the last part.
+    pub file: String,
+    /// The offset of this part in the file.
+    pub offset: u64,
+    /// Its bytes. Empty if the receiver has the chunk already.
+    pub data: Bytes,
+    /// At the start of a chunk: its length and its SHA-256.
+    pub chunk: Option<(u64, Bytes)>,
+}
+
+/// The parts of an export. An error ends it.
+pub type ExportStream = mpsc::Receiver<Result<ExportPart, String>>;
+
+type PartSender = mpsc::Sender<Result<ExportPart, String>>;
+
+impl<M: Machine> Group<M> {
+    /// See [`crate::RaftNode::export`].
+    pub(super) fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream {
+        self.spawn_export(move |group, parts| {
+            group.send_export(at, &known.into_iter().collect(), parts)
+        })
+    }
+
+    /// See [`crate::RaftNode::export_hash`].
+    pub(super) fn export_hash(&self, at: Option<u64>) -> ExportStream {
+        self.spawn_export(move |group, parts| {
+            let (index, hash) = group.hash_current_rows(|index| confirm_index(index, at, parts))?;
+            send(parts, ExportPart { index, hash, ..ExportPart::default() })
+        })
+    }
+
+    /// See [`crate::RaftNode::pause_writes`]. Fails if this node does not lead the group, or no
+    /// majority answers.
+    pub(super) async fn pause_writes(&self, at_most: Duration) -> Result<u64, String> {
+        let at_most = at_most.min(WRITE_PAUSE_MAX);
+        self.0.in_flight.pause(at_most).await?;
+        let index = self.confirmed_index(at_most).await;
+        if index.is_err() {
+            self.0.in_flight.resume();
+        }
+        index
+    }
+
+    /// See [`crate::RaftNode::resume_writes`]. The pause also ends if this fails.
+    pub(super) async fn resume_writes(&self) -> Result<u64, String> {
+        let index = self.confirmed_index(WRITE_PAUSE_MAX).await;
+        self.0.in_flight.resume();
+        index
+    }
+
+    /// The last index, after a majority has confirmed this node's leadership.
+    async fn confirmed_index(&self, at_most: Duration) -> Result<u64, String> {
+        let index = timeout(at_most, self.read_index()).await;
+        index
+            .map_err(|_| "no majority answered in time".to_owned())?
+            .map_err(|error| error.to_string())
+    }
+
+    /// The applied index, and a hash of all rows that is equal on all replicas at that index.
+    /// Blocks the caller, but not the apply loop.
+    pub fn state_hash(&self) -> Result<(u64, Bytes), String> {
+        self.hash_current_rows(|_| Ok(()))
+    }
+
+    /// Runs `work` once this replica has applied all acknowledged entries.
+    fn spawn_export(
+        &self,
+        work: impl FnOnce(&Self, &PartSender) -> Result<(), String> + Send + 'static,
+    ) -> ExportStream {
+        let (parts, receiver) = mpsc::channel(EXPORT_PARTS_WAITING_MAX);
+        let group = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = group.read_via_leader(BARRIER_MAX, |_| ()).await {
+                // The receiver may be gone, here and below.
+                let _ = parts.send(Err(error.to_string())).await;
+                return;
+            }
+            // `work` reads files.
+            tokio::task::spawn_blocking(move || {
+                if let Err(reason) = work(&group, &parts) {
+                    let _ = parts.blocking_send(Err(reason));
+                }
+            });
+        });
+        receiver
+    }
+
+    fn send_export(
+        &self,
+        at: Option<u64>,
+        known: &BTreeSet<Bytes>,
+        parts: &PartSender,
+    ) -> Result<(), String> {
+        let text = |error: &dyn std::fmt::Display| error.to_string();
+        // Keeps the log until the bodies in it are added to the checkpoint.
+        let log_hold = self.0.log.hold();
+        let (index, data) = {
+            let _host = self.0.state.host.read();
+            let index = *self.0.state.applied_index.borrow();
+            confirm_index(index, at, parts)?;
+            let (position, data) = self.0.state.rows.checkpoint().map_err(|error| text(&error))?;
+            let checkpointed = position.applied.map_or(0, |id| id.index);
+            if checkpointed != index {
+                return Err(format!(
+                    "the group is at index {index}, but its checkpoint at {checkpointed}"
+                ));
+            }
+            (index, data)
+        };
+        let data = data.complete().map_err(|error| text(&error))?;
+        drop(log_hold);
+        let dir = data.dir().ok_or("the rows are in memory")?;
+        let hash =
+            hash_rows(|visit| visit_checkpoint_rows(dir, visit)).map_err(|error| text(&error))?;
+        let export = Checkpoint { index, hash, data };
+        // RocksDB's own log files contain no data.
+        let mut files = export.data.files.iter().filter(|file| !file.name.starts_with("LOG"));
+        files.try_for_each(|file| export.send_file(file, known, parts))?;
+        send(parts, ExportPart { index, hash: export.hash, ..ExportPart::default() })
+    }
+
+    /// Hashes the current rows. `on_index` is called while the apply loop is blocked; the rows are
+    /// read afterwards.
+    fn hash_current_rows(
+        &self,
+        on_index: impl FnOnce(u64) -> Result<(), String>,
+    ) -> Result<(u64, Bytes), String> {
+        let mut host = Some(self.0.state.host.read());
+        let index = *self.0.state.applied_index.borrow();
+        on_index(index)?;
+        let hash = hash_rows(|visit| {
+            let rows = &self.0.state.rows;
+            rows.read_snapshot(&mut || drop(host.take()), &mut |rows| visit_all(rows, visit))
+        });
+        Ok((index, hash.map_err(|error| error.to_string())?))
+    }
+}
+
+/// If the receiver requires an index, checks it and sends the first part.
+fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), String> {
+    match at {
+        None => Ok(()),
+        Some(at) if at == index => send(parts, ExportPart { index, ..ExportPart::default() }),
+        Some(at) => Err(format!("the group is at index {index}, not at {at}")),
+    }
+}
+
+/// A checkpoint that is being sent.
+struct Checkpoint {
+    index: u64,
+    hash: Bytes,
+    data: SnapshotData,
+}
+
+impl Checkpoint {
+    /// Sends a file in chunks. An empty file has one chunk.
+    fn send_file(
+        &self,
+        file: &SnapshotFile,
+        known: &BTreeSet<Bytes>,
+        parts: &PartSender,
+    ) -> Result<(), String> {
+        let mut from = 0;
+        loop {
+            let end = self.data.chunk_end(file, from).map_err(|error| error.to_string())?;
+            let mut hash = Sha256::new();
+            self.read(file, from..end, &mut |_, data| {
+                hash.update(&data);
+                Ok(())
+            })?;
+            let checksum = Bytes::copy_from_slice(&hash.finalize());
+            let mut chunk = Some((end - from, checksum.clone()));
+            let mut part = |offset, data| {
+                let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
+                send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
+            };
+            if end == from || known.contains(&checksum) {
+                part(from, Bytes::new())?;
+            } else {
+                self.read(file, from..end, &mut part)?;
+            }
+            from = end;
+            if from >= file.bytes {
+                return Ok(());
+            }
+        }
+    }
+
+    fn read(
+        &self,
+        file: &SnapshotFile,
+        range: std::ops::Range<u64>,
+        take: &mut dyn FnMut(u64, Bytes) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut at = range.start;
+        while at < range.end {
+            let count = usize::try_from(range.end - at)
+                .map_or(EXPORT_PART_BYTES, |left| left.min(EXPORT_PART_BYTES));
+            let data = self.data.read(&file.name, at, count).map_err(|error| error.to_string())?;
+            if data.is_empty() {
+                return Err(format!("{} is shorter than expected", file.name));
+            }
+            let offset = at;
+            at += data.len() as u64;
+            take(offset, data)?;
+        }
+        Ok(())
+    }
+}
+
+fn send(parts: &PartSender, part: ExportPart) -> Result<(), String> {
+    parts.blocking_send(Ok(part)).map_err(|_| "the receiver of the export is gone".to_owned())
+}
+
+/// Hashes the rows that `visit` passes to its argument.
+pub(crate) fn hash_rows(
+    visit: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), StoreFailure>,
+) -> Result<Bytes, StoreFailure> {
+    let mut hash = Sha256::new();
+    visit(&mut |key, value| {
+        hash.update((key.len() as u64).to_be_bytes());
+        hash.update(key);
+        hash.update((value.len() as u64).to_be_bytes());
+        hash.update(value);
+    })?;
+    Ok(Bytes::copy_from_slice(&hash.finalize()))
+}

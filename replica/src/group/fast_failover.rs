@@ -1,0 +1,129 @@
+//! Fast failover: if the leader's process is gone, a follower starts an election at once.
+//!
+//! ```text
+//!  the connection ends ─> reconnect ─┬─ refused ─> end the leader's lease ─> pre-vote ─> vote
+//!                                    └─ accepted or no answer ─> wait for the election timeout
+//! ```
+//! The lease protects a live leader; for a dead one it only prolongs the outage. A killed process
+//! closes its connections long before any timeout.
+//!
+//! The election always starts with a pre-vote. If the follower is mistaken, the members that still
+//! hear the leader refuse it.
+
+use std::time::Duration;
+
+use machine::Machine;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::metrics::RaftServerMetrics;
+use openraft::raft::TransferLeaderRequest;
+use tokio::time::timeout;
+
+use super::handle::Group;
+use crate::raft_types::{Config, Vote};
+
+/// The voter with the highest id campaigns at once, and each lower one this much later.
+const STAGGER: Duration = Duration::from_millis(20);
+/// The first pause between two campaigns. Another voter may not have noticed the exit yet.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(80);
+/// After this many campaigns only the election timeout is left.
+const CAMPAIGNS_MAX: usize = 12;
+
+type ServerMetrics = WatchReceiverOf<Config, RaftServerMetrics<Config>>;
+
+/// The leader that this node follows.
+struct FollowedLeader {
+    node: u64,
+    vote: Vote,
+    address: String,
+    /// The other voters with a higher id than this node, without the leader.
+    ahead: u32,
+}
+
+/// Runs on every replica, and watches the leader's process while this node follows it.
+pub(super) async fn run<M: Machine>(group: Group<M>) {
+    group.until_closed(watch_leaders(&group)).await;
+}
+
+/// Ends when Raft stops.
+async fn watch_leaders<M: Machine>(group: &Group<M>) {
+    let mut metrics = group.0.raft.server_metrics();
+    loop {
+        let leader = followed_leader(&metrics.borrow_and_update());
+        let Some(leader) = leader else {
+            match metrics.changed().await {
+                Ok(()) => continue,
+                Err(_) => return,
+            }
+        };
+        group.0.transport.register_peer(leader.node, &leader.address);
+        let gone = group.0.transport.wait_until_gone(&leader.address);
+        let is_running = tokio::select! {
+            is_running = wait_for_change(&mut metrics, &leader) => is_running,
+            () = gone => {
+                let (id, node) = (group.0.id.0, leader.node);
+                tracing::info!(group = id, leader = node, "the leader's process is gone");
+                campaign(group, &mut metrics, &leader).await
+            }
+        };
+        if !is_running {
+            return;
+        }
+    }
+}
+
+fn followed_leader(metrics: &RaftServerMetrics<Config>) -> Option<FollowedLeader> {
+    let node = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
+    let membership = metrics.membership_config.membership();
+    let ahead =
+        membership.voter_ids().filter(|voter| *voter > metrics.id && *voter != node).count();
+    let ahead = u32::try_from(ahead).unwrap_or(u32::MAX);
+    Some(FollowedLeader {
+        node,
+        vote: metrics.vote,
+        address: membership.get_node(&node)?.addr.clone(),
+        ahead,
+    })
+}
+
+/// Waits until this node no longer follows `leader`. False: Raft has stopped.
+async fn wait_for_change(metrics: &mut ServerMetrics, leader: &FollowedLeader) -> bool {
+    loop {
+        {
+            let now = metrics.borrow_and_update();
+            if now.current_leader != Some(leader.node) || now.vote != leader.vote {
+                return true;
+            }
+        }
+        if metrics.changed().await.is_err() {
+            return false;
+        }
+    }
+}
+
+/// Campaigns until the leader or the vote changes. False: Raft has stopped.
+async fn campaign<M: Machine>(
+    group: &Group<M>,
+    metrics: &mut ServerMetrics,
+    leader: &FollowedLeader,
+) -> bool {
+    let raft = &group.0.raft;
+    group.0.leadership.set_gone(leader.vote);
+    // For a transfer to another node, Raft ends the lease and does nothing else.
+    let transfer = TransferLeaderRequest::new(leader.vote, leader.node, None);
+    if raft.handle_transfer_leader(transfer).await.is_err() {
+        return false;
+    }
+    let (mut pause, mut next_pause) = (STAGGER.saturating_mul(leader.ahead), RETRY_PAUSE);
+    for _ in 0..CAMPAIGNS_MAX {
+        if let Ok(is_running) = timeout(pause, wait_for_change(metrics, leader)).await {
+            return is_running;
+        }
+        if !group.0.leadership.is_drained() && raft.trigger().elect(true).await.is_err() {
+            return false;
+        }
+        (pause, next_pause) = (next_pause, (next_pause * 2).min(RETRY_PAUSE_MAX));
+    }
+    wait_for_change(metrics, leader).await
+}

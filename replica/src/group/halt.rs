@@ -1,0 +1,213 @@
+//! Halted groups: a replica that cannot apply an entry stops before it. Other groups continue.
+//!
+//! ```text
+//!  the leader is halted    it transfers the leadership to a member that has applied the entry,
+//!                          or that runs a newer release
+//!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
+//!  all are halted          a newer release applies the entry, or an operator skips it
+//! ```
+//! Invariant: an entry that any replica has applied is never skipped. The replicas would diverge.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use machine::{Command, HaltReason, LogIndex, Machine, RequestId, SystemCommand};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, timeout};
+
+use super::errors::ProposeError;
+use super::handle::Group;
+use super::membership::MemberError;
+use super::peer_queries::hello_members;
+use super::status::GroupControl;
+use crate::blocking::run_blocking;
+use crate::net::{ConnectionClass, Request, SnapshotRecipient, call, send_snapshot};
+use crate::raft_types::Snapshot;
+use crate::state::SnapshotData;
+
+/// Between two attempts to transfer the leadership or to get a snapshot.
+const ATTEMPT_EVERY: Duration = Duration::from_secs(5);
+/// How long a request for a snapshot may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long one chunk of the snapshot may take.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the group may take to continue after a skip is committed.
+const SKIP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs on every replica.
+pub(super) async fn run<M: Machine>(group: Group<M>) {
+    group.until_closed(watch(&group)).await;
+}
+
+async fn watch<M: Machine>(group: &Group<M>) {
+    let mut attempted: Option<Instant> = None;
+    let mut was_halted = false;
+    loop {
+        group.0.ticker.tick().await;
+        if group.0.proposals.is_closed() || group.0.leadership.has_failed(&group.0.raft) {
+            return;
+        }
+        if group.0.state.has_skipped.swap(false, Ordering::Relaxed) {
+            // A newer release might apply the skipped entry, so no replica may read it again.
+            if let Err(reason) = GroupControl::flush(group, 0).await {
+                group.0.state.has_skipped.store(true, Ordering::Relaxed);
+                tracing::warn!(group = group.0.id.0, reason, "cannot purge the skipped entry");
+            }
+        }
+        let halted = group.0.state.halted.lock().clone();
+        // The first attempt waits for one tick, in which the other members apply the entry.
+        let is_new = !std::mem::replace(&mut was_halted, halted.is_some());
+        let Some(halted) = halted.filter(|_| !is_new) else { continue };
+        if attempted.is_some_and(|at| at.elapsed() < ATTEMPT_EVERY) {
+            continue;
+        }
+        attempted = Some(Instant::now());
+        if group.is_leader() {
+            transfer_to_able_member(group, halted.index).await;
+        } else if !matches!(halted.reason, HaltReason::Unreadable(_)) {
+            // A leader that is halted too refuses.
+            let result = request_snapshot(group).await;
+            tracing::debug!(group = group.0.id.0, ?result, "a halted replica requested a snapshot");
+        }
+    }
+}
+
+/// Transfers the leadership to a member that has applied entry `index`, or runs a newer release.
+async fn transfer_to_able_member<M: Machine>(group: &Group<M>, index: LogIndex) {
+    let max_feature_level = group.0.state.metadata.feature_level;
+    let voters = group.status().voters;
+    let able =
+        hello_members(group).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
+    let able = able.filter(|(hello, node)| {
+        voters.contains(node)
+            && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
+    });
+    let best = able.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
+    if let Some((_, node)) = best {
+        tracing::warn!(group = group.0.id.0, node, "halted: transferring the leadership");
+        // If this fails, the next attempt follows.
+        let _ = group.transfer_leader(Some(node)).await;
+    }
+}
+
+async fn request_snapshot<M: Machine>(group: &Group<M>) -> Result<(), String> {
+    let leader = group.leader().ok_or("the group has no leader")?;
+    let request = Request::FetchSnapshot { node: group.0.node }.encode(group.0.id);
+    let result = call(
+        &*group.0.transport,
+        ConnectionClass::Control,
+        &leader.address,
+        request,
+        REQUEST_TIMEOUT,
+    )
+    .await;
+    result.map(drop).map_err(|error| error.to_string())
+}
+
+impl<M: Machine> Group<M> {
+    /// Starts sending a snapshot from this leader to a halted member.
+    pub(super) fn send_snapshot_to_halted(&self, node: u64) -> Result<(), String> {
+        if !self.is_leader() {
+            return Err("this node does not lead the group".to_owned());
+        }
+        if let Some(reason) = self.halted() {
+            return Err(reason);
+        }
+        let member = self.members().into_iter().find(|(member, _)| *member == node);
+        let (_, address) =
+            member.ok_or_else(|| format!("node {node} is not a member of the group"))?;
+        let permit = Arc::clone(&self.0.sending).try_acquire_owned();
+        let permit = permit.map_err(|_| "a snapshot is already being sent".to_owned())?;
+        let group = self.clone();
+        tokio::spawn(async move {
+            match group.send_checkpoint(&address).await {
+                Ok(()) => {
+                    tracing::info!(
+                        group = group.0.id.0,
+                        node,
+                        "sent a snapshot to a halted member"
+                    );
+                }
+                Err(reason) => {
+                    tracing::warn!(group = group.0.id.0, node, reason, "cannot send a snapshot");
+                }
+            }
+            drop(permit);
+        });
+        Ok(())
+    }
+
+    async fn send_checkpoint(&self, address: &str) -> Result<(), String> {
+        let vote = self.0.raft.server_metrics().borrow_watched().vote;
+        let (rows, log) = (Arc::clone(&self.0.state.rows), self.0.log.clone());
+        let copied = run_blocking(move || {
+            // Keeps the log until the bodies in it are added to the checkpoint.
+            let _log_hold = log.hold();
+            let (position, data) = rows.checkpoint().map_err(|failure| failure.0)?;
+            let snapshot = data.complete().map_err(|error| error.to_string())?;
+            Ok::<_, String>(Snapshot { meta: position.meta(), snapshot })
+        });
+        let snapshot = copied.await.map_err(|error| error.to_string())??;
+        let to = SnapshotRecipient { group: self.0.id, transport: &*self.0.transport, address };
+        let sent = send_snapshot(&to, vote, snapshot, CHUNK_TIMEOUT).await;
+        sent.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// If this replica is halted, continues from a snapshot that includes the entry.
+    pub(super) async fn continue_from(&self, rows: Snapshot<SnapshotData>) -> Result<(), String> {
+        if self.0.state.halted_at().is_none() {
+            return Ok(());
+        }
+        let rebuilt =
+            self.0.raft.with_state_machine(move |apply_loop| Box::pin(apply_loop.rebuild(rows)));
+        rebuilt.await.map_err(|fatal| fatal.to_string())?.map_err(|error| error.to_string())
+    }
+
+    /// Makes all members skip the entry at which the group is halted. Refuses if a member has
+    /// applied it, or does not answer.
+    pub(super) async fn skip_entry(&self, index: u64) -> Result<(), MemberError> {
+        let refused = |reason: String| Err(MemberError::NotSkipped { index, reason });
+        if !self.is_leader() {
+            return Err(MemberError::NotLeader);
+        }
+        if self.with_host(|host, _| host.has_skipped(LogIndex(index))) {
+            return Ok(());
+        }
+        match self.0.state.halted_at() {
+            Some(LogIndex(at)) if at == index => {}
+            Some(LogIndex(at)) => return refused(format!("the group is halted at entry {at}")),
+            None => return refused("the leader is not halted".to_owned()),
+        }
+        for (node, hello) in hello_members(self).await {
+            match hello {
+                Some(hello) if hello.applied < index => {}
+                Some(_) => {
+                    return refused(format!(
+                        "node {node} has applied it, and the halted replicas will get its snapshot"
+                    ));
+                }
+                None => {
+                    return refused(format!(
+                        "node {node} does not answer and may have applied it: start the node, or \
+                         remove it"
+                    ));
+                }
+            }
+        }
+        let mut applied = self.applied_index();
+        let skip = Command::System(SystemCommand::Skip { index: LogIndex(index) });
+        match self.submit(RequestId::NONE, skip).await {
+            Err(ProposeError::NotApplied(reason)) => return refused(reason),
+            Err(ProposeError::NotLeader { .. }) => return Err(MemberError::NotLeader),
+            // A halted replica sends no replies. It continues when it finds the command in its log.
+            Ok(_) | Err(_) => {}
+        }
+        let is_past =
+            |applied: &u64| *applied >= index && self.0.state.halted_at() != Some(LogIndex(index));
+        match timeout(SKIP_TIMEOUT, applied.wait_for(is_past)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(MemberError::Unknown("the group has not continued in time".to_owned())),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The maintenance task of a replica: log retention, and on the leader the machine time and the
+//! state machine's timers.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use machine::{Layout as _, Machine, RequestId};
+use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, sleep};
+
+use super::handle::Group;
+use super::retention::Retention;
+use crate::clock::STEP_AFTER_MS;
+use crate::net::{ConnectionClass, Hello, Request, call};
+
+/// How often a leader checks the timers while entries are applied or a timer is about to expire.
+const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Commands for expired timers in one round, so that the other duties are not starved.
+const DUE_AT_ONCE_MAX: u32 = 256;
+const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two steps of the machine time. If this node's own wall clock is wrong, a step
+/// does not remove the difference.
+const STEP_EVERY: Duration = Duration::from_secs(2);
+
+/// Runs on every replica until Raft stops.
+pub(super) async fn run<M: Machine>(group: Group<M>) {
+    let (mut step_after, mut retention) = (Instant::now(), Retention::default());
+    let (mut metrics, mut applied) = (group.0.raft.server_metrics(), group.applied_index());
+    let (mut is_leader, mut is_idle) = (false, false);
+    loop {
+        let pause = async {
+            if is_leader && !is_idle {
+                sleep(TIMER_POLL_INTERVAL).await;
+            } else if is_leader {
+                // A new entry may set a timer.
+                tokio::select! {
+                    () = group.0.ticker.tick() => {}
+                    _ = applied.changed() => applied.mark_changed(),
+                }
+            } else {
+                group.0.ticker.tick().await;
+            }
+        };
+        let has_stopped = tokio::select! {
+            () = pause => false,
+            changed = metrics.changed() => changed.is_err(),
+        };
+        if group.0.leadership.has_failed(&group.0.raft)
+            || group.0.proposals.is_closed()
+            || has_stopped
+        {
+            return;
+        }
+        retention.run_due(&group).await;
+        // The server metrics woke this task; the other metrics change a moment later.
+        (is_leader, is_idle) = (metrics.borrow_watched().state.is_leader(), false);
+        if !is_leader {
+            group.0.clock.set_running(false);
+            continue;
+        }
+        let is_running = *group.0.clock.running().borrow();
+        if !is_running && !start_clock(&group).await {
+            continue;
+        }
+        if group.0.clock.behind_ms() > STEP_AFTER_MS && Instant::now() >= step_after {
+            step_clock(&group).await;
+            step_after = Instant::now() + STEP_EVERY;
+        }
+        group.0.clock.set_running(true);
+        let is_unchanged = !applied.borrow_and_update().has_changed();
+        is_idle = !group.is_active_leader() || (is_unchanged && !expires_soon(&group));
+        if !is_idle {
+            propose_due(&group).await;
+        }
+    }
+}
+
+/// Starts the machine time of a new leader. It continues from the last entry of earlier terms, so
+/// all of them must be applied first. A node that was down cannot measure the time since that
+/// entry, so it also compares the members' wall clocks. False: the leadership is not confirmed.
+async fn start_clock<M: Machine>(group: &Group<M>) -> bool {
+    let barrier = group.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
+    if !matches!(tokio::time::timeout(BARRIER_TIMEOUT, barrier).await, Ok(Ok(_))) {
+        return false;
+    }
+    group.0.clock.restart(group.0.state.machine_time());
+    step_clock(group).await;
+    true
+}
+
+/// Whether a timer may expire before the next tick. Looks two ticks ahead, because the machine time
+/// can run a little fast.
+fn expires_soon<M: Machine>(group: &Group<M>) -> bool {
+    let soon = group.0.clock.now().plus(2 * group.0.ticker.period_ms());
+    !matches!(group.with_host(|host, rows| host.machine().due(rows, soon)), Ok(None))
+}
+
+/// Proposes commands for expired timers until none is left or a proposal fails.
+async fn propose_due<M: Machine>(group: &Group<M>) {
+    for _ in 0..DUE_AT_ONCE_MAX {
+        let now = group.0.clock.now();
+        match group.with_host(|host, rows| host.machine().due(rows, now)) {
+            Ok(Some(command)) => {
+                if !propose_while_leader(group, &command).await {
+                    return;
+                }
+            }
+            Ok(None) => return,
+            Err(error) => {
+                tracing::error!(group = group.0.id.0, %error, "cannot read the expired timers");
+                return;
+            }
+        }
+    }
+}
+
+/// Proposes one command. False: that failed, or this node has lost the leadership.
+async fn propose_while_leader<M: Machine>(group: &Group<M>, command: &M::Command) -> bool {
+    let mut proposed = std::pin::pin!(group.propose(RequestId::NONE, command));
+    loop {
+        if let Ok(result) = tokio::time::timeout(TIMER_POLL_INTERVAL, &mut proposed).await {
+            return result.is_ok();
+        }
+        if !group.0.raft.is_leader() {
+            return false;
+        }
+    }
+}
+
+/// Steps the machine time to the time that a majority of wall clocks has reached, if it is far
+/// behind, as in a new group or after a long stop. Waits only for a majority of answers.
+async fn step_clock<M: Machine>(group: &Group<M>) {
+    let members = group.members();
+    let requests =
+        members.iter().filter(|(node, _)| *node != group.0.node).map(|(_, address)| async move {
+            let hello = Request::Hello { node: group.0.node }.encode(group.0.id);
+            let body =
+                call(&*group.0.transport, ConnectionClass::Control, address, hello, HELLO_TIMEOUT)
+                    .await
+                    .ok()?;
+            Hello::from_bytes(&body).ok().map(|hello| hello.wall_ms)
+        });
+    let mut requests: FuturesUnordered<_> = requests.collect();
+    let mut readings = vec![group.0.clock.wall_ms()];
+    while readings.len() <= members.len() / 2
+        && let Some(reading) = requests.next().await
+    {
+        readings.extend(reading);
+    }
+    group.0.clock.step(&readings, members.len());
+}

@@ -1,0 +1,190 @@
+//! Groups of which this node is not a member. The node polls the members for the membership and
+//! the leader, so that it can redirect clients and forward commands.
+//!
+//! ```text
+//!  it hears from a leader      it is a member; nothing is polled
+//!  its leader is silent        it polls that leader: Raft does not notify a removed member
+//!  it has no leader            it polls all nodes, often
+//!  it is not in the result     it forwards, serves no reads, starts no election, deletes its data
+//! ```
+//! A list in the meta group would be a second copy of Raft's membership, and lag behind it.
+//!
+//! Invariant: only a committed membership that is at least as new as this node's own makes it a
+//! non-member.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use machine::Machine;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::sleep;
+
+use super::handle::Group;
+use super::outbox_relay::OutboxSink;
+use super::peer_queries::membership_at;
+use super::status::GroupControl;
+use crate::log::GroupLog;
+use crate::net::MembershipInfo;
+use crate::state::RowEngine;
+
+/// Between two polls of a node without a leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Between two checks of a node that has a leader.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest pause between two polls, however many callers wait for a leader.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+
+/// Runs on every node. `seed_nodes`: the nodes that this one was started with.
+pub(super) async fn run<M: Machine>(
+    group: Group<M>,
+    seed_nodes: BTreeMap<u64, String>,
+    sink: Arc<dyn OutboxSink>,
+) {
+    group.until_closed(poll_membership(&group, &seed_nodes, &*sink)).await;
+}
+
+async fn poll_membership<M: Machine>(
+    group: &Group<M>,
+    seed_nodes: &BTreeMap<u64, String>,
+    sink: &dyn OutboxSink,
+) {
+    let mut is_requested = true;
+    loop {
+        let leader = leader_as_member(group);
+        let is_member = leader.as_ref().is_some_and(|(node, _)| {
+            *node == group.0.node || (!is_requested && group.0.leadership.has_heard_leader())
+        });
+        if !is_member {
+            let mut reported = match leader {
+                Some(leader) => query(group, [leader].into()).await,
+                None => MembershipInfo::default(),
+            };
+            if reported.membership.log_id().is_none() {
+                reported = query(group, candidates(group, seed_nodes, sink)).await;
+            }
+            update_membership(group, reported);
+        }
+        let pause =
+            if leader_as_member(group).is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
+        let earliest = sleep(PAUSE_MIN);
+        is_requested = tokio::select! {
+            () = group.0.ticker.sleep(pause) => false,
+            () = group.0.leadership.refresh_requested() => true,
+        };
+        if is_requested {
+            earliest.await;
+        }
+    }
+}
+
+/// All nodes that may be members.
+fn candidates<M: Machine>(
+    group: &Group<M>,
+    seed_nodes: &BTreeMap<u64, String>,
+    sink: &dyn OutboxSink,
+) -> BTreeMap<u64, String> {
+    let reported = group.0.leadership.non_member_info();
+    let reported = reported.iter().flat_map(|info| info.membership.membership().nodes());
+    let reported = reported.map(|(node, at)| (*node, at.addr.clone()));
+    seed_nodes
+        .clone()
+        .into_iter()
+        .chain(sink.nodes())
+        .chain(group.members())
+        .chain(reported)
+        .collect()
+}
+
+/// The leader, if this node is a member.
+fn leader_as_member<M: Machine>(group: &Group<M>) -> Option<(u64, String)> {
+    if group.is_non_member() {
+        return None;
+    }
+    group.leader().map(|leader| (leader.node, leader.address))
+}
+
+/// The merged answers of `nodes`.
+async fn query<M: Machine>(group: &Group<M>, nodes: BTreeMap<u64, String>) -> MembershipInfo {
+    let transport = &group.0.transport;
+    let others = nodes.iter().filter(|(node, _)| **node != group.0.node);
+    let answers = join_all(others.map(|(node, address)| async move {
+        transport.register_peer(*node, address);
+        membership_at(group, address).await
+    }));
+    let mut reported = MembershipInfo::default();
+    answers.await.into_iter().flatten().for_each(|info| reported.merge(info));
+    reported
+}
+
+fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
+    let own = {
+        let metrics = group.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        *metrics.membership_config.log_id()
+    };
+    // No member answered, or the answers are older than this node's state. The last result is kept.
+    if reported.membership.log_id().is_none() || *reported.membership.log_id() < own {
+        return;
+    }
+    let is_non_member = !reported.has_member(group.0.node);
+    if group.0.leadership.set_non_member_info(is_non_member.then_some(reported)) {
+        tracing::info!(group = group.0.id.0, is_non_member, "this node's membership has changed");
+        group.0.state.notify_reset();
+        group.0.raft.runtime_config().elect(!is_non_member && !group.0.leadership.is_drained());
+    }
+}
+
+impl<M: Machine> Group<M> {
+    /// The committed membership, if it includes this node.
+    pub(super) fn membership_info(&self) -> Option<MembershipInfo> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = (*metrics.committed_membership_config).clone();
+        let leader = self.leader().map(|leader| leader.node);
+        let info = MembershipInfo {
+            membership,
+            term: metrics.current_term,
+            leader,
+            feature_level: self.0.state.feature_level().0,
+        };
+        info.has_member(self.0.node).then_some(info)
+    }
+
+    /// Polls the members for the leader soon. Call it when the reported leader was wrong.
+    pub fn refresh_leader(&self) {
+        self.0.leadership.request_refresh();
+    }
+
+    /// Completes when this replica is closed.
+    pub async fn wait_closed(&self) {
+        let mut closed = self.0.closed.subscribe();
+        // Cannot fail: `self` has the sender.
+        let _ = closed.wait_for(|closed| *closed).await;
+    }
+
+    /// Closes the replica and deletes all its data except the vote. Returns the empty log and rows.
+    pub(crate) async fn close_and_clear(&self) -> io::Result<(GroupLog, Arc<dyn RowEngine>)> {
+        GroupControl::shutdown(self).await;
+        self.0.state.stop_applying();
+        // The log first: after a crash, rows without a log look like a snapshot, but a log without
+        // rows is damage.
+        self.0.log.clear().await?;
+        self.0.state.rows.clear().map_err(io::Error::other)?;
+        Ok((self.0.log.clone(), Arc::clone(&self.0.state.rows)))
+    }
+
+    /// Completes when this node was removed from the group, and still has its replica.
+    pub async fn wait_removed(&self) {
+        loop {
+            self.0.leadership.wait_for_non_member(true).await;
+            if !self.members().is_empty() {
+                return;
+            }
+            // It is blank, so it was never a member.
+            self.0.leadership.wait_for_non_member(false).await;
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! The outbox relay delivers the records of a group that this node leads to their target groups.
+//!
+//! Each stream has its own backoff. A full target is retried rarely and with one record, so that
+//! it gets few log entries and does not delay the other streams.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use machine::{
+    Answer, Command, DeliveryReply, Destination, GroupId, Layout as _, Machine, OutboxStatus,
+    OutboxStream, RequestId, SystemCommand,
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::errors::ProposeError;
+use super::handle::Group;
+use crate::limits::{OUTBOX_DELIVERY_BYTES_MAX, OUTBOX_STREAMS_AT_ONCE};
+
+const DELIVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first and the longest pause after a failed delivery.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
+
+/// The streams of a group for which the last delivery failed.
+pub(super) type OutboxBackoffs = Mutex<BTreeMap<Destination, OutboxBackoff>>;
+
+/// Why a delivery failed, and when it is retried.
+#[derive(Debug)]
+pub(super) struct OutboxBackoff {
+    reason: String,
+    pause: Duration,
+    until: Instant,
+}
+
+impl OutboxBackoff {
+    /// `before` is the last pause, if the delivery before this one failed too.
+    fn after(before: Option<Duration>, reason: String) -> Self {
+        let pause = before.map_or(RETRY_PAUSE, |before| (before * 2).min(RETRY_PAUSE_MAX));
+        Self { reason, pause, until: Instant::now() + pause }
+    }
+}
+
+/// The way from a group to the other groups of the cluster.
+pub(crate) trait OutboxSink: Send + Sync + 'static {
+    /// Proposes `deliver` to the leader of `target`. After an error the records stay in the outbox.
+    fn deliver(
+        &self,
+        target: GroupId,
+        deliver: SystemCommand,
+    ) -> BoxFuture<'_, Result<DeliveryReply, String>>;
+
+    /// The current nodes of the cluster: the members of the meta group.
+    fn nodes(&self) -> BTreeMap<u64, String> {
+        BTreeMap::new()
+    }
+}
+
+/// Runs on every replica, and delivers while it leads.
+pub(super) async fn run<M: Machine>(group: Group<M>, sink: Arc<dyn OutboxSink>) {
+    let mut has_records = true;
+    loop {
+        // Each applied batch that leaves records in the outbox notifies this, including the blank
+        // entry of a new leader.
+        has_records = tokio::select! {
+            () = group.wait_closed() => return,
+            () = group.0.state.outbox_ready.notified() => true,
+            () = sleep(RETRY_PAUSE), if has_records => {
+                group.with_host(|host, _| host.has_outbox_records())
+            }
+        };
+        if group.is_active_leader() {
+            deliver_all(&group, &*sink).await;
+        } else {
+            group.0.outbox_backoffs.lock().clear();
+        }
+    }
+}
+
+/// Delivers on all streams that are not in a backoff, several at a time.
+async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
+    let targets: Vec<_> = group.outbox_status().into_iter().map(|status| status.target).collect();
+    let now = Instant::now();
+    let deliveries: Vec<_> = {
+        let mut outbox_backoffs = group.0.outbox_backoffs.lock();
+        outbox_backoffs.retain(|target, _| targets.binary_search(target).is_ok());
+        let due = |target: &Destination| {
+            outbox_backoffs.get(target).is_none_or(|backoff| backoff.until <= now)
+        };
+        let due = targets.into_iter().filter(|target| target.group != GroupId::OUTSIDE).filter(due);
+        due.map(|target| (target, outbox_backoffs.get(&target).map(|backoff| backoff.pause)))
+            .collect()
+    };
+    let deliver = |(target, before): (Destination, Option<Duration>)| async move {
+        match deliver_stream(group, sink, target, before.is_some()).await {
+            Ok(()) => {
+                group.0.outbox_backoffs.lock().remove(&target);
+            }
+            Err(reason) => {
+                tracing::debug!(
+                    source = group.0.id.0,
+                    target = target.group.0,
+                    reason,
+                    "an outbox delivery failed"
+                );
+                group.0.outbox_backoffs.lock().insert(target, OutboxBackoff::after(before, reason));
+            }
+        }
+    };
+    futures::stream::iter(deliveries).for_each_concurrent(OUTBOX_STREAMS_AT_ONCE, deliver).await;
+}
+
+/// Fails with the reason why the target did not accept the stream's first remaining record.
+async fn deliver_stream<M: Machine>(
+    group: &Group<M>,
+    sink: &dyn OutboxSink,
+    target: Destination,
+    is_retry: bool,
+) -> Result<(), String> {
+    let bytes_max = if is_retry { 0 } else { OUTBOX_DELIVERY_BYTES_MAX };
+    let (records, epoch) = group
+        .with_host(|host, rows| {
+            host.outbox_records(target, bytes_max, rows)
+                .map(|records| (records, host.outbox_epoch()))
+        })
+        .map_err(|error| error.to_string())?;
+    let Some(first) = records.first().map(|record| record.sequence) else { return Ok(()) };
+    let records: Vec<_> = records.into_iter().map(|record| record.bytes).collect();
+    let deliver =
+        SystemCommand::Deliver { source: group.0.id, stream: target.stream, epoch, first, records };
+    let delivery = sink.deliver(target.group, deliver).await?;
+    if delivery.applied >= first {
+        group.acknowledge(target, delivery.applied).await.map_err(|error| error.to_string())?;
+    }
+    delivery.refused.map_or(Ok(()), Err)
+}
+
+/// Proposes a delivery to a group of this process, by way of its leader.
+pub(super) async fn deliver_to<M: Machine>(
+    group: &Group<M>,
+    deliver: SystemCommand,
+) -> Result<DeliveryReply, String> {
+    let text = |error: ProposeError| error.to_string();
+    let answer = group
+        .submit_via_leader(0, RequestId::NONE, Command::System(deliver), DELIVER_TIMEOUT)
+        .await;
+    match answer.map_err(text)?.0 {
+        Answer::Reply(reply) => {
+            DeliveryReply::from_bytes(&reply).map_err(|error| error.to_string())
+        }
+        Answer::Refused(refusal) => Err(refusal.to_string()),
+    }
+}
+
+/// The backlog of one outbox stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutboxStreamStatus {
+    /// The stream, and how many records wait.
+    pub status: OutboxStatus,
+    /// Why the last delivery failed. Set only on the leader.
+    pub refused: Option<String>,
+}
+
+impl<M: Machine> Group<M> {
+    /// Deletes the records up to and including `upto` of a stream for [`GroupId::OUTSIDE`].
+    pub async fn acknowledge_outside(
+        &self,
+        stream: OutboxStream,
+        upto: u64,
+    ) -> Result<(), ProposeError> {
+        self.acknowledge(Destination { group: GroupId::OUTSIDE, stream }, upto).await
+    }
+
+    async fn acknowledge(&self, target: Destination, upto: u64) -> Result<(), ProposeError> {
+        let acknowledge = Command::System(SystemCommand::Acknowledge { target, upto });
+        let waiting = self.outbox_status();
+        // The relay waits for this reply. If no other records wait, the acknowledgement can share
+        // the entry that adds the next ones.
+        let has_more = |status: &OutboxStatus| {
+            status.target == target && status.first + status.waiting > upto + 1
+        };
+        let acknowledged = if waiting.len() > OUTBOX_STREAMS_AT_ONCE || waiting.iter().any(has_more)
+        {
+            self.submit(RequestId::NONE, acknowledge).await
+        } else {
+            self.submit_in_background(acknowledge).await
+        };
+        acknowledged.map(|_| ())
+    }
+
+    /// The outbox streams that have records.
+    #[must_use]
+    pub fn outbox_backlog(&self) -> Vec<OutboxStreamStatus> {
+        let outbox_backoffs = self.0.outbox_backoffs.lock();
+        let reason = |status: &OutboxStatus| {
+            outbox_backoffs.get(&status.target).map(|backoff| backoff.reason.clone())
+        };
+        let waiting = |status| OutboxStreamStatus { refused: reason(&status), status };
+        self.outbox_status().into_iter().map(waiting).collect()
+    }
+}

@@ -1,0 +1,118 @@
+//! The slots for entries in flight, and write pauses, which take all of them.
+//!
+//! Groups that are paused at the same time can be exported at one instant, and the replicas of a
+//! paused group can be compared at one index. Commands wait in the proposer meanwhile; none is
+//! refused.
+//!
+//! A pause ends at its deadline at the latest, and a new leader ignores it. So the caller must
+//! compare the group's index before and after.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::limits::ENTRIES_IN_FLIGHT_MAX;
+
+/// One slot for each entry that may be in flight.
+#[derive(Clone)]
+pub(super) struct InFlightSlots {
+    free: Arc<Semaphore>,
+    state: Arc<Mutex<WritePause>>,
+}
+
+struct WritePause {
+    /// Counts the pauses, so that the deadline of an earlier one does not end this one.
+    number: u64,
+    permits: Option<OwnedSemaphorePermit>,
+    /// When the last pause ended.
+    ended: Instant,
+}
+
+impl Default for InFlightSlots {
+    fn default() -> Self {
+        let state = WritePause { number: 0, permits: None, ended: Instant::now() };
+        Self {
+            free: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
+            state: Arc::new(Mutex::new(state)),
+        }
+    }
+}
+
+impl InFlightSlots {
+    /// Waits for a free slot. `None`: the group is closed.
+    pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).acquire_owned().await.ok()
+    }
+
+    /// The time since `since`, without a pause, because a pause is no sign of load.
+    pub(super) fn waited(&self, since: Instant) -> Duration {
+        since.max(self.state.lock().ended).elapsed()
+    }
+
+    /// Waits until no entry is in flight, and pauses writes. Each of the two lasts `at_most`.
+    pub(super) async fn pause(&self, at_most: Duration) -> Result<(), String> {
+        let all = u32::try_from(ENTRIES_IN_FLIGHT_MAX).unwrap_or(u32::MAX);
+        let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(all)).await;
+        let permits = permits
+            .ok()
+            .and_then(Result::ok)
+            .ok_or("the entries in flight did not finish in time")?;
+        let number = {
+            let mut state = self.state.lock();
+            state.number += 1;
+            state.permits = Some(permits);
+            state.number
+        };
+        let slots = self.clone();
+        // The caller may never resume.
+        tokio::spawn(async move {
+            sleep(at_most).await;
+            if slots.state.lock().number == number {
+                slots.resume();
+            }
+        });
+        Ok(())
+    }
+
+    /// Ends the pause, if there is one.
+    pub(super) fn resume(&self) {
+        let mut state = self.state.lock();
+        if state.permits.take().is_some() {
+            state.ended = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_waits_for_entries_in_flight_and_ends_at_its_deadline() {
+        let slots = InFlightSlots::default();
+        let in_flight = slots.acquire().await.expect("it is open");
+        assert!(slots.pause(Duration::from_secs(1)).await.is_err(), "an entry is in flight");
+        drop(in_flight);
+        slots.pause(Duration::from_secs(1)).await.expect("no entry is in flight");
+        let started = Instant::now();
+        let next = slots.acquire().await.expect("writes resume");
+        assert_eq!(started.elapsed(), Duration::from_secs(1), "at the deadline");
+        assert_eq!(slots.waited(started), Duration::ZERO, "a pause is not counted as waiting");
+        drop(next);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deadline_of_an_earlier_pause_does_not_end_a_later_one() {
+        let slots = InFlightSlots::default();
+        slots.pause(Duration::from_secs(1)).await.expect("no entry is in flight");
+        slots.resume();
+        sleep(Duration::from_millis(900)).await;
+        slots.pause(Duration::from_secs(1)).await.expect("no entry is in flight");
+        let started = Instant::now();
+        drop(slots.acquire().await.expect("writes resume"));
+        assert_eq!(started.elapsed(), Duration::from_secs(1));
+    }
+}

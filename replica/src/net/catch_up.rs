@@ -1,0 +1,240 @@
+//! Throttles followers that are far behind, so that their catch-up does not starve live traffic.
+//!
+//! ```text
+//!  the node has live traffic        CATCH_UP_BYTES_PER_S for all groups, or twice the live traffic
+//!  the node is quiet                no limit
+//!  a commit needs this follower     no limit
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::limits::{
+    CATCH_UP_BYTES, CATCH_UP_BYTES_PER_S, CATCH_UP_ENTRIES, CATCH_UP_MEASURE_INTERVAL,
+    CATCH_UP_QUIET_BYTES_PER_S, CATCH_UP_SLEEP_MAX,
+};
+
+/// The catch-up budget that all groups of a node share.
+#[derive(Debug)]
+pub(crate) struct CatchUpThrottle(Mutex<ThrottleState>);
+
+#[derive(Debug)]
+struct ThrottleState {
+    /// The time of the next catch-up request.
+    next: Instant,
+    /// Bytes of live traffic since the last measurement, and their rate before it.
+    live: u64,
+    live_per_s: u64,
+    measured: Instant,
+}
+
+impl Default for CatchUpThrottle {
+    fn default() -> Self {
+        let now = Instant::now();
+        Self(Mutex::new(ThrottleState { next: now, live: 0, live_per_s: 0, measured: now }))
+    }
+}
+
+impl CatchUpThrottle {
+    /// Counts bytes for a follower that keeps up.
+    fn add_live(&self, bytes: u64, now: Instant) {
+        let mut state = self.0.lock();
+        state.live += bytes;
+        state.measure(now);
+    }
+
+    /// Reserves `bytes` of catch-up, and returns when they may be sent.
+    fn due(&self, bytes: u64, now: Instant) -> Instant {
+        let mut state = self.0.lock();
+        state.measure(now);
+        if state.live_per_s < CATCH_UP_QUIET_BYTES_PER_S {
+            return now;
+        }
+        let rate = CATCH_UP_BYTES_PER_S.max(state.live_per_s.saturating_mul(2));
+        let due = state.next.max(now);
+        // The delay is limited, because a commit may come to depend on this follower.
+        let next = due + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        state.next = next.min(now + CATCH_UP_SLEEP_MAX);
+        due
+    }
+}
+
+impl ThrottleState {
+    fn measure(&mut self, now: Instant) {
+        let passed = now.saturating_duration_since(self.measured);
+        if passed >= CATCH_UP_MEASURE_INTERVAL {
+            let ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX).max(1);
+            self.live_per_s = self.live.saturating_mul(1000) / ms;
+            (self.live, self.measured) = (0, now);
+        }
+    }
+}
+
+/// One append request, and the state of the leader's log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AppendInfo {
+    pub bytes: u64,
+    pub entries: u64,
+    /// The last entry in it.
+    pub last: u64,
+    pub committed: u64,
+    /// The last entry of the leader's log.
+    pub last_index: u64,
+}
+
+impl AppendInfo {
+    /// Whether the follower keeps up: it lacks few entries, and few bytes if they have this size.
+    fn is_near(&self) -> bool {
+        let missing = self.committed.saturating_sub(self.last);
+        missing < CATCH_UP_ENTRIES
+            && missing.saturating_mul(self.bytes) < CATCH_UP_BYTES * self.entries.max(1)
+    }
+}
+
+/// The throttle of one append stream.
+#[derive(Debug)]
+pub(super) struct StreamThrottle {
+    catch_up: Arc<CatchUpThrottle>,
+    /// The time of the last measurement, and the commit index then.
+    measured: Option<(Instant, u64)>,
+    /// The commit index did not advance between the last two measurements, although entries waited.
+    blocks_commits: bool,
+}
+
+impl StreamThrottle {
+    pub(super) const fn new(catch_up: Arc<CatchUpThrottle>) -> Self {
+        Self { catch_up, measured: None, blocks_commits: false }
+    }
+
+    /// When a request may be sent.
+    pub(super) fn due(&mut self, append: AppendInfo, now: Instant) -> Instant {
+        self.measure(append, now);
+        if append.is_near() {
+            self.catch_up.add_live(append.bytes, now);
+            return now;
+        }
+        if self.blocks_commits { now } else { self.catch_up.due(append.bytes, now) }
+    }
+
+    fn measure(&mut self, append: AppendInfo, now: Instant) {
+        let (measured, before) = *self.measured.get_or_insert((now, append.committed));
+        if now.saturating_duration_since(measured) >= CATCH_UP_MEASURE_INTERVAL {
+            self.blocks_commits =
+                append.last_index > append.committed && append.committed == before;
+            self.measured = Some((now, append.committed));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REQUEST_BYTES: u64 = 100 * 1024;
+    const FAR: u64 = 100_000_000;
+
+    /// Simulates ten seconds with a lagging follower in each of `groups`, and `live` bytes a second
+    /// of other traffic. Returns the catch-up bytes of the last nine seconds.
+    fn sent_in_nine_seconds(groups: usize, live: u64) -> u64 {
+        let (begin, catch_up) = (Instant::now(), Arc::new(CatchUpThrottle::default()));
+        let mut behind: Vec<(StreamThrottle, Instant)> =
+            (0..groups).map(|_| (StreamThrottle::new(Arc::clone(&catch_up)), begin)).collect();
+        let mut near = StreamThrottle::new(catch_up);
+        let mut sent = 0;
+        for ms in 0..10_000 {
+            let now = begin + Duration::from_millis(ms);
+            let append = AppendInfo {
+                bytes: live / 1000,
+                entries: 1,
+                last: FAR + ms,
+                committed: FAR + ms,
+                last_index: FAR + ms + 1,
+            };
+            assert_eq!(near.due(append, now), now, "it keeps up");
+            for (throttle, next) in &mut behind {
+                let append = AppendInfo { bytes: REQUEST_BYTES, last: ms, ..append };
+                while *next <= now {
+                    // A request takes at least 0.1 ms.
+                    *next = throttle.due(append, *next).max(*next + Duration::from_micros(100));
+                    sent += if ms < 1000 { 0 } else { REQUEST_BYTES };
+                }
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn catch_up_is_limited_but_faster_than_live_traffic() {
+        for groups in [1, 8] {
+            let slow = sent_in_nine_seconds(groups, 1024 * 1024);
+            assert!(
+                (8..=10).contains(&(slow / CATCH_UP_BYTES_PER_S)),
+                "{groups} groups: {slow} bytes"
+            );
+        }
+        let live = 2 * CATCH_UP_BYTES_PER_S;
+        let fast = sent_in_nine_seconds(2, live);
+        assert!((15..=20).contains(&(fast / live)), "{fast} bytes: faster than the live traffic");
+        let free = sent_in_nine_seconds(1, 0);
+        assert!(free > 20 * CATCH_UP_BYTES_PER_S, "{free} bytes: no limit on a quiet node");
+    }
+
+    #[test]
+    fn few_large_entries_count_as_far_behind() {
+        let append = |bytes, missing| AppendInfo {
+            bytes,
+            entries: 2,
+            last: FAR,
+            committed: FAR + missing,
+            last_index: FAR + missing,
+        };
+        let table = [
+            (1 << 10, 127, true),
+            (1 << 10, 128, false),
+            (2 << 20, 15, true),
+            (2 << 20, 16, false),
+        ];
+        for (bytes, missing, is_near) in table {
+            assert_eq!(
+                append(bytes, missing).is_near(),
+                is_near,
+                "{missing} entries, two of {bytes} bytes"
+            );
+        }
+    }
+
+    #[test]
+    fn follower_that_blocks_commits_is_not_throttled() {
+        let (begin, catch_up) = (Instant::now(), Arc::new(CatchUpThrottle::default()));
+        let (mut near, mut throttle) =
+            (StreamThrottle::new(Arc::clone(&catch_up)), StreamThrottle::new(catch_up));
+        for step in 0..2000 {
+            let now = begin + Duration::from_millis(step);
+            // Another group is busy meanwhile.
+            near.due(
+                AppendInfo {
+                    bytes: 1 << 20,
+                    entries: 1,
+                    last: FAR + step,
+                    committed: FAR + step,
+                    last_index: FAR + step,
+                },
+                now,
+            );
+            let due = throttle.due(
+                AppendInfo {
+                    bytes: 1 << 20,
+                    entries: 1,
+                    last: step,
+                    committed: FAR,
+                    last_index: FAR + 1,
+                },
+                now,
+            );
+            assert!(step < 1000 || due == now, "commits depend on this follower");
+        }
+    }
+}

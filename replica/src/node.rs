@@ -1,0 +1,540 @@
+//! The Raft groups of one process, with their shared data directory and log.
+//!
+//! A data directory is not opened while another process uses it, or after an interrupted restore or
+//! recovery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use machine::{DeliveryReply, FeatureLevel, GroupId, Machine, SystemCommand};
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock::WallClock;
+use crate::cluster_epoch::ClusterEpoch;
+use crate::data_dir::{
+    DRAINED, LOCK, RECOVERING, RESTORING, group_dir, lock_data_dir, read_only_marker, set_marker,
+};
+use crate::errors::StartError;
+use crate::group::{
+    ExportStream, Group, GroupControl, GroupSetup, GroupStatus, Leader, MemberChange, MemberError,
+    OutboxSink, Role,
+};
+use crate::identity::{IdentityFile, NodeMetadata};
+use crate::log::{Fsync, FsyncHistogram, GroupLog, LogEngine, SegmentLog};
+use crate::net::{
+    CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GroupRouter, GrpcHandler,
+    GrpcTransport, NodeTls, ReplicationService, Request, Transport, TransportError, call,
+};
+use crate::scrub::{ScrubConfig, ScrubSchedule, ScrubStats, Scrubber};
+use crate::state::{RocksBudget, RocksRows, RowEngine, RowStoreMemory};
+use crate::store_id::StoreIds;
+use crate::ticker::Ticker;
+use crate::timers::RaftTimers;
+
+/// A leader transfer takes a few milliseconds. After this time it is given up.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(250);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The configuration of a [`RaftNode`].
+#[derive(Clone)]
+pub struct RaftNodeConfig {
+    /// This node's id. It must not be reused after the node's data is lost.
+    pub node: u64,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Ids and addresses of the nodes of the cluster at the start, including this one.
+    pub members: BTreeMap<u64, String>,
+    /// Raft's timeouts.
+    pub timers: RaftTimers,
+    /// How long a command waits for others to share its log entry. 0, the usual value, gives the
+    /// lowest latency: only commands that are ready at the same time share an entry.
+    pub linger: Duration,
+    /// The node's wall clock.
+    pub wall: WallClock,
+    /// The certificates with which nodes authenticate each other, if any.
+    pub tls: Option<NodeTls>,
+    /// The highest feature level that this process supports: [`FeatureLevel::LATEST`], or less to
+    /// allow a downgrade.
+    pub max_feature_level: FeatureLevel,
+    /// How often and how fast stored data is checked for damage.
+    pub scrub: ScrubSchedule,
+}
+
+/// The log's last fsyncs.
+#[derive(Clone, Debug)]
+pub struct Fsyncs(Arc<FsyncHistogram>);
+
+impl Fsyncs {
+    /// The fsync that made an entry durable on this node. `None`: there is none yet, or it is too
+    /// old.
+    #[must_use]
+    pub fn of(&self, group: GroupId, index: u64) -> Option<Fsync> {
+        self.0.find(group, index)
+    }
+
+    /// The durations of all fsyncs since the process started.
+    #[must_use]
+    pub fn durations(&self) -> crate::FsyncDurations {
+        self.0.durations()
+    }
+}
+
+/// All Raft groups of one process.
+pub struct RaftNode {
+    pub(crate) config: RaftNodeConfig,
+    pub(crate) metadata: NodeMetadata,
+    transport: Arc<dyn Transport>,
+    catch_up: Arc<CatchUpThrottle>,
+    router: Arc<GroupRouter>,
+    pub(crate) log: Arc<dyn LogEngine>,
+    fsync_histogram: Arc<FsyncHistogram>,
+    pub(crate) budget: RocksBudget,
+    groups: Arc<Groups>,
+    failed: watch::Sender<Option<String>>,
+    scrubber: Scrubber,
+    _lock: File,
+}
+
+#[derive(Default)]
+struct Groups(RwLock<BTreeMap<GroupId, Arc<dyn GroupControl>>>);
+
+impl Groups {
+    fn find(&self, id: GroupId) -> Result<Arc<dyn GroupControl>, String> {
+        let found = self.0.read().get(&id).map(Arc::clone);
+        found.ok_or_else(|| format!("group {} is not open on this node", id.0))
+    }
+
+    fn all(&self) -> Vec<Arc<dyn GroupControl>> {
+        self.0.read().values().map(Arc::clone).collect()
+    }
+}
+
+impl OutboxSink for Groups {
+    fn deliver(
+        &self,
+        target: GroupId,
+        deliver: SystemCommand,
+    ) -> BoxFuture<'_, Result<DeliveryReply, String>> {
+        Box::pin(async move { self.find(target)?.deliver(target, deliver).await })
+    }
+
+    fn nodes(&self) -> BTreeMap<u64, String> {
+        let members = self
+            .find(GroupId::META)
+            .map(|directory| directory.status().members)
+            .unwrap_or_default();
+        members.into_iter().map(|(node, address, _)| (node, address)).collect()
+    }
+}
+
+impl RaftNode {
+    /// Locks the data directory and opens the log. Must be called within a tokio runtime.
+    pub fn open(config: RaftNodeConfig) -> Result<Self, StartError> {
+        fs::create_dir_all(&config.data_dir)?;
+        let lock = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(config.data_dir.join(LOCK))?;
+        let lock = lock_data_dir(lock)?;
+        if config.data_dir.join(RECOVERING).exists() {
+            return Err(StartError::RecoveryInterrupted);
+        }
+        if config.data_dir.join(RESTORING).exists() {
+            return Err(StartError::RestoreInterrupted);
+        }
+        let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
+        let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
+        let fsync_histogram = Arc::new(FsyncHistogram::default());
+        let log = SegmentLog::open(&config.data_dir.join("log"), Arc::clone(&fsync_histogram))
+            .map_err(StartError::log)?;
+        let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
+        let transport =
+            GrpcTransport::of(config.tls.clone(), Arc::clone(&epoch_guard), Arc::clone(&store_ids));
+        config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
+        let (log, groups): (Arc<dyn LogEngine>, Arc<Groups>) = (Arc::new(log), Arc::default());
+        let (found, wall) = (Arc::downgrade(&groups), Arc::clone(&config.wall));
+        let all = move || found.upgrade().map_or_else(Vec::new, |groups| groups.all());
+        let scrubber = Scrubber::start(ScrubConfig {
+            log: Arc::downgrade(&log),
+            groups: Box::new(all),
+            schedule: config.scrub,
+            wall,
+        });
+        Ok(Self {
+            router: Arc::new(GroupRouter::of(Arc::clone(&epoch_guard))),
+            metadata: NodeMetadata {
+                feature_level: config.max_feature_level,
+                record_level: identity.level_recorder(),
+                epoch_guard,
+                store_ids,
+                started: Instant::now(),
+            },
+            config,
+            transport: Arc::new(transport),
+            catch_up: Arc::default(),
+            log,
+            fsync_histogram,
+            budget: RocksBudget::default(),
+            groups,
+            failed: watch::Sender::new(None),
+            scrubber,
+            _lock: lock,
+        })
+    }
+
+    /// Sets the memory of the row stores of the groups that are added afterwards.
+    #[must_use]
+    pub fn with_row_store_memory(mut self, memory: RowStoreMemory) -> Self {
+        self.budget = RocksBudget::of(memory);
+        self
+    }
+
+    /// The service that peers call. It must listen before groups are added, or starting nodes wait
+    /// for each other.
+    #[must_use]
+    pub fn service(&self) -> ReplicationService {
+        let (router, store_ids) = (Arc::clone(&self.router), Arc::clone(&self.metadata.store_ids));
+        ReplicationService::new(GrpcHandler::new(router, store_ids), self.config.tls.clone())
+    }
+
+    /// Opens a group. If it is new, all nodes become its members.
+    pub async fn add_group<M: Machine>(&self, id: GroupId) -> Result<Group<M>, StartError> {
+        self.add_group_with_members(id, self.config.members.keys().copied().collect()).await
+    }
+
+    /// Opens a group, as a member or as a non-member that forwards to the leader. `initial_members`
+    /// are the members of a new group, and must be the same on every node.
+    pub async fn add_group_with_members<M: Machine>(
+        &self,
+        id: GroupId,
+        initial_members: BTreeSet<u64>,
+    ) -> Result<Group<M>, StartError> {
+        let dir = group_dir(&self.config.data_dir, id);
+        let damaged = |error| StartError::damaged(id, &error);
+        let log = GroupLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
+        let rows = RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS)
+            .map_err(damaged)?;
+        self.open_group(id, initial_members, log, Arc::new(rows)).await
+    }
+
+    /// Call this when all groups are open. It counts this start, so that peers detect older copies
+    /// of the data directory from now on.
+    pub fn start_serving(&self) {
+        let NodeMetadata { epoch_guard, store_ids, started, .. } = self.metadata.clone();
+        store_ids.report_to(self.failed.clone());
+        let (node, mut peers) = (self.config.node, self.config.members.clone());
+        let (groups, transport) = (Arc::downgrade(&self.groups), Arc::clone(&self.transport));
+        let ticker = Ticker::new(started, self.config.timers);
+        let count_start = async move {
+            // A directory without data may be replaced, so its counter stays 0.
+            while epoch_guard.is_blank() {
+                ticker.tick().await;
+            }
+            if let Err(error) = store_ids.count_start().await {
+                tracing::warn!(%error, "cannot increase the start counter");
+                return;
+            }
+            peers.extend(groups.upgrade().map(|groups| groups.nodes()).unwrap_or_default());
+            peers.remove(&node);
+            announce_start(node, &peers, &*transport).await;
+        };
+        let closed = self.router.wait_closed();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = count_start => {}
+                () = closed => {}
+            }
+        });
+    }
+
+    /// Takes over the groups of which this node is the preferred leader, once it has caught up.
+    /// Call this after [`Self::start_serving`], so that leaders spread out again after a restart.
+    pub fn reclaim_leadership(&self) {
+        self.groups.all().iter().for_each(|group| group.reclaim_leadership());
+    }
+
+    /// Deletes the data of a group from which this node was removed, except for its vote, and opens
+    /// the group again, so that the node can rejoin it. After an error it can be retried.
+    pub async fn reopen_group<M: Machine>(
+        &self,
+        removed: &Group<M>,
+    ) -> Result<Group<M>, StartError> {
+        let id = removed.id();
+        self.router.remove(id);
+        self.groups.0.write().remove(&id);
+        let (log, rows) =
+            removed.close_and_clear().await.map_err(|error| StartError::damaged(id, &error))?;
+        tracing::info!(group = id.0, "removed from the group; deleted the local replica");
+        self.open_group(id, BTreeSet::new(), log, rows).await
+    }
+
+    async fn open_group<M: Machine>(
+        &self,
+        id: GroupId,
+        initial_members: BTreeSet<u64>,
+        log: GroupLog,
+        rows: Arc<dyn RowEngine>,
+    ) -> Result<Group<M>, StartError> {
+        let setup = GroupSetup {
+            id,
+            node: self.config.node,
+            nodes: self.config.members.clone(),
+            initial_members,
+            timers: self.config.timers,
+            linger: self.config.linger,
+            log,
+            rows,
+            transport: Arc::clone(&self.transport),
+            catch_up: Arc::clone(&self.catch_up),
+            router: Arc::clone(&self.router),
+            outbox_sink: Arc::clone(&self.groups) as Arc<dyn OutboxSink>,
+            wall: Arc::clone(&self.config.wall),
+            metadata: self.metadata.clone(),
+            is_read_only: self.config.data_dir.join(read_only_marker(id)).exists(),
+            failed: self.failed.clone(),
+        };
+        let group: Group<M> = setup.open().await?;
+        GroupControl::drain(&group, self.is_drained());
+        self.groups.0.write().insert(id, Arc::new(group.clone()));
+        Ok(group)
+    }
+
+    /// Completes with the reason when the node has failed: a write or fsync failed, so the content
+    /// of the disk is unknown, or the data directory was replaced. The process must exit at once.
+    pub async fn failed(&self) -> String {
+        let mut failed = self.failed.subscribe();
+        let reason = failed.wait_for(Option::is_some).await;
+        // Cannot fail: `self` has the sender.
+        reason.map(|reason| reason.clone()).ok().flatten().unwrap_or_default()
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub const fn node(&self) -> u64 {
+        self.config.node
+    }
+
+    /// The highest feature level that this process supports.
+    #[must_use]
+    pub const fn max_feature_level(&self) -> FeatureLevel {
+        self.config.max_feature_level
+    }
+
+    /// The status of every group on this node.
+    #[must_use]
+    pub fn status(&self) -> Vec<GroupStatus> {
+        self.groups.0.read().values().map(|group| group.status()).collect()
+    }
+
+    /// Upper bounds of the log's fsync times at p50 and p99 in microseconds, and the number of
+    /// fsyncs.
+    #[must_use]
+    pub fn fsyncs(&self) -> (u64, u64, u64) {
+        (
+            self.fsync_histogram.quantile_us(0.5),
+            self.fsync_histogram.quantile_us(0.99),
+            self.fsync_histogram.count(),
+        )
+    }
+
+    /// The scrub's counters since the process started.
+    #[must_use]
+    pub fn scrub_stats(&self) -> ScrubStats {
+        self.scrubber.stats()
+    }
+
+    /// Starts recording recent fsyncs, for traces.
+    pub fn watch_fsyncs(&self) {
+        self.fsync_histogram.watch();
+    }
+
+    /// The log's last fsyncs. Empty without [`Self::watch_fsyncs`].
+    #[must_use]
+    pub fn recent_fsyncs(&self) -> Fsyncs {
+        Fsyncs(Arc::clone(&self.fsync_histogram))
+    }
+
+    /// Free and total bytes of the disk with the data directory. Both are 0 if they are unknown.
+    #[must_use]
+    pub fn disk(&self) -> (u64, u64) {
+        let stat = rustix::fs::statvfs(&self.config.data_dir);
+        stat.map_or((0, 0), |stat| (stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
+    }
+
+    /// The applied index of a group, and the hash of all its rows at that index.
+    pub fn state_hash(&self, id: GroupId) -> Result<(u64, Bytes), String> {
+        self.groups.find(id)?.state_hash()
+    }
+
+    /// Transfers the leadership of a group to `to`, or to the follower with the longest log.
+    pub async fn transfer_leader(&self, id: GroupId, to: Option<u64>) -> Result<(), String> {
+        self.groups.find(id)?.transfer_leader(to).await
+    }
+
+    /// Changes the members of a group that this node leads.
+    pub async fn change_member(
+        &self,
+        id: GroupId,
+        change: MemberChange,
+    ) -> Result<(), MemberError> {
+        let group = self.groups.find(id).map_err(MemberError::Limit)?;
+        group.change_member(change).await
+    }
+
+    /// Makes all members skip the entry at which a group is halted. This node must lead the group.
+    pub async fn skip_entry(&self, id: GroupId, index: u64) -> Result<(), MemberError> {
+        let group = self.groups.find(id).map_err(MemberError::Limit)?;
+        group.skip_entry(index).await
+    }
+
+    /// The cluster epoch as text. `None`: the cluster was never recovered.
+    #[must_use]
+    pub fn cluster_epoch(&self) -> Option<String> {
+        let cluster_epoch = self.metadata.epoch_guard.own();
+        (cluster_epoch != ClusterEpoch::NONE).then(|| cluster_epoch.to_string())
+    }
+
+    /// Makes a recovered group writable again, durably.
+    pub fn clear_read_only(&self, id: GroupId) -> Result<(), String> {
+        let group = self.groups.find(id)?;
+        set_marker(&self.config.data_dir, &read_only_marker(id), false)
+            .map_err(|error| error.to_string())?;
+        group.clear_read_only();
+        Ok(())
+    }
+
+    /// Whether an operator has drained this node, so that it leads no group.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.config.data_dir.join(DRAINED).exists()
+    }
+
+    /// Drains this node: it transfers all its leaderships and takes no new ones, also after a
+    /// restart. With `false` it takes its preferred groups back. After an error nothing has
+    /// changed.
+    pub async fn drain(&self, is_drained: bool) -> Result<(), std::io::Error> {
+        let was_drained = self.is_drained();
+        set_marker(&self.config.data_dir, DRAINED, is_drained)?;
+        let groups = self.groups.all();
+        groups.iter().for_each(|group| group.drain(is_drained));
+        if is_drained {
+            join_all(groups.iter().map(|group| transfer_and_wait(&**group))).await;
+        } else if was_drained {
+            self.reclaim_leadership();
+        }
+        Ok(())
+    }
+
+    /// Exports a group for a backup. With `at`, the group must be at that index, and the first part
+    /// confirms it. Chunks with a SHA-256 in `known` are sent without their bytes.
+    pub fn export(
+        &self,
+        id: GroupId,
+        at: Option<u64>,
+        known: Vec<Bytes>,
+    ) -> Result<ExportStream, String> {
+        Ok(self.groups.find(id)?.export(at, known))
+    }
+
+    /// As [`Self::export`], without the files: the last part has the hash of all rows.
+    pub fn export_hash(&self, id: GroupId, at: Option<u64>) -> Result<ExportStream, String> {
+        Ok(self.groups.find(id)?.export_hash(at))
+    }
+
+    /// Pauses the writes of a group that this node leads, until [`Self::resume_writes`] or for
+    /// `at_most`. Returns the group's last index.
+    pub async fn pause_writes(&self, id: GroupId, at_most: Duration) -> Result<u64, String> {
+        self.groups.find(id)?.pause_writes(at_most).await
+    }
+
+    /// Ends a write pause, and returns the group's last index before that. The pause has lasted
+    /// only if this is the index that [`Self::pause_writes`] returned.
+    pub async fn resume_writes(&self, id: GroupId) -> Result<u64, String> {
+        self.groups.find(id)?.resume_writes().await
+    }
+
+    /// Sets the handler of calls that other nodes forward to this one.
+    pub fn set_forwarded_call_handler(&self, handler: Arc<dyn ForwardedCallHandler>) {
+        self.router.set_forwarded_call_handler(handler);
+    }
+
+    /// Runs a call on another node. After `Unreachable` it has not run; after `Broken` it may have.
+    pub async fn forward_call(
+        &self,
+        to: &Leader,
+        payload: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, TransportError> {
+        self.transport.register_peer(to.node, &to.address);
+        let payload = Request::ForwardedCall { payload }.encode(GroupId::META);
+        call(&*self.transport, ConnectionClass::ForwardedCall, &to.address, payload, within).await
+    }
+
+    /// Flushes the rows of a group and purges its log, except for the newest `kept` entries. This
+    /// also happens automatically. A follower that needs older entries gets a snapshot.
+    pub async fn flush(&self, id: GroupId, kept: u64) -> Result<(), String> {
+        self.groups.find(id)?.flush(kept).await
+    }
+
+    /// Transfers all leaderships, then stops the groups. Waits at most 250 ms for the transfers,
+    /// since the other nodes may be stopping too, and one more second for the groups.
+    pub async fn stop(&self) {
+        self.scrubber.stop().await;
+        let groups = self.groups.all();
+        join_all(groups.iter().map(|group| transfer_and_wait(&**group))).await;
+        join_all(groups.iter().map(|group| async {
+            if timeout(SHUTDOWN_MAX, group.shutdown()).await.is_err() {
+                tracing::warn!("a group did not stop within {SHUTDOWN_MAX:?}");
+            }
+        }))
+        .await;
+        self.router.close();
+        self.groups.0.write().clear();
+    }
+}
+
+impl Drop for RaftNode {
+    /// Another process may lock the data directory as soon as this one is dropped.
+    fn drop(&mut self) {
+        self.metadata.store_ids.close();
+    }
+}
+
+/// Sends the new start counter to all peers. Followers exchange no other messages, but need each
+/// other's counters when the leader is lost. A peer that is down gets it when it starts.
+async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dyn Transport) {
+    let calls = peers.iter().map(|(peer, address)| {
+        transport.register_peer(*peer, address);
+        let hello = Request::Hello { node }.encode(GroupId::META);
+        call(transport, ConnectionClass::Control, address, hello, ANNOUNCE_TIMEOUT)
+    });
+    join_all(calls).await;
+}
+
+/// Transfers the leadership, and waits for the new leader.
+async fn transfer_and_wait(group: &dyn GroupControl) {
+    let transferred = async {
+        if group.transfer_leader(None).await.is_ok() {
+            loop {
+                let status = group.status();
+                if status.role != Role::Leader && status.leader.is_some() {
+                    return;
+                }
+                sleep(TRANSFER_POLL_INTERVAL).await;
+            }
+        }
+    };
+    if timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
+        tracing::info!("the leader transfer did not finish; an election will follow");
+    }
+}

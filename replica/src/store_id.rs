@@ -1,0 +1,458 @@
+//! Store ids detect a data directory that was replaced by a blank one or by an older copy.
+//!
+//! Such a node has forgotten what it acknowledged. A leader would notice that, but after a restart
+//! of all nodes there is none, and the node could form a majority with another one that lacks the
+//! same entries. So each directory has a random id and a start counter, and peers remember both:
+//!
+//! ```text
+//!  STORE_IDS:   3 00005f3a77e1c0de 17      this node: node id, store id, start counter
+//!               1 9b1c40d2aa07e613 4       its peers, as last seen
+//!               2 c4410be95d20f8b7 9
+//!               sum 1a2b3c4d
+//! ```
+//! Raft requests and responses carry the sender's identity (`from`), and the receiver's as the
+//! sender remembers it (`to`). A copy that was made since the last start is not detected.
+//!
+//! The counter increases once after each start, when a peer that remembers the current value calls.
+//! So a refused directory, or a copy that runs beside its original, never catches up.
+//!
+//! Addresses are reused and clusters have the same node ids, so an unknown caller must not be able
+//! to stop a node. A node stops only if a peer remembers its store id with a higher counter, or if
+//! its directory is new and a peer that it called remembers another store id.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::blocking::run_in_place;
+use crate::data_dir::replace_file;
+use crate::errors::StartError;
+use crate::limits::STORE_IDS_MAX;
+use crate::rng;
+
+const STORE_IDS: &str = "STORE_IDS";
+/// A refused node may call many times a second, so the warning is logged only this often.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The identity of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreIdentity {
+    pub node: u64,
+    /// Random, chosen when the directory is created.
+    pub store_id: u64,
+    /// 0 until the directory has data.
+    pub starts: u64,
+}
+
+impl StoreIdentity {
+    /// Whether `later` can be the same directory. One without data may be replaced by any other.
+    const fn can_become(self, later: Self) -> bool {
+        self.starts == 0 || (self.store_id == later.store_id && self.starts <= later.starts)
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split(' ');
+        Some(Self {
+            node: words.next()?.parse().ok()?,
+            store_id: u64::from_str_radix(words.next()?, 16).ok()?,
+            starts: words.next()?.parse().ok()?,
+        })
+    }
+}
+
+impl fmt::Display for StoreIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:016x} {}", self.node, self.store_id, self.starts)
+    }
+}
+
+type PeerStores = BTreeMap<u64, StoreIdentity>;
+
+/// The last line of the file. Without it, a flipped bit could lock out a healthy peer.
+fn checksum_line(lines: &str) -> String {
+    format!("sum {:08x}", crc32fast::hash(lines.as_bytes()))
+}
+
+fn format_file(own: StoreIdentity, peers: &PeerStores) -> String {
+    let lines: Vec<_> = [&own].into_iter().chain(peers.values()).map(ToString::to_string).collect();
+    let lines = lines.join("\n");
+    format!("{lines}\n{}\n", checksum_line(&lines))
+}
+
+/// `None`: the file is damaged.
+fn parse_file(text: &str) -> Option<(StoreIdentity, PeerStores)> {
+    let (lines, _) =
+        text.trim_end().rsplit_once('\n').filter(|(lines, last)| *last == checksum_line(lines))?;
+    let mut stores = lines.lines().map(StoreIdentity::parse);
+    let own = stores.next()??;
+    let peers = stores.map(|peer| peer.map(|peer| (peer.node, peer))).collect::<Option<_>>()?;
+    Some((own, peers))
+}
+
+/// The identities of this node's data directory and of its peers'. The default is for a node
+/// without a directory, and accepts every peer.
+#[derive(Default)]
+pub(crate) struct StoreIds {
+    state: Mutex<StoreIdState>,
+    /// This node's identity as the last accepted caller remembers it.
+    remembered: watch::Sender<Option<StoreIdentity>>,
+    /// Locked while the file is written. `None`: it must not be written.
+    path: Mutex<Option<PathBuf>>,
+}
+
+#[derive(Default)]
+struct StoreIdState {
+    own: Option<StoreIdentity>,
+    peers: PeerStores,
+    /// The peer that showed that this directory was replaced, and how it differs.
+    replaced: Option<(u64, &'static str)>,
+    warned_at: Option<Instant>,
+    /// Stops the process. `None` while the groups open: they call [`StoreIds::check`].
+    failed: Option<watch::Sender<Option<String>>>,
+}
+
+impl StoreIds {
+    /// Reads the file, or creates it with a new store id.
+    pub(crate) fn open(data_dir: &Path, node: u64) -> Result<Self, StartError> {
+        let path = data_dir.join(STORE_IDS);
+        let (own, peers) = match fs::read_to_string(&path) {
+            Ok(text) => parse_file(&text).ok_or_else(|| {
+                let reason = format!("the file {STORE_IDS} is damaged: replace this node");
+                io::Error::new(io::ErrorKind::InvalidData, reason)
+            })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let own = StoreIdentity { node, store_id: rng::random_u64(), starts: 0 };
+                replace_file(&path, &format_file(own, &PeerStores::new()))?;
+                (own, PeerStores::new())
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let state = Mutex::new(StoreIdState { own: Some(own), peers, ..StoreIdState::default() });
+        Ok(Self { state, remembered: watch::Sender::new(None), path: Mutex::new(Some(path)) })
+    }
+
+    /// `from` and `to` of a message to `node`.
+    pub(crate) fn for_peer(&self, node: u64) -> (Option<StoreIdentity>, Option<StoreIdentity>) {
+        let state = self.state.lock();
+        (state.own, state.peers.get(&node).copied())
+    }
+
+    /// Checks the identities in a request. If they do not match, only `Hello` may be answered.
+    /// Forwarded requests have none.
+    pub(crate) fn on_request(
+        &self,
+        from: Option<StoreIdentity>,
+        to: Option<StoreIdentity>,
+    ) -> bool {
+        let Some(from) = from else { return self.state.lock().replaced.is_none() };
+        let matches = self.compare(from, to, false);
+        if matches {
+            self.remembered.send_if_modified(|last| std::mem::replace(last, to) != to);
+        }
+        matches
+    }
+
+    /// Checks the identities in a response.
+    pub(crate) fn on_response(&self, from: Option<StoreIdentity>, to: Option<StoreIdentity>) {
+        if let Some(from) = from {
+            self.compare(from, to, true);
+        }
+    }
+
+    fn compare(&self, from: StoreIdentity, to: Option<StoreIdentity>, is_response: bool) -> bool {
+        let mut state = self.state.lock();
+        let before = state.peers.get(&from.node).copied();
+        let matches = state.compare(from, to, is_response);
+        let has_changed = state.peers.get(&from.node).copied() != before;
+        drop(state);
+        if has_changed && let Err(error) = run_in_place(|| self.write(0)) {
+            // The next change writes all of them again.
+            tracing::warn!(%error, "cannot store the store ids of peers");
+        }
+        matches
+    }
+
+    /// Fails if a peer has shown that this directory was replaced.
+    pub(crate) fn check(&self) -> Result<(), StartError> {
+        self.state.lock().error().map_or(Ok(()), Err)
+    }
+
+    /// From now on a replaced directory is reported to `failed`.
+    pub(crate) fn report_to(&self, failed: watch::Sender<Option<String>>) {
+        let mut state = self.state.lock();
+        state.failed = Some(failed);
+        state.report();
+    }
+
+    /// Increases the start counter, as soon as a peer that remembers its current value calls.
+    pub(crate) async fn count_start(&self) -> io::Result<()> {
+        let own = self.state.lock().own;
+        let mut remembered = self.remembered.subscribe();
+        // Cannot fail: `self` has the sender.
+        let _ = remembered.wait_for(|last| last.is_some() && *last == own).await;
+        run_in_place(|| self.write(1))
+    }
+
+    /// Waits for a write in progress, and prevents further ones.
+    pub(crate) fn close(&self) {
+        *self.path.lock() = None;
+    }
+
+    /// Writes the file. Peers see the increased counter only after it is durable.
+    fn write(&self, increase: u64) -> io::Result<()> {
+        let path = self.path.lock();
+        let state = self.state.lock();
+        let (Some(path), Some(own)) = (path.as_ref(), state.own) else { return Ok(()) };
+        let own = StoreIdentity { starts: own.starts + increase, ..own };
+        let text = format_file(own, &state.peers);
+        drop(state);
+        replace_file(path, &text)?;
+        self.state.lock().own = Some(own);
+        Ok(())
+    }
+}
+
+impl StoreIdState {
+    /// Whether both nodes have the directories that the other one remembers.
+    fn compare(
+        &mut self,
+        from: StoreIdentity,
+        to: Option<StoreIdentity>,
+        is_response: bool,
+    ) -> bool {
+        let Some(own) = self.own else { return true };
+        let stored = self.peers.get(&from.node).copied();
+        let peer_id_matches = stored.is_some_and(|stored| stored.store_id == from.store_id);
+        // Another node may have had this address before.
+        let to = to.filter(|to| to.node == own.node);
+        let own_id_matches = to.is_some_and(|to| to.store_id == own.store_id);
+        if stored.is_some_and(|stored| !stored.can_become(from)) {
+            // An older copy sees the higher counter in our next message, and stops by itself.
+            if !peer_id_matches {
+                self.warn(from.node);
+            }
+            return false;
+        }
+        if to.is_some_and(|to| !to.can_become(own)) {
+            if own_id_matches {
+                self.set_replaced(from.node, "an older copy of");
+            } else if is_response && own.starts == 0 {
+                self.set_replaced(from.node, "different from");
+            } else {
+                self.warn(from.node);
+            }
+            return false;
+        }
+        // An unknown caller is not remembered: it would lock out the real node with that id.
+        let is_peer = is_response || own_id_matches || peer_id_matches;
+        if is_peer && (stored.is_some() || self.peers.len() < STORE_IDS_MAX) {
+            self.peers.insert(from.node, from);
+        }
+        self.replaced.is_none()
+    }
+
+    fn set_replaced(&mut self, by: u64, found: &'static str) {
+        if self.replaced.is_none() {
+            self.replaced = Some((by, found));
+            self.report();
+        }
+    }
+
+    /// Both nodes may be healthy, and belong to different clusters.
+    fn warn(&mut self, node: u64) {
+        if self.warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!(node, "refused a node: store id mismatch");
+        }
+    }
+
+    fn error(&self) -> Option<StartError> {
+        self.replaced.map(|(by, found)| StartError::DataDirReplaced { by, found })
+    }
+
+    fn report(&self) {
+        if let (Some(error), Some(failed)) = (self.error(), &self.failed) {
+            failed.send_replace(Some(error.to_string()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    /// A node with all groups open.
+    struct Running {
+        ids: StoreIds,
+        node: u64,
+        failed: watch::Receiver<Option<String>>,
+    }
+
+    fn start(work: &Path, dir: &str, node: u64) -> Running {
+        let dir = work.join(dir);
+        fs::create_dir_all(&dir).expect("a directory");
+        let ids = StoreIds::open(&dir, node).expect("it opens");
+        let (sender, failed) = watch::channel(None);
+        ids.report_to(sender);
+        Running { ids, node, failed }
+    }
+
+    impl Running {
+        /// Sends a request and receives the response. Returns whether it was accepted.
+        fn calls(&self, other: &Self) -> bool {
+            let (from, to) = self.ids.for_peer(other.node);
+            let is_accepted = other.ids.on_request(from, to);
+            let (from, to) = other.ids.for_peer(self.node);
+            self.ids.on_response(from, to);
+            is_accepted
+        }
+
+        /// Whether the start counter can be increased now.
+        fn counts(&self) -> bool {
+            self.ids.count_start().now_or_never().is_some_and(|written| written.is_ok())
+        }
+
+        /// Both call each other twice, because a first call comes from an unknown node.
+        fn meets(&self, other: &Self) {
+            for _ in 0..2 {
+                assert!(self.calls(other) && other.calls(self), "the identities match");
+            }
+        }
+    }
+
+    /// Nodes 1 and 2 of a cluster, with data.
+    fn cluster(work: &Path, one: &str, two: &str) -> (Running, Running) {
+        let (one, two) = (start(work, one, 1), start(work, two, 2));
+        one.meets(&two);
+        assert!(one.counts() && two.counts());
+        one.meets(&two);
+        (one, two)
+    }
+
+    #[test]
+    fn blank_directory_and_older_copy_are_refused_at_every_start() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let file = work.path().join("1").join(STORE_IDS);
+        let run = || {
+            let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
+            assert!(!one.counts(), "no peer has called yet");
+            one.meets(&two);
+            assert!(one.counts() && !one.counts(), "no peer has the new counter yet");
+            one.meets(&two);
+        };
+        run();
+        let older = fs::read_to_string(&file).expect("the file");
+        run();
+        let two = start(work.path(), "2", 2);
+        for (copy, what) in [(None, "different from"), (Some(older), "an older copy")] {
+            fs::remove_file(&file).expect("the directory is lost");
+            if let Some(copy) = copy {
+                fs::write(&file, copy).expect("and replaced");
+            }
+            for _ in 0..5 {
+                let (caller, called) = (start(work.path(), "1", 1), start(work.path(), "1", 1));
+                assert!(!caller.calls(&two) && !two.calls(&called), "{what}");
+                // A blank node stops only for a response.
+                assert!(!called.calls(&two), "{what}");
+                for refused in [caller, called] {
+                    let error = refused.ids.check().expect_err("detected").to_string();
+                    assert!(error.contains("node 2") && error.contains(what), "{error}");
+                    assert_eq!(refused.failed.borrow().as_ref(), Some(&error), "the process stops");
+                    assert!(!refused.counts(), "it never catches up");
+                }
+            }
+        }
+        assert!(two.ids.check().is_ok(), "the peer continues");
+    }
+
+    #[test]
+    fn nodes_of_another_cluster_are_refused_and_stop_no_node() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let (their_one, their_two) = cluster(work.path(), "their-1", "their-2");
+        let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
+        assert!(!their_one.calls(&two) && !their_two.calls(&one), "we reuse their addresses");
+        one.meets(&two);
+        assert!(one.counts() && two.counts());
+        one.meets(&two);
+        assert!(!one.calls(&their_two) && !their_two.calls(&one), "they reuse our address");
+        let three = start(work.path(), "their-3", 3);
+        their_one.meets(&three);
+        assert!(three.counts() && three.calls(&their_one));
+        assert!(!one.calls(&three) && !three.calls(&one), "a node id that only they have");
+        for node in [one, two, their_one, their_two, three] {
+            assert!(node.ids.check().is_ok(), "node {} continues", node.node);
+        }
+    }
+
+    #[test]
+    fn new_cluster_starts_once_the_old_one_at_its_addresses_is_gone() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let (_, their_two) = cluster(work.path(), "their-1", "their-2");
+        let one = start(work.path(), "1", 1);
+        assert!(!one.calls(&their_two) && one.ids.check().is_err(), "it looks like a lost disk");
+        cluster(work.path(), "1", "2");
+    }
+
+    #[test]
+    fn running_copy_does_not_stop_the_original() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let (one, two) = cluster(work.path(), "1", "2");
+        fs::create_dir(work.path().join("copy")).expect("a directory");
+        fs::copy(work.path().join("1").join(STORE_IDS), work.path().join("copy").join(STORE_IDS))
+            .expect("copied");
+        let copy = start(work.path(), "copy", 1);
+        for _ in 0..2 {
+            assert!(copy.calls(&two) && !copy.counts(), "no peer calls the copy");
+        }
+        one.meets(&two);
+        assert!(one.counts() && one.calls(&two));
+        assert!(!copy.calls(&two) && copy.ids.check().is_err(), "the original is newer now");
+        assert!(one.ids.check().is_ok());
+    }
+
+    #[test]
+    fn directory_without_data_may_be_replaced() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let two = start(work.path(), "2", 2);
+        for dir in ["1", "another-1"] {
+            start(work.path(), dir, 1).meets(&two);
+        }
+    }
+
+    #[test]
+    fn request_without_identities_or_for_another_node_is_accepted() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let one = start(work.path(), "1", 1);
+        assert!(one.ids.on_request(None, None), "a forwarded request");
+        let store = |node| Some(StoreIdentity { node, store_id: 7, starts: 7 });
+        assert!(one.ids.on_request(store(2), store(3)), "node 3 had this address before");
+        assert!(!one.counts() && one.ids.check().is_ok());
+        one.meets(&start(work.path(), "2", 2));
+    }
+
+    #[test]
+    fn damaged_file_is_detected() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
+        one.meets(&two);
+        let file = work.path().join("2").join(STORE_IDS);
+        let whole = fs::read_to_string(&file).expect("the file");
+        assert_eq!(whole.lines().count(), 3, "{whole}");
+        for damaged in
+            [whole.replacen(" 0\n", " 7\n", 1), String::new(), whole[..whole.len() / 2].to_owned()]
+        {
+            fs::write(&file, &damaged).expect("written");
+            let error =
+                StoreIds::open(&work.path().join("2"), 2).err().expect("refused").to_string();
+            assert!(error.contains("damaged"), "{damaged:?}: {error}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! An idle cluster: how often its nodes wake up, and which nodes lead.
+
+use std::time::{Duration, Instant};
+
+use machine::GroupId;
+use tokio::time::sleep;
+
+use crate::loopback::{Loopback, wait_for, write};
+
+const GROUPS: u32 = 6;
+/// Heartbeats cause about a third of this. One task for each group that polls every 20 ms, or
+/// openraft's timer, exceeds it.
+const WAKEUPS_PER_S_MAX: u128 = 120;
+const WINDOW: Duration = Duration::from_secs(1);
+/// An election or the start can disturb a window, so the best one counts.
+const WINDOWS_MAX: usize = 20;
+
+/// Whether each group is led by voter number (group mod 3).
+fn is_balanced(cluster: &Loopback) -> Option<()> {
+    let leads = |id: &GroupId| cluster.group(u64::from(id.0 % 3 + 1), *id).is_leader();
+    cluster.groups.iter().all(leads).then_some(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_nodes_wake_up_only_for_heartbeats() {
+    let cluster = Loopback::start(GROUPS).await;
+    for id in &cluster.groups {
+        cluster.propose(*id, &write(1, 0)).await.expect("applied");
+    }
+    let wakeups = || cluster.nodes.keys().map(|node| cluster.wakeups(*node)).sum::<u64>();
+    let mut rates = Vec::new();
+    while rates.last().is_none_or(|rate| *rate > WAKEUPS_PER_S_MAX) {
+        assert!(rates.len() < WINDOWS_MAX, "wakeups of a node in a second: {rates:?}");
+        let (before, started) = (wakeups(), Instant::now());
+        sleep(WINDOW).await;
+        rates.push(u128::from(wakeups() - before) * 1000 / 3 / started.elapsed().as_millis());
+    }
+    eprintln!("wakeups of a node in a second: {rates:?}");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_spread_out_again_after_a_restart_and_an_undrain() {
+    let mut cluster = Loopback::start(3).await;
+    for id in &cluster.groups {
+        cluster.leader(*id).await;
+    }
+    // On a loaded machine another node can win a first election.
+    cluster.nodes.values().for_each(|node| node.replica.reclaim_leadership());
+    wait_for("each node leads one group", || is_balanced(&cluster)).await;
+
+    cluster.stop(2).await;
+    cluster.leader(GroupId(1)).await;
+    cluster.restart_when_free(2).await;
+    cluster.nodes[&2].replica.reclaim_leadership();
+    let leads = |node, id| cluster.group(node, GroupId(id)).is_leader();
+    wait_for("node 2 leads its group again", || leads(2, 1).then_some(())).await;
+
+    let replica = &cluster.nodes[&3].replica;
+    replica.drain(true).await.expect("drained");
+    wait_for("another node leads group 2", || (leads(1, 2) || leads(2, 2)).then_some(())).await;
+    replica.drain(false).await.expect("undrained");
+    wait_for("node 3 leads its group again", || leads(3, 2).then_some(())).await;
+    cluster.stop_all().await;
+}
