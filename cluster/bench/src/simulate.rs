@@ -10,8 +10,8 @@ use tercet::error::Error;
 use tercet::output;
 
 /// Tests of the queue and of the app that run the seeds in `TERCET_SEEDS`.
-const QUEUE: &str = "seeds::random_seeds_keep_every_law";
-const APP: &str = "seeds::random_seeds_of_the_app_keep_every_law";
+const QUEUE: &str = "seeds::queue_random_seeds";
+const APP: &str = "seeds::app_random_seeds";
 const PROGRAM: &str = "simulation-";
 
 /// Run seeds of the simulation of whole clusters; exit 0 only if every invariant held.

@@ -1,25 +1,23 @@
-//! Whole clusters in one process, with time, net and disks that obey a seed: where faults are played and laws are shown.
+//! Deterministic simulation: whole clusters in one thread, with seeded time, network and disks.
 //!
 //! ```text
-//!  SimulatedCluster ─┬─ node 1: Group<M> ─ MemoryLog on a MemoryDisk, MemoryRows (both can break), a wall clock
+//!  SimulatedCluster ─┬─ node 1: Group<M>, a log and a row store in memory, a wall clock
 //!                    ├─ node 2 …
-//!                    ├─ SimulatedNetwork: delay, loss, one-way partitions  (a Transport between the switchboards)
-//!                    └─ OutboxNetwork: the courier's way to other clusters
+//!                    ├─ SimulatedNetwork: delay, loss, one-way partitions
+//!                    └─ OutboxNetwork: outbox records to and from other clusters
 //! ```
 //!
-//! Why: a fault at the wrong moment cannot be waited for; with time that jumps to the next event an evening of faults
-//! takes a second. The road, Raft, the protocol and the apply loop are the ones of the real node.
+//! The proposer, Raft, the replication protocol and the apply loop are those of a real node.
+//! Simulated time jumps to the next timer, so minutes of faults take less than a second.
 //!
-//! Run it on a current-thread runtime with paused time and a seeded scheduler (`start_paused`, `rng_seed`). Raft's time-outs and
-//! the entries' seeds follow from the first cluster's own: a seed is the same run each time it is played.
-//!
-//! Must never: keep across a power cut what was not synced, or let a dead node speak.
+//! Use a current-thread runtime with paused time and a seeded scheduler (`start_paused`,
+//! `rng_seed`). Then the same seed always gives the same run.
 
-mod broken;
 mod cluster;
-mod mail;
-mod weather;
+mod failing_storage;
+mod network;
+mod outbox_network;
 
-pub use cluster::{Plan, SimulatedCluster};
-pub use mail::OutboxNetwork;
-pub use weather::SimulatedNetwork;
+pub use cluster::{ClusterSpec, SimulatedCluster};
+pub use network::SimulatedNetwork;
+pub use outbox_network::OutboxNetwork;

@@ -1,7 +1,7 @@
-//! How long a lost lead is missed: a killed process shows by its closed connections, a silent one by a time-out.
+//! Failover time. Closed connections reveal a killed leader; an unresponsive one needs a timeout.
 //!
-//! Real nodes show what the machine at hand does, and print it; bounds are generous, because it may be busy. Simulated
-//! nodes show the law itself, in a time that nobody disturbs.
+//! Tests with real nodes print their measurements and have wide bounds, because the machine may be
+//! busy. Tests with simulated nodes have tight bounds.
 
 use std::time::Duration;
 
@@ -10,28 +10,28 @@ use replica::ProposeError;
 use replica::simulation::SimulatedCluster;
 use tokio::time::{Instant, sleep};
 
-use crate::loopback::{DEADLINE, Loopback, write};
+use crate::loopback::{DEADLINE, LoopbackCluster, write};
 use crate::register::Register;
 
 const GROUP: GroupId = GroupId(1);
 const TRIALS: usize = 5;
 
-/// Proposes through `node` until it is applied, and says how long that took.
-async fn time_to_serve(cluster: &Loopback, node: u64, number: u64) -> Duration {
-    let since = Instant::now();
+/// Proposes through `node` until it succeeds, and returns the elapsed time.
+async fn time_to_serve(cluster: &LoopbackCluster, node: u64, number: u64) -> Duration {
+    let started = Instant::now();
     let group = cluster.group(node, GROUP);
     loop {
-        let left = DEADLINE.saturating_sub(since.elapsed());
+        let remaining = DEADLINE.saturating_sub(started.elapsed());
         match group
             .propose_via_leader(
                 RequestId::NONE,
                 &write(1, number),
-                Duration::from_secs(5).min(left),
+                Duration::from_secs(5).min(remaining),
             )
             .await
         {
-            Ok(_) => return since.elapsed(),
-            Err(error) => assert!(since.elapsed() < DEADLINE, "nobody serves: {error}"),
+            Ok(_) => return started.elapsed(),
+            Err(error) => assert!(started.elapsed() < DEADLINE, "no leader serves: {error}"),
         }
     }
 }
@@ -45,126 +45,142 @@ fn median(what: &str, mut gaps: Vec<Duration>) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_is_succeeded_at_once() {
-    let mut cluster = Loopback::start(1).await;
+async fn real_killed_leader_is_replaced_without_a_timeout() {
+    let mut cluster = LoopbackCluster::start(1).await;
     let mut gaps = Vec::new();
     for trial in 0..TRIALS {
         let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
-        cluster.propose(GROUP, &write(0, trial as u64)).await.expect("applied");
+        cluster.propose(GROUP, &write(0, trial as u64)).await.expect("the proposal is applied");
         cluster.kill(leader);
         gaps.push(time_to_serve(&cluster, follower, trial as u64).await);
         cluster.restart_when_free(leader).await;
         cluster.converge(GROUP).await;
     }
-    let median = median("from the death of the leader to the next applied proposal", gaps);
-    assert!(median < Duration::from_millis(400), "no timeout is waited for");
+    let median = median("from the kill of the leader to the next applied proposal", gaps);
+    assert!(median < Duration::from_millis(400), "failover waited for a timeout");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hangs_is_succeeded_within_a_second() {
-    let cluster = Loopback::start(1).await;
+async fn real_paused_leader_is_replaced_after_the_election_timeout() {
+    let cluster = LoopbackCluster::start(1).await;
     let mut gaps = Vec::new();
     for trial in 0..TRIALS {
         let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
-        cluster.propose(GROUP, &write(0, trial as u64)).await.expect("applied");
-        let hanging = cluster.hang(leader);
+        cluster.propose(GROUP, &write(0, trial as u64)).await.expect("the proposal is applied");
+        let paused = cluster.pause(leader);
         gaps.push(time_to_serve(&cluster, follower, trial as u64).await);
-        drop(hanging);
+        drop(paused);
         cluster.converge(GROUP).await;
     }
-    let median = median("from the silence of the leader to the next applied proposal", gaps);
-    assert!(median < Duration::from_millis(1300), "a lease and an election timeout");
+    let median = median("from the pause of the leader to the next applied proposal", gaps);
+    assert!(median < Duration::from_millis(1300), "more than a lease and an election timeout");
     cluster.stop_all().await;
 }
 
-type Simulated = SimulatedCluster<Register>;
+type Cluster = SimulatedCluster<Register>;
 
-const CALL: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn simulated() -> (Simulated, u64, u64) {
-    let cluster = Simulated::start(7, 3).await.expect("the nodes start");
-    // An answered write: from here on the leader serves and is known.
-    cluster.propose(1, RequestId::NONE, &write(0, 0), CALL).await.expect("applied");
-    let leader = cluster.leader().expect("somebody leads");
+async fn start_simulated() -> (Cluster, u64, u64) {
+    let cluster = Cluster::start(7, 3).await.expect("the cluster starts");
+    // After one acknowledged write the leader is established.
+    cluster
+        .propose(1, RequestId::NONE, &write(0, 0), CALL_TIMEOUT)
+        .await
+        .expect("the proposal is applied");
+    let leader = cluster.leader().expect("a leader is elected");
     (cluster, leader, leader % 3 + 1)
 }
 
-async fn end(cluster: Simulated) {
+async fn stop_all(cluster: Cluster) {
     for node in cluster.running() {
         cluster.kill(node).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_death_that_shows_is_not_waited_out_and_one_that_does_not_is() {
-    for (is_silent, at_least, at_most) in [(false, 0, 100), (true, 700, 950)] {
-        let (cluster, leader, follower) = simulated().await;
-        let since = Instant::now();
-        if is_silent {
-            cluster.lose(leader).await;
+async fn failover_waits_for_a_timeout_only_if_the_host_is_down() {
+    for (is_host_down, at_least, at_most) in [(false, 0, 100), (true, 700, 950)] {
+        let (cluster, leader, follower) = start_simulated().await;
+        let started = Instant::now();
+        if is_host_down {
+            cluster.kill_host(leader).await;
         } else {
             cluster.kill(leader).await;
         }
-        cluster.propose(follower, RequestId::NONE, &write(1, 1), CALL).await.expect("applied");
-        let gap = u64::try_from(since.elapsed().as_millis()).expect("a short time");
-        assert!((at_least..at_most).contains(&gap), "silent: {is_silent}, took {gap} ms");
-        end(cluster).await;
+        cluster
+            .propose(follower, RequestId::NONE, &write(1, 1), CALL_TIMEOUT)
+            .await
+            .expect("the proposal is applied");
+        let gap = u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64");
+        assert!((at_least..at_most).contains(&gap), "host down: {is_host_down}, took {gap} ms");
+        stop_all(cluster).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_says_so_and_another_one_serves() {
-    let (cluster, leader, follower) = simulated().await;
+async fn partitioned_leader_steps_down_and_is_replaced() {
+    let (cluster, leader, follower) = start_simulated().await;
     for other in (1..=3).filter(|other| *other != leader) {
-        cluster.weather().cut(leader, other);
-        cluster.weather().cut(other, leader);
+        cluster.network().block(leader, other);
+        cluster.network().block(other, leader);
     }
-    let since = Instant::now();
-    let at_old = cluster.propose(leader, RequestId::NONE, &write(1, 1), CALL).await;
-    assert!(matches!(at_old, Err(ProposeError::Unknown(_))), "nobody has seen it: {at_old:?}");
-    cluster.propose(follower, RequestId::NONE, &write(1, 2), CALL).await.expect("applied");
-    assert!(since.elapsed() < Duration::from_secs(1), "took {:?}", since.elapsed());
-    let refused =
-        cluster.group(leader).expect("it runs").propose(RequestId::NONE, &write(1, 3)).await;
+    let started = Instant::now();
+    let at_old_leader = cluster.propose(leader, RequestId::NONE, &write(1, 1), CALL_TIMEOUT).await;
+    assert!(matches!(at_old_leader, Err(ProposeError::Unknown(_))), "{at_old_leader:?}");
+    cluster
+        .propose(follower, RequestId::NONE, &write(1, 2), CALL_TIMEOUT)
+        .await
+        .expect("the proposal is applied");
+    assert!(started.elapsed() < Duration::from_secs(1), "took {:?}", started.elapsed());
+    let refused = cluster
+        .group(leader)
+        .expect("the node is running")
+        .propose(RequestId::NONE, &write(1, 3))
+        .await;
     assert!(
         matches!(refused, Err(ProposeError::NotLeader { leader: None })),
-        "it leads nobody: {refused:?}"
+        "the old leader has stepped down: {refused:?}"
     );
-    end(cluster).await;
+    stop_all(cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn machine_time_passes_while_nothing_is_stamped_and_nobody_leads() {
-    let (cluster, leader, follower) = simulated().await;
-    let (before, since) =
-        (cluster.read(leader, |view| view.now).await.expect("read"), Instant::now());
-    // So short that no clock of a member is asked for it.
+async fn machine_time_advances_without_entries_and_across_failover() {
+    let (cluster, leader, follower) = start_simulated().await;
+    let (before, started) =
+        (cluster.read(leader, |view| view.now).await.expect("the read succeeds"), Instant::now());
+    // Too short for the leader to compare its clock with those of the followers.
     sleep(Duration::from_secs(4)).await;
     cluster.kill(leader).await;
-    cluster.propose(follower, RequestId::NONE, &write(1, 1), CALL).await.expect("applied");
-    let leader = cluster.leader().expect("somebody leads");
-    let now = cluster.read(leader, |view| view.now).await.expect("read");
-    let passed = u64::try_from(since.elapsed().as_millis()).expect("a short time");
+    cluster
+        .propose(follower, RequestId::NONE, &write(1, 1), CALL_TIMEOUT)
+        .await
+        .expect("the proposal is applied");
+    let leader = cluster.leader().expect("a leader is elected");
+    let now = cluster.read(leader, |view| view.now).await.expect("the read succeeds");
+    let passed = u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64");
     assert!(
         now.0.abs_diff(before.0 + passed) < 200,
         "{passed} ms have passed, and machine time went from {before:?} to {now:?}"
     );
-    end(cluster).await;
+    stop_all(cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_former_leader_reads_nothing_by_answers_that_waited_for_it() {
-    let (cluster, old, _) = simulated().await;
+async fn delayed_acks_do_not_allow_a_stale_read_on_the_old_leader() {
+    let (cluster, old, _) = start_simulated().await;
     let others: Vec<u64> = (1..=3).filter(|other| *other != old).collect();
-    // Two entries reach the others, whose answers wait on their way. Then nothing passes any more.
-    others.iter().for_each(|other| cluster.weather().hold(*other, old));
+    // Two entries reach the followers, but the acks are held back. Then the other direction is
+    // clogged too.
+    others.iter().for_each(|other| cluster.network().clog(*other, old));
     for number in 1..=2 {
-        let group = cluster.group(old).expect("it runs");
+        let group = cluster.group(old).expect("the node is running");
         tokio::spawn(async move { group.propose(RequestId::NONE, &write(1, number)).await });
         sleep(Duration::from_millis(30)).await;
     }
-    others.iter().for_each(|other| cluster.weather().hold(old, *other));
+    others.iter().for_each(|other| cluster.network().clog(old, *other));
     let new = loop {
         match cluster.leader() {
             Some(new) if new != old => break new,
@@ -172,67 +188,72 @@ async fn a_former_leader_reads_nothing_by_answers_that_waited_for_it() {
         }
     };
     let newest = cluster
-        .propose(new, RequestId::NONE, &write(1, 3), CALL)
+        .propose(new, RequestId::NONE, &write(1, 3), CALL_TIMEOUT)
         .await
-        .expect("applied")
+        .expect("the proposal is applied")
         .reply
         .total;
-    // Whoever has asked the old leader for its vote has given up.
+    // Wait until the vote requests to the old leader have timed out.
     sleep(Duration::from_secs(1)).await;
-    let late = async {
+    let deliver_late_acks = async {
         sleep(Duration::from_millis(5)).await;
         others
             .iter()
             .filter(|other| **other != new)
-            .for_each(|other| cluster.weather().release(*other, old));
+            .for_each(|other| cluster.network().unclog(*other, old));
     };
-    let (read, ()) = tokio::join!(cluster.read(old, |view| view.machine.total()), late);
+    let (read, ()) =
+        tokio::join!(cluster.read(old, |view| view.machine.total()), deliver_late_acks);
     assert!(
         !matches!(read, Ok(total) if total < newest),
-        "{newest} were acknowledged before it was asked: {read:?}"
+        "stale read after {newest} acknowledged writes: {read:?}"
     );
-    cluster.weather().heal();
-    end(cluster).await;
+    cluster.network().heal();
+    stop_all(cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_follower_that_lost_the_leader_disturbs_nobody() {
-    let (cluster, leader, follower) = simulated().await;
-    let term = cluster.group(leader).expect("it runs").status().term;
-    // The follower sees neither heartbeats nor the other's word for the leader's life.
-    cluster.weather().cut(leader, follower);
-    cluster.weather().cut(follower, leader);
+async fn follower_partitioned_from_the_leader_causes_no_election() {
+    let (cluster, leader, follower) = start_simulated().await;
+    let term = cluster.group(leader).expect("the node is running").status().term;
+    // The follower gets no heartbeats. The third node still does, and rejects its pre-vote.
+    cluster.network().block(leader, follower);
+    cluster.network().block(follower, leader);
     for number in 1..=200 {
-        cluster.propose(leader, RequestId::NONE, &write(1, number), CALL).await.expect("applied");
+        cluster
+            .propose(leader, RequestId::NONE, &write(1, number), CALL_TIMEOUT)
+            .await
+            .expect("the proposal is applied");
         sleep(Duration::from_millis(50)).await;
     }
-    let status = cluster.group(leader).expect("it runs").status();
+    let status = cluster.group(leader).expect("the node is running").status();
     assert_eq!((cluster.leader(), status.term), (Some(leader), term), "no election");
-    end(cluster).await;
+    stop_all(cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_disks_elect_nobody_and_refuse_nobody() {
-    let (cluster, leader, _) = simulated().await;
-    let term = cluster.group(leader).expect("it runs").status().term;
-    cluster.weather().change_disks(300_000..300_001);
-    let until = Instant::now() + Duration::from_secs(30);
-    let write_on = async |client: u32| {
+async fn slow_disks_cause_no_election_and_no_rejection() {
+    let (cluster, leader, _) = start_simulated().await;
+    let term = cluster.group(leader).expect("the node is running").status().term;
+    cluster.network().set_fsync_latency(300_000..300_001);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let write_until_deadline = async |client: u32| {
         let mut number = 0;
-        while Instant::now() < until {
+        while Instant::now() < deadline {
             number += 1;
-            let group = cluster.group(leader).expect("it runs");
+            let group = cluster.group(leader).expect("the node is running");
             group
                 .propose(RequestId::NONE, &write(client, number))
                 .await
-                .expect("the leader takes its time");
+                .expect("the leader applies it despite slow disks");
         }
         number
     };
-    let written: u64 = futures::future::join_all((1..=20).map(write_on)).await.into_iter().sum();
-    let status = cluster.group(leader).expect("it runs").status();
+    let written: u64 =
+        futures::future::join_all((1..=20).map(write_until_deadline)).await.into_iter().sum();
+    let status = cluster.group(leader).expect("the node is running").status();
     assert_eq!((cluster.leader(), status.term), (Some(leader), term), "no election");
-    assert!(written > 20 * 30, "the disks are slow, and used: {written}");
-    cluster.weather().change_disks(100..3_000);
-    end(cluster).await;
+    assert!(written > 20 * 30, "too few writes: {written}");
+    cluster.network().set_fsync_latency(100..3_000);
+    stop_all(cluster).await;
 }

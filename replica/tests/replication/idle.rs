@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use machine::GroupId;
 use tokio::time::sleep;
 
-use crate::loopback::{Loopback, wait_for, write};
+use crate::loopback::{LoopbackCluster, wait_for, write};
 
 const GROUPS: u32 = 6;
 /// Heartbeats cause about a third of this. One task for each group that polls every 20 ms, or
@@ -16,16 +16,16 @@ const WINDOW: Duration = Duration::from_secs(1);
 const WINDOWS_MAX: usize = 20;
 
 /// Whether each group is led by voter number (group mod 3).
-fn is_balanced(cluster: &Loopback) -> Option<()> {
+fn is_balanced(cluster: &LoopbackCluster) -> Option<()> {
     let leads = |id: &GroupId| cluster.group(u64::from(id.0 % 3 + 1), *id).is_leader();
     cluster.groups.iter().all(leads).then_some(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_nodes_wake_up_only_for_heartbeats() {
-    let cluster = Loopback::start(GROUPS).await;
+    let cluster = LoopbackCluster::start(GROUPS).await;
     for id in &cluster.groups {
-        cluster.propose(*id, &write(1, 0)).await.expect("applied");
+        cluster.propose(*id, &write(1, 0)).await.expect("the proposal is applied");
     }
     let wakeups = || cluster.nodes.keys().map(|node| cluster.wakeups(*node)).sum::<u64>();
     let mut rates = Vec::new();
@@ -41,7 +41,7 @@ async fn idle_nodes_wake_up_only_for_heartbeats() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_spread_out_again_after_a_restart_and_an_undrain() {
-    let mut cluster = Loopback::start(3).await;
+    let mut cluster = LoopbackCluster::start(3).await;
     for id in &cluster.groups {
         cluster.leader(*id).await;
     }

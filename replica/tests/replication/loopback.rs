@@ -1,7 +1,6 @@
-//! Three real nodes in one process: RocksDB in a temporary folder, gRPC on free loopback ports, the real clock. Each node
-//! has a runtime of its own, so that one can be killed with all its connections, or made to hang.
-//!
-//! Must never: reuse a port or folder of another test.
+//! Three real nodes in one process: RocksDB in a temporary directory, gRPC on free loopback ports,
+//! the real clock. Each node has its own runtime, so that it can be killed with all its
+//! connections, or paused.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,16 +21,15 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_stream::wrappers::TcpListenerStream;
 
-use crate::register::{Command, Register, Written, thread_of};
+use crate::register::{Command, Register, RegisterReply, thread_name};
 
-/// What every wait ends with at the latest.
+/// Upper bound of every wait.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Threads of a node's runtime.
 const NODE_THREADS: usize = 2;
 
-/// A node that runs.
-pub(crate) struct Node {
+pub(crate) struct RunningNode {
     pub replica: RaftNode,
     pub groups: BTreeMap<GroupId, Group<Register>>,
     stop: oneshot::Sender<()>,
@@ -39,13 +37,13 @@ pub(crate) struct Node {
     runtime: NodeRuntime,
 }
 
-/// A runtime that may be dropped anywhere; what it runs ends soon after.
+/// A runtime that can be dropped in async code. Its tasks end shortly after the drop.
 struct NodeRuntime(Option<Runtime>);
 
 impl NodeRuntime {
     fn start(node: u64) -> Self {
         let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(NODE_THREADS).thread_name(thread_of(node));
+        builder.worker_threads(NODE_THREADS).thread_name(thread_name(node));
         let runtime = builder.enable_all().build();
         Self(Some(runtime.expect("a runtime starts")))
     }
@@ -54,7 +52,7 @@ impl NodeRuntime {
         self.0
             .as_ref()
             .map(|runtime| runtime.handle().clone())
-            .expect("it is taken only when dropped")
+            .expect("the runtime exists until the drop")
     }
 }
 
@@ -66,31 +64,31 @@ impl Drop for NodeRuntime {
     }
 }
 
-/// A node that hangs goes on when this is dropped.
-pub(crate) struct Hanging(
+/// Dropping this resumes the paused node.
+pub(crate) struct PauseGuard(
     #[expect(dead_code, reason = "held for its drop")] std::sync::mpsc::Sender<()>,
 );
 
 /// Three nodes, some of which may be down.
-pub(crate) struct Loopback {
-    folder: TempDir,
-    /// The latest format that each node knows from its next start on; the latest of all where nothing is said.
-    known: BTreeMap<u64, FeatureLevel>,
+pub(crate) struct LoopbackCluster {
+    directory: TempDir,
+    /// The feature level that each node supports from its next start on.
+    supported_levels: BTreeMap<u64, FeatureLevel>,
     members: BTreeMap<u64, String>,
     /// How each node scrubs from its next start on.
     pub scrub: ScrubSchedule,
     pub groups: Vec<GroupId>,
-    pub nodes: BTreeMap<u64, Node>,
+    pub nodes: BTreeMap<u64, RunningNode>,
 }
 
-/// Waits until `look` answers something.
-pub(crate) async fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + DEADLINE;
+/// Polls until `poll` returns a value. Panics after [`DEADLINE`].
+pub(crate) async fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(Instant::now() < until, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -99,13 +97,13 @@ pub(crate) fn write(client: u32, number: u64) -> Command {
     Command::Write { client, number, body: Bytes::new() }
 }
 
-/// Listens on a node's port. What is left of a node that was killed or refused lets go of it a moment later.
+/// Binds a node's port. A killed or rejected node releases it with a short delay.
 async fn bind_when_free(address: SocketAddr) -> TcpListener {
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     loop {
         match TcpListener::bind(address).await {
             Err(error)
-                if error.kind() == std::io::ErrorKind::AddrInUse && Instant::now() < until =>
+                if error.kind() == std::io::ErrorKind::AddrInUse && Instant::now() < deadline =>
             {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -114,27 +112,29 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
     }
 }
 
-type Opened = (RaftNode, BTreeMap<GroupId, Group<Register>>, oneshot::Sender<()>, JoinHandle<()>);
+type OpenedNode =
+    (RaftNode, BTreeMap<GroupId, Group<Register>>, oneshot::Sender<()>, JoinHandle<()>);
 
 async fn open(
     config: RaftNodeConfig,
     ids: Vec<GroupId>,
     listener: std::net::TcpListener,
-) -> Result<Opened, StartError> {
+) -> Result<OpenedNode, StartError> {
     let replica = RaftNode::open(config)?;
-    let (stop, stopped) = oneshot::channel::<()>();
-    let served = tonic::transport::Server::builder().add_service(replica.service());
-    let until = async move {
-        // A dropped sender means stop as well.
-        let _ = stopped.await;
+    let (stop, stop_signal) = oneshot::channel::<()>();
+    let server = tonic::transport::Server::builder().add_service(replica.service());
+    let shutdown = async move {
+        // A dropped sender also means stop.
+        let _ = stop_signal.await;
     };
     let listener = TcpListener::from_std(listener).expect("the listener is non-blocking");
     let incoming = TcpListenerStream::new(listener).inspect(|socket| {
         let is_set = socket.as_ref().map_or(Ok(()), |socket| socket.set_nodelay(true));
-        is_set.expect("a socket takes TCP_NODELAY");
+        is_set.expect("TCP_NODELAY can be set");
     });
-    let served = served.serve_with_incoming_shutdown(incoming, until);
-    let server = tokio::spawn(async move { served.await.expect("the server ends well") });
+    let server = server.serve_with_incoming_shutdown(incoming, shutdown);
+    let server =
+        tokio::spawn(async move { server.await.expect("the server stops without an error") });
     let mut groups = BTreeMap::new();
     for id in ids {
         match replica.add_group::<Register>(id).await {
@@ -149,18 +149,19 @@ async fn open(
     Ok((replica, groups, stop, server))
 }
 
-impl Loopback {
-    /// Three nodes with `groups` groups, all running.
+impl LoopbackCluster {
+    /// Starts three nodes with `groups` groups.
     pub(crate) async fn start(groups: u32) -> Self {
-        Self::start_knowing(groups, FeatureLevel::LATEST).await
+        Self::start_at_level(groups, FeatureLevel::LATEST).await
     }
 
-    /// The same, of a release that knows formats up to `known`.
-    pub(crate) async fn start_knowing(groups: u32, known: FeatureLevel) -> Self {
+    /// Like [`Self::start`], with a release that supports feature levels up to `level`.
+    pub(crate) async fn start_at_level(groups: u32, level: FeatureLevel) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        // A second test in the same process finds it set already.
+        // Fails if another test in this process has already set the subscriber.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary folder");
+        let directory =
+            tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
         let mut listeners = BTreeMap::new();
         for node in 1..=3 {
             listeners.insert(node, TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
@@ -169,124 +170,129 @@ impl Loopback {
             |listener: &TcpListener| listener.local_addr().expect("a bound address").to_string();
         let members = listeners.iter().map(|(node, listener)| (*node, address(listener))).collect();
         let groups = (1..=groups).map(GroupId).collect();
-        let known = (1..=3).map(|node| (node, known)).collect();
+        let supported_levels = (1..=3).map(|node| (node, level)).collect();
         let mut cluster = Self {
-            folder,
-            known,
+            directory,
+            supported_levels,
             members,
             scrub: ScrubSchedule::default(),
             groups,
             nodes: BTreeMap::new(),
         };
-        let boots = listeners
+        let starts = listeners
             .into_iter()
-            .map(|(node, listener)| cluster.boot(node, listener))
+            .map(|(node, listener)| cluster.start_node(node, listener))
             .collect::<Vec<_>>();
-        for (node, boot) in (1..).zip(futures::future::join_all(boots).await) {
-            cluster.nodes.insert(node, boot.expect("a new node starts"));
+        for (node, start) in (1..).zip(futures::future::join_all(starts).await) {
+            cluster.nodes.insert(node, start.expect("a new node starts"));
         }
         cluster
     }
 
-    fn boot(
+    fn start_node(
         &self,
         node: u64,
         listener: TcpListener,
-    ) -> impl Future<Output = Result<Node, StartError>> + use<> {
+    ) -> impl Future<Output = Result<RunningNode, StartError>> + use<> {
         let config = RaftNodeConfig {
             node,
-            data_dir: self.folder.path().join(node.to_string()),
+            data_dir: self.directory.path().join(node.to_string()),
             members: self.members.clone(),
             timers: RaftTimers::default(),
             linger: Duration::ZERO,
             wall: system_wall_clock(),
             tls: None,
-            max_feature_level: self.known.get(&node).copied().unwrap_or(FeatureLevel::LATEST),
+            max_feature_level: self
+                .supported_levels
+                .get(&node)
+                .copied()
+                .unwrap_or(FeatureLevel::LATEST),
             scrub: self.scrub,
         };
         let ids = self.groups.clone();
         let runtime = NodeRuntime::start(node);
-        // The listener's readiness must be seen by the node's runtime, not by the test's.
-        let listener = listener.into_std().expect("a listener can be handed over");
+        // The listener must be registered with the node's runtime, not with the test's.
+        let listener = listener.into_std().expect("the listener can be deregistered");
         async move {
-            let boot = runtime.handle().spawn(open(config, ids, listener));
+            let start = runtime.handle().spawn(open(config, ids, listener));
             let (replica, groups, stop, server) =
-                boot.await.expect("a node's start does not panic")?;
-            Ok(Node { replica, groups, stop, server, runtime })
+                start.await.expect("a node's start does not panic")?;
+            Ok(RunningNode { replica, groups, stop, server, runtime })
         }
     }
 
-    /// Kills a node: all its connections end, and nobody listens on its port. Its folder stays locked for a moment.
+    /// Kills a node, which closes its connections and its port. Its data directory stays locked for
+    /// a moment.
     pub(crate) fn kill(&mut self, node: u64) {
-        self.nodes.remove(&node).expect("the node runs");
+        self.nodes.remove(&node).expect("the node is running");
     }
 
-    /// Makes a node hang as SIGSTOP does: its connections stay open, and nothing is answered.
-    pub(crate) fn hang(&self, node: u64) -> Hanging {
+    /// Pauses a node like SIGSTOP: its connections stay open, but it does not respond.
+    pub(crate) fn pause(&self, node: u64) -> PauseGuard {
         let (sender, receiver) = std::sync::mpsc::channel();
         let receiver = std::sync::Arc::new(parking_lot::Mutex::new(receiver));
         for _ in 0..2 * NODE_THREADS {
             let receiver = std::sync::Arc::clone(&receiver);
             self.nodes[&node].runtime.handle().spawn(async move {
-                // Blocks its thread until the sender is gone; nothing is ever sent.
+                // Blocks a worker thread until the sender is dropped.
                 let _ = receiver.lock().recv();
             });
         }
-        Hanging(sender)
+        PauseGuard(sender)
     }
 
-    /// Stops a node as SIGTERM does, and waits until its folder is free again.
+    /// Stops a node like SIGTERM, and waits until its data directory is unlocked.
     pub(crate) async fn stop(&mut self, node: u64) {
-        let Node { replica, groups, stop, server, runtime } =
-            self.nodes.remove(&node).expect("the node runs");
+        let RunningNode { replica, groups, stop, server, runtime } =
+            self.nodes.remove(&node).expect("the node is running");
         replica.stop().await;
         drop((stop, groups, replica));
         tokio::time::timeout(DEADLINE, server)
             .await
             .expect("the server stops in time")
-            .expect("the server is well");
+            .expect("the server does not panic");
         drop(runtime);
     }
 
-    /// Starts a node again on its folder and port.
+    /// Restarts a node with its data directory and port.
     pub(crate) async fn restart(&mut self, node: u64) -> Result<(), StartError> {
         let address: SocketAddr = self.members[&node].parse().expect("an address");
         let listener = bind_when_free(address).await;
-        let boot = self.boot(node, listener).await?;
-        self.nodes.insert(node, boot);
+        let start = self.start_node(node, listener).await?;
+        self.nodes.insert(node, start);
         Ok(())
     }
 
-    /// Starts nodes again, all at the same time; how it went with each, in their order.
+    /// Restarts nodes concurrently. Returns the results in the order of `nodes`.
     pub(crate) async fn restart_together(&mut self, nodes: &[u64]) -> Vec<Result<(), StartError>> {
-        let mut boots = Vec::new();
+        let mut starts = Vec::new();
         for node in nodes {
             let address: SocketAddr = self.members[node].parse().expect("an address");
             let listener = bind_when_free(address).await;
-            boots.push(self.boot(*node, listener));
+            starts.push(self.start_node(*node, listener));
         }
-        let boots = futures::future::join_all(boots).await;
+        let starts = futures::future::join_all(starts).await;
         let started = nodes
             .iter()
-            .zip(boots)
-            .map(|(node, boot)| boot.map(|boot| drop(self.nodes.insert(*node, boot))));
+            .zip(starts)
+            .map(|(node, start)| start.map(|start| drop(self.nodes.insert(*node, start))));
         started.collect()
     }
 
-    /// Stops a node and starts it again as a release that knows formats up to `known`.
-    pub(crate) async fn replace_by(
+    /// Restarts a node as a release that supports feature levels up to `level`.
+    pub(crate) async fn restart_at_level(
         &mut self,
         node: u64,
-        known: FeatureLevel,
+        level: FeatureLevel,
     ) -> Result<(), StartError> {
         if self.nodes.contains_key(&node) {
             self.stop(node).await;
         }
-        self.known.insert(node, known);
-        let until = Instant::now() + DEADLINE;
+        self.supported_levels.insert(node, level);
+        let deadline = Instant::now() + DEADLINE;
         loop {
             match self.restart(node).await {
-                Err(StartError::InUse) if Instant::now() < until => {
+                Err(StartError::InUse) if Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
                 started => return started,
@@ -294,52 +300,56 @@ impl Loopback {
         }
     }
 
-    /// Starts a blank node that is no member yet, and knows of all the others.
+    /// Starts an empty node that is not a member and has the addresses of all others.
     pub(crate) async fn start_spare(&mut self, node: u64) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         self.members.insert(node, listener.local_addr().expect("a bound address").to_string());
-        let boot = self.boot(node, listener).await.expect("a blank node starts");
-        self.nodes.insert(node, boot);
+        let start = self.start_node(node, listener).await.expect("an empty node starts");
+        self.nodes.insert(node, start);
     }
 
-    /// The address of a node.
     pub(crate) fn address(&self, node: u64) -> String {
         self.members[&node].clone()
     }
 
-    /// Starts a killed node again, once what is left of it has let go of its folder.
+    /// Restarts a killed node as soon as its data directory is unlocked.
     pub(crate) async fn restart_when_free(&mut self, node: u64) {
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + DEADLINE;
         loop {
             match self.restart(node).await {
-                Err(StartError::InUse) if Instant::now() < until => {
+                Err(StartError::InUse) if Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
-                started => return started.expect("the node starts on its data"),
+                started => return started.expect("the node restarts"),
             }
         }
     }
 
-    /// The folder of a node's data.
-    pub(crate) fn folder_of(&self, node: u64) -> std::path::PathBuf {
-        self.folder.path().join(node.to_string())
+    pub(crate) fn data_dir(&self, node: u64) -> std::path::PathBuf {
+        self.directory.path().join(node.to_string())
+    }
+
+    /// How often the worker threads of a node have gone to sleep.
+    pub(crate) fn wakeups(&self, node: u64) -> u64 {
+        let metrics = self.nodes[&node].runtime.handle().metrics();
+        (0..NODE_THREADS).map(|worker| metrics.worker_park_count(worker)).sum()
     }
 
     pub(crate) fn group(&self, node: u64, id: GroupId) -> &Group<Register> {
         &self.nodes[&node].groups[&id]
     }
 
-    /// Waits until a node leads `id` and all running nodes know it.
+    /// Waits until all running nodes agree on the leader of `id`, and returns it.
     pub(crate) async fn leader(&self, id: GroupId) -> u64 {
-        wait_for("all nodes know one leader", || {
+        wait_for("all nodes agree on the leader", || {
             let leaders: Vec<_> = self
                 .nodes
                 .values()
                 .map(|node| node.groups[&id].leader().map(|leader| leader.node))
                 .collect();
             let leader = leaders[0]?;
-            let is_known = leaders.iter().all(|known| *known == Some(leader));
-            (is_known && self.nodes.get(&leader)?.groups[&id].is_leader()).then_some(leader)
+            let is_agreed = leaders.iter().all(|other| *other == Some(leader));
+            (is_agreed && self.nodes.get(&leader)?.groups[&id].is_leader()).then_some(leader)
         })
         .await
     }
@@ -349,19 +359,19 @@ impl Loopback {
         *self.nodes.keys().find(|node| **node != leader).expect("a follower runs")
     }
 
-    /// Proposes through any node that runs.
+    /// Proposes through the first running node.
     pub(crate) async fn propose(
         &self,
         id: GroupId,
         command: &Command,
-    ) -> Result<Applied<Written>, ProposeError> {
-        let node = self.nodes.values().next().expect("a node runs");
+    ) -> Result<Applied<RegisterReply>, ProposeError> {
+        let node = self.nodes.values().next().expect("a node is running");
         node.groups[&id].propose_via_leader(RequestId::NONE, command, DEADLINE).await
     }
 
-    /// Waits until all running nodes have applied the same and hold the same rows.
+    /// Waits until all running nodes have the same applied index and state hash.
     pub(crate) async fn converge(&self, id: GroupId) {
-        wait_for("all replicas hold the same rows", || {
+        wait_for("all replicas have the same rows", || {
             let hashes: Vec<_> =
                 self.nodes.values().map(|node| node.replica.state_hash(id).ok()).collect();
             (hashes[0].is_some() && hashes.iter().all(|hash| *hash == hashes[0])).then_some(())
@@ -373,11 +383,5 @@ impl Loopback {
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.stop(node).await;
         }
-    }
-
-    /// How often the worker threads of a node have gone to sleep.
-    pub(crate) fn wakeups(&self, node: u64) -> u64 {
-        let metrics = self.nodes[&node].runtime.handle().metrics();
-        (0..NODE_THREADS).map(|worker| metrics.worker_park_count(worker)).sum()
     }
 }

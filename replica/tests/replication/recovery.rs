@@ -1,4 +1,5 @@
-//! Laws of a recovery: one node of three goes on alone, loses nothing it held, grows again, and never meets the lost ones.
+//! Recovery from the loss of a majority: one node continues alone with all its data, accepts new
+//! members, and never exchanges entries with the lost ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,23 +9,25 @@ use bytes::Bytes;
 use machine::{BodyRef, FeatureLevel, GroupId, RequestId};
 use replica::{Group, Inspection, MemberChange, MemberError, ProposeError, Recovery, StartError};
 
-use crate::loopback::{DEADLINE, Loopback, wait_for, write};
-use crate::register::{Command, RENEWALS, Register, arrived_key, number_in, times_key};
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::register::{
+    Command, FENCE_COUNT_KEY, Register, decode_number, delivery_count_key, write_count_key,
+};
 
-const FREE: GroupId = GroupId(1);
-const WATCHED: GroupId = GroupId(2);
-const LEFT: u64 = 3;
+const WRITABLE: GroupId = GroupId(1);
+const READ_ONLY: GroupId = GroupId(2);
+const SURVIVOR: u64 = 3;
 const WRITES: u64 = 40;
 
-/// Every file of a folder with its bytes.
-fn bytes_of(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// The contents of all files below a directory.
+fn read_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for item in std::fs::read_dir(folder).expect("a folder") {
-        let path = item.expect("an item").path();
+    for item in std::fs::read_dir(directory).expect("the directory is readable") {
+        let path = item.expect("the entry is readable").path();
         match path.is_dir() {
-            true => found.extend(bytes_of(&path)),
+            true => found.extend(read_files(&path)),
             false => {
-                let bytes = std::fs::read(&path).expect("a file");
+                let bytes = std::fs::read(&path).expect("the file is readable");
                 found.insert(path, bytes);
             }
         }
@@ -33,154 +36,173 @@ fn bytes_of(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn body(number: u64) -> Bytes {
-    Bytes::from(vec![u8::try_from(number % 251).expect("small"); 1000])
+    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
 }
 
-/// Three nodes that hold bodies, of which two are gone and the third is stopped.
-async fn lost_majority() -> Loopback {
-    let mut cluster = Loopback::start(2).await;
+/// Three stopped nodes with data. The tests treat nodes 1 and 2 as lost.
+async fn cluster_after_majority_loss() -> LoopbackCluster {
+    let mut cluster = LoopbackCluster::start(2).await;
     for number in 1..=WRITES {
         let command = Command::Write { client: 1, number, body: body(number) };
-        cluster.propose(FREE, &command).await.expect("applied");
+        cluster.propose(WRITABLE, &command).await.expect("the proposal is applied");
         if number == WRITES / 2 {
-            // Rows that were flushed, and entries behind them.
-            cluster.nodes[&LEFT].replica.flush(FREE, 5).await.expect("flushed");
+            // Half of the writes are in flushed rows, the rest only in the log.
+            cluster.nodes[&SURVIVOR].replica.flush(WRITABLE, 5).await.expect("rows are flushed");
         }
     }
-    cluster.propose(WATCHED, &write(2, 1)).await.expect("applied");
-    for id in [FREE, WATCHED] {
+    cluster.propose(READ_ONLY, &write(2, 1)).await.expect("the proposal is applied");
+    for id in [WRITABLE, READ_ONLY] {
         cluster.converge(id).await;
     }
-    for node in [1, 2, LEFT] {
+    for node in [1, 2, SURVIVOR] {
         cluster.stop(node).await;
     }
     cluster
 }
 
-/// Makes the node of a folder the only member of its groups, of which one is read-only then.
-pub(crate) async fn recover(folder: &Path) {
-    let mut recovery = Recovery::begin(folder, FeatureLevel::LATEST).expect("it begins");
+/// Makes the node the only member of its groups. The group `READ_ONLY` becomes read-only.
+pub(crate) async fn recover(directory: &Path) {
+    let mut recovery =
+        Recovery::begin(directory, FeatureLevel::LATEST).expect("the operation starts");
     for id in recovery.groups() {
-        recovery.recover::<Register>(id, id == WATCHED).await.expect("recovered");
+        recovery.recover::<Register>(id, id == READ_ONLY).await.expect("the group is recovered");
     }
-    assert_eq!(recovery.end().expect("it ends").damaged, 0, "no body is damaged");
+    assert_eq!(recovery.end().expect("the recovery completes").damaged, 0, "no body is damaged");
 }
 
 async fn propose(group: &Group<Register>, command: &Command) -> Result<(), ProposeError> {
     group.propose_via_leader(RequestId::NONE, command, DEADLINE).await.map(|_| ())
 }
 
-fn times(group: &Group<Register>, client: u32, number: u64) -> u64 {
+fn apply_count(group: &Group<Register>, client: u32, number: u64) -> u64 {
     let found = group.read_stale(|view| {
-        view.rows.get(&times_key(client, number)).map(|row| number_in(row.as_ref()))
+        view.rows.get(&write_count_key(client, number)).map(|row| decode_number(row.as_ref()))
     });
-    found.expect("readable").expect("rows")
+    found.expect("the replica is readable").expect("the row is readable")
 }
 
-async fn change(group: &Group<Register>, cluster: &Loopback, change: MemberChange) {
-    let until = tokio::time::Instant::now() + DEADLINE;
+async fn change_members(group: &Group<Register>, cluster: &LoopbackCluster, change: MemberChange) {
+    let deadline = tokio::time::Instant::now() + DEADLINE;
     while let Err(error) =
-        cluster.nodes[&LEFT].replica.change_member(group.id(), change.clone()).await
+        cluster.nodes[&SURVIVOR].replica.change_member(group.id(), change.clone()).await
     {
-        assert!(tokio::time::Instant::now() < until, "{change:?}: {error}");
+        assert!(tokio::time::Instant::now() < deadline, "{change:?}: {error}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_look_changes_no_byte_and_no_folder_in_use_is_looked_at() {
-    let mut cluster = lost_majority().await;
-    let folder = cluster.folder_of(LEFT);
-    let before = bytes_of(&folder);
-    let survey = Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at");
-    let again = Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at");
-    assert!(before == bytes_of(&folder), "a look has changed a file");
-    assert_eq!(survey, again);
-    assert_eq!((survey.node, survey.refusal()), (LEFT, None));
-    let free = &survey.groups[0];
+async fn inspection_changes_nothing_and_rejects_a_data_dir_in_use() {
+    let mut cluster = cluster_after_majority_loss().await;
+    let directory = cluster.data_dir(SURVIVOR);
+    let before = read_files(&directory);
+    let inspection =
+        Inspection::read(&directory, FeatureLevel::LATEST).expect("the inspection succeeds");
+    let again =
+        Inspection::read(&directory, FeatureLevel::LATEST).expect("the inspection succeeds");
+    assert!(before == read_files(&directory), "the inspection changed a file");
+    assert_eq!(inspection, again);
+    assert_eq!((inspection.node, inspection.refusal()), (SURVIVOR, None));
+    let writable = &inspection.groups[0];
     assert!(
-        free.last.1 >= WRITES && free.committed >= free.applied && free.applied >= WRITES / 2,
-        "{free:?}"
+        writable.last.1 >= WRITES
+            && writable.committed >= writable.applied
+            && writable.applied >= WRITES / 2,
+        "{writable:?}"
     );
-    assert_eq!(free.members.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
-    assert!(survey.to_string().contains("may be lost"), "{survey}");
+    assert_eq!(writable.members.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(inspection.to_string().contains("may be lost"), "{inspection}");
 
-    cluster.restart(LEFT).await.expect("the node starts: nothing was done");
-    let refused = Inspection::read(&folder, FeatureLevel::LATEST).expect_err("it is in use");
+    cluster.restart(SURVIVOR).await.expect("the node starts as before");
+    let refused = Inspection::read(&directory, FeatureLevel::LATEST)
+        .expect_err("the data directory is in use");
     assert!(matches!(refused, StartError::InUse), "{refused}");
     assert!(matches!(
-        Recovery::begin(&folder, FeatureLevel::LATEST).err(),
+        Recovery::begin(&directory, FeatureLevel::LATEST).err(),
         Some(StartError::InUse)
     ));
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_goes_on_alone_with_all_it_held_and_grows_again() {
-    let mut cluster = lost_majority().await;
-    recover(&cluster.folder_of(LEFT)).await;
-    cluster.restart(LEFT).await.expect("it starts alone");
-    let (free, watched) = (cluster.group(LEFT, FREE).clone(), cluster.group(LEFT, WATCHED).clone());
-    wait_for("it leads", || (free.is_leader() && watched.is_leader()).then_some(())).await;
-    assert_eq!(free.status().members.len(), 1);
-    for group in [&free, &watched] {
-        let renewals =
-            group.read_stale(|view| view.rows.get(&RENEWALS).map(|row| number_in(row.as_ref())));
-        assert_eq!(renewals, Ok(Ok(1)), "clients may hold what the lost nodes gave them");
+async fn recovered_node_keeps_its_data_and_accepts_new_members() {
+    let mut cluster = cluster_after_majority_loss().await;
+    recover(&cluster.data_dir(SURVIVOR)).await;
+    cluster.restart(SURVIVOR).await.expect("the recovered node starts");
+    let (writable, read_only) =
+        (cluster.group(SURVIVOR, WRITABLE).clone(), cluster.group(SURVIVOR, READ_ONLY).clone());
+    wait_for("the node is the leader", || {
+        (writable.is_leader() && read_only.is_leader()).then_some(())
+    })
+    .await;
+    assert_eq!(writable.status().members.len(), 1);
+    for group in [&writable, &read_only] {
+        let fence_count = group.read_stale(|view| {
+            view.rows.get(&FENCE_COUNT_KEY).map(|row| decode_number(row.as_ref()))
+        });
+        assert_eq!(fence_count, Ok(Ok(1)), "ids issued by the lost nodes are fenced once");
     }
     for number in 1..=WRITES {
-        assert_eq!(times(&free, 1, number), 1, "write {number}");
-        let found = free.read_stale(|view| view.rows.body(BodyRef(number))).expect("readable");
+        assert_eq!(apply_count(&writable, 1, number), 1, "write {number}");
+        let found = writable
+            .read_stale(|view| view.rows.body(BodyRef(number)))
+            .expect("the replica is readable");
         assert_eq!(found, Ok(Some(body(number))), "body {number}");
     }
-    propose(&free, &write(1, WRITES + 1)).await.expect("it takes writes");
-    propose(&free, &Command::Post { target: WATCHED, number: 7 }).await.expect("posted");
+    propose(&writable, &write(1, WRITES + 1)).await.expect("the group accepts writes");
+    propose(&writable, &Command::Post { target: READ_ONLY, number: 7 })
+        .await
+        .expect("the record is posted");
 
-    // Nothing enters the other one until it is found right: no command, no record, no member.
-    assert!(watched.status().is_read_only && !free.status().is_read_only);
-    let refused = propose(&watched, &write(2, 2)).await.expect_err("it is read-only");
+    // A read-only group accepts no command, no outbox record and no new member.
+    assert!(read_only.status().is_read_only && !writable.status().is_read_only);
+    let refused = propose(&read_only, &write(2, 2)).await.expect_err("the group is read-only");
     assert!(
         matches!(&refused, ProposeError::NotApplied(reason) if reason.contains("read-only")),
         "{refused}"
     );
-    drop((free, watched));
-    cluster.stop(LEFT).await;
-    cluster.restart(LEFT).await.expect("it starts again");
-    let (free, watched) = (cluster.group(LEFT, FREE).clone(), cluster.group(LEFT, WATCHED).clone());
-    wait_for("it leads", || (free.is_leader() && watched.is_leader()).then_some(())).await;
-    assert!(watched.status().is_read_only, "a restart lifts nothing");
-    assert_eq!(watched.read(|_| ()).await, Ok(()), "it is read all the same");
+    drop((writable, read_only));
+    cluster.stop(SURVIVOR).await;
+    cluster.restart(SURVIVOR).await.expect("the node restarts");
+    let (writable, read_only) =
+        (cluster.group(SURVIVOR, WRITABLE).clone(), cluster.group(SURVIVOR, READ_ONLY).clone());
+    wait_for("the node is the leader", || {
+        (writable.is_leader() && read_only.is_leader()).then_some(())
+    })
+    .await;
+    assert!(read_only.status().is_read_only, "read-only mode survives a restart");
+    assert_eq!(read_only.read(|_| ()).await, Ok(()), "reads still work");
     cluster.start_spare(4).await;
     let add = MemberChange::Add { node: 4, address: cluster.address(4) };
-    let refused = cluster.nodes[&LEFT].replica.change_member(WATCHED, add.clone()).await;
+    let refused = cluster.nodes[&SURVIVOR].replica.change_member(READ_ONLY, add.clone()).await;
     assert_eq!(refused, Err(MemberError::ReadOnly));
-    assert_eq!(times(&watched, 2, 2), 0);
-    cluster.nodes[&LEFT].replica.clear_read_only(WATCHED).expect("lifted");
-    propose(&watched, &write(2, 2)).await.expect("it takes writes again");
-    let arrived = || {
-        watched.read_stale(|view| {
-            view.rows.get(&arrived_key(FREE, 7)).map(|row| number_in(row.as_ref()))
+    assert_eq!(apply_count(&read_only, 2, 2), 0);
+    cluster.nodes[&SURVIVOR].replica.clear_read_only(READ_ONLY).expect("read-only mode ends");
+    propose(&read_only, &write(2, 2)).await.expect("the group accepts writes again");
+    let delivery_count = || {
+        read_only.read_stale(|view| {
+            view.rows.get(&delivery_count_key(WRITABLE, 7)).map(|row| decode_number(row.as_ref()))
         })
     };
-    wait_for("the record arrives", || (arrived() == Ok(Ok(1))).then_some(())).await;
+    wait_for("the record is delivered", || (delivery_count() == Ok(Ok(1))).then_some(())).await;
 
-    for group in [&free, &watched] {
-        change(group, &cluster, add.clone()).await;
-        change(group, &cluster, MemberChange::Promote { node: 4 }).await;
+    for group in [&writable, &read_only] {
+        change_members(group, &cluster, add.clone()).await;
+        change_members(group, &cluster, MemberChange::Promote { node: 4 }).await;
         cluster.converge(group.id()).await;
-        assert_eq!(group.status().voters, [LEFT, 4]);
+        assert_eq!(group.status().voters, [SURVIVOR, 4]);
     }
     assert_eq!(
         cluster.nodes[&4].replica.cluster_epoch(),
-        cluster.nodes[&LEFT].replica.cluster_epoch()
+        cluster.nodes[&SURVIVOR].replica.cluster_epoch()
     );
-    drop((free, watched));
+    drop((writable, read_only));
     cluster.stop(4).await;
-    cluster.restart(4).await.expect("the new member starts again");
-    cluster.stop(LEFT).await;
-    cluster.restart(LEFT).await.expect("so does the old one");
-    assert!(!cluster.group(LEFT, WATCHED).status().is_read_only, "what was lifted stays lifted");
-    for id in [FREE, WATCHED] {
+    cluster.restart(4).await.expect("the new member restarts");
+    cluster.stop(SURVIVOR).await;
+    cluster.restart(SURVIVOR).await.expect("the recovered node restarts");
+    assert!(!cluster.group(SURVIVOR, READ_ONLY).status().is_read_only, "the group stays writable");
+    for id in [WRITABLE, READ_ONLY] {
         cluster.leader(id).await;
         cluster.converge(id).await;
     }
@@ -188,67 +210,85 @@ async fn a_node_goes_on_alone_with_all_it_held_and_grows_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_members_that_come_back_change_nothing_and_are_told_so() {
-    let mut cluster = lost_majority().await;
-    recover(&cluster.folder_of(LEFT)).await;
-    cluster.restart(LEFT).await.expect("it starts alone");
-    let free = cluster.group(LEFT, FREE).clone();
-    wait_for("it leads", || free.is_leader().then_some(())).await;
-    let refused = cluster.restart(1).await.expect_err("it was left behind");
+async fn returning_lost_members_are_rejected_and_change_nothing() {
+    let mut cluster = cluster_after_majority_loss().await;
+    recover(&cluster.data_dir(SURVIVOR)).await;
+    cluster.restart(SURVIVOR).await.expect("the recovered node starts");
+    let writable = cluster.group(SURVIVOR, WRITABLE).clone();
+    wait_for("the node is the leader", || writable.is_leader().then_some(())).await;
+    let refused = cluster.restart(1).await.expect_err("the node belongs to the old epoch");
     assert!(matches!(refused, StartError::Superseded { .. }), "{refused}");
-    propose(&free, &write(3, 1)).await.expect("it takes writes");
-    drop(free);
-    cluster.stop(LEFT).await;
+    propose(&writable, &write(3, 1)).await.expect("the group accepts writes");
+    drop(writable);
+    cluster.stop(SURVIVOR).await;
 
-    // Where they cannot hear it they make a majority of the cluster before, and write what nobody here may see.
+    // While the recovered node is down, the lost nodes form a majority of the old epoch.
     for node in [1, 2] {
-        cluster.restart(node).await.expect("nobody is there who says otherwise");
+        cluster.restart(node).await.expect("no running node rejects the old epoch");
     }
-    let old = cluster.group(1, FREE).clone();
+    let old = cluster.group(1, WRITABLE).clone();
     for number in 1..=WRITES {
         propose(&old, &write(4, number)).await.expect("two of three are a majority");
     }
-    cluster.restart(LEFT).await.expect("it goes on, whoever is there");
-    let free = cluster.group(LEFT, FREE).clone();
-    // Both go on beside each other, with every message that a leader sends its members.
+    cluster.restart(SURVIVOR).await.expect("the recovered node ignores the old epoch");
+    let writable = cluster.group(SURVIVOR, WRITABLE).clone();
+    // Both sides run at the same time, and the old leader sends its entries to the recovered node.
     for number in 1..=WRITES {
-        propose(&free, &write(3, number)).await.expect("it takes writes");
-        propose(&old, &write(4, WRITES + number)).await.expect("so do they");
+        propose(&writable, &write(3, number)).await.expect("the group accepts writes");
+        propose(&old, &write(4, WRITES + number)).await.expect("the old majority accepts writes");
     }
     assert_eq!(
-        (times(&free, 3, WRITES), times(&free, 4, 1), times(&free, 4, WRITES + 1)),
+        (
+            apply_count(&writable, 3, WRITES),
+            apply_count(&writable, 4, 1),
+            apply_count(&writable, 4, WRITES + 1)
+        ),
         (1, 0, 0)
     );
-    assert_eq!((times(&old, 3, 1), times(&old, 3, WRITES)), (0, 0));
-    assert!(free.is_leader() && free.status().members.len() == 1, "{:?}", free.status());
-    drop((free, old));
+    assert_eq!((apply_count(&old, 3, 1), apply_count(&old, 3, WRITES)), (0, 0));
+    assert!(
+        writable.is_leader() && writable.status().members.len() == 1,
+        "{:?}",
+        writable.status()
+    );
+    drop((writable, old));
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_that_broke_off_goes_on_and_until_then_nothing_opens() {
-    let mut cluster = lost_majority().await;
-    let folder = cluster.folder_of(LEFT);
-    let mut recovery = Recovery::begin(&folder, FeatureLevel::LATEST).expect("it begins");
-    recovery.recover::<Register>(FREE, false).await.expect("one group of two");
+async fn interrupted_recovery_blocks_the_start_until_it_is_repeated() {
+    let mut cluster = cluster_after_majority_loss().await;
+    let directory = cluster.data_dir(SURVIVOR);
+    let mut recovery =
+        Recovery::begin(&directory, FeatureLevel::LATEST).expect("the operation starts");
+    recovery
+        .recover::<Register>(WRITABLE, false)
+        .await
+        .expect("one of the two groups is recovered");
     drop(recovery);
-    let refused = cluster.restart(LEFT).await.expect_err("it is neither the old one nor a new one");
+    let refused = cluster.restart(SURVIVOR).await.expect_err("the recovery is incomplete");
     assert!(matches!(refused, StartError::RecoveryInterrupted), "{refused}");
-    assert!(Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at").is_interrupted);
-    recover(&folder).await;
-    cluster.restart(LEFT).await.expect("it starts alone");
-    let free = cluster.group(LEFT, FREE).clone();
-    wait_for("it leads", || free.is_leader().then_some(())).await;
-    assert_eq!((times(&free, 1, 1), times(&free, 1, WRITES)), (1, 1));
-    drop(free);
-    cluster.stop(LEFT).await;
-    let refused = Inspection::read(&folder, FeatureLevel::LATEST).expect("looked at").refusal();
+    assert!(
+        Inspection::read(&directory, FeatureLevel::LATEST)
+            .expect("the inspection succeeds")
+            .is_interrupted
+    );
+    recover(&directory).await;
+    cluster.restart(SURVIVOR).await.expect("the recovered node starts");
+    let writable = cluster.group(SURVIVOR, WRITABLE).clone();
+    wait_for("the node is the leader", || writable.is_leader().then_some(())).await;
+    assert_eq!((apply_count(&writable, 1, 1), apply_count(&writable, 1, WRITES)), (1, 1));
+    drop(writable);
+    cluster.stop(SURVIVOR).await;
+    let refused = Inspection::read(&directory, FeatureLevel::LATEST)
+        .expect("the inspection succeeds")
+        .refusal();
     assert!(
         refused.is_some_and(|refusal| refusal.contains("only member")),
-        "there is nothing more to do"
+        "a second recovery is refused"
     );
     assert!(matches!(
-        Recovery::begin(&folder, FeatureLevel::LATEST).err(),
+        Recovery::begin(&directory, FeatureLevel::LATEST).err(),
         Some(StartError::Recover(_))
     ));
     cluster.stop_all().await;

@@ -1,12 +1,13 @@
-//! The machine of these tests: counts how often each numbered write was applied, and passes records on.
+//! The state machine of these tests. It counts how often each write and each outbox record was
+//! applied, and never deduplicates, so that tests can detect a duplicate.
 //!
 //! ```text
-//!  0x10 client u32 number u64  -> times u64           0x11 client u32 -> number u64   the register
-//!  0x12                        -> total u64           0x13 source u32 number u64 -> times u64
-//!  0x14                        -> renewals u64
+//!  0x10 client u32 number u64  -> times applied
+//!  0x11 client u32             -> last number written (the client's register)
+//!  0x12                        -> commands applied
+//!  0x13 source u32 number u64  -> times delivered
+//!  0x14                        -> calls of fence_old_ids
 //! ```
-//!
-//! Must never: forgive. A write applied twice is counted twice, so that the tests see it.
 
 use bytes::Bytes;
 use machine::{
@@ -14,38 +15,35 @@ use machine::{
     RowSource, Rows, TimestampMs, Writer,
 };
 
-/// What the machine is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// Sets the client's register to `number` and counts it. A body is kept under the total so far.
+    /// Sets the client's register to `number`. The body is stored under the command count.
     Write { client: u32, number: u64, body: Bytes },
-    /// Posts `number` to another group.
+    /// Sends `number` to another group through the outbox.
     Post { target: GroupId, number: u64 },
-    /// A command that came with format 2.
+    /// Requires feature level 2.
     Newer,
-    /// The same, from who does not say so: as a fault in the gate would bring it into a log.
-    Smuggled,
-    /// Panics in the middle of its changes on the nodes whose bits are set: bit 1 is node 1.
+    /// Encoded like `Newer`, but passes the feature level check, as it would after a bug there.
+    Ungated,
+    /// Panics after a partial change on the nodes in this bit set. Bit 1 is node 1.
     Panics { nodes: u32 },
 }
 
-/// Names the threads of a node, so that the machine can panic on some nodes alone.
-pub(crate) fn thread_of(node: u64) -> String {
+/// The name of a node's threads. [`Command::Panics`] identifies the node by it.
+pub(crate) fn thread_name(node: u64) -> String {
     format!("node-{node}")
 }
 
-/// What it answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
-    /// The entry.
+pub(crate) struct RegisterReply {
+    /// Log index of the entry.
     pub index: u64,
-    /// Its machine time.
+    /// Machine time of the entry.
     pub stamp: TimestampMs,
     /// Commands applied so far.
     pub total: u64,
 }
 
-/// The machine.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Register {
     total: u64,
@@ -59,12 +57,12 @@ impl Register {
 }
 
 /// The row that counts how often a write was applied.
-pub(crate) fn times_key(client: u32, number: u64) -> Key {
+pub(crate) fn write_count_key(client: u32, number: u64) -> Key {
     key(0x10, client, number)
 }
 
-/// The row that counts how often a record arrived.
-pub(crate) fn arrived_key(source: GroupId, number: u64) -> Key {
+/// The row that counts how often a record was delivered.
+pub(crate) fn delivery_count_key(source: GroupId, number: u64) -> Key {
     key(0x13, source.0, number)
 }
 
@@ -76,11 +74,11 @@ pub(crate) fn register_key(client: u32) -> Key {
     out.finish()
 }
 
-/// The row that counts how often a copy went on without what came after it.
-pub(crate) const RENEWALS: [u8; 1] = [0x14];
+/// The row that counts the calls of `fence_old_ids`, one for each recovery or restore.
+pub(crate) const FENCE_COUNT_KEY: [u8; 1] = [0x14];
 
-/// A number as a row's value.
-pub(crate) fn number_in(row: Option<&Bytes>) -> u64 {
+/// Decodes a row's value. A missing row counts as 0.
+pub(crate) fn decode_number(row: Option<&Bytes>) -> u64 {
     row.map_or(0, |value| Reader::new(value.clone()).u64().expect("a row holds a number"))
 }
 
@@ -92,64 +90,66 @@ fn key(kind: u8, first: u32, second: u64) -> Key {
     out.finish()
 }
 
-fn number(value: u64) -> Bytes {
+fn encode_number(value: u64) -> Bytes {
     Bytes::copy_from_slice(&value.to_be_bytes())
 }
 
-fn count_up(rows: &mut Rows, key: Key) {
-    let times = number_in(rows.get(&key)) + 1;
-    rows.put(key, number(times));
+fn increment(rows: &mut Rows, key: Key) {
+    let count = decode_number(rows.get(&key)) + 1;
+    rows.put(key, encode_number(count));
 }
 
 impl Machine for Register {
     type Command = Command;
-    type Reply = Written;
+    type Reply = RegisterReply;
 
     fn required_level(command: &Command) -> FeatureLevel {
         if *command == Command::Newer { FeatureLevel(2) } else { FeatureLevel::FIRST }
     }
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        Ok(Self { total: number_in(rows.get(&[0x12])?.as_ref()) })
+        Ok(Self { total: decode_number(rows.get(&[0x12])?.as_ref()) })
     }
 
     fn keys(&self, command: &Command, keys: &mut Vec<Key>) {
         if let Command::Write { client, number, .. } = command {
-            keys.push(times_key(*client, *number));
+            keys.push(write_count_key(*client, *number));
         }
     }
 
-    fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> Written {
+    fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> RegisterReply {
         self.total += 1;
         match command {
             Command::Write { client, number: written, body } => {
-                count_up(rows, times_key(client, written));
-                rows.put(register_key(client), number(written));
+                increment(rows, write_count_key(client, written));
+                rows.put(register_key(client), encode_number(written));
                 if !body.is_empty() {
                     rows.keep_body(BodyRef(self.total), body);
                 }
             }
-            Command::Post { target, number: record } => rows.post(target, number(record)),
-            Command::Newer | Command::Smuggled => {}
+            Command::Post { target, number: record } => rows.post(target, encode_number(record)),
+            Command::Newer | Command::Ungated => {}
             Command::Panics { nodes } => {
-                rows.put(register_key(0), number(context.index.0));
+                rows.put(register_key(0), encode_number(context.index.0));
                 let thread = std::thread::current();
-                let is_hit = |node: &u32| {
-                    nodes >> node & 1 == 1 && thread.name() == Some(&thread_of((*node).into()))
+                let is_selected = |node: &u32| {
+                    nodes >> node & 1 == 1 && thread.name() == Some(&thread_name((*node).into()))
                 };
-                assert!(!(1..8).any(|node| is_hit(&node)), "a planted assertion");
+                assert!(!(1..8).any(|node| is_selected(&node)), "a planted assertion");
             }
         }
-        Written { index: context.index.0, stamp: context.now, total: self.total }
+        RegisterReply { index: context.index.0, stamp: context.now, total: self.total }
     }
 
     fn save(&mut self, rows: &mut Rows) {
-        rows.put(Bytes::from_static(&[0x12]), number(self.total));
+        rows.put(Bytes::from_static(&[0x12]), encode_number(self.total));
     }
 
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
-        // The source is not known here: all groups of these tests are named.
-        keys.extend((0..8).map(|source| arrived_key(GroupId(source), number_in(Some(record)))));
+        // The source is not available here, so declare the keys of all groups of these tests.
+        keys.extend(
+            (0..8).map(|source| delivery_count_key(GroupId(source), decode_number(Some(record)))),
+        );
     }
 
     fn deliver(
@@ -159,13 +159,13 @@ impl Machine for Register {
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
-        count_up(rows, arrived_key(source, number_in(Some(record))));
+        increment(rows, delivery_count_key(source, decode_number(Some(record))));
         Ok(())
     }
 
     fn fence_old_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
-        let times = number_in(rows.get(&RENEWALS)?.as_ref()) + 1;
-        changes.put(Key::copy_from_slice(&RENEWALS), number(times));
+        let count = decode_number(rows.get(&FENCE_COUNT_KEY)?.as_ref()) + 1;
+        changes.put(Key::copy_from_slice(&FENCE_COUNT_KEY), encode_number(count));
         Ok(())
     }
 }
@@ -184,7 +184,7 @@ impl Layout for Command {
                 out.u32(target.0);
                 out.u64(*number);
             }
-            Self::Newer | Self::Smuggled => out.u8(9),
+            Self::Newer | Self::Ungated => out.u8(9),
             Self::Panics { nodes } => {
                 out.u8(3);
                 out.u32(*nodes);
@@ -205,7 +205,7 @@ impl Layout for Command {
     }
 }
 
-impl Layout for Written {
+impl Layout for RegisterReply {
     fn encode(&self, out: &mut Writer) {
         out.u64(self.index);
         self.stamp.encode(out);

@@ -1,53 +1,48 @@
-//! How long a cluster is missed that loses one node for good and, while a blank one takes its place, another for a moment.
+//! The outage when one node is lost for good, and another is killed during its replacement.
 //!
-//! Why simulated: with one of three lost every kill takes the majority away, so what is missed is the time that the killed node
-//! is away and what comes behind its return. Here that time is known, and nobody disturbs it.
-//!
-//! ```text
-//!  lost ─> (kill) ─> blank node copies ─> (kill) ─> votes: four voters, one lost ─> (kill) ─> lost one removed ─> (kill)
-//! ```
+//! The replacement adds a learner, promotes it, and removes the lost node; the kill comes before or
+//! after each step. It can take the majority away, so the outage is the killed node's downtime plus
+//! the recovery after it. Simulated time makes both exact.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use machine::{GroupId, RequestId};
 use replica::MemberChange;
-use replica::simulation::{OutboxNetwork, Plan, SimulatedCluster};
+use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::write;
 use crate::register::Register;
 
-type Simulated = SimulatedCluster<Register>;
+type Cluster = SimulatedCluster<Register>;
 
 const SPARE: u64 = 4;
-/// How long a killed node stays away.
-const AWAY: Duration = Duration::from_millis(500);
-/// What may come behind its return: a lease that runs out, an election, and a little.
-const BEHIND: Duration = Duration::from_millis(1_500);
-/// A change of the members is done by then, whoever leads.
-const CHANGE_MAX: Duration = Duration::from_secs(10);
-const CALL: Duration = Duration::from_secs(2);
+/// Time until a killed node is restarted.
+const DOWNTIME: Duration = Duration::from_millis(500);
+/// Allowed outage after the restart: a leader lease, an election, and a margin.
+const RECOVERY_MAX: Duration = Duration::from_millis(1_500);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whom the kill hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Killed {
+enum Victim {
     Leader,
     Follower,
-    Newcomer,
+    NewMember,
 }
 
-async fn change(cluster: &Simulated, change: MemberChange) {
-    let until = Instant::now() + CHANGE_MAX;
+async fn change_members(cluster: &Cluster, change: MemberChange) {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
     while let Err(error) = cluster.change_member(change.clone()).await {
-        assert!(Instant::now() < until, "{change:?}: {error}");
+        assert!(Instant::now() < deadline, "{change:?}: {error}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// The steps of replacing `lost`.
 fn steps(lost: u64) -> [MemberChange; 3] {
-    let address = Simulated::address(SPARE);
+    let address = Cluster::address(SPARE);
     [
         MemberChange::Add { node: SPARE, address },
         MemberChange::Promote { node: SPARE },
@@ -55,74 +50,83 @@ fn steps(lost: u64) -> [MemberChange; 3] {
     ]
 }
 
-/// Proposes through any node that runs until it is applied.
-async fn serve(cluster: &Simulated, number: u64) {
-    let mut turn = 0;
+/// Proposes through the running nodes in turn until one succeeds.
+async fn write_until_applied(cluster: &Cluster, number: u64) {
+    let mut attempt = 0;
     loop {
         let running = cluster.running();
-        let node = running[turn % running.len()];
-        turn += 1;
-        if cluster.propose(node, RequestId::NONE, &write(1, number), CALL).await.is_ok() {
+        let node = running[attempt % running.len()];
+        attempt += 1;
+        if cluster.propose(node, RequestId::NONE, &write(1, number), CALL_TIMEOUT).await.is_ok() {
             return;
         }
         sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// How long nothing is applied when `killed` dies after so many steps of the replacement, the lost node having led or not.
-async fn gap(seed: u64, done: usize, killed: Killed, is_leader_lost: bool) -> Option<Duration> {
-    let mail = Arc::new(OutboxNetwork::new(seed));
-    let plan = Plan { group: GroupId(1), seed, members: 3, spares: 1, mail };
-    let cluster = Simulated::start_as(plan).await.expect("the nodes start");
-    serve(&cluster, 0).await;
-    let leader = cluster.leader().expect("somebody leads");
+/// The time without writes after `victim` is killed. `None` if there is no such node.
+async fn measure_outage(
+    seed: u64,
+    steps_done: usize,
+    victim: Victim,
+    is_leader_lost: bool,
+) -> Option<Duration> {
+    let outbox_network = Arc::new(OutboxNetwork::new(seed));
+    let spec = ClusterSpec { group: GroupId(1), seed, members: 3, spares: 1, outbox_network };
+    let cluster = Cluster::start_with(spec).await.expect("the cluster starts");
+    write_until_applied(&cluster, 0).await;
+    let leader = cluster.leader().expect("a leader is elected");
     let lost = if is_leader_lost { leader } else { leader % 3 + 1 };
-    cluster.lose(lost).await;
-    serve(&cluster, 1).await;
-    cluster.restart(SPARE).await.expect("a blank node starts");
+    cluster.kill_host(lost).await;
+    write_until_applied(&cluster, 1).await;
+    cluster.restart(SPARE).await.expect("an empty node starts");
     let steps = steps(lost);
-    for step in &steps[..done] {
-        change(&cluster, step.clone()).await;
+    for step in &steps[..steps_done] {
+        change_members(&cluster, step.clone()).await;
     }
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let followers: Vec<u64> =
         cluster.running().into_iter().filter(|node| *node != leader && *node != SPARE).collect();
-    let killed = match killed {
-        Killed::Leader => leader,
-        Killed::Follower => *followers.first()?,
-        Killed::Newcomer => SPARE,
+    let victim = match victim {
+        Victim::Leader => leader,
+        Victim::Follower => *followers.first()?,
+        Victim::NewMember => SPARE,
     };
-    let since = Instant::now();
-    cluster.kill(killed).await;
-    let back = async {
-        sleep(AWAY).await;
-        cluster.restart(killed).await.expect("it starts again");
+    let started = Instant::now();
+    cluster.kill(victim).await;
+    let restart = async {
+        sleep(DOWNTIME).await;
+        cluster.restart(victim).await.expect("the node restarts");
     };
-    let ((), gap) = tokio::join!(back, async {
-        serve(&cluster, 2).await;
-        since.elapsed()
+    let ((), outage) = tokio::join!(restart, async {
+        write_until_applied(&cluster, 2).await;
+        started.elapsed()
     });
-    // What was begun comes to its end.
-    for step in &steps[done..] {
-        change(&cluster, step.clone()).await;
+    // The replacement must still complete.
+    for step in &steps[steps_done..] {
+        change_members(&cluster, step.clone()).await;
     }
-    serve(&cluster, 3).await;
+    write_until_applied(&cluster, 3).await;
     for node in cluster.running() {
         cluster.kill(node).await;
     }
-    Some(gap)
+    Some(outage)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kill_during_a_replacement_is_missed_while_the_node_is_away_and_an_election_longer() {
-    for done in 0..=3 {
-        for killed in [Killed::Leader, Killed::Follower, Killed::Newcomer] {
+async fn kill_during_a_replacement_costs_the_downtime_and_one_election() {
+    for steps_done in 0..=3 {
+        for victim in [Victim::Leader, Victim::Follower, Victim::NewMember] {
             for (seed, is_leader_lost) in [(1, false), (2, true), (3, false), (4, true)] {
-                let Some(gap) = gap(seed, done, killed, is_leader_lost).await else { continue };
-                let what =
-                    format!("{killed:?} dies after {done} steps, leader lost: {is_leader_lost}");
-                eprintln!("{what}: {} ms", gap.as_millis());
-                assert!(gap < AWAY + BEHIND, "{what}: {gap:?}");
+                let Some(outage) = measure_outage(seed, steps_done, victim, is_leader_lost).await
+                else {
+                    continue;
+                };
+                let what = format!(
+                    "{victim:?} killed after {steps_done} steps, leader lost: {is_leader_lost}"
+                );
+                eprintln!("{what}: {} ms", outage.as_millis());
+                assert!(outage < DOWNTIME + RECOVERY_MAX, "{what}: {outage:?}");
             }
         }
     }

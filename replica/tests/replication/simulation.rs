@@ -1,12 +1,11 @@
-//! Seeded faults on three simulated nodes, and the oracle that judges what clients saw.
+//! Seeded faults on three simulated nodes, with a check of the clients' history.
 //!
-//! ```text
-//!  safety:    clients write and read; nodes die, return, are cut off, lose messages, have clocks an hour wrong
-//!  liveness:  everything is healed; every client must be served, and all replicas must hold the same rows
-//!  oracle:    acknowledged is there, once; a read sees what was acknowledged; machine time never goes back
-//! ```
+//! 1. Clients write and read during crashes, partitions, message loss and clock skew.
+//! 2. All faults are healed. Every client must make progress, and the replicas must converge.
+//! 3. Each acknowledged write was applied exactly once, each read returned the last acknowledged
+//!    write, and machine time never went back.
 //!
-//! `TERCET_SEED=7` plays one seed. A run that fails prints its seed: give it a name in `PASTED`.
+//! `TERCET_SEED=7` runs one seed. Add a seed that found a bug to `REGRESSION_SEEDS`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,103 +20,114 @@ use replica::simulation::SimulatedCluster;
 use replica::{ProposeError, ReadError};
 use tokio::time::Instant;
 
-use crate::register::{Command, Register, number_in, register_key, times_key};
+use crate::register::{Command, Register, decode_number, register_key, write_count_key};
 
 type Cluster = SimulatedCluster<Register>;
 
 const CLIENTS: u32 = 4;
-const STORM: Duration = Duration::from_secs(40);
-const CALM_MAX: Duration = Duration::from_secs(60);
-const CALL: Duration = Duration::from_secs(2);
+const FAULT_PHASE: Duration = Duration::from_secs(40);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const HOUR_MS: i64 = 3_600_000;
-/// Machine time may be ahead of true time by no more than the slew of a run, whatever one clock says; and once all is
-/// healed it may be behind by no more than what is not stepped over.
-const TIME_OFF_MAX_MS: u64 = 15_000;
-/// Random runs of one test, and the real time after which no new one is begun.
+/// Largest allowed difference between machine time and true time. It covers the slew of one run and
+/// the lag that the leader's clock corrects without a step.
+const TIME_ERROR_MAX_MS: u64 = 15_000;
+/// Number of random seeds, and the real time after which no further seed starts.
 const RUNS: u64 = 50;
-const RUNS_MAX: std::time::Duration = std::time::Duration::from_secs(45);
+const TIME_BUDGET: std::time::Duration = std::time::Duration::from_secs(45);
 
-/// Seeds that once showed a fault, or show something worth seeing.
-const PASTED: [(&str, u64); 4] = [
+/// Seeds that every build runs.
+const REGRESSION_SEEDS: [(&str, u64); 4] = [
     ("quiet start", 1),
     ("leader killed twice", 2),
     ("clock an hour ahead", 3),
     ("one-way cut", 4),
 ];
 
-/// What the clients saw.
 #[derive(Default)]
-struct Seen {
-    /// Client, number, index and stamp of every acknowledged write.
+struct RegisterHistory {
+    /// Client, number, log index and timestamp of every acknowledged write.
     acknowledged: Vec<(u32, u64, u64, TimestampMs)>,
-    /// Laws that were broken while clients looked.
-    broken: Vec<String>,
+    /// Invariant violations found during the run.
+    violations: Vec<String>,
 }
 
-struct Run {
+struct RegisterRun {
     cluster: Cluster,
-    seen: Mutex<Seen>,
-    is_over: AtomicBool,
+    history: Mutex<RegisterHistory>,
+    is_stopping: AtomicBool,
 }
 
-struct Client {
+struct RegisterClient {
     id: u32,
     session: u64,
-    next: u64,
-    dice: StdRng,
+    next_number: u64,
+    rng: StdRng,
 }
 
-impl Client {
+impl RegisterClient {
     fn new(id: u32, seed: u64) -> Self {
-        Self { id, session: 0, next: 1, dice: StdRng::seed_from_u64(seed ^ (u64::from(id) << 32)) }
+        Self {
+            id,
+            session: 0,
+            next_number: 1,
+            rng: StdRng::seed_from_u64(seed ^ (u64::from(id) << 32)),
+        }
     }
 
-    fn node(&mut self) -> u64 {
-        self.dice.random_range(1..=3)
+    fn random_node(&mut self) -> u64 {
+        self.rng.random_range(1..=3)
     }
 
-    /// Writes and reads until the run is over.
-    async fn live(mut self, run: Arc<Run>) -> Self {
-        while !run.is_over.load(Ordering::Relaxed) {
-            self.step(&run).await;
-            tokio::time::sleep(Duration::from_millis(self.dice.random_range(1..60))).await;
+    async fn run_until_stopped(mut self, run: Arc<RegisterRun>) -> Self {
+        while !run.is_stopping.load(Ordering::Relaxed) {
+            self.try_write(&run).await;
+            tokio::time::sleep(Duration::from_millis(self.rng.random_range(1..60))).await;
         }
         self
     }
 
-    /// One attempt; an unknown outcome is tried again with the same id the next time.
-    async fn step(&mut self, run: &Run) {
+    /// Makes one attempt. After an unknown outcome the next attempt has the same request id.
+    async fn try_write(&mut self, run: &RegisterRun) {
         if self.session == 0 {
             let Some(group) = run.cluster.leader().and_then(|leader| run.cluster.group(leader))
             else {
                 return;
             };
             if let Ok(Ok(session)) =
-                tokio::time::timeout(CALL, group.open_session(self.id.into())).await
+                tokio::time::timeout(CALL_TIMEOUT, group.open_session(self.id.into())).await
             {
                 self.session = session;
             }
             return;
         }
-        // The body is drawn anew for each attempt: the digest is of the client and the number alone.
-        let (session, sequence) = (self.session, self.next);
+        // Each attempt has a new body, so the digest covers only the sequence number.
+        let (session, sequence) = (self.session, self.next_number);
         let request = RequestId { session, sequence, owner: self.id.into(), digest: sequence };
-        let body = Bytes::from(vec![0; self.dice.random_range(0..200)]);
-        let command = Command::Write { client: self.id, number: self.next, body };
-        let node = self.node();
-        match run.cluster.propose(node, request, &command, CALL).await {
+        let body = Bytes::from(vec![0; self.rng.random_range(0..200)]);
+        let command = Command::Write { client: self.id, number: self.next_number, body };
+        let node = self.random_node();
+        match run.cluster.propose(node, request, &command, CALL_TIMEOUT).await {
             Ok(applied) => {
                 let reply = applied.reply;
                 let ahead = reply.stamp.0.saturating_sub(run.cluster.true_time_ms());
-                if ahead > TIME_OFF_MAX_MS {
-                    run.broke(format!("machine time of entry {} is {ahead} ms ahead", reply.index));
+                if ahead > TIME_ERROR_MAX_MS {
+                    run.report(format!(
+                        "machine time of entry {} is {ahead} ms ahead",
+                        reply.index
+                    ));
                 }
-                run.seen.lock().acknowledged.push((self.id, self.next, reply.index, reply.stamp));
-                self.next += 1;
-                self.look(run).await;
+                run.history.lock().acknowledged.push((
+                    self.id,
+                    self.next_number,
+                    reply.index,
+                    reply.stamp,
+                ));
+                self.next_number += 1;
+                self.check_read(run).await;
             }
             Err(ProposeError::Refused(refusal)) => {
-                run.broke(format!("client {} was refused: {refusal}", self.id));
+                run.report(format!("client {} was refused: {refusal}", self.id));
             }
             Err(
                 ProposeError::NotLeader { .. }
@@ -128,54 +138,57 @@ impl Client {
         }
     }
 
-    /// Nobody else writes this register, so a read shows the last write that was acknowledged.
-    async fn look(&mut self, run: &Run) {
-        let node = self.node();
+    /// Only this client writes its register, so a read must return its last acknowledged write.
+    async fn check_read(&mut self, run: &RegisterRun) {
+        let node = self.random_node();
         let key = register_key(self.id);
-        let read =
-            run.cluster.read(node, |view| view.rows.get(&key).map(|row| number_in(row.as_ref())));
-        match tokio::time::timeout(CALL, read).await {
-            Ok(Ok(Ok(number))) if number != self.next - 1 => {
-                run.broke(format!(
+        let read = run
+            .cluster
+            .read(node, |view| view.rows.get(&key).map(|row| decode_number(row.as_ref())));
+        match tokio::time::timeout(CALL_TIMEOUT, read).await {
+            Ok(Ok(Ok(number))) if number != self.next_number - 1 => {
+                run.report(format!(
                     "client {} read {number} after {} was acknowledged",
                     self.id,
-                    self.next - 1
+                    self.next_number - 1
                 ));
             }
-            Ok(Ok(Err(failure))) => run.broke(failure.to_string()),
+            Ok(Ok(Err(failure))) => run.report(failure.to_string()),
             Ok(Ok(Ok(_)) | Err(ReadError::NotLeader { .. } | ReadError::Stopped(_))) | Err(_) => {}
         }
     }
 }
 
-impl Run {
-    fn broke(&self, law: String) {
-        self.seen.lock().broken.push(law);
+impl RegisterRun {
+    fn report(&self, violation: String) {
+        self.history.lock().violations.push(violation);
     }
 
-    /// One fault, or the end of one.
-    async fn fault(&self, dice: &mut StdRng, wrong_clock: u64) {
-        let (node, other) = (dice.random_range(1..=3), dice.random_range(1..=3));
+    /// Injects or heals one random fault.
+    async fn inject_fault(&self, rng: &mut StdRng, skewed_node: u64) {
+        let (node, other) = (rng.random_range(1..=3), rng.random_range(1..=3));
         let cluster = &self.cluster;
-        match dice.random_range(0..12) {
+        match rng.random_range(0..12) {
             0 => cluster.kill(node).await,
-            1 => cluster.lose(node).await,
+            1 => cluster.kill_host(node).await,
             2 => {
                 if let Some(leader) = cluster.leader() {
                     cluster.kill(leader).await;
                 }
             }
             3..=5 => self.restart(node).await,
-            6 => cluster.weather().cut(node, other),
+            6 => cluster.network().block(node, other),
             7 => {
-                cluster.weather().cut(node, other);
-                cluster.weather().cut(other, node);
+                cluster.network().block(node, other);
+                cluster.network().block(other, node);
             }
-            8 => cluster.weather().heal(),
-            9 => cluster.weather().change(dice.random_range(100..50_000), dice.random_range(0..30)),
-            10 => cluster.jump_clock(wrong_clock, dice.random_range(-HOUR_MS..HOUR_MS)),
+            8 => cluster.network().heal(),
+            9 => cluster
+                .network()
+                .set_delay_and_loss(rng.random_range(100..50_000), rng.random_range(0..30)),
+            10 => cluster.jump_clock(skewed_node, rng.random_range(-HOUR_MS..HOUR_MS)),
             _ => {
-                // A refusal (it does not lead, the other is away) is no fault.
+                // The transfer fails if the node is not the leader or the target is down.
                 let _ = cluster.transfer_leader(node).await;
             }
         }
@@ -183,141 +196,145 @@ impl Run {
 
     async fn restart(&self, node: u64) {
         if let Err(error) = self.cluster.restart(node).await {
-            self.broke(format!("node {node} does not start again: {error}"));
+            self.report(format!("node {node} does not restart: {error}"));
         }
     }
 
     async fn heal(&self) {
-        self.cluster.weather().heal();
-        self.cluster.weather().change(2_000, 0);
-        self.cluster.set_clocks();
+        self.cluster.network().heal();
+        self.cluster.network().set_delay_and_loss(2_000, 0);
+        self.cluster.reset_clocks();
         for node in 1..=3 {
             self.restart(node).await;
         }
     }
 
-    /// After the storm every client gets one more write through, and all replicas agree.
-    async fn demand_progress(&self, clients: &mut [Client]) {
-        let until = Instant::now() + CALM_MAX;
+    /// Checks that every client completes one more write and that the replicas converge.
+    async fn check_liveness(&self, clients: &mut [RegisterClient]) {
+        let deadline = Instant::now() + LIVENESS_TIMEOUT;
         for client in clients {
-            let before = client.next;
-            while client.next == before && Instant::now() < until {
-                client.step(self).await;
+            let before = client.next_number;
+            while client.next_number == before && Instant::now() < deadline {
+                client.try_write(self).await;
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            if client.next == before {
-                self.broke(format!(
-                    "client {} is not served after everything was healed",
-                    client.id
-                ));
+            if client.next_number == before {
+                self.report(format!("client {} makes no progress after healing", client.id));
             }
         }
         loop {
             let hashes = self.cluster.state_hashes();
             if hashes.len() == 3 && hashes.iter().all(|hash| *hash == hashes[0]) {
-                return self.demand_time().await;
+                return self.check_time().await;
             }
-            if Instant::now() > until {
-                return self.broke(format!("the replicas differ: {hashes:?}"));
+            if Instant::now() > deadline {
+                return self.report(format!("the replicas differ: {hashes:?}"));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// With right clocks everywhere, machine time is near the true one.
-    async fn demand_time(&self) {
-        tokio::time::sleep(CALL * 2).await;
+    /// Checks that machine time is close to true time once the clock skew is gone.
+    async fn check_time(&self) {
+        tokio::time::sleep(CALL_TIMEOUT * 2).await;
         let leader = self.cluster.leader().unwrap_or(1);
         match self.cluster.read(leader, |view| view.now).await {
-            Ok(now) if now.0.abs_diff(self.cluster.true_time_ms()) <= TIME_OFF_MAX_MS => {}
+            Ok(now) if now.0.abs_diff(self.cluster.true_time_ms()) <= TIME_ERROR_MAX_MS => {}
             other => {
-                self.broke(format!("machine time is off after everything was healed: {other:?}"));
+                self.report(format!("machine time is wrong after healing: {other:?}"));
             }
         }
     }
 
-    /// Holds the rows against what the clients saw.
-    fn judge(&self, clients: &[Client]) -> Result<usize, String> {
-        let mut seen = std::mem::take(&mut *self.seen.lock());
+    /// Compares the rows with the history. Returns the number of acknowledged writes.
+    fn check_history(&self, clients: &[RegisterClient]) -> Result<usize, String> {
+        let mut history = std::mem::take(&mut *self.history.lock());
         let group = self
             .cluster
             .running()
             .first()
             .and_then(|node| self.cluster.group(*node))
-            .ok_or("no node runs")?;
-        let times = |client, number| {
-            let row =
-                group.read_stale(|view| view.rows.get(&times_key(client, number)).ok().flatten());
-            number_in(row.ok().flatten().as_ref())
+            .ok_or("no node is running")?;
+        let apply_count = |client, number| {
+            let row = group
+                .read_stale(|view| view.rows.get(&write_count_key(client, number)).ok().flatten());
+            decode_number(row.ok().flatten().as_ref())
         };
-        for (client, number, index, _) in &seen.acknowledged {
-            let times = times(*client, *number);
-            if times != 1 {
-                seen.broken.push(format!(
-                    "write {number} of client {client} at {index} was applied {times} times"
+        for (client, number, index, _) in &history.acknowledged {
+            let apply_count = apply_count(*client, *number);
+            if apply_count != 1 {
+                history.violations.push(format!(
+                    "write {number} of client {client} at {index} was applied {apply_count} times"
                 ));
             }
         }
         for client in clients {
-            // The last attempt may or may not have happened.
-            if times(client.id, client.next) > 1 {
-                seen.broken.push(format!(
+            // The outcome of the last attempt is unknown.
+            if apply_count(client.id, client.next_number) > 1 {
+                history.violations.push(format!(
                     "write {} of client {} was applied twice",
-                    client.next, client.id
+                    client.next_number, client.id
                 ));
             }
         }
-        seen.acknowledged.sort_by_key(|(_, _, index, _)| *index);
-        for pair in seen.acknowledged.windows(2) {
+        history.acknowledged.sort_by_key(|(_, _, index, _)| *index);
+        for pair in history.acknowledged.windows(2) {
             if pair[0].3 > pair[1].3 {
-                seen.broken.push(format!(
+                history.violations.push(format!(
                     "machine time went back between entries {} and {}",
                     pair[0].2, pair[1].2
                 ));
             }
         }
-        if seen.broken.is_empty() {
-            Ok(seen.acknowledged.len())
+        if history.violations.is_empty() {
+            Ok(history.acknowledged.len())
         } else {
-            Err(seen.broken.join("\n"))
+            Err(history.violations.join("\n"))
         }
     }
 }
 
-/// Plays `seed`: a storm of faults, then calm. Errors: every law that was broken.
-async fn play(seed: u64, storm: impl AsyncFnOnce(&Run, &mut StdRng)) -> Result<usize, String> {
+/// Runs the clients during `nemesis`, heals, and checks. The error lists all violations.
+async fn run_seed(
+    seed: u64,
+    nemesis: impl AsyncFnOnce(&RegisterRun, &mut StdRng),
+) -> Result<usize, String> {
     let cluster = Cluster::start(seed, 3).await.map_err(|error| error.to_string())?;
-    let run = Arc::new(Run { cluster, seen: Mutex::default(), is_over: AtomicBool::new(false) });
-    let clients =
-        (1..=CLIENTS).map(|id| tokio::spawn(Client::new(id, seed).live(Arc::clone(&run))));
+    let run = Arc::new(RegisterRun {
+        cluster,
+        history: Mutex::default(),
+        is_stopping: AtomicBool::new(false),
+    });
+    let clients = (1..=CLIENTS)
+        .map(|id| tokio::spawn(RegisterClient::new(id, seed).run_until_stopped(Arc::clone(&run))));
     let clients: Vec<_> = clients.collect();
-    storm(&run, &mut StdRng::seed_from_u64(seed)).await;
+    nemesis(&run, &mut StdRng::seed_from_u64(seed)).await;
     run.heal().await;
-    run.is_over.store(true, Ordering::Relaxed);
-    let mut back = Vec::new();
+    run.is_stopping.store(true, Ordering::Relaxed);
+    let mut stopped = Vec::new();
     for client in clients {
-        back.push(client.await.map_err(|error| format!("a client fell: {error}"))?);
+        stopped.push(client.await.map_err(|error| format!("a client panicked: {error}"))?);
     }
-    run.demand_progress(&mut back).await;
-    let verdict = run.judge(&back);
+    run.check_liveness(&mut stopped).await;
+    let result = run.check_history(&stopped);
     for node in 1..=3 {
         run.cluster.kill(node).await;
     }
-    verdict
+    result
 }
 
-async fn storm_of_faults(run: &Run, dice: &mut StdRng) {
-    let until = Instant::now() + STORM;
-    let wrong_clock = dice.random_range(1..=3);
-    while Instant::now() < until {
-        // A quarter of the time is quiet.
-        let pause = if dice.random_range(0..4) == 0 { 4_000 } else { dice.random_range(50..900) };
+async fn random_faults(run: &RegisterRun, rng: &mut StdRng) {
+    let deadline = Instant::now() + FAULT_PHASE;
+    let skewed_node = rng.random_range(1..=3);
+    while Instant::now() < deadline {
+        // One pause in four is long enough for the cluster to recover.
+        let pause = if rng.random_range(0..4) == 0 { 4_000 } else { rng.random_range(50..900) };
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        run.fault(dice, wrong_clock).await;
+        run.inject_fault(rng, skewed_node).await;
     }
 }
 
-/// A whole run on a runtime whose time jumps and whose scheduler is seeded.
+/// Runs a future with paused time and a seeded scheduler.
 fn in_simulated_time<T>(seed: u64, run: impl Future<Output = T>) -> T {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_be_bytes());
@@ -329,51 +346,50 @@ fn in_simulated_time<T>(seed: u64, run: impl Future<Output = T>) -> T {
     runtime.expect("a runtime starts").block_on(run)
 }
 
-fn check(name: &str, seed: u64) -> usize {
-    match in_simulated_time(seed, play(seed, storm_of_faults)) {
+fn check_seed(name: &str, seed: u64) -> usize {
+    match in_simulated_time(seed, run_seed(seed, random_faults)) {
         Ok(acknowledged) => acknowledged,
-        Err(broken) => panic!("TERCET_SEED={seed} ({name}) breaks:\n{broken}"),
+        Err(violations) => panic!("TERCET_SEED={seed} ({name}) failed:\n{violations}"),
     }
 }
 
 #[test]
-fn pasted_seeds_lose_nothing() {
+fn regression_seeds_lose_no_write() {
     let only: Option<u64> =
         std::env::var("TERCET_SEED").ok().map(|seed| seed.parse().expect("a seed is a number"));
-    let seeds = only.map_or(PASTED.to_vec(), |seed| vec![("given", seed)]);
+    let seeds = only.map_or(REGRESSION_SEEDS.to_vec(), |seed| vec![("given", seed)]);
     for (name, seed) in seeds {
-        check(name, seed);
+        check_seed(name, seed);
     }
 }
 
 #[test]
-fn random_runs_lose_nothing() {
+fn random_seeds_lose_no_write() {
     let base: u64 = rand::random();
     let started = std::time::Instant::now();
     let (mut runs, mut acknowledged) = (0, 0);
-    while runs < RUNS && started.elapsed() < RUNS_MAX {
-        acknowledged += check("random", base.wrapping_add(runs));
+    while runs < RUNS && started.elapsed() < TIME_BUDGET {
+        acknowledged += check_seed("random", base.wrapping_add(runs));
         runs += 1;
     }
     eprintln!("{runs} runs from seed {base}: {acknowledged} acknowledged writes, none lost");
-    assert!(acknowledged > 0, "nothing was acknowledged, so nothing was shown");
+    assert!(acknowledged > 0, "no write was acknowledged");
 }
 
 #[test]
-fn the_oracle_sees_a_majority_of_disks_that_forget() {
-    let verdict = in_simulated_time(
+fn checker_detects_synced_writes_lost_on_all_disks() {
+    let result = in_simulated_time(
         9,
-        play(9, async |run: &Run, _: &mut StdRng| {
+        run_seed(9, async |run: &RegisterRun, _: &mut StdRng| {
             tokio::time::sleep(Duration::from_secs(5)).await;
             for node in 1..=3 {
                 run.cluster.kill(node).await;
             }
             for node in 1..=3 {
-                run.cluster.forget(node, 20);
+                run.cluster.lose_synced_entries(node, 20);
             }
         }),
     );
-    let broken =
-        verdict.expect_err("synced writes were lost by all disks and the oracle saw nothing");
-    assert!(broken.contains("was applied 0 times"), "{broken}");
+    let violations = result.expect_err("the checker missed the lost writes");
+    assert!(violations.contains("was applied 0 times"), "{violations}");
 }

@@ -1,4 +1,4 @@
-//! Laws of three real nodes: elect, propose, read, forward, restart, hand over the lead.
+//! Basic operation of three real nodes: proposals, reads, forwarding, restarts, leader transfer.
 
 use std::time::Duration;
 
@@ -8,26 +8,26 @@ use replica::{ProposeError, ReadError, Role};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::loopback::{DEADLINE, Loopback, wait_for, write};
-use crate::register::{Command, number_in, register_key, times_key};
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::register::{Command, decode_number, register_key, write_count_key};
 
 const GROUP: GroupId = GroupId(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_is_read_at_once() {
-    let cluster = Loopback::start(1).await;
+async fn read_returns_the_last_acknowledged_write() {
+    let cluster = LoopbackCluster::start(1).await;
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP);
     for number in 1..=20 {
         let applied = group
             .propose(RequestId::NONE, &write(7, number))
             .await
-            .expect("the leader takes proposals");
+            .expect("the leader accepts proposals");
         assert_eq!((applied.reply.index, applied.receipt.copies), (applied.receipt.index, 2));
         let register = group
-            .read(|view| view.rows.get(&register_key(7)).map(|row| number_in(row.as_ref())))
+            .read(|view| view.rows.get(&register_key(7)).map(|row| decode_number(row.as_ref())))
             .await
-            .expect("the leader may be read");
+            .expect("the leader serves reads");
         assert_eq!(register, Ok(number));
     }
     cluster.converge(GROUP).await;
@@ -35,9 +35,9 @@ async fn what_was_acknowledged_is_read_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scan_that_is_held_open_does_not_delay_applying() {
-    let cluster = Loopback::start(1).await;
-    cluster.propose(GROUP, &write(7, 1)).await.expect("applied");
+async fn open_scan_does_not_delay_applying() {
+    let cluster = LoopbackCluster::start(1).await;
+    cluster.propose(GROUP, &write(7, 1)).await.expect("the proposal is applied");
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();
     let ((open, opened), (close, closed)) = (oneshot::channel(), oneshot::channel::<()>());
@@ -45,29 +45,30 @@ async fn a_scan_that_is_held_open_does_not_delay_applying() {
         group.scan(|rows, _| {
             open.send(()).expect("the test waits");
             closed.blocking_recv().expect("the test ends the scan");
-            rows.get(&register_key(7)).map(|row| number_in(row.as_ref()))
+            rows.get(&register_key(7)).map(|row| decode_number(row.as_ref()))
         })
     });
     opened.await.expect("the scan begins");
     for number in 2..=20 {
-        let applied = cluster.propose(GROUP, &write(7, number)).await.expect("applied");
+        let applied =
+            cluster.propose(GROUP, &write(7, number)).await.expect("the proposal is applied");
         assert_eq!(applied.reply.total, number);
     }
     close.send(()).expect("the scan is open");
-    let scanned = scan.await.expect("it ends").expect("the leader has rows");
-    assert_eq!(scanned, Ok(1), "the rows are those of the moment in which the scan began");
+    let scanned = scan.await.expect("the scan does not panic").expect("the leader has rows");
+    assert_eq!(scanned, Ok(1), "the scan reads a snapshot from its start");
     cluster.converge(GROUP).await;
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_refuses_and_names_the_leader_but_forwards_what_may_go_anywhere() {
-    let cluster = Loopback::start(1).await;
+async fn follower_redirects_or_forwards_to_the_leader() {
+    let cluster = LoopbackCluster::start(1).await;
     let (follower, leader) = (cluster.follower(GROUP).await, cluster.leader(GROUP).await);
     let group = cluster.group(follower, GROUP);
     match group.propose(RequestId::NONE, &write(1, 1)).await {
         Err(ProposeError::NotLeader { leader: Some(named) }) => assert_eq!(named.node, leader),
-        other => panic!("a follower took a proposal: {other:?}"),
+        other => panic!("a follower accepted a proposal: {other:?}"),
     }
     let read = group.read(|_| ()).await;
     assert!(matches!(read, Err(ReadError::NotLeader { leader: Some(_) })), "{read:?}");
@@ -77,28 +78,28 @@ async fn a_follower_refuses_and_names_the_leader_but_forwards_what_may_go_anywhe
         (*group.applied_index().borrow() >= applied.receipt.index).then_some(())
     })
     .await;
-    let times = |number| {
+    let apply_count = |number| {
         group.read_stale(|view| {
-            number_in(view.rows.get(&times_key(1, number)).ok()?.as_ref()).into()
+            decode_number(view.rows.get(&write_count_key(1, number)).ok()?.as_ref()).into()
         })
     };
-    assert_eq!((times(1), times(2)), (Ok(Some(0)), Ok(Some(1))));
+    assert_eq!((apply_count(1), apply_count(2)), (Ok(Some(0)), Ok(Some(1))));
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_every_node_keeps_everything() {
-    let mut cluster = Loopback::start(2).await;
+async fn data_survives_a_restart_of_all_nodes() {
+    let mut cluster = LoopbackCluster::start(2).await;
     for id in cluster.groups.clone() {
         for number in 1..=50 {
-            cluster.propose(id, &write(3, number)).await.expect("applied");
+            cluster.propose(id, &write(3, number)).await.expect("the proposal is applied");
         }
     }
     for node in 1..=3 {
         cluster.stop(node).await;
     }
     for node in 1..=3 {
-        cluster.restart(node).await.expect("the node starts on its data");
+        cluster.restart(node).await.expect("the node restarts");
     }
     for id in cluster.groups.clone() {
         cluster.propose(id, &write(3, 51)).await.expect("applied after the restart");
@@ -111,10 +112,10 @@ async fn a_restart_of_every_node_keeps_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_hands_over_before_it_goes() {
-    let mut cluster = Loopback::start(1).await;
+async fn stopping_leader_transfers_leadership() {
+    let mut cluster = LoopbackCluster::start(1).await;
     let leader = cluster.leader(GROUP).await;
-    cluster.propose(GROUP, &write(1, 1)).await.expect("applied");
+    cluster.propose(GROUP, &write(1, 1)).await.expect("the proposal is applied");
     let term = cluster.group(leader, GROUP).status().term;
     let stopping = Instant::now();
     cluster.stop(leader).await;
@@ -128,59 +129,60 @@ async fn a_leader_that_stops_hands_over_before_it_goes() {
     assert_eq!(
         (status.role, status.term),
         (Role::Leader, term + 1),
-        "handed over, not voted for after a silence"
+        "one transfer, no further election"
     );
     assert!(stopping.elapsed() < Duration::from_secs(5), "took {:?}", stopping.elapsed());
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeat_after_a_leader_change_gets_the_former_reply() {
-    let mut cluster = Loopback::start(1).await;
+async fn retry_after_a_leader_change_gets_the_cached_reply() {
+    let mut cluster = LoopbackCluster::start(1).await;
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();
     let session = group.open_session(5).await.expect("a session");
     let request = RequestId { session, sequence: 1, owner: 5, digest: 1 };
-    let first = group.propose(request, &write(9, 1)).await.expect("applied");
+    let first = group.propose(request, &write(9, 1)).await.expect("the proposal is applied");
     drop(group);
     cluster.stop(leader).await;
     let next = cluster.leader(GROUP).await;
     let group = cluster.group(next, GROUP);
-    let again = group.propose(request, &write(9, 1)).await.expect("answered");
+    let again = group.propose(request, &write(9, 1)).await.expect("the retry succeeds");
     assert_eq!(again.reply, first.reply);
-    let theirs = group.propose(RequestId { owner: 6, ..request }, &write(9, 1)).await;
-    assert_eq!(theirs, Err(ProposeError::Refused(SessionRefusal::RequestTooOld)));
-    let times =
-        group.read(|view| view.rows.get(&times_key(9, 1)).map(|row| number_in(row.as_ref()))).await;
-    assert_eq!(times, Ok(Ok(1)), "applied once");
+    let other_owner = group.propose(RequestId { owner: 6, ..request }, &write(9, 1)).await;
+    assert_eq!(other_owner, Err(ProposeError::Refused(SessionRefusal::RequestTooOld)));
+    let apply_count = group
+        .read(|view| view.rows.get(&write_count_key(9, 1)).map(|row| decode_number(row.as_ref())))
+        .await;
+    assert_eq!(apply_count, Ok(Ok(1)), "applied once");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_in_flight_share_entries_and_fsyncs() {
-    const EACH: u64 = 200;
+    const WRITES_PER_CLIENT: u64 = 200;
     const CLIENTS: u32 = 256;
-    let cluster = Loopback::start(1).await;
+    let cluster = LoopbackCluster::start(1).await;
     let leader = cluster.leader(GROUP).await;
-    cluster.propose(GROUP, &write(0, 0)).await.expect("warm");
+    cluster.propose(GROUP, &write(0, 0)).await.expect("the warm-up write is applied");
     let (_, _, fsyncs_before) = cluster.nodes[&leader].replica.fsyncs();
     let started = Instant::now();
     let clients = (0..CLIENTS).map(|client| {
         let group = cluster.group(leader, GROUP).clone();
         tokio::spawn(async move {
-            for number in 1..=EACH {
+            for number in 1..=WRITES_PER_CLIENT {
                 let command = Command::Write { client, number, body: Bytes::from(vec![7; 1024]) };
-                group.propose(RequestId::NONE, &command).await.expect("applied");
+                group.propose(RequestId::NONE, &command).await.expect("the proposal is applied");
             }
         })
     });
     for client in clients.collect::<Vec<_>>() {
-        client.await.expect("a client ends well");
+        client.await.expect("the client does not panic");
     }
     let (p50, p99, fsyncs) = cluster.nodes[&leader].replica.fsyncs();
-    let commands = u64::from(CLIENTS) * EACH;
-    let per_s =
-        commands * 1000 / u64::try_from(started.elapsed().as_millis()).expect("short").max(1);
+    let commands = u64::from(CLIENTS) * WRITES_PER_CLIENT;
+    let per_s = commands * 1000
+        / u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64").max(1);
     eprintln!(
         "{per_s} proposals/s of 1 KiB, {CLIENTS} in flight; {} fsyncs, p50 {p50} us, p99 {p99} us",
         fsyncs - fsyncs_before

@@ -1,6 +1,4 @@
-//! Upgrades: nodes of two releases in one cluster. A release is what it knows: here, formats up to 1, or up to 2.
-//!
-//! Must never: let a law hold because nothing happened. Load runs all the while, and both releases serve.
+//! Rolling upgrades. The old release supports feature level 1, the new one level 2.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,33 +7,34 @@ use machine::{FeatureLevel, GroupId, RequestId};
 use replica::{MemberChange, ProposeError, StartError};
 use tokio::task::JoinHandle;
 
-use crate::loopback::{DEADLINE, Loopback, wait_for, write};
-use crate::register::{Command, number_in, times_key};
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::register::{Command, decode_number, write_count_key};
 
 const GROUP: GroupId = GroupId(1);
 const OLD: FeatureLevel = FeatureLevel(1);
 const NEW: FeatureLevel = FeatureLevel(2);
 const WRITERS: u32 = 4;
 
-/// Writers that go on whatever happens, each through a node that it is given; they say what was acknowledged.
-struct Load {
-    ends: Arc<AtomicBool>,
+/// Writers that ignore errors and record their acknowledged writes.
+struct BackgroundWriters {
+    is_stopping: Arc<AtomicBool>,
     writers: Vec<JoinHandle<(u32, Vec<u64>)>>,
 }
 
-impl Load {
-    /// Writes through `through` until it stops, then nothing: its node is about to be replaced.
-    fn through(cluster: &Loopback, through: u64, first_client: u32) -> Self {
-        let ends = Arc::new(AtomicBool::new(false));
+impl BackgroundWriters {
+    /// Starts writers that propose through `node`.
+    fn start(cluster: &LoopbackCluster, node: u64, first_client: u32) -> Self {
+        let is_stopping = Arc::new(AtomicBool::new(false));
         let writers = (first_client..first_client + WRITERS).map(|client| {
-            let (group, ends) = (cluster.group(through, GROUP).clone(), Arc::clone(&ends));
+            let (group, is_stopping) =
+                (cluster.group(node, GROUP).clone(), Arc::clone(&is_stopping));
             tokio::spawn(async move {
                 let (mut number, mut acknowledged) = (0, Vec::new());
-                while !ends.load(Ordering::Relaxed) {
+                while !is_stopping.load(Ordering::Relaxed) {
                     number += 1;
                     let command = write(client, number);
-                    let patience = std::time::Duration::from_secs(10);
-                    if group.propose_via_leader(RequestId::NONE, &command, patience).await.is_ok() {
+                    let timeout = std::time::Duration::from_secs(10);
+                    if group.propose_via_leader(RequestId::NONE, &command, timeout).await.is_ok() {
                         acknowledged.push(number);
                     }
                 }
@@ -43,117 +42,123 @@ impl Load {
             })
         });
         let writers = writers.collect();
-        Self { ends, writers }
+        Self { is_stopping, writers }
     }
 
-    async fn end(self) -> Vec<(u32, Vec<u64>)> {
-        self.ends.store(true, Ordering::Relaxed);
-        let mut books = Vec::new();
+    async fn stop(self) -> Vec<(u32, Vec<u64>)> {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let mut histories = Vec::new();
         for writer in self.writers {
-            books.push(writer.await.expect("a writer ends well"));
+            histories.push(writer.await.expect("the writer does not panic"));
         }
-        books
+        histories
     }
 }
 
-async fn start(known: FeatureLevel) -> Loopback {
-    let cluster = Loopback::start_knowing(2, known).await;
-    // A node that is stopped before it has seen anything may not come back: it cannot be told from one that lost its disk.
+async fn start(level: FeatureLevel) -> LoopbackCluster {
+    let cluster = LoopbackCluster::start_at_level(2, level).await;
+    // A node without any entry looks like one that lost its disk, and could not restart.
     for group in &cluster.groups {
         cluster.leader(*group).await;
-        cluster.propose(*group, &write(0, 0)).await.expect("applied");
+        cluster.propose(*group, &write(0, 0)).await.expect("the proposal is applied");
         cluster.converge(*group).await;
     }
     cluster
 }
 
-fn refused<T: std::fmt::Debug>(proposed: &Result<T, ProposeError>) -> bool {
+fn is_gated<T: std::fmt::Debug>(proposed: &Result<T, ProposeError>) -> bool {
     matches!(proposed, Err(ProposeError::NotApplied(text)) if text.contains("feature level 2"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_upgrade_under_load_loses_nothing_and_raises_the_format_at_its_end() {
+async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level() {
     let mut cluster = start(OLD).await;
-    let mut books = Vec::new();
+    let mut histories = Vec::new();
     for (round, node) in (0..).zip(1..=3) {
-        // Through a neighbour: it stays while the node is replaced.
-        let load = Load::through(&cluster, node % 3 + 1, round * WRITERS);
+        // The load goes through a node that keeps running in this round.
+        let load = BackgroundWriters::start(&cluster, node % 3 + 1, round * WRITERS);
         cluster
-            .replace_by(node, NEW)
+            .restart_at_level(node, NEW)
             .await
             .expect("the newer release starts on the older one's data");
         if node == 1 {
-            cluster.replace_by(node, OLD).await.expect("until all know more, the way back is open");
-            cluster.replace_by(node, NEW).await.expect("and forth again");
+            cluster.restart_at_level(node, OLD).await.expect("a downgrade is still possible");
+            cluster.restart_at_level(node, NEW).await.expect("the node is upgraded again");
         }
         let leader = cluster.leader(GROUP).await;
         if node < 3 {
             let newer =
                 cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Newer).await;
-            assert!(refused(&newer), "a member would not know it: {newer:?}");
+            assert!(is_gated(&newer), "a member has the old release: {newer:?}");
             assert_eq!(cluster.group(leader, GROUP).status().feature_level, OLD.0);
         }
-        books.append(&mut load.end().await);
+        histories.append(&mut load.stop().await);
     }
     for node in cluster.nodes.values() {
-        wait_for("the format rises", || {
+        wait_for("the feature level is upgraded", || {
             (node.groups[&GROUP].status().feature_level == NEW.0).then_some(())
         })
         .await;
     }
-    cluster.propose(GROUP, &Command::Newer).await.expect("everybody knows it now");
+    cluster.propose(GROUP, &Command::Newer).await.expect("all members support the command");
     cluster.converge(GROUP).await;
-    let acknowledged: usize = books.iter().map(|(_, numbers)| numbers.len()).sum();
+    let acknowledged: usize = histories.iter().map(|(_, numbers)| numbers.len()).sum();
     eprintln!("{acknowledged} writes were acknowledged while nodes were replaced");
-    assert!(acknowledged > 100, "the load ran: {acknowledged}");
+    assert!(acknowledged > 100, "too few writes under load: {acknowledged}");
     let leader = cluster.leader(GROUP).await;
     let read = cluster.group(leader, GROUP).read(|view| {
-        let times = |client, number| {
-            number_in(view.rows.get(&times_key(client, number)).expect("rows read").as_ref())
+        let apply_count = |client, number| {
+            decode_number(
+                view.rows
+                    .get(&write_count_key(client, number))
+                    .expect("the row is readable")
+                    .as_ref(),
+            )
         };
-        books
+        histories
             .iter()
-            .flat_map(|(client, numbers)| numbers.iter().map(|number| times(*client, *number)))
+            .flat_map(|(client, numbers)| {
+                numbers.iter().map(|number| apply_count(*client, *number))
+            })
             .collect()
     });
-    let times: Vec<u64> = read.await.expect("the leader reads");
-    assert!(times.iter().all(|times| *times == 1), "what was acknowledged was applied, once");
+    let apply_count: Vec<u64> = read.await.expect("the leader reads");
+    assert!(
+        apply_count.iter().all(|apply_count| *apply_count == 1),
+        "each acknowledged write is applied once"
+    );
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_release_is_refused_on_newer_data_with_the_reason() {
+async fn older_release_rejects_newer_data_with_the_reason() {
     let mut cluster = start(NEW).await;
     for node in cluster.nodes.values() {
-        wait_for("the format rises", || {
+        wait_for("the feature level is upgraded", || {
             (node.groups[&GROUP].status().feature_level == NEW.0).then_some(())
         })
         .await;
     }
-    let refused = cluster.replace_by(3, OLD).await.expect_err("a format never goes back");
-    assert!(
-        matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }),
-        "{refused:?}"
-    );
+    let refused =
+        cluster.restart_at_level(3, OLD).await.expect_err("a feature level never decreases");
+    assert!(matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }), "{refused:?}");
     assert!(refused.to_string().contains("start the newer release again"), "{refused}");
-    // As a folder would be whose file an operator has set back: the rows know it too.
-    std::fs::write(cluster.folder_of(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
-        .expect("written");
-    cluster.replace_by(3, NEW).await.expect("the newer release goes on");
+    // The level is also stored in the rows, so editing the metadata file does not help.
+    std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
+        .expect("the write succeeds");
+    cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
     let flushed = cluster.nodes[&3].replica.flush(GROUP, 0).await;
     flushed.expect("the rows are flushed");
     cluster.stop(3).await;
-    std::fs::write(cluster.folder_of(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
-        .expect("written");
-    let refused = cluster.replace_by(3, OLD).await.expect_err("the rows are of the newer release");
-    assert!(
-        matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }),
-        "{refused:?}"
-    );
-    cluster.replace_by(3, NEW).await.expect("the newer release goes on");
+    std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
+        .expect("the write succeeds");
+    let refused =
+        cluster.restart_at_level(3, OLD).await.expect_err("the rows are of the newer release");
+    assert!(matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }), "{refused:?}");
+    cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
     let leader = cluster.leader(GROUP).await;
 
-    // Nor is a node of the older release taken into the group.
+    // A node of the older release cannot join the group.
     let older = start(OLD).await;
     let address = older.address(1);
     let add = MemberChange::Add { node: 9, address };
@@ -167,39 +172,40 @@ async fn an_older_release_is_refused_on_newer_data_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_of_a_newer_release_parks_the_group_until_that_release_runs() {
+async fn command_of_a_newer_release_halts_the_group_until_the_upgrade() {
     let mut cluster = start(OLD).await;
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();
-    let before = group.propose(RequestId::NONE, &write(1, 1)).await.expect("applied");
-    let newer = group.propose(RequestId::NONE, &Command::Smuggled).await;
+    let before =
+        group.propose(RequestId::NONE, &write(1, 1)).await.expect("the proposal is applied");
+    let newer = group.propose(RequestId::NONE, &Command::Ungated).await;
     assert!(
         matches!(newer, Err(ProposeError::Unknown(_))),
-        "a newer release may apply it yet: {newer:?}"
+        "a newer release can still apply it: {newer:?}"
     );
     for node in cluster.nodes.values() {
-        let parked =
-            wait_for("the replica is parked", || node.groups[&GROUP].status().halted).await;
-        assert!(parked.contains("needs feature level 2, this build supports up to 1"), "{parked}");
+        let halted =
+            wait_for("the replica is halted", || node.groups[&GROUP].status().halted).await;
+        assert!(halted.contains("needs feature level 2, this build supports up to 1"), "{halted}");
         assert_eq!(
             node.groups[&GROUP].status().applied,
             before.receipt.index,
-            "all stand at the same entry"
+            "all replicas halt at the same entry"
         );
     }
     let refused = group.propose(RequestId::NONE, &write(1, 2)).await;
     assert!(matches!(refused, Err(ProposeError::NotApplied(_))), "{refused:?}");
-    assert!(group.read(|_| ()).await.is_err(), "and it does not answer from before the entry");
+    assert!(group.read(|_| ()).await.is_err(), "a halted group serves no stale reads");
     drop(group);
-    cluster.propose(GroupId(2), &write(1, 1)).await.expect("other groups go on");
+    cluster.propose(GroupId(2), &write(1, 1)).await.expect("the other group serves");
     for node in 1..=3 {
-        cluster.replace_by(node, NEW).await.expect("the newer release starts on what is parked");
+        cluster.restart_at_level(node, NEW).await.expect("the newer release starts");
     }
-    let after = cluster.propose(GROUP, &write(1, 2)).await.expect("the group goes on");
+    let after = cluster.propose(GROUP, &write(1, 2)).await.expect("the group resumes");
     assert_eq!(
         after.reply.total,
         before.reply.total + 2,
-        "the entry that parked it was applied, once"
+        "the entry that halted the group is applied once"
     );
     cluster.converge(GROUP).await;
     assert!(cluster.nodes.values().all(|node| node.groups[&GROUP].status().halted.is_none()));
@@ -207,25 +213,25 @@ async fn a_command_of_a_newer_release_parks_the_group_until_that_release_runs() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_parked_group_keeps_no_node_from_starting_again_on_the_same_release() {
+async fn halted_group_does_not_prevent_a_restart() {
     let mut cluster = start(OLD).await;
     let leader = cluster.leader(GROUP).await;
-    let newer = cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Smuggled).await;
+    let newer = cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Ungated).await;
     assert!(matches!(newer, Err(ProposeError::Unknown(_))), "{newer:?}");
     for node in cluster.nodes.values() {
-        wait_for("the replica is parked", || node.groups[&GROUP].status().halted).await;
+        wait_for("the replica is halted", || node.groups[&GROUP].status().halted).await;
     }
-    // Twice: who leads next writes behind the entry, and that it is committed.
+    // Twice, because the next leader appends and commits entries after the halting one.
     for _ in 0..2 {
         let leader = cluster.leader(GROUP).await;
-        let started = tokio::time::timeout(DEADLINE, cluster.replace_by(leader, OLD)).await;
-        started.expect("nobody waits for a parked group").expect("the node starts on its data");
+        let started = tokio::time::timeout(DEADLINE, cluster.restart_at_level(leader, OLD)).await;
+        started.expect("the start does not wait for a halted group").expect("the node restarts");
     }
     for node in cluster.nodes.values() {
-        let parked =
-            wait_for("the replica is parked again", || node.groups[&GROUP].status().halted).await;
-        assert!(parked.contains("needs feature level 2, this build supports up to 1"), "{parked}");
+        let halted =
+            wait_for("the replica is halted again", || node.groups[&GROUP].status().halted).await;
+        assert!(halted.contains("needs feature level 2, this build supports up to 1"), "{halted}");
     }
-    cluster.propose(GroupId(2), &write(1, 1)).await.expect("other groups go on");
+    cluster.propose(GroupId(2), &write(1, 1)).await.expect("the other group serves");
     cluster.stop_all().await;
 }

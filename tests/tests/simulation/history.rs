@@ -1,126 +1,116 @@
-//! What the clients were answered, in the words of the laws.
-//!
-//! ```text
-//!  Sent       this number became this message            at i
-//!  Delivered  this message came with this receipt        at i, stamp s, until deadline d
-//!  Ended      this receipt was acked / released          at i, or perhaps (the client was never told)
-//!  Extended   this receipt's deadline is d now           at i, or perhaps
-//! ```
-//!
-//! Must never: hold what no client could know.
+//! The history of a run: the replies that the queue's clients received, and nothing else.
 
 use machine::TimestampMs;
 use queue_core::{DeliveryNumber, MessageId};
 
-/// Where in the log something happened. A reply that came to the first attempt says so exactly; one that came to a repeat is the
-/// former reply, and its entry lies somewhere between the last one that was answered before the call, and the repeat's own.
+/// The log indexes at which a command may have been applied, inclusive.
+///
+/// The reply to a first attempt has the exact index. A retry may get a cached reply, so its command
+/// lies between the last reply before the call and the retry's own entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Span {
+pub(crate) struct IndexRange {
     pub(crate) from: u64,
     pub(crate) to: u64,
 }
 
-impl Span {
-    /// Whether this surely comes before `later`.
+impl IndexRange {
+    /// Whether all of this range is before `later`.
     pub(crate) const fn is_before(self, later: Self) -> bool {
         self.to < later.from
     }
 
-    /// Whether the entry is known.
     pub(crate) const fn is_exact(self) -> bool {
         self.from == self.to
     }
 }
 
-/// What a producer calls a message: its own number in the high half, and how many it sent before.
-pub(crate) type Number = u64;
+/// Identifies a message in its body: the producer in the high 32 bits, a counter in the low ones.
+pub(crate) type MessageNumber = u64;
 
 /// The queues of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Line {
-    /// Delays, deduplication, and a dead-letter policy.
-    Plain,
-    /// Ordered groups.
-    Orders,
-    /// The dead letters of `Plain`.
-    Dead,
+pub(crate) enum TestQueue {
+    /// Has delays, deduplication and a dead-letter policy.
+    Standard,
+    /// Has message groups.
+    Ordered,
+    /// Receives the dead letters of `Standard`.
+    DeadLetters,
 }
 
-impl Line {
-    /// All of them; the dead-letter queue is made first.
-    pub(crate) const ALL: [Self; 3] = [Self::Dead, Self::Plain, Self::Orders];
+impl TestQueue {
+    /// In the order of creation. The dead-letter queue must exist first.
+    pub(crate) const ALL: [Self; 3] = [Self::DeadLetters, Self::Standard, Self::Ordered];
 
-    /// Its name.
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::Plain => "plain",
-            Self::Orders => "orders",
-            Self::Dead => "dead",
+            Self::Standard => "standard",
+            Self::Ordered => "ordered",
+            Self::DeadLetters => "dead",
         }
     }
 }
 
-/// A message that was acknowledged to its producer.
+/// An acknowledged send of one message.
 #[derive(Clone, Debug)]
-pub(crate) struct Sent {
-    pub(crate) number: Number,
+pub(crate) struct SendEvent {
+    pub(crate) number: MessageNumber,
     pub(crate) id: MessageId,
-    pub(crate) at: Span,
+    pub(crate) at: IndexRange,
     pub(crate) delay_ms: u64,
-    /// Its ordered group, if it has one.
+    /// The message group.
     pub(crate) group: Option<u64>,
 }
 
-/// A message that came to a consumer.
+/// The delivery of a message to a consumer.
 #[derive(Clone, Debug)]
-pub(crate) struct Delivered {
-    pub(crate) line: Line,
+pub(crate) struct DeliveryEvent {
+    pub(crate) test_queue: TestQueue,
     pub(crate) id: MessageId,
-    /// What its body says; `None`: nobody could read it in time.
-    pub(crate) number: Option<Number>,
+    /// `None` if no running replica had the body.
+    pub(crate) number: Option<MessageNumber>,
     pub(crate) receipt: DeliveryNumber,
-    pub(crate) at: Span,
+    pub(crate) at: IndexRange,
     /// Machine time of the entry.
-    pub(crate) stamp: TimestampMs,
+    pub(crate) timestamp: TimestampMs,
     pub(crate) deadline: TimestampMs,
 }
 
-/// How a lease was ended by its holder.
+/// How a consumer ends a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// The message is consumed.
+pub(crate) enum Settlement {
+    /// The message is deleted.
     Ack,
-    /// It is given back, invisible for so long. Units: milliseconds.
+    /// The message becomes visible again after the delay.
     Release { delay_ms: u64 },
 }
 
-/// A settling. `at` is `None` if its outcome is unknown.
+/// An ack or a release. `at` is `None` if the outcome is unknown.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct SettleEvent {
     pub(crate) id: MessageId,
     pub(crate) receipt: DeliveryNumber,
-    pub(crate) end: End,
-    pub(crate) at: Option<Span>,
+    pub(crate) settlement: Settlement,
+    pub(crate) at: Option<IndexRange>,
 }
 
-/// A longer lease. `at` is `None` if its outcome is unknown.
+/// A lease extension with its new deadline. `at` is `None` if the outcome is unknown.
 #[derive(Clone, Debug)]
-pub(crate) struct Extended {
+pub(crate) struct ExtendEvent {
     pub(crate) receipt: DeliveryNumber,
-    pub(crate) at: Option<(Span, TimestampMs)>,
+    pub(crate) at: Option<(IndexRange, TimestampMs)>,
 }
 
-/// Everything the clients of one run saw.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    pub(crate) sent: Vec<Sent>,
-    pub(crate) delivered: Vec<Delivered>,
-    pub(crate) ended: Vec<Ended>,
-    pub(crate) extended: Vec<Extended>,
-    /// Entries by which machine time had come so far, as replies told.
-    pub(crate) stamps: Vec<(u64, TimestampMs)>,
-    /// Laws that were broken while clients looked.
-    pub(crate) broken: Vec<String>,
-    /// Calls whose outcome nobody ever learned.
+    pub(crate) sent: Vec<SendEvent>,
+    pub(crate) delivered: Vec<DeliveryEvent>,
+    pub(crate) settled: Vec<SettleEvent>,
+    pub(crate) extended: Vec<ExtendEvent>,
+    /// Log indexes with their machine time, taken from replies.
+    pub(crate) timestamps: Vec<(u64, TimestampMs)>,
+    /// Violations found during the run.
+    pub(crate) violations: Vec<String>,
+    /// Number of requests that were given up with an unknown outcome.
     pub(crate) unknown: u64,
 }

@@ -1,28 +1,26 @@
-//! Whole clusters of the queue, and of the payment app, under seeded weather; and the laws that every history of their
-//! clients must keep.
+//! Deterministic simulation of whole clusters of the queue and of the payment app (`app`).
 //!
-//! ```text
-//!  subject   the queue machine as it ships, and the same with one bug planted
-//!  caller    one client's requests: repeated under the same id until the outcome is known, or given up as unknown
-//!  clients   producers and consumers          history   what they were answered
-//!  stage     a cluster and its members        storm     faults by seed
-//!  laws      what must be true of a history   app       the same for ledger and packets
-//!  play      safety phase, then everything is healed and progress is demanded, then the laws judge
-//! ```
+//! A run (`run`) has three phases:
 //!
-//! `TERCET_SEEDS=1000 TERCET_FROM=1` plays so many seeds from that one on (`tercet-bench simulate` says it for you), `TERCET_JOBS=2`
-//! two at a time. A run that fails prints its seed and how to repeat it: give it a name in `PASTED`.
+//! 1. The `workload` sends requests and records the replies in the `history`, while the `nemesis`
+//!    injects faults into the cluster (`harness`).
+//! 2. All faults are healed. Every client must make progress, and the replicas must converge.
+//! 3. The `invariants` are checked against the history.
 //!
-//! Must never: judge by what a replica says of itself while it could ask what a client was answered.
+//! `planted_bugs` shows that the invariants detect bugs in the state machine (`queue_machine`).
+//!
+//! `TERCET_SEEDS=1000 TERCET_FROM=1 TERCET_JOBS=2` runs 1,000 seeds, two at a time; `tercet-bench
+//! simulate` sets these variables. A failed run prints the command that repeats it. Add a seed that
+//! found a bug to the regression seeds in `seeds`.
 
 mod app;
-mod caller;
-mod clients;
+mod client;
+mod harness;
 mod history;
-mod laws;
-mod planted;
-mod play;
+mod invariants;
+mod nemesis;
+mod planted_bugs;
+mod queue_machine;
+mod run;
 mod seeds;
-mod stage;
-mod storm;
-mod subject;
+mod workload;

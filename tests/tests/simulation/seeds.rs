@@ -1,4 +1,4 @@
-//! The seeds that are played. What many of them come to is said in a line of JSON, too, for `cluster/chaos/table`.
+//! Runs fixed and random seeds. The JSON summary of the random ones is for `cluster/chaos/table`.
 
 use std::ops::AddAssign;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,90 +7,94 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::play::{PATIENCE, Tally, in_simulated_time, play};
-use crate::{app, storm};
+use crate::run::{LIVENESS_TIMEOUT, QueueStats, in_simulated_time, run_seed};
+use crate::{app, nemesis};
 
-/// Seeds that every build plays: the first ones, and each that once showed a fault, by its name.
-const PASTED: [(&str, u64); 6] = [
-    ("the first", 1),
-    ("the second", 2),
-    ("older files, and a leader that came later", 224),
-    ("the same", 578),
-    ("the same", 672),
-    ("the same", 989),
+/// Seeds that every build runs: the first two, and those that found a bug.
+const REGRESSION_SEEDS: [(&str, u64); 6] = [
+    ("first", 1),
+    ("second", 2),
+    ("disk rollback with a new leader", 224),
+    ("disk rollback with a new leader", 578),
+    ("disk rollback with a new leader", 672),
+    ("disk rollback with a new leader", 989),
 ];
-/// The same of the app.
-const PASTED_APP: [(&str, u64); 2] = [("the first", 1), ("the second", 2)];
-/// Runs of one test where nobody says how many, and the real time after which no new one is begun.
+const APP_REGRESSION_SEEDS: [(&str, u64); 2] = [("first", 1), ("second", 2)];
+/// Without `TERCET_SEEDS`: the number of seeds, and the real time after which no further one
+/// starts.
 const RUNS: u64 = 300;
-const RUNS_MAX: Duration = Duration::from_secs(40);
-const RUNS_OF_APP_MAX: Duration = Duration::from_secs(12);
+const QUEUE_TIME_BUDGET: Duration = Duration::from_secs(40);
+const APP_TIME_BUDGET: Duration = Duration::from_secs(12);
 
-fn told(name: &str) -> Option<u64> {
-    std::env::var(name)
-        .ok()
-        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
+fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| {
+        text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}"))
+    })
 }
 
 fn cores() -> u64 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
 }
 
-fn check(name: &str, seed: u64) -> Result<Tally, String> {
-    let verdict = in_simulated_time(seed, play(seed, PATIENCE, storm::of_faults));
-    verdict.map_err(|broken| {
+fn check_queue(name: &str, seed: u64) -> Result<QueueStats, String> {
+    let result = in_simulated_time(seed, run_seed(seed, LIVENESS_TIMEOUT, nemesis::random_faults));
+    result.map_err(|violations| {
         format!(
-            "seed {seed} ({name}); repeat it: tercet-bench simulate --seeds 1 --from {seed}\n{broken}"
+            "seed {seed} ({name}); repeat it: \
+             tercet-bench simulate --queue --seeds 1 --from {seed}\n{violations}"
         )
     })
 }
 
-fn check_app(name: &str, seed: u64) -> Result<app::play::Tally, String> {
-    let verdict = in_simulated_time(seed, app::play::play(seed, PATIENCE, app::play::of_faults));
-    let again = format!("tercet-bench simulate --app --seeds 1 --from {seed}");
-    verdict.map_err(|broken| format!("seed {seed} ({name}); repeat it: {again}\n{broken}"))
+fn check_app(name: &str, seed: u64) -> Result<app::run::AppStats, String> {
+    let result = in_simulated_time(
+        seed,
+        app::run::run_seed(seed, LIVENESS_TIMEOUT, app::run::random_faults),
+    );
+    let command = format!("tercet-bench simulate --app --seeds 1 --from {seed}");
+    result.map_err(|violations| format!("seed {seed} ({name}); repeat it: {command}\n{violations}"))
 }
 
-/// What many runs came to.
 #[derive(Default)]
-struct Results<T> {
+struct SeedResults<T> {
     from: u64,
     runs: u64,
-    tally: T,
-    broken: Vec<String>,
+    stats: T,
+    violations: Vec<String>,
 }
 
-/// Plays as many seeds as the environment says, from the one that it says on, so many at a time; where it says nothing, begins
-/// no new one when `within` is over.
+/// Runs consecutive seeds in parallel. `time_budget` applies only without `TERCET_SEEDS`.
 fn check_many<T: Default + AddAssign + Send>(
-    within: Duration,
+    time_budget: Duration,
     check: impl Fn(&str, u64) -> Result<T, String> + Sync,
-) -> Results<T> {
-    let (from, asked) = (told("TERCET_FROM").unwrap_or_else(rand::random), told("TERCET_SEEDS"));
-    let (count, jobs) = (asked.unwrap_or(RUNS), told("TERCET_JOBS").unwrap_or_else(cores));
+) -> SeedResults<T> {
+    let (from, requested) =
+        (env_number("TERCET_FROM").unwrap_or_else(rand::random), env_number("TERCET_SEEDS"));
+    let (count, jobs) =
+        (requested.unwrap_or(RUNS), env_number("TERCET_JOBS").unwrap_or_else(cores));
     let (started, next) = (Instant::now(), AtomicU64::new(0));
-    let results = Mutex::new(Results { from, ..Results::default() });
+    let results = Mutex::new(SeedResults { from, ..SeedResults::default() });
     let work = || {
-        while asked.is_some() || started.elapsed() < within {
+        while requested.is_some() || started.elapsed() < time_budget {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= count {
                 return;
             }
-            let verdict = check("random", from.wrapping_add(number));
+            let result = check("random", from.wrapping_add(number));
             let mut results = results.lock();
             results.runs += 1;
-            match verdict {
-                Ok(tally) => results.tally += tally,
-                Err(broken) => {
-                    eprintln!("{broken}");
-                    results.broken.push(broken);
+            match result {
+                Ok(stats) => results.stats += stats,
+                Err(violations) => {
+                    eprintln!("{violations}");
+                    results.violations.push(violations);
                 }
             }
             if results.runs.is_multiple_of(500) {
                 eprintln!(
-                    "{} runs, {} broken, {:?}",
+                    "{} runs, {} failed, {:?}",
                     results.runs,
-                    results.broken.len(),
+                    results.violations.len(),
                     started.elapsed()
                 );
             }
@@ -101,68 +105,68 @@ fn check_many<T: Default + AddAssign + Send>(
             scope.spawn(work);
         }
     });
-    eprintln!("from seed {from} on, in {:?}", started.elapsed());
+    eprintln!("first seed {from}, took {:?}", started.elapsed());
     results.into_inner()
 }
 
 #[test]
-fn pasted_seeds_keep_every_law() {
-    for (name, seed) in PASTED {
-        if let Err(broken) = check(name, seed) {
-            panic!("{broken}");
+fn queue_regression_seeds() {
+    for (name, seed) in REGRESSION_SEEDS {
+        if let Err(violations) = check_queue(name, seed) {
+            panic!("{violations}");
         }
     }
 }
 
 #[test]
-fn pasted_seeds_of_the_app_keep_every_law() {
-    for (name, seed) in PASTED_APP {
-        if let Err(broken) = check_app(name, seed) {
-            panic!("{broken}");
+fn app_regression_seeds() {
+    for (name, seed) in APP_REGRESSION_SEEDS {
+        if let Err(violations) = check_app(name, seed) {
+            panic!("{violations}");
         }
     }
 }
 
 #[test]
-fn a_seed_is_the_same_run_each_time() {
+fn same_seed_gives_the_same_run() {
     for seed in 3..6 {
-        assert_eq!(check("played again", seed), check("played again", seed));
-        assert_eq!(check_app("played again", seed), check_app("played again", seed));
+        assert_eq!(check_queue("repeated", seed), check_queue("repeated", seed));
+        assert_eq!(check_app("repeated", seed), check_app("repeated", seed));
     }
 }
 
 #[test]
-fn random_seeds_keep_every_law() {
-    let Results { from, runs, tally, broken } = check_many(RUNS_MAX, check);
-    let Tally { sent, delivered, dead, unknown, faults, .. } = tally;
+fn queue_random_seeds() {
+    let SeedResults { from, runs, stats, violations } = check_many(QUEUE_TIME_BUDGET, check_queue);
+    let QueueStats { sent, delivered, dead, unknown, faults, .. } = stats;
     eprintln!(
-        "{runs} runs: {sent} acknowledged messages, {delivered} deliveries, {dead} of dead letters, {unknown} outcomes \
-         nobody learned, {} runs broken",
-        broken.len()
+        "{runs} runs: {sent} acknowledged messages, {delivered} deliveries, {dead} dead letters, \
+         {unknown} unknown outcomes, {} runs failed",
+        violations.len()
     );
-    let sum = json!({
-        "from": from, "runs": runs, "broken": broken.len(), "faults": faults, "acknowledged": sent, "delivered": delivered,
-        "unknown": unknown,
+    let summary = json!({
+        "from": from, "runs": runs, "broken": violations.len(), "faults": faults,
+        "acknowledged": sent, "delivered": delivered, "unknown": unknown,
     });
-    eprintln!("{sum}");
-    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
-    assert!(sent > 0 && dead > 0, "too little happened to show anything");
+    eprintln!("{summary}");
+    assert!(violations.is_empty(), "{}", violations.join("\n\n"));
+    assert!(sent > 0 && dead > 0, "the workload sent nothing or caused no dead letter");
 }
 
 #[test]
-fn random_seeds_of_the_app_keep_every_law() {
-    let Results { from, runs, tally, broken } = check_many(RUNS_OF_APP_MAX, check_app);
-    let app::play::Tally { postings, packets, claims, unknown, faults, .. } = tally;
+fn app_random_seeds() {
+    let SeedResults { from, runs, stats, violations } = check_many(APP_TIME_BUDGET, check_app);
+    let app::run::AppStats { postings, packets, claims, unknown, faults, .. } = stats;
     eprintln!(
-        "{runs} runs of the app: {postings} postings, {packets} packets, {claims} shares, {unknown} outcomes nobody learned, \
-         {} runs broken",
-        broken.len()
+        "{runs} runs of the app: {postings} postings, {packets} packets, {claims} shares, \
+         {unknown} unknown outcomes, {} runs failed",
+        violations.len()
     );
-    let sum = json!({
-        "from": from, "runs": runs, "broken": broken.len(), "faults": faults, "acknowledged": postings,
-        "delivered": packets + claims, "unknown": unknown,
+    let summary = json!({
+        "from": from, "runs": runs, "broken": violations.len(), "faults": faults,
+        "acknowledged": postings, "delivered": packets + claims, "unknown": unknown,
     });
-    eprintln!("{sum}");
-    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
-    assert!(postings > 0 && claims > 0, "too little happened to show anything");
+    eprintln!("{summary}");
+    assert!(violations.is_empty(), "{}", violations.join("\n\n"));
+    assert!(postings > 0 && claims > 0, "the workload booked nothing or claimed no share");
 }

@@ -1,6 +1,4 @@
-//! What is simulated: the app's machines as they ship, or the same with one flaw planted.
-//!
-//! Must never: plant two flaws at a time.
+//! The real ledger and packet state machines, wrapped so that a test can plant one bug in them.
 
 use std::cell::Cell;
 
@@ -15,48 +13,52 @@ use machine::{
 };
 use packets::{OpenPacket, PacketsMachine};
 
-/// A flaw that a ledger, or a group of packets, could have.
+/// A bug that an invariant must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
-    /// The machines as they ship.
+pub(crate) enum AppBug {
+    /// The unchanged state machine.
     None,
-    /// A transfer is answered and not booked.
+    /// Acknowledges some transfers without booking them.
     LosesTransfers,
-    /// The id of a transfer is forgotten.
+    /// Deletes the idempotency keys of transfers.
     ForgetsIds,
-    /// More is credited than was debited.
-    MakesMoney,
-    /// A balance falls below zero.
+    /// Credits one fen more than it debits.
+    CreatesMoney,
+    /// Books one fen more than the client requested.
+    BooksWrongAmounts,
+    /// Confirms records from the other shard without booking them.
+    DropsIncomingPayments,
+    /// Allows a balance to fall below zero.
     Overdraws,
-    /// A chain that is refused leaves its first step behind.
-    LeavesTraces,
-    /// A share's credit is answered and not booked.
+    /// Books the first transfer of a refused chain.
+    BooksPartialChains,
+    /// Acknowledges some credits of shares without booking them.
     DropsCredits,
-    /// A user who opens a packet again gets a second share.
-    SharesTwice,
-    /// An open answers a fen more than it has drawn.
-    Exaggerates,
-    /// A row depends on more than the log.
-    Drifts,
+    /// Gives another share to a user for each open of a packet.
+    GivesSecondShares,
+    /// Replies to an open with one fen more than the share.
+    OverstatesShares,
+    /// Writes a row that differs between replicas.
+    Diverges,
 }
 
 thread_local! {
-    /// The flaw of every machine of this thread.
-    static FLAW: Cell<Flaw> = const { Cell::new(Flaw::None) };
-    /// What no machine may look at: it differs between the replicas of this thread.
-    static OUTSIDE: Cell<u64> = const { Cell::new(0) };
+    /// A simulation runs on one thread, so this applies to all its replicas.
+    static BUG: Cell<AppBug> = const { Cell::new(AppBug::None) };
+    /// State outside the log, for [`AppBug::Diverges`].
+    static HIDDEN_STATE: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Gives `flaw` to the machines of the clusters that this thread simulates from now on.
-pub(crate) fn plant(flaw: Flaw) {
-    FLAW.set(flaw);
+/// Plants `bug` in all ledger and packet state machines on this thread.
+pub(crate) fn plant(bug: AppBug) {
+    BUG.set(bug);
 }
 
-fn has(flaw: Flaw) -> bool {
-    FLAW.get() == flaw
+fn is_planted(bug: AppBug) -> bool {
+    BUG.get() == bug
 }
 
-/// Rows as ledger and packets lay them out; a layout that changes breaks the tests of the flaws.
+/// The row keys here repeat the stored layouts. If those change, the planted bugs' tests fail.
 fn account_row(account: AccountId) -> Key {
     let mut key = Writer::with_capacity(18);
     key.u8(0x10);
@@ -65,8 +67,8 @@ fn account_row(account: AccountId) -> Key {
     key.finish()
 }
 
-/// Whether identities lie under a key that callers chose, one or a shelf of them.
-fn is_own_identity(key: &Key) -> bool {
+/// Whether a row stores idempotency keys that clients chose.
+fn is_client_key_row(key: &Key) -> bool {
     matches!(key.as_ref(), [0x11, 0x01, ..])
 }
 
@@ -78,8 +80,8 @@ fn claim_row(open: &OpenPacket) -> Key {
     key.finish()
 }
 
-/// Adds `fen` to a balance, and to nothing else.
-fn shift(rows: &mut Rows, account: AccountId, fen: i64) {
+/// Changes a balance without a journal entry.
+fn add_to_balance(rows: &mut Rows, account: AccountId, fen: i64) {
     let key = account_row(account);
     let Some(mut row) = rows.get(&key).and_then(|row| Account::from_bytes(row).ok()) else {
         return;
@@ -88,46 +90,52 @@ fn shift(rows: &mut Rows, account: AccountId, fen: i64) {
     rows.put(key, row.to_bytes());
 }
 
-/// A ledger shard, with the flaw of its thread.
-pub(crate) struct Ledger(LedgerMachine);
+/// A ledger shard with the bug that is planted on this thread.
+pub(crate) struct LedgerUnderTest(LedgerMachine);
 
-impl Ledger {
-    /// The shard in it, for reads.
+impl LedgerUnderTest {
     pub(crate) const fn shard(&self) -> &LedgerMachine {
         &self.0
     }
 
-    /// The answer of a step that the flaw keeps from being done.
-    fn forged(&self, context: &Context, command: &ledger::Command) -> Option<Reply> {
-        let is_forged = match command {
-            ledger::Command::Single(Operation::Transfer(_)) => has(Flaw::LosesTransfers),
-            ledger::Command::Single(Operation::CreditShare(_)) => has(Flaw::DropsCredits),
+    /// The reply to an operation that the bug drops.
+    fn fake_reply(&self, context: &Context, command: &ledger::Command) -> Option<Reply> {
+        let is_dropped = match command {
+            ledger::Command::Single(Operation::Transfer(_)) => is_planted(AppBug::LosesTransfers),
+            ledger::Command::Single(Operation::CreditShare(_)) => is_planted(AppBug::DropsCredits),
             _ => false,
         };
         let first = JournalNumber(self.0.journal_end().0.0 + 1);
-        let said = ReplyBody::Single(Ok(Effect::Booked(first)));
-        (is_forged && context.index.0.is_multiple_of(3)).then_some(Reply {
+        let body = ReplyBody::Single(Ok(Effect::Booked(first)));
+        (is_dropped && context.index.0.is_multiple_of(3)).then_some(Reply {
             at: context.now,
             first,
-            body: said,
+            body,
         })
     }
 
-    fn transfer(&mut self, context: &Context, transfer: Transfer, rows: &mut Rows) -> Reply {
-        let is_hit = context.index.0.is_multiple_of(3);
-        let overdraft = if has(Flaw::Overdraws) && is_hit { transfer.money.amount.0 } else { 0 };
-        shift(rows, transfer.debit, overdraft);
+    fn transfer(&mut self, context: &Context, mut transfer: Transfer, rows: &mut Rows) -> Reply {
+        let is_triggered = context.index.0.is_multiple_of(3);
+        if is_planted(AppBug::BooksWrongAmounts) {
+            transfer.money.amount.0 += 1;
+        }
+        let overdraft =
+            if is_planted(AppBug::Overdraws) && is_triggered { transfer.money.amount.0 } else { 0 };
+        add_to_balance(rows, transfer.debit, overdraft);
         let reply =
             self.0.apply(context, ledger::Command::Single(Operation::Transfer(transfer)), rows);
-        shift(rows, transfer.debit, -overdraft);
-        if has(Flaw::MakesMoney) && is_hit && matches!(reply.body, ReplyBody::Single(Ok(_))) {
-            shift(rows, transfer.credit, 1);
+        add_to_balance(rows, transfer.debit, -overdraft);
+        if is_planted(AppBug::CreatesMoney)
+            && is_triggered
+            && matches!(reply.body, ReplyBody::Single(Ok(_)))
+        {
+            add_to_balance(rows, transfer.credit, 1);
         }
         reply
     }
 }
 
-impl Machine for Ledger {
+impl Machine for LedgerUnderTest {
     type Command = ledger::Command;
     type Reply = Reply;
 
@@ -140,29 +148,31 @@ impl Machine for Ledger {
     }
 
     fn apply(&mut self, context: &Context, command: Self::Command, rows: &mut Rows) -> Reply {
-        if let Some(forged) = self.forged(context, &command) {
-            return forged;
+        if let Some(fake_reply) = self.fake_reply(context, &command) {
+            return fake_reply;
         }
         let reply = match command {
             ledger::Command::Single(Operation::Transfer(transfer)) => {
                 self.transfer(context, transfer, rows)
             }
-            ledger::Command::Batch(steps) if has(Flaw::LeavesTraces) => {
-                let first = steps.first().map(|step| step.operation.clone());
-                let reply = self.0.apply(context, ledger::Command::Batch(steps), rows);
-                let is_refused = matches!(&reply.body, ReplyBody::Batch(all) if all.contains(&Err(Refusal::LinkedFailed)));
-                if let Some(verb) = first.filter(|_| is_refused) {
-                    self.0.apply(context, ledger::Command::Single(verb), rows);
+            ledger::Command::Batch(items) if is_planted(AppBug::BooksPartialChains) => {
+                let first = items.first().map(|item| item.operation.clone());
+                let reply = self.0.apply(context, ledger::Command::Batch(items), rows);
+                let refusal = Err(Refusal::LinkedFailed);
+                let is_refused =
+                    matches!(&reply.body, ReplyBody::Batch(all) if all.contains(&refusal));
+                if let Some(operation) = first.filter(|_| is_refused) {
+                    self.0.apply(context, ledger::Command::Single(operation), rows);
                 }
                 reply
             }
             command => self.0.apply(context, command, rows),
         };
-        if has(Flaw::Drifts) {
-            OUTSIDE.set(OUTSIDE.get() + 1);
+        if is_planted(AppBug::Diverges) {
+            HIDDEN_STATE.set(HIDDEN_STATE.get() + 1);
             rows.put(
                 Bytes::from_static(&[0xee]),
-                Bytes::copy_from_slice(&OUTSIDE.get().to_be_bytes()),
+                Bytes::copy_from_slice(&HIDDEN_STATE.get().to_be_bytes()),
             );
         }
         reply
@@ -170,10 +180,10 @@ impl Machine for Ledger {
 
     fn save(&mut self, rows: &mut Rows) {
         self.0.save(rows);
-        if has(Flaw::ForgetsIds) {
-            let shelves: Vec<Key> =
-                rows.changes().map(|(key, _)| key.clone()).filter(is_own_identity).collect();
-            shelves.into_iter().for_each(|shelf| rows.delete(shelf));
+        if is_planted(AppBug::ForgetsIds) {
+            let keys: Vec<Key> =
+                rows.changes().map(|(key, _)| key.clone()).filter(is_client_key_row).collect();
+            keys.into_iter().for_each(|key| rows.delete(key));
         }
     }
 
@@ -188,6 +198,9 @@ impl Machine for Ledger {
         record: &Bytes,
         rows: &mut Rows,
     ) -> Result<(), String> {
+        if is_planted(AppBug::DropsIncomingPayments) {
+            return Ok(());
+        }
         self.0.deliver(context, source, record, rows)
     }
 
@@ -200,17 +213,16 @@ impl Machine for Ledger {
     }
 }
 
-/// A group of packets, with the flaw of its thread.
-pub(crate) struct Packets(PacketsMachine);
+/// A packet group with the bug that is planted on this thread.
+pub(crate) struct PacketsUnderTest(PacketsMachine);
 
-impl Packets {
-    /// The group in it, for reads.
+impl PacketsUnderTest {
     pub(crate) const fn group(&self) -> &PacketsMachine {
         &self.0
     }
 }
 
-impl Machine for Packets {
+impl Machine for PacketsUnderTest {
     type Command = packets::Command;
     type Reply = packets::Reply;
 
@@ -229,13 +241,13 @@ impl Machine for Packets {
         rows: &mut Rows,
     ) -> packets::Reply {
         if let packets::Command::OpenPacket(open) = &command
-            && has(Flaw::SharesTwice)
+            && is_planted(AppBug::GivesSecondShares)
         {
             rows.delete(claim_row(open));
         }
         let mut reply = self.0.apply(context, command, rows);
         if let packets::Reply::Opened(credit) = &mut reply
-            && has(Flaw::Exaggerates)
+            && is_planted(AppBug::OverstatesShares)
         {
             credit.fen.0 += 1;
         }

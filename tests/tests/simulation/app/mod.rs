@@ -1,31 +1,20 @@
-//! The payment app under the same weather: two ledger shards and a packet group, the courier between them, people who pay and
-//! play, workers that keep promises; and the laws of the money.
+//! Simulation of the payment app: two ledger shards, a packet group and the queue, each in its own
+//! cluster (`environment`), with the nemesis of the queue simulation.
 //!
-//! ```text
-//!  machines  ledger and packets as they ship, and the same with one flaw planted
-//!  world     four clusters of three nodes and a spare one each, and the mail between the shards
-//!  queues    the queue between doors and workers: paid packets, and credits that could not be booked at once
-//!  ask       one request: repeated as it is until its outcome is known, or given up as unknown
-//!  payers    transfers, holds, chains, payments to the other shard        book    what they asked and were told
-//!  evening   packets sent, opened, credited                               finals  what is there at the end, read linearizably
-//!  workers   the outbox, late credits, refunds                            laws    what must be true of both
-//!  play      a storm over all four clusters, then everything is healed and every promise must be kept
-//! ```
-//!
-//! Why apart from the queue's own laws: what is kept here are balances and ids for ever, not leases; but the clusters, the weather
-//! and the road are the same.
-//!
-//! Must never: judge a balance by a sum that a shard keeps of itself.
+//! Clients move money (`ledger_workload`) and send and open packets (`packet_workload`). Background
+//! `workers` create paid packets and book credits and refunds. After healing, the `invariants`
+//! compare the clients' `history` with the `final_state`. They recompute all sums from the
+//! journals.
 
-mod ask;
-mod book;
-mod evening;
-mod finals;
-mod laws;
+mod client;
+mod environment;
+mod final_state;
+mod history;
+mod invariants;
+mod ledger_workload;
 mod machines;
-mod payers;
-mod planted;
-pub(crate) mod play;
+mod packet_workload;
+mod planted_bugs;
 mod queues;
+pub(crate) mod run;
 mod workers;
-mod world;

@@ -1,13 +1,12 @@
-//! The queue between doors and workers: what cannot be done at once waits in it, in three copies, until it is done.
+//! The real queue between the app's request handlers and its workers.
 //!
 //! ```text
-//!  a shard's outbox ─> "packet-paid" ─> a worker makes the packet
-//!  an open, or the sweep ─> "credits" ─> a worker books the share
+//!  a shard's outbox      ─> "packet-paid" ─> a worker creates the packet
+//!  an open, or the sweep ─> "credits"     ─> a worker books the share
 //! ```
-//! Why the queue as it ships, under weather of its own: of a paid packet nothing else is left once its record was acknowledged.
-//! A queue that lost it would leave it unmade, and the laws see that.
 //!
-//! Must never: acknowledge a message whose promise is not kept.
+//! Once an outbox record is acknowledged, the message is the only trigger that creates the packet.
+//! So the app's invariants also detect a lost message.
 
 use std::sync::Arc;
 
@@ -17,77 +16,87 @@ use parking_lot::Mutex;
 use queue_core::{Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply};
 use replica::simulation::OutboxNetwork;
 
-use super::ask::Asker;
-use super::finals;
-use super::world::World;
-use crate::stage::Stage;
-use crate::subject::Subject;
+use super::client::AppClient;
+use super::environment::Environment;
+use super::final_state;
+use crate::harness::ClusterHarness;
+use crate::queue_machine::QueueUnderTest;
 
 const GROUP: GroupId = GroupId(201);
-/// Who does not say within this that a message's promise is kept gets it again.
 const LEASE_MS: u64 = 1_000;
 const BATCH: u32 = 8;
 
-/// What waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Line {
-    /// Packets that are paid, and shall be made.
+pub(crate) enum WorkQueue {
+    /// Paid packets to create.
     Paid,
-    /// Shares that are drawn, and shall be booked.
+    /// Claimed shares to credit.
     Credits,
 }
 
-const LINES: [(Line, &str); 2] = [(Line::Paid, "packet-paid"), (Line::Credits, "credits")];
+const QUEUE_NAMES: [(WorkQueue, &str); 2] =
+    [(WorkQueue::Paid, "packet-paid"), (WorkQueue::Credits, "credits")];
 
-/// The queue's cluster.
-pub(crate) struct Queues {
-    pub(crate) stage: Stage<Subject>,
-    ids: Mutex<Vec<(Line, QueueId)>>,
+pub(crate) struct QueueCluster {
+    pub(crate) harness: ClusterHarness<QueueUnderTest>,
+    ids: Mutex<Vec<(WorkQueue, QueueId)>>,
 }
 
-/// A message on loan.
-pub(crate) struct Held {
+/// A received message.
+pub(crate) struct LeasedWork {
     pub(crate) body: Bytes,
     receipt: DeliveryNumber,
 }
 
-impl Queues {
-    /// Boots the cluster. Errors: a node does not start.
-    pub(crate) async fn open(seed: u64, mail: Arc<OutboxNetwork>) -> Result<Self, String> {
-        Ok(Self { stage: Stage::open(GROUP, seed, mail).await?, ids: Mutex::default() })
+impl QueueCluster {
+    pub(crate) async fn start(
+        seed: u64,
+        outbox_network: Arc<OutboxNetwork>,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            harness: ClusterHarness::start(GROUP, seed, outbox_network).await?,
+            ids: Mutex::default(),
+        })
     }
 
-    fn id(&self, line: Line) -> QueueId {
-        self.ids.lock().iter().find(|(known, _)| *known == line).map_or(QueueId(0), |(_, id)| *id)
+    fn id(&self, work_queue: WorkQueue) -> QueueId {
+        self.ids
+            .lock()
+            .iter()
+            .find(|(other, _)| *other == work_queue)
+            .map_or(QueueId(0), |(_, id)| *id)
     }
 
-    /// Makes the queues.
-    pub(crate) async fn make(world: &World, asker: &mut Asker) {
-        for (line, name) in LINES {
+    pub(crate) async fn create_queues(env: &Environment, client: &mut AppClient) {
+        for (work_queue, name) in QUEUE_NAMES {
             let command =
                 Command::CreateQueue { name: name.to_owned(), attributes: Attributes::default() };
-            match asker.ask(world, &world.queues.stage, &command).await.map(|told| told.reply) {
-                Some(Reply::Created { queue }) => world.queues.ids.lock().push((line, queue)),
-                other => world.broke(format!("queue: it was not made: {other:?}")),
+            match client
+                .call(env, &env.queues.harness, &command)
+                .await
+                .map(|response| response.reply)
+            {
+                Some(Reply::Created { queue }) => env.queues.ids.lock().push((work_queue, queue)),
+                other => env.report(format!("queue: unexpected reply to a creation: {other:?}")),
             }
         }
     }
 
-    /// Whether nothing waits any more, as far as a leader knows that still leads.
-    pub(crate) async fn are_dry(&self) -> bool {
+    /// Whether a linearizable read finds no message in any queue.
+    pub(crate) async fn are_empty(&self) -> bool {
         let ids: Vec<QueueId> = self.ids.lock().iter().map(|(_, id)| *id).collect();
-        let left = finals::read(&self.stage, |view| {
+        let remaining = final_state::read_from_leader(&self.harness, |view| {
             let status =
                 |id: &QueueId| view.machine.queues().status(*id).map(|status| status.counts);
             let counts = ids.iter().filter_map(status);
             counts.map(|counts| counts.visible + counts.leased + counts.delayed).sum::<u64>()
         });
-        left.await == Some(0)
+        remaining.await == Some(0)
     }
 
-    /// What a message holds, as any replica has it that has come so far.
+    /// Reads a message's body from any replica that has it.
     fn body(&self, id: MessageId) -> Option<Bytes> {
-        let cluster = &self.stage.cluster;
+        let cluster = &self.harness.cluster;
         let groups = cluster.running().into_iter().filter_map(|node| cluster.group(node));
         groups
             .into_iter()
@@ -95,7 +104,7 @@ impl Queues {
     }
 
     fn has_ready(&self, queue: QueueId) -> bool {
-        let cluster = &self.stage.cluster;
+        let cluster = &self.harness.cluster;
         let groups = cluster.running().into_iter().filter_map(|node| cluster.group(node));
         groups.into_iter().any(|group| {
             group.read_stale(|view| view.machine.queues().has_ready(queue)).unwrap_or(false)
@@ -103,51 +112,64 @@ impl Queues {
     }
 }
 
-/// Puts something where it is not lost. `false`: nobody knows whether it is there.
-pub(crate) async fn keep(world: &World, asker: &mut Asker, line: Line, bodies: Vec<Bytes>) -> bool {
+/// Sends messages. Returns `false` if that is not confirmed.
+pub(crate) async fn enqueue(
+    env: &Environment,
+    client: &mut AppClient,
+    work_queue: WorkQueue,
+    bodies: Vec<Bytes>,
+) -> bool {
     let messages =
         bodies.into_iter().map(|body| NewMessage { body, ..NewMessage::default() }).collect();
-    let command = Command::Send { queue: world.queues.id(line), messages };
-    match asker.ask(world, &world.queues.stage, &command).await.map(|told| told.reply) {
+    let command = Command::Send { queue: env.queues.id(work_queue), messages };
+    match client.call(env, &env.queues.harness, &command).await.map(|response| response.reply) {
         Some(Reply::Sent { .. }) => true,
         None => false,
         Some(other) => {
-            world.broke(format!("queue: a send was answered with {other:?}"));
+            env.report(format!("queue: unexpected reply to a send: {other:?}"));
             false
         }
     }
 }
 
-/// Takes what waits on loan.
-pub(crate) async fn pull(world: &World, asker: &mut Asker, line: Line) -> Vec<Held> {
-    let queue = world.queues.id(line);
-    // A receive that would find nothing is not proposed: it would fill the log.
-    if !world.queues.has_ready(queue) {
+pub(crate) async fn receive(
+    env: &Environment,
+    client: &mut AppClient,
+    work_queue: WorkQueue,
+) -> Vec<LeasedWork> {
+    let queue = env.queues.id(work_queue);
+    // Empty receives would fill the log.
+    if !env.queues.has_ready(queue) {
         return Vec::new();
     }
     let command = Command::Receive { queue, count: BATCH, lease_ms: Some(LEASE_MS) };
-    match asker.ask(world, &world.queues.stage, &command).await.map(|told| told.reply) {
+    match client.call(env, &env.queues.harness, &command).await.map(|response| response.reply) {
         Some(Reply::Received { deliveries }) => {
-            // One whose replicas are all away comes again.
-            let held = |id, receipt| Some(Held { body: world.queues.body(id)?, receipt });
+            // If no running replica has the body, the message is delivered again later.
+            let work = |id, receipt| Some(LeasedWork { body: env.queues.body(id)?, receipt });
             deliveries
                 .into_iter()
-                .filter_map(|delivery| held(delivery.id, delivery.receipt))
+                .filter_map(|delivery| work(delivery.id, delivery.receipt))
                 .collect()
         }
         Some(Reply::Empty) | None => Vec::new(),
         Some(other) => {
-            world.broke(format!("queue: a receive was answered with {other:?}"));
+            env.report(format!("queue: unexpected reply to a receive: {other:?}"));
             Vec::new()
         }
     }
 }
 
-/// Says that a message's promise is kept. One whose lease is over comes again: its promise bears that.
-pub(crate) async fn done(world: &World, asker: &mut Asker, line: Line, held: &Held) {
-    let command = Command::Ack { queue: world.queues.id(line), receipts: vec![held.receipt] };
-    match asker.ask(world, &world.queues.stage, &command).await.map(|told| told.reply) {
+/// Acks finished work. After an expired lease the work is repeated, which is idempotent.
+pub(crate) async fn ack(
+    env: &Environment,
+    client: &mut AppClient,
+    work_queue: WorkQueue,
+    work: &LeasedWork,
+) {
+    let command = Command::Ack { queue: env.queues.id(work_queue), receipts: vec![work.receipt] };
+    match client.call(env, &env.queues.harness, &command).await.map(|response| response.reply) {
         Some(Reply::Settled { .. }) | None => {}
-        Some(other) => world.broke(format!("queue: an ack was answered with {other:?}")),
+        Some(other) => env.report(format!("queue: unexpected reply to an ack: {other:?}")),
     }
 }

@@ -1,11 +1,13 @@
-//! The workers that keep promises: paid packets are made, shares booked, refunds returned.
+//! Background workers: they create paid packets, and book credits and refunds.
 //!
 //! ```text
-//!  outbox ─> queue ─> packet      late claims ─> queue ─> ledger ─> mark      refunds ─> ledger ─> mark
+//!  outbox ─> queue ─> packet
+//!  late claims ─> queue ─> ledger ─> mark as credited
+//!  pending refunds ─> ledger ─> mark as refunded
 //! ```
-//! Why two of them: after a lead has changed two nodes may believe for a while that it is theirs.
 //!
-//! Must never: let go of a promise before it is kept, or before the queue has kept it.
+//! Two workers run at once, as they can in production after a leader change. Work is acknowledged
+//! only when it is done or stored in the queue.
 
 use std::sync::Arc;
 
@@ -13,141 +15,140 @@ use ledger::{Effect, LedgerRecord, LedgerView, Money, Operation, RefundPacket, S
 use machine::{GroupId, Layout as _, OutboxStream};
 use packets::{Command, PacketId, PacketTerms, Refund, Reply, sweep};
 
-use super::ask::Asker;
-use super::evening::{make, named, refused, settle};
-use super::finals::read;
-use super::queues::{Line, done, keep, pull};
-use super::world::{LEDGERS, World, home};
+use super::client::AppClient;
+use super::environment::{Environment, LEDGERS, shard_of};
+use super::final_state::read_from_leader;
+use super::packet_workload::{create_packet, credit_share, encode_share, unexpected_result};
+use super::queues::{WorkQueue, ack, enqueue, receive};
 
-/// A claim that is uncredited for so long is put into the queue again.
+/// The sweep enqueues a claim that is uncredited for this long.
 const LATE_MS: u64 = 400;
 const BATCH: usize = 16;
 
-/// Works until every promise is kept.
-pub(crate) async fn work(world: Arc<World>, mut asker: Asker) {
-    while !world.is_over() {
+/// Runs until the environment stops the workers.
+pub(crate) async fn work(env: Arc<Environment>, mut client: AppClient) {
+    while !env.is_stopping() {
         for group in LEDGERS {
-            carry_out(&world, &mut asker, group).await;
+            relay_outbox(&env, &mut client, group).await;
         }
-        make_paid(&world, &mut asker).await;
-        resend(&world, &mut asker).await;
-        credit(&world, &mut asker).await;
-        refund(&world, &mut asker).await;
-        asker.rest(30..120).await;
+        create_paid_packets(&env, &mut client).await;
+        enqueue_late_credits(&env, &mut client).await;
+        book_credits(&env, &mut client).await;
+        book_refunds(&env, &mut client).await;
+        client.sleep_random(30..120).await;
     }
 }
 
-/// Hands over what a shard says is paid.
-async fn carry_out(world: &World, asker: &mut Asker, group: GroupId) {
-    let cluster = &world.ledger(group).cluster;
+/// Moves the records of paid packets from a shard's outbox to the queue.
+async fn relay_outbox(env: &Environment, client: &mut AppClient, group: GroupId) {
+    let cluster = &env.ledger(group).cluster;
     let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
     let Ok(records) = leader.outside_records(OutboxStream::default()) else { return };
     let Some(last) = records.last().map(|record| record.sequence) else { return };
     let records = records.into_iter().map(|record| record.bytes).collect();
-    if keep(world, asker, Line::Paid, records).await {
-        // One that does not lead any more is not heard; whoever leads does it again.
+    if enqueue(env, client, WorkQueue::Paid, records).await {
+        // This fails after a leader change, and the new leader sends the records again.
         let _ = leader.acknowledge_outside(OutboxStream::default(), last).await;
     }
 }
 
-/// Makes the packets that are paid.
-async fn make_paid(world: &World, asker: &mut Asker) {
-    for held in pull(world, asker, Line::Paid).await {
-        let Ok(LedgerRecord::PacketPaid { group, packet }) = LedgerRecord::from_bytes(&held.body)
+async fn create_paid_packets(env: &Environment, client: &mut AppClient) {
+    for message in receive(env, client, WorkQueue::Paid).await {
+        let Ok(LedgerRecord::PacketPaid { group, packet }) =
+            LedgerRecord::from_bytes(&message.body)
         else {
-            return world.broke("packet: a record for the outside cannot be read".to_owned());
+            return env.report("packet: an outbox record cannot be decoded".to_owned());
         };
-        let paid =
-            read(world.ledger(group), |view| LedgerView::over(view.rows).paid_packet(packet));
+        let paid = read_from_leader(env.ledger(group), |view| {
+            LedgerView::over(view.rows).paid_packet(packet)
+        });
         let paid = match paid.await {
             Some(Ok(Some(paid))) => paid,
-            // The packet is over.
+            // The packet is already settled.
             Some(Ok(None)) => {
-                done(world, asker, Line::Paid, &held).await;
+                ack(env, client, WorkQueue::Paid, &message).await;
                 continue;
             }
             _ => continue,
         };
         let Ok(terms) = PacketTerms::from_bytes(&paid.details) else {
-            return world.broke("packet: its terms cannot be read".to_owned());
+            return env.report("packet: the terms cannot be decoded".to_owned());
         };
-        if make(world, asker, PacketId::new(packet.0), terms).await {
-            done(world, asker, Line::Paid, &held).await;
+        if create_packet(env, client, PacketId::new(packet.0), terms).await {
+            ack(env, client, WorkQueue::Paid, &message).await;
         }
     }
 }
 
-/// Puts into the queue what has waited too long.
-async fn resend(world: &World, asker: &mut Asker) {
-    let cluster = &world.packets.cluster;
+async fn enqueue_late_credits(env: &Environment, client: &mut AppClient) {
+    let cluster = &env.packets.cluster;
     let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
     let late =
         leader.read_stale(|view| sweep::uncredited(view.rows, view.now.minus(LATE_MS), BATCH));
     let late = late.ok().and_then(Result::ok).unwrap_or_default();
-    if late.is_empty() || !keep(world, asker, Line::Credits, late.iter().map(named).collect()).await
+    if late.is_empty()
+        || !enqueue(env, client, WorkQueue::Credits, late.iter().map(encode_share).collect()).await
     {
         return;
     }
     for credit in late {
         let mark = Command::MarkQueued { packet: credit.packet, share: credit.share };
-        match asker.ask(world, &world.packets, &mark).await.map(|told| told.reply) {
+        match client.call(env, &env.packets, &mark).await.map(|response| response.reply) {
             Some(Reply::Done) | None => {}
-            Some(other) => world.broke(format!("credit: a mark was answered with {other:?}")),
+            Some(other) => env.report(format!("credit: unexpected reply to a mark: {other:?}")),
         }
     }
 }
 
-/// Books the shares that wait.
-async fn credit(world: &World, asker: &mut Asker) {
-    for held in pull(world, asker, Line::Credits).await {
-        let Ok(ShareId { packet, share }) = ShareId::from_bytes(&held.body) else {
-            return world.broke("credit: one in the queue cannot be read".to_owned());
+async fn book_credits(env: &Environment, client: &mut AppClient) {
+    for message in receive(env, client, WorkQueue::Credits).await {
+        let Ok(ShareId { packet, share }) = ShareId::from_bytes(&message.body) else {
+            return env.report("credit: a message cannot be decoded".to_owned());
         };
         let (packet, share) = (PacketId::new(packet.0), u16::try_from(share).unwrap_or_default());
-        let credit = match read(&world.packets, |view| {
+        let credit = match read_from_leader(&env.packets, |view| {
             packets::read::credit(view.rows, packet, share)
         })
         .await
         {
             Some(Ok(Some((credit, _)))) => credit,
             Some(Ok(None)) => {
-                return world.broke(format!("credit: nobody claimed share {share} of {packet:?}"));
+                return env.report(format!("credit: share {share} of {packet:?} has no claim"));
             }
             _ => continue,
         };
-        if settle(world, asker, &credit).await {
-            done(world, asker, Line::Credits, &held).await;
+        if credit_share(env, client, &credit).await {
+            ack(env, client, WorkQueue::Credits, &message).await;
         }
     }
 }
 
-/// Returns what was left.
-async fn refund(world: &World, asker: &mut Asker) {
-    let cluster = &world.packets.cluster;
+async fn book_refunds(env: &Environment, client: &mut AppClient) {
+    let cluster = &env.packets.cluster;
     let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
     let pending = leader.read_stale(|view| sweep::pending_refunds(view.rows, None, BATCH));
     for Refund { packet, payer, fen, is_undone, .. } in
         pending.ok().and_then(Result::ok).unwrap_or_default()
     {
         let payer = ledger::AccountId(payer.0);
-        let back = RefundPacket {
+        let refund = RefundPacket {
             packet: ledger::PacketId(packet.bits()),
             payer,
             money: Money::cny(fen.0),
             is_undone,
         };
-        match asker.book(world, home(payer), Operation::RefundPacket(back)).await {
+        match client.execute(env, shard_of(payer), Operation::RefundPacket(refund)).await {
             Some(Ok(Effect::Booked(_))) => {}
-            Some(answer) => return world.broke(refused("refund", answer)),
+            Some(result) => return env.report(unexpected_result("refund", result)),
             None => return,
         }
-        match asker
-            .ask(world, &world.packets, &Command::MarkRefunded { packet })
+        match client
+            .call(env, &env.packets, &Command::MarkRefunded { packet })
             .await
-            .map(|told| told.reply)
+            .map(|response| response.reply)
         {
             Some(Reply::Done) | None => {}
-            Some(other) => world.broke(format!("refund: a mark was answered with {other:?}")),
+            Some(other) => env.report(format!("refund: unexpected reply to a mark: {other:?}")),
         }
     }
 }

@@ -1,6 +1,4 @@
-//! A disk that breaks when it is told to: log and rows work until then, and fail for ever after. And a program that falls.
-//!
-//! Must never: lose or change anything before it is broken.
+//! A log and a row store with fault injection. Without a fault they only delegate.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,18 +11,18 @@ use machine::{BodyRef, GroupId, LogIndex, RowSource, Rows, StoreFailure};
 use crate::log::{BodyLocation, GroupLogState, LogEngine, LogJob, MemoryLog, ReadBuffer};
 use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter, StoreScrubStep};
 
-/// A log whose writes and fsyncs fail once it is broken.
-pub(super) struct BreakableLog {
+/// A log that fails all writes while `is_failing` is set.
+pub(super) struct FailingLog {
     pub inner: MemoryLog,
-    pub is_broken: Arc<AtomicBool>,
-    /// Whoever writes next falls, once.
-    pub has_flaw: Arc<AtomicBool>,
+    pub is_failing: Arc<AtomicBool>,
+    /// Set to make the next write panic.
+    pub panics_on_write: Arc<AtomicBool>,
 }
 
-impl LogEngine for BreakableLog {
+impl LogEngine for FailingLog {
     fn submit(&self, job: LogJob) {
-        assert!(!self.has_flaw.swap(false, Ordering::Relaxed), "a flaw was planted here");
-        if !self.is_broken.load(Ordering::Relaxed) {
+        assert!(!self.panics_on_write.swap(false, Ordering::Relaxed), "injected panic");
+        if !self.is_failing.load(Ordering::Relaxed) {
             self.inner.submit(job);
         } else if let Some(done) = job.done {
             done(Err(io::Error::other("the simulated fsync failed")));
@@ -38,10 +36,10 @@ impl LogEngine for BreakableLog {
     fn read_slice(
         &self,
         group: GroupId,
-        place: &BodyLocation,
+        location: &BodyLocation,
         buffer: &ReadBuffer,
     ) -> io::Result<Option<Bytes>> {
-        self.inner.read_slice(group, place, buffer)
+        self.inner.read_slice(group, location, buffer)
     }
 
     fn start(&self, group: GroupId) -> io::Result<GroupLogState> {
@@ -53,13 +51,13 @@ impl LogEngine for BreakableLog {
     }
 }
 
-/// Rows whose commits fail once they are broken.
-pub(super) struct BreakableRows {
+/// A row store that fails all commits while `is_failing` is set.
+pub(super) struct FailingRows {
     pub inner: MemoryRows,
-    pub is_broken: Arc<AtomicBool>,
+    pub is_failing: Arc<AtomicBool>,
 }
 
-impl RowSource for BreakableRows {
+impl RowSource for FailingRows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
         self.inner.get(key)
     }
@@ -87,14 +85,14 @@ impl RowSource for BreakableRows {
     }
 }
 
-impl RowEngine for BreakableRows {
+impl RowEngine for FailingRows {
     fn commit(
         &self,
         rows: Option<Rows>,
         entries: &[(LogIndex, Bytes)],
         position: &Position,
     ) -> Result<(), StoreFailure> {
-        if self.is_broken.load(Ordering::Relaxed) {
+        if self.is_failing.load(Ordering::Relaxed) {
             return Err(StoreFailure("the simulated write failed".to_owned()));
         }
         self.inner.commit(rows, entries, position)

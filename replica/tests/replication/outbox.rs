@@ -1,22 +1,22 @@
-//! Laws of two groups: one log serves both, and records cross from one to the other exactly once.
+//! Delivery of outbox records between two groups.
 
 use machine::{GroupId, RequestId};
 
-use crate::loopback::{DEADLINE, Loopback, wait_for};
-use crate::register::{Command, arrived_key, number_in};
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for};
+use crate::register::{Command, decode_number, delivery_count_key};
 
 const SOURCE: GroupId = GroupId(1);
 const TARGET: GroupId = GroupId(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_cross_exactly_once_while_leaders_change() {
+async fn records_are_delivered_exactly_once_across_leader_changes() {
     const RECORDS: u64 = 120;
-    let mut cluster = Loopback::start(2).await;
+    let mut cluster = LoopbackCluster::start(2).await;
     for number in 1..=RECORDS {
         if number == RECORDS / 3 {
             let leader = cluster.leader(TARGET).await;
             cluster.stop(leader).await;
-            cluster.restart(leader).await.expect("the node starts again");
+            cluster.restart(leader).await.expect("the node restarts");
         }
         if number == RECORDS / 2 {
             let leader = cluster.leader(SOURCE).await;
@@ -24,27 +24,30 @@ async fn records_cross_exactly_once_while_leaders_change() {
                 .replica
                 .transfer_leader(SOURCE, None)
                 .await
-                .expect("the lead is handed over");
+                .expect("leadership is transferred");
         }
-        let node = cluster.nodes.values().next().expect("a node runs");
+        let node = cluster.nodes.values().next().expect("a node is running");
         let post = Command::Post { target: TARGET, number };
         node.groups[&SOURCE]
             .propose_via_leader(RequestId::NONE, &post, DEADLINE)
             .await
-            .expect("posted");
+            .expect("the record is posted");
     }
     let leader = cluster.leader(SOURCE).await;
-    wait_for("the source has let every record go", || {
+    wait_for("the outbox is empty", || {
         cluster.group(leader, SOURCE).outbox_status().is_empty().then_some(())
     })
     .await;
     let leader = cluster.leader(TARGET).await;
-    let arrived = cluster.group(leader, TARGET).read(|view| {
-        let times =
-            |number| view.rows.get(&arrived_key(SOURCE, number)).map(|row| number_in(row.as_ref()));
-        (1..=RECORDS).map(times).collect::<Result<Vec<_>, _>>()
+    let counts = cluster.group(leader, TARGET).read(|view| {
+        let count = |number| {
+            view.rows
+                .get(&delivery_count_key(SOURCE, number))
+                .map(|row| decode_number(row.as_ref()))
+        };
+        (1..=RECORDS).map(count).collect::<Result<Vec<_>, _>>()
     });
-    assert_eq!(arrived.await.expect("readable"), Ok(vec![1; 120]));
+    assert_eq!(counts.await.expect("the replica is readable"), Ok(vec![1; 120]));
     for id in [SOURCE, TARGET] {
         cluster.converge(id).await;
     }

@@ -1,25 +1,25 @@
-//! Parked groups: a panic while an entry is applied halts one group, or one replica, and nothing else.
+//! A panic while an entry is applied halts one group, or one replica, and nothing else.
 
 use machine::{GroupId, RequestId};
 use replica::{MemberError, ProposeError};
 
-use crate::loopback::{Loopback, wait_for, write};
+use crate::loopback::{LoopbackCluster, wait_for, write};
 use crate::register::Command;
 
 const GROUP: GroupId = GroupId(1);
 const OTHER: GroupId = GroupId(2);
-const ALL: u32 = 0b1110;
+const ALL_NODES: u32 = 0b1110;
 
-async fn start() -> Loopback {
-    let cluster = Loopback::start(2).await;
+async fn start() -> LoopbackCluster {
+    let cluster = LoopbackCluster::start(2).await;
     for group in [GROUP, OTHER] {
-        cluster.propose(group, &write(1, 1)).await.expect("applied");
+        cluster.propose(group, &write(1, 1)).await.expect("the proposal is applied");
         cluster.converge(group).await;
     }
     cluster
 }
 
-async fn skip(cluster: &Loopback, index: u64) -> Result<(), MemberError> {
+async fn skip(cluster: &LoopbackCluster, index: u64) -> Result<(), MemberError> {
     let leader = cluster.leader(GROUP).await;
     cluster.nodes[&leader].replica.skip_entry(GROUP, index).await
 }
@@ -29,12 +29,12 @@ fn is_refused(skipped: &Result<(), MemberError>, reason: &str) -> bool {
         && skipped.as_ref().is_err_and(|error| error.to_string().contains(reason))
 }
 
-/// Waits until every running node reports that the group is parked at one entry, which is returned.
-async fn halted_at(cluster: &Loopback) -> u64 {
+/// Waits until the group is halted on every running node, and returns the entry's index.
+async fn halted_at(cluster: &LoopbackCluster) -> u64 {
     let mut indexes = Vec::new();
     for node in cluster.nodes.values() {
         let status = || Some(node.groups[&GROUP].status()).filter(|status| status.halted.is_some());
-        let status = wait_for("the group is parked", status).await;
+        let status = wait_for("the group is halted", status).await;
         let (reason, index) = (status.halted.unwrap_or_default(), status.applied + 1);
         assert!(reason.contains(&format!("entry {index} ")), "{reason}");
         assert!(reason.contains("a planted assertion"), "{reason}");
@@ -45,15 +45,15 @@ async fn halted_at(cluster: &Loopback) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_in_apply_halts_its_group_alone_until_an_operator_skips_the_entry() {
+async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
     let mut cluster = start().await;
     let before = cluster.nodes[&1].replica.state_hash(GROUP);
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();
-    let (panics, behind) = (Command::Panics { nodes: ALL }, write(1, 2));
+    let (panics, following) = (Command::Panics { nodes: ALL_NODES }, write(1, 2));
     let proposed = tokio::join!(
         group.propose(RequestId::NONE, &panics),
-        group.propose(RequestId::NONE, &behind)
+        group.propose(RequestId::NONE, &following)
     );
     assert!(matches!(proposed.0, Err(ProposeError::Unknown(_))), "{proposed:?}");
     drop(group);
@@ -80,7 +80,7 @@ async fn a_panic_in_apply_halts_its_group_alone_until_an_operator_skips_the_entr
     skip(&cluster, index).await.expect("no replica has applied the entry");
     cluster.propose(GROUP, &write(1, 3)).await.expect("the group serves");
     cluster.converge(GROUP).await;
-    skip(&cluster, index).await.expect("the command may be repeated");
+    skip(&cluster, index).await.expect("the skip is idempotent");
     for node in cluster.nodes.values() {
         let is_purged = || (node.groups[&GROUP].status().purged >= index).then_some(());
         wait_for("no replica can apply the entry later", is_purged).await;
@@ -95,25 +95,25 @@ async fn a_panic_in_apply_halts_its_group_alone_until_an_operator_skips_the_entr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_panics_alone_continues_from_the_rows_of_the_leader() {
+async fn single_panicking_replica_resumes_from_a_snapshot() {
     let cluster = start().await;
     for number in 2..4 {
         let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
-        // A leader hands its lead over first.
-        let hit = if number == 2 { follower } else { leader };
-        let panics = Command::Panics { nodes: 1 << hit };
-        // The outcome is unknown if the leader was hit.
+        // In the second round the leader panics, and has to transfer leadership first.
+        let victim = if number == 2 { follower } else { leader };
+        let panics = Command::Panics { nodes: 1 << victim };
+        // The outcome is unknown if the leader panics.
         let _ = cluster.group(leader, GROUP).propose(RequestId::NONE, &panics).await;
-        let parked = || cluster.group(hit, GROUP).status().halted;
-        wait_for("the replica is parked", parked).await;
-        let led_by_other = || {
-            let leader = cluster.group(hit, GROUP).leader()?.node;
-            (leader != hit && cluster.group(leader, GROUP).is_leader()).then_some(())
+        let halted = || cluster.group(victim, GROUP).status().halted;
+        wait_for("the replica is halted", halted).await;
+        let has_new_leader = || {
+            let leader = cluster.group(victim, GROUP).leader()?.node;
+            (leader != victim && cluster.group(leader, GROUP).is_leader()).then_some(())
         };
-        wait_for("another replica leads", led_by_other).await;
+        wait_for("another replica leads", has_new_leader).await;
         cluster.propose(GROUP, &write(1, number)).await.expect("the group serves");
-        let is_back = || cluster.group(hit, GROUP).status().halted.is_none().then_some(());
-        wait_for("the replica has the leader's rows", is_back).await;
+        let has_resumed = || cluster.group(victim, GROUP).status().halted.is_none().then_some(());
+        wait_for("the replica has installed a snapshot", has_resumed).await;
         cluster.propose(GROUP, &write(2, number)).await.expect("the group serves");
         cluster.converge(GROUP).await;
     }

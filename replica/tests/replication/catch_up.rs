@@ -1,4 +1,4 @@
-//! Laws of catching up: from the log, from a snapshot, and never under the old id once data is lost.
+//! Catching up from the log or from a snapshot, and repair of damaged bodies.
 
 use std::time::Duration;
 
@@ -8,84 +8,86 @@ use replica::simulation::SimulatedCluster;
 use replica::{Role, StartError};
 use tokio::time::{Instant, sleep};
 
-use crate::loopback::{DEADLINE, Loopback, wait_for, write};
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::{Command, Register};
 
 const GROUP: GroupId = GroupId(1);
 
-async fn write_many(cluster: &Loopback, numbers: std::ops::Range<u64>) {
+async fn write_many(cluster: &LoopbackCluster, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        cluster.propose(GROUP, &write(5, number)).await.expect("applied");
+        cluster.propose(GROUP, &write(5, number)).await.expect("the proposal is applied");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_away_catches_up_from_the_log() {
-    let mut cluster = Loopback::start(1).await;
+async fn restarted_follower_catches_up_from_the_log() {
+    let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..20).await;
-    let away = cluster.follower(GROUP).await;
-    cluster.stop(away).await;
+    let lagging = cluster.follower(GROUP).await;
+    cluster.stop(lagging).await;
     write_many(&cluster, 20..60).await;
-    cluster.restart(away).await.expect("the node starts again");
+    cluster.restart(lagging).await.expect("the node restarts");
     cluster.converge(GROUP).await;
-    assert_eq!(cluster.group(away, GROUP).status().purged, 0, "no snapshot was needed");
+    assert_eq!(cluster.group(lagging, GROUP).status().purged, 0, "no snapshot was needed");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_entries_are_purged_is_sent_the_rows() {
-    let mut cluster = Loopback::start(1).await;
+async fn follower_behind_the_purged_log_gets_a_snapshot() {
+    let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..20).await;
-    let away = cluster.follower(GROUP).await;
-    cluster.stop(away).await;
+    let lagging = cluster.follower(GROUP).await;
+    cluster.stop(lagging).await;
     write_many(&cluster, 20..60).await;
     for node in cluster.nodes.values() {
         node.replica.flush(GROUP, 5).await.expect("rows are flushed");
         wait_for("the log is purged", || (node.groups[&GROUP].status().purged > 40).then_some(()))
             .await;
     }
-    cluster.restart(away).await.expect("the node starts again");
+    cluster.restart(lagging).await.expect("the node restarts");
     cluster.converge(GROUP).await;
-    wait_for("the rows came as a snapshot", || {
-        (cluster.group(away, GROUP).status().purged > 40).then_some(())
+    wait_for("a snapshot is installed", || {
+        (cluster.group(lagging, GROUP).status().purged > 40).then_some(())
     })
     .await;
     write_many(&cluster, 60..70).await;
     cluster.converge(GROUP).await;
-    // What was installed is there after a restart too.
-    cluster.stop(away).await;
-    cluster.restart(away).await.expect("the node starts on the installed rows");
+    // The installed snapshot survives a restart.
+    cluster.stop(lagging).await;
+    cluster.restart(lagging).await.expect("the node starts on the installed rows");
     write_many(&cluster, 70..75).await;
     cluster.converge(GROUP).await;
     cluster.stop_all().await;
 }
 
 fn body(number: u64) -> Bytes {
-    Bytes::from(vec![u8::try_from(number % 251).expect("small"); 1000])
+    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
 }
 
-async fn write_bodies(cluster: &Loopback, numbers: std::ops::RangeInclusive<u64>) {
+async fn write_bodies(cluster: &LoopbackCluster, numbers: std::ops::RangeInclusive<u64>) {
     for number in numbers {
         let command = Command::Write { client: 5, number, body: body(number) };
-        let applied = cluster.propose(GROUP, &command).await.expect("applied");
+        let applied = cluster.propose(GROUP, &command).await.expect("the proposal is applied");
         assert_eq!(applied.reply.total, number);
     }
 }
 
-fn check_bodies(cluster: &Loopback, node: u64, numbers: std::ops::RangeInclusive<u64>) {
+fn check_bodies(cluster: &LoopbackCluster, node: u64, numbers: std::ops::RangeInclusive<u64>) {
     let group = cluster.group(node, GROUP);
     for number in numbers {
-        let found = group.read_stale(|view| view.rows.body(BodyRef(number))).expect("read");
+        let found = group
+            .read_stale(|view| view.rows.body(BodyRef(number)))
+            .expect("the replica is readable");
         assert_eq!(found, Ok(Some(body(number))), "body {number} on node {node}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bodies_follow_their_rows_through_purges_snapshots_and_restarts() {
-    let mut cluster = Loopback::start(1).await;
+async fn bodies_survive_purges_snapshots_and_restarts() {
+    let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
-    let away = cluster.follower(GROUP).await;
-    cluster.stop(away).await;
+    let lagging = cluster.follower(GROUP).await;
+    cluster.stop(lagging).await;
     write_bodies(&cluster, 21..=60).await;
     for (node, running) in &cluster.nodes {
         running.replica.flush(GROUP, 10).await.expect("rows are flushed");
@@ -96,18 +98,18 @@ async fn bodies_follow_their_rows_through_purges_snapshots_and_restarts() {
         check_bodies(&cluster, *node, 1..=60);
     }
     write_bodies(&cluster, 61..=70).await;
-    cluster.restart(away).await.expect("the node starts again");
+    cluster.restart(lagging).await.expect("the node restarts");
     cluster.converge(GROUP).await;
-    wait_for("the rows came as a snapshot", || {
-        (cluster.group(away, GROUP).status().purged > 40).then_some(())
+    wait_for("a snapshot is installed", || {
+        (cluster.group(lagging, GROUP).status().purged > 40).then_some(())
     })
     .await;
-    check_bodies(&cluster, away, 1..=70);
+    check_bodies(&cluster, lagging, 1..=70);
     for node in 1..=3 {
         cluster.stop(node).await;
     }
     for node in 1..=3 {
-        cluster.restart(node).await.expect("the node starts on its data");
+        cluster.restart(node).await.expect("the node restarts");
     }
     write_bodies(&cluster, 71..=75).await;
     cluster.converge(GROUP).await;
@@ -117,85 +119,84 @@ async fn bodies_follow_their_rows_through_purges_snapshots_and_restarts() {
     cluster.stop_all().await;
 }
 
-/// Turns a bit of body `number` over on the disk of `node`, and starts the node on that.
-async fn damage(cluster: &mut Loopback, node: u64, number: u64) {
-    // The first stop seals the segment with its next start, and a start reads no record of a sealed one.
+/// Flips a bit of body `number` on the disk of `node`, and restarts the node.
+async fn corrupt_body(cluster: &mut LoopbackCluster, node: u64, number: u64) {
+    // The first restart closes the segment. Later starts do not read its records.
     cluster.stop(node).await;
-    cluster.restart(node).await.expect("the node starts again");
+    cluster.restart(node).await.expect("the node restarts");
     cluster.stop(node).await;
-    let path = cluster.folder_of(node).join("log/segment-00000000000000000001");
-    let mut bytes = std::fs::read(&path).expect("the segment");
-    let at = bytes
+    let path = cluster.data_dir(node).join("log/segment-00000000000000000001");
+    let mut bytes = std::fs::read(&path).expect("the segment exists");
+    let offset = bytes
         .windows(100)
         .position(|window| window == &body(number)[..100])
-        .expect("the body lies in the segment");
-    bytes[at + 50] ^= 1;
-    std::fs::write(&path, bytes).expect("damaged");
-    cluster.restart(node).await.expect("nothing is seen yet");
+        .expect("the segment contains the body");
+    bytes[offset + 50] ^= 1;
+    std::fs::write(&path, bytes).expect("the segment is written");
+    cluster.restart(node).await.expect("the start does not notice the damage");
 }
 
-/// Body 3 as a replica has it.
-fn body_3(cluster: &Loopback, node: u64) -> Result<Option<Bytes>, StoreFailure> {
+fn read_body_3(cluster: &LoopbackCluster, node: u64) -> Result<Option<Bytes>, StoreFailure> {
     cluster
         .group(node, GROUP)
         .read_stale(|view| view.rows.body(BodyRef(3)))
-        .expect("rows are there")
+        .expect("the replica is readable")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_body_waits_aside_until_a_peer_brings_it() {
-    let mut cluster = Loopback::start(1).await;
+async fn damaged_body_is_quarantined_until_a_peer_repairs_it() {
+    let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
     let node = cluster.follower(GROUP).await;
     cluster.nodes[&node].replica.flush(GROUP, 1000).await.expect("rows are flushed");
-    damage(&mut cluster, node, 3).await;
+    corrupt_body(&mut cluster, node, 3).await;
     let others: Vec<u64> = cluster.nodes.keys().copied().filter(|other| *other != node).collect();
     for other in &others {
         cluster.stop(*other).await;
     }
     check_bodies(&cluster, node, 9..=9);
-    let first = body_3(&cluster, node);
+    let first = read_body_3(&cluster, node);
     assert!(
         first.as_ref().is_err_and(|failure| failure.0.contains("checksum")),
-        "never handed out: {first:?}"
+        "a damaged body is never returned: {first:?}"
     );
     let status = cluster.group(node, GROUP).status();
-    let repairing = status.repairing.expect("the status says so");
+    let repairing = status.repairing.expect("the status reports the damage");
     assert!(
         repairing.contains("1 bodies are damaged") && repairing.contains("checksum"),
         "{repairing}"
     );
     assert_eq!(status.halted, None, "the group serves meanwhile");
     for other in &others {
-        cluster.restart(*other).await.expect("the node starts again");
+        cluster.restart(*other).await.expect("the node restarts");
     }
-    wait_for("a peer brings it", || body_3(&cluster, node).is_ok().then_some(())).await;
+    wait_for("a peer repairs the body", || read_body_3(&cluster, node).is_ok().then_some(())).await;
     check_bodies(&cluster, node, 1..=20);
     assert_eq!(cluster.group(node, GROUP).status().repairing, None);
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_body_that_nobody_can_bring_stops_a_replica() {
-    let mut cluster = Loopback::start(1).await;
+async fn body_damaged_on_all_nodes_stops_a_replica() {
+    let mut cluster = LoopbackCluster::start(1).await;
     write_bodies(&cluster, 1..=20).await;
     for node in 1..=3 {
         cluster.nodes[&node].replica.flush(GROUP, 1000).await.expect("rows are flushed");
-        damage(&mut cluster, node, 3).await;
+        corrupt_body(&mut cluster, node, 3).await;
     }
     let node = cluster.follower(GROUP).await;
     let group = cluster.group(node, GROUP);
-    let read = body_3(&cluster, node);
+    let read = read_body_3(&cluster, node);
     assert!(read.as_ref().is_err_and(|failure| failure.0.contains("checksum")), "{read:?}");
-    let repairing = wait_for("the replica says so", || group.status().repairing).await;
+    let repairing = wait_for("the status reports the damage", || group.status().repairing).await;
     assert!(repairing.contains("checksum"), "{repairing}");
-    // All three have lost it. The first that stops can tell the others nothing any more: they wait for it.
+    // Only one replica is sure to stop. The others then wait for its response.
     let groups: Vec<_> = (1..=3).map(|node| cluster.group(node, GROUP)).collect();
     let stopped =
         || groups.iter().map(|group| group.status()).find(|status| status.role == Role::Stopped);
     let stopped = wait_for("a replica stops", stopped).await;
     assert!(
-        stopped.halted.as_ref().is_some_and(|parked| parked.contains("checksum")),
+        stopped.halted.as_ref().is_some_and(|halted| halted.contains("checksum")),
         "{stopped:?}"
     );
     cluster.stop_all().await;
@@ -203,7 +204,7 @@ async fn a_damaged_body_that_nobody_can_bring_stops_a_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purged_logs_and_flushed_rows_survive_a_restart_of_all() {
-    let mut cluster = Loopback::start(1).await;
+    let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..40).await;
     for node in cluster.nodes.values() {
         node.replica.flush(GROUP, 0).await.expect("rows are flushed");
@@ -213,7 +214,7 @@ async fn purged_logs_and_flushed_rows_survive_a_restart_of_all() {
         cluster.stop(node).await;
     }
     for node in 1..=3 {
-        cluster.restart(node).await.expect("the node starts on its data");
+        cluster.restart(node).await.expect("the node restarts");
     }
     write_many(&cluster, 50..60).await;
     let leader = cluster.leader(GROUP).await;
@@ -224,57 +225,59 @@ async fn purged_logs_and_flushed_rows_survive_a_restart_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_data_is_gone_may_not_come_back_under_its_id() {
-    let mut cluster = Loopback::start(1).await;
+async fn node_without_its_data_cannot_rejoin_under_its_id() {
+    let mut cluster = LoopbackCluster::start(1).await;
     write_many(&cluster, 0..10).await;
     let lost = cluster.follower(GROUP).await;
     cluster.stop(lost).await;
-    std::fs::remove_dir_all(cluster.folder_of(lost)).expect("the folder is removed");
+    std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the data directory is removed");
     match cluster.restart(lost).await {
         Err(StartError::LostEntries { group, last: 0, .. }) => assert_eq!(group, GROUP),
         Err(other) => panic!("refused for another reason: {other}"),
-        Ok(()) => panic!("a blank node voted under an id that had acknowledged"),
+        Ok(()) => {
+            panic!("an empty node started under the id of a member with acknowledged entries")
+        }
     }
     write_many(&cluster, 10..20).await;
     cluster.stop_all().await;
 }
 
-/// What whoever leads knows of a node: the last entry that it has acknowledged. `None`: nothing.
-fn acknowledged(cluster: &SimulatedCluster<Register>, node: u64) -> Option<u64> {
+/// The last index that `node` has acknowledged to the current leader.
+fn matched_index(cluster: &SimulatedCluster<Register>, node: u64) -> Option<u64> {
     let members = cluster.group(cluster.leader()?)?.status().members;
     members.into_iter().find(|(member, _, _)| *member == node)?.2
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_sent_the_rows_and_dies_when_he_has_said_so_has_lost_nothing() {
-    let cluster = SimulatedCluster::<Register>::start(5, 3).await.expect("the nodes start");
-    let leader = cluster.leader().expect("somebody leads");
-    let away = leader % 3 + 1;
+async fn acknowledged_snapshot_survives_an_immediate_crash() {
+    let cluster = SimulatedCluster::<Register>::start(5, 3).await.expect("the cluster starts");
+    let leader = cluster.leader().expect("a leader is elected");
+    let lagging = leader % 3 + 1;
     for number in 0..20 {
         if number == 1 {
-            cluster.kill(away).await;
+            cluster.kill(lagging).await;
         }
         cluster
             .propose(leader, RequestId::NONE, &write(5, number), DEADLINE)
             .await
-            .expect("applied");
+            .expect("the proposal is applied");
     }
     cluster.flush(leader, 0).await.expect("the rows are flushed");
     let purged = || cluster.group(leader).map_or(0, |group| group.status().purged);
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while purged() < 20 {
-        assert!(Instant::now() < until, "the log is not let go");
+        assert!(Instant::now() < deadline, "the log is not purged");
         sleep(Duration::from_millis(10)).await;
     }
-    // An answer travels faster than what is written behind it.
-    cluster.weather().change_disks(100_000..100_001);
-    cluster.restart(away).await.expect("it starts again");
-    while acknowledged(&cluster, away) < Some(purged()) {
-        assert!(Instant::now() < until, "the rows do not arrive");
+    // With slow disks, an ack that is sent before the fsync would arrive first.
+    cluster.network().set_fsync_latency(100_000..100_001);
+    cluster.restart(lagging).await.expect("the node restarts");
+    while matched_index(&cluster, lagging) < Some(purged()) {
+        assert!(Instant::now() < deadline, "the snapshot is not acknowledged");
         sleep(Duration::from_millis(1)).await;
     }
-    cluster.kill(away).await;
-    cluster.restart(away).await.expect("it holds all that it has acknowledged");
+    cluster.kill(lagging).await;
+    cluster.restart(lagging).await.expect("the node has all that it acknowledged");
     for node in cluster.running() {
         cluster.kill(node).await;
     }

@@ -1,0 +1,99 @@
+//! A client of the payment app. It needs no session: every command has an idempotency key.
+
+use std::time::Duration;
+
+use ledger::{Operation, OperationResult, ReplyBody};
+use machine::{GroupId, Machine, RequestId};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use replica::ProposeError;
+
+use super::environment::Environment;
+use crate::harness::{ClusterHarness, NODES};
+
+/// Timeout of one attempt.
+const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How many of 1,000 attempts with an unknown outcome are not retried, as if the client crashed.
+const GIVE_UP_PER_MILLE: u32 = 150;
+
+/// The reply that ended a retry loop.
+pub(crate) struct FinalReply<R> {
+    pub(crate) reply: R,
+    /// `false` if an earlier attempt has an unknown outcome, and so may be applied too.
+    pub(crate) is_only_attempt: bool,
+}
+
+pub(crate) struct AppClient {
+    pub(crate) rng: StdRng,
+    /// If `false`, every request is retried until its outcome is known.
+    pub(crate) may_give_up: bool,
+}
+
+impl AppClient {
+    /// Retries a request until its outcome is known. `None`: the client gave up.
+    pub(crate) async fn call<M: Machine>(
+        &mut self,
+        env: &Environment,
+        harness: &ClusterHarness<M>,
+        command: &M::Command,
+    ) -> Option<FinalReply<M::Reply>> {
+        let mut is_only_attempt = true;
+        loop {
+            if env.is_past_deadline() {
+                env.report("progress: a client gets no reply after healing".to_owned());
+                return None;
+            }
+            let node = self.rng.random_range(NODES);
+            match harness.cluster.propose(node, RequestId::NONE, command, CALL_TIMEOUT).await {
+                Ok(applied) => return Some(FinalReply { reply: applied.reply, is_only_attempt }),
+                Err(ProposeError::Unknown(_)) => {
+                    is_only_attempt = false;
+                    if self.should_give_up(env) {
+                        env.history.lock().unknown += 1;
+                        return None;
+                    }
+                }
+                Err(ProposeError::Refused(refusal)) => {
+                    env.report(format!("a request was refused: {refusal}"));
+                    return None;
+                }
+                Err(
+                    ProposeError::NotLeader { .. }
+                    | ProposeError::Overloaded { .. }
+                    | ProposeError::NotApplied(_),
+                ) => {}
+            }
+            self.sleep_random(5..80).await;
+        }
+    }
+
+    fn should_give_up(&mut self, env: &Environment) -> bool {
+        self.may_give_up && !env.is_healed() && self.rng.random_range(0..1_000) < GIVE_UP_PER_MILLE
+    }
+
+    pub(crate) async fn sleep_random(&mut self, ms: std::ops::Range<u64>) {
+        let pause = self.rng.random_range(ms);
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+    }
+
+    /// Runs one operation on a ledger shard and records it in the history.
+    pub(crate) async fn execute(
+        &mut self,
+        env: &Environment,
+        group: GroupId,
+        operation: Operation,
+    ) -> Option<OperationResult> {
+        env.history.lock().record_request(group, &operation);
+        let command = ledger::Command::Single(operation.clone());
+        let Some(response) = self.call(env, env.ledger(group), &command).await else {
+            env.history.lock().record_unknown(group, &operation);
+            return None;
+        };
+        let ReplyBody::Single(result) = response.reply.body else {
+            env.report(format!("unexpected reply to an operation: {:?}", response.reply));
+            return None;
+        };
+        env.history.lock().record_result(group, &operation, result, response.is_only_attempt);
+        Some(result)
+    }
+}

@@ -1,0 +1,109 @@
+//! The state at the end of a run: journals, balances and packets, read linearizably.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ledger::{Account, AccountKey, JournalEntry, JournalNumber, LedgerView};
+use machine::{GroupId, LoadError, Machine};
+use packets::PacketId;
+use packets::read::PacketView;
+use replica::View;
+
+use super::environment::{Environment, LEDGERS};
+use crate::harness::ClusterHarness;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const PAGE: usize = 1_000;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ShardState {
+    pub(crate) journal: BTreeMap<JournalNumber, JournalEntry>,
+    pub(crate) accounts: BTreeMap<AccountKey, Account>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FinalState {
+    pub(crate) shards: BTreeMap<GroupId, ShardState>,
+    pub(crate) packets: BTreeMap<PacketId, PacketView>,
+    /// Findings of the app's own audits.
+    pub(crate) audit_findings: Vec<String>,
+}
+
+/// A linearizable read. `None` if there is no leader or the read fails.
+pub(crate) async fn read_from_leader<M: Machine, T>(
+    harness: &ClusterHarness<M>,
+    read: impl FnOnce(&View<'_, M>) -> T,
+) -> Option<T> {
+    let leader = harness.cluster.leader()?;
+    tokio::time::timeout(READ_TIMEOUT, harness.cluster.read(leader, read)).await.ok()?.ok()
+}
+
+/// Whether all work is done: no holds, outbox records, live packets, credits, refunds or messages.
+pub(crate) async fn is_idle(env: &Environment) -> bool {
+    for group in LEDGERS {
+        let harness = env.ledger(group);
+        let holds = read_from_leader(harness, |view| view.machine.shard().counts().holds).await;
+        let leader = harness.cluster.leader().and_then(|leader| harness.cluster.group(leader));
+        if holds != Some(0) || leader.is_none_or(|leader| !leader.outbox_status().is_empty()) {
+            return false;
+        }
+    }
+    let counts = read_from_leader(&env.packets, |view| *view.machine.group().counts()).await;
+    let has_no_work = |counts: packets::PacketCounts| {
+        counts.live == 0 && counts.uncredited == 0 && counts.fen.refunding.0 == 0
+    };
+    counts.is_some_and(has_no_work) && env.queues.are_empty().await
+}
+
+/// Reads all shards and packets. Call it once [`is_idle`] holds.
+pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
+    let mut final_state = FinalState::default();
+    for group in LEDGERS {
+        let result =
+            read_from_leader(env.ledger(group), |view| read_shard(&LedgerView::over(view.rows)))
+                .await;
+        let result = result.ok_or("progress: a shard cannot be read after healing")?;
+        let (shard, discrepancies) = result.map_err(|error| error.to_string())?;
+        final_state.audit_findings.extend(
+            discrepancies.into_iter().map(|finding| format!("shard {}: {finding}", group.0)),
+        );
+        final_state.shards.insert(group, shard);
+    }
+    let result = read_from_leader(&env.packets, |view| {
+        let mut ids = Vec::new();
+        let report = packets::audit(view.rows, &mut |facts| ids.push(facts.packet))?;
+        let views = ids
+            .into_iter()
+            .map(|id| packets::read::packet(view.rows, id))
+            .collect::<Result<Vec<_>, _>>()?;
+        Ok::<_, LoadError>((report, views))
+    });
+    let result = result.await.ok_or("progress: the packets cannot be read after healing")?;
+    let (report, views) = result.map_err(|error| error.to_string())?;
+    final_state
+        .audit_findings
+        .extend(report.violations.iter().map(|finding| format!("packets: {finding:?}")));
+    final_state.packets = views.into_iter().flatten().map(|view| (view.id, view)).collect();
+    Ok(final_state)
+}
+
+fn read_shard(view: &LedgerView<'_>) -> Result<(ShardState, Vec<String>), LoadError> {
+    let mut shard = ShardState::default();
+    let mut next = JournalNumber(1);
+    loop {
+        let page = view.journal(next, PAGE)?;
+        let Some((last, _)) = page.entries.last() else { break };
+        next = last.next();
+        shard.journal.extend(page.entries);
+    }
+    let touched = shard.journal.values().flat_map(|entry| [entry.debit, entry.credit]);
+    for key in touched {
+        if !shard.accounts.contains_key(&key)
+            && let Some(account) = view.account(key)?
+        {
+            shard.accounts.insert(key, account);
+        }
+    }
+    let discrepancies = view.audit()?.discrepancies;
+    Ok((shard, discrepancies.iter().map(ToString::to_string).collect()))
+}

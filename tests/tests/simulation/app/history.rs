@@ -1,0 +1,145 @@
+//! The history of a run: the requests of the app's clients and the replies that they received.
+
+use std::collections::BTreeMap;
+
+use ledger::{AccountKey, Currency, Effect, IdempotencyKey, Money, Operation, OperationResult};
+use machine::GroupId;
+use packets::{Credit, PacketId, UserId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Posting {
+    pub(crate) debit: AccountKey,
+    pub(crate) credit: AccountKey,
+    pub(crate) fen: i64,
+}
+
+/// A requested posting and all results for its idempotency key.
+#[derive(Clone, Debug)]
+pub(crate) struct PostingRequest {
+    pub(crate) posting: Posting,
+    pub(crate) results: Vec<OperationResult>,
+    /// An attempt has an unknown outcome, so it may have been applied or may still be.
+    pub(crate) has_unknown_attempt: bool,
+}
+
+impl PostingRequest {
+    /// The effect in the first successful result.
+    pub(crate) fn effect(&self) -> Option<Effect> {
+        self.results.iter().find_map(|result| result.ok())
+    }
+}
+
+/// An attempt to pay for a packet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PacketPurchase {
+    /// The payer's shard.
+    pub(crate) group: GroupId,
+    pub(crate) total: i64,
+    pub(crate) shares: u16,
+    /// The order was cancelled, so it must never be paid.
+    pub(crate) is_cancelled: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct AppHistory {
+    pub(crate) requests: BTreeMap<(GroupId, IdempotencyKey), PostingRequest>,
+    /// Linked transfers, which are booked all or none.
+    pub(crate) chains: Vec<(GroupId, Vec<IdempotencyKey>)>,
+    pub(crate) purchases: BTreeMap<PacketId, PacketPurchase>,
+    /// The shares in the replies to opens.
+    pub(crate) opened: BTreeMap<(PacketId, UserId), Vec<Credit>>,
+    /// Violations found during the run.
+    pub(crate) violations: Vec<String>,
+    /// Number of requests that were given up with an unknown outcome.
+    pub(crate) unknown: u64,
+}
+
+impl AppHistory {
+    /// Call this before the first attempt.
+    pub(crate) fn record_request(&mut self, group: GroupId, operation: &Operation) {
+        if let (Some(key), Some(posting)) = (operation.idempotency_key(), posting(group, operation))
+        {
+            self.requests.entry((group, key)).or_insert(PostingRequest {
+                posting,
+                results: Vec::new(),
+                has_unknown_attempt: false,
+            });
+        }
+    }
+
+    /// Records a result, and checks that it does not contradict an earlier success.
+    pub(crate) fn record_result(
+        &mut self,
+        group: GroupId,
+        operation: &Operation,
+        result: OperationResult,
+        is_only_attempt: bool,
+    ) {
+        let Some(request) =
+            operation.idempotency_key().and_then(|key| self.requests.get_mut(&(group, key)))
+        else {
+            return;
+        };
+        let previous = request.effect();
+        request.has_unknown_attempt |= !is_only_attempt;
+        request.results.push(result);
+        let is_inconsistent = match result {
+            Ok(effect) => previous.is_some_and(|previous| previous != effect),
+            // Two workers can use the same derived key at once, so a refusal can arrive late.
+            Err(_) => {
+                previous.is_some()
+                    && matches!(operation.idempotency_key(), Some(IdempotencyKey::Client(_)))
+            }
+        };
+        if is_inconsistent {
+            self.violations
+                .push(format!("retry: {operation:?} returned {previous:?}, then {result:?}"));
+        }
+    }
+
+    /// Records that the client gave up.
+    pub(crate) fn record_unknown(&mut self, group: GroupId, operation: &Operation) {
+        let request =
+            operation.idempotency_key().and_then(|key| self.requests.get_mut(&(group, key)));
+        if let Some(request) = request {
+            request.has_unknown_attempt = true;
+        }
+    }
+}
+
+/// The posting of an operation; `None` if it moves no money.
+fn posting(group: GroupId, operation: &Operation) -> Option<Posting> {
+    let (customer, issue) = (AccountKey::Customer, AccountKey::Issue(Currency::CNY));
+    let clearing = |to| AccountKey::Clearing(to, Currency::CNY);
+    let (debit, credit, money) = match operation {
+        Operation::Fund(fund) => (issue, customer(fund.account), fund.money),
+        Operation::Withdraw(withdraw) => (customer(withdraw.account), issue, withdraw.money),
+        Operation::Transfer(transfer) => {
+            (customer(transfer.debit), customer(transfer.credit), transfer.money)
+        }
+        Operation::PostHold(post) => {
+            (customer(post.debit), post.credit, Money::cny(post.amount?.0))
+        }
+        Operation::CrossShardTransfer(cross_shard) => (
+            customer(cross_shard.transfer.debit),
+            clearing(cross_shard.to_group),
+            cross_shard.transfer.money,
+        ),
+        Operation::PayPacket(pay) => {
+            (customer(pay.payer), AccountKey::Escrow(pay.packet), pay.money)
+        }
+        Operation::CreditShare(share) => {
+            let payee = if share.to_group == group {
+                customer(share.account)
+            } else {
+                clearing(share.to_group)
+            };
+            (AccountKey::Escrow(share.share.packet), payee, share.money)
+        }
+        Operation::RefundPacket(refund) => {
+            (AccountKey::Escrow(refund.packet), customer(refund.payer), refund.money)
+        }
+        _ => return None,
+    };
+    Some(Posting { debit, credit, fen: money.amount.0 })
+}

@@ -1,0 +1,374 @@
+//! The invariants of the money, checked against the history and the final state.
+//!
+//! A request with an unknown outcome may be booked once or not at all. An acknowledged request must
+//! be booked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ledger::{AccountKey, Currency, IdempotencyKey, JournalEntry, PaymentId, ShareId};
+use machine::GroupId;
+use packets::PacketId;
+use packets::read::PacketView;
+
+use super::environment::shard_of;
+use super::final_state::{FinalState, ShardState};
+use super::history::{AppHistory, Posting};
+use super::ledger_workload::is_booked;
+use super::run::AppStats;
+use crate::invariants::summarize;
+
+/// Checks all invariants. The error has one violation in each line, starting with its label.
+pub(crate) fn check_invariants(
+    history: &AppHistory,
+    final_state: &FinalState,
+) -> Result<AppStats, String> {
+    let mut violations = history.violations.clone();
+    violations.extend(final_state.audit_findings.iter().map(|finding| format!("audit: {finding}")));
+    for invariant in [
+        no_lost_postings,
+        no_duplicate_postings,
+        no_unrequested_postings,
+        refused_requests_are_not_booked,
+        chains_are_atomic,
+        balances_sum_to_zero,
+        balances_match_the_journal,
+        no_overdrafts,
+        cross_shard_payments_arrive_once,
+        paid_packets_exist,
+        packets_add_up,
+        opens_match_the_claims,
+        shares_are_credited_once,
+        remainders_are_refunded_once,
+    ] {
+        violations.extend(summarize(invariant(history, final_state)));
+    }
+    if !violations.is_empty() {
+        return Err(violations.join("\n"));
+    }
+    let postings = final_state.shards.values().map(|shard| shard.journal.len() as u64).sum();
+    let claims = final_state.packets.values().map(|view| view.shares.len() as u64).sum();
+    Ok(AppStats {
+        postings,
+        packets: final_state.packets.len() as u64,
+        claims,
+        unknown: history.unknown,
+        faults: 0,
+        fingerprint: 0,
+    })
+}
+
+fn entries(final_state: &FinalState) -> impl Iterator<Item = (GroupId, &JournalEntry)> {
+    final_state
+        .shards
+        .iter()
+        .flat_map(|(group, shard)| shard.journal.values().map(|entry| (*group, entry)))
+}
+
+fn keys(final_state: &FinalState) -> BTreeMap<(GroupId, IdempotencyKey), &JournalEntry> {
+    entries(final_state).map(|(group, entry)| ((group, entry.key), entry)).collect()
+}
+
+fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let empty = ShardState::default();
+    let mut violations = Vec::new();
+    for ((group, key), request) in &history.requests {
+        let Some(effect) = request.effect().filter(|effect| is_booked(*effect)) else { continue };
+        let journal = &final_state.shards.get(group).unwrap_or(&empty).journal;
+        let entry = effect.journal_number().and_then(|number| journal.get(&number));
+        if entry.is_none_or(|entry| entry.key != *key) {
+            violations
+                .push(format!("lost: {key:?} was acknowledged by shard {} as {effect:?}", group.0));
+        }
+    }
+    violations
+}
+
+fn no_duplicate_postings(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let duplicates =
+        entries(final_state).filter(|(group, entry)| !seen.insert((*group, entry.key)));
+    duplicates
+        .map(|(group, entry)| format!("duplicated: {:?} is twice in shard {}", entry.key, group.0))
+        .collect()
+}
+
+fn no_unrequested_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (group, entry) in entries(final_state) {
+        let is_requested = match entry.key {
+            // `cross_shard_payments_arrive_once` checks these.
+            IdempotencyKey::IncomingShare(..)
+            | IdempotencyKey::IncomingTransfer(..)
+            | IdempotencyKey::Reversal(..)
+            | IdempotencyKey::IncomingReversal(..) => true,
+            key => history
+                .requests
+                .get(&(group, key))
+                .is_some_and(|request| request.posting == posting(entry)),
+        };
+        if !is_requested {
+            violations.push(format!("unrequested: {entry:?} in shard {}", group.0));
+        }
+    }
+    violations
+}
+
+const fn posting(entry: &JournalEntry) -> Posting {
+    Posting { debit: entry.debit, credit: entry.credit, fen: entry.money.amount.0 }
+}
+
+fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let keys = keys(final_state);
+    let refused = history
+        .requests
+        .iter()
+        .filter(|(_, request)| !request.has_unknown_attempt && request.effect().is_none());
+    let booked = refused.filter(|(key, _)| keys.contains_key(key));
+    booked
+        .map(|((group, key), request)| {
+            format!("refused: {key:?} is booked in shard {} despite {:?}", group.0, request.results)
+        })
+        .collect()
+}
+
+fn chains_are_atomic(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let keys = keys(final_state);
+    let mut violations = Vec::new();
+    for (group, chain) in &history.chains {
+        let booked = chain.iter().filter(|key| keys.contains_key(&(*group, **key))).count();
+        if booked != 0 && booked != chain.len() {
+            violations.push(format!("chain: shard {} has booked {booked} of {chain:?}", group.0));
+        }
+    }
+    violations
+}
+
+/// Double entry: the balances of each shard sum to zero, and so do the clearing accounts of all.
+fn balances_sum_to_zero(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let (mut violations, mut clearing_sum) = (Vec::new(), 0);
+    for (group, shard) in &final_state.shards {
+        let sum: i64 = shard.accounts.values().map(|account| account.balance.0).sum();
+        if sum != 0 {
+            violations.push(format!("sum: the balances of shard {} add up to {sum}", group.0));
+        }
+        let clearing =
+            shard.accounts.iter().filter(|(key, _)| matches!(key, AccountKey::Clearing(..)));
+        clearing_sum += clearing.map(|(_, account)| account.balance.0).sum::<i64>();
+    }
+    if clearing_sum != 0 {
+        violations.push(format!("sum: {clearing_sum} fen are left in the clearing accounts"));
+    }
+    violations
+}
+
+fn balances_match_the_journal(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (group, shard) in &final_state.shards {
+        let mut sums: BTreeMap<AccountKey, i64> = BTreeMap::new();
+        for entry in shard.journal.values() {
+            *sums.entry(entry.debit).or_default() -= entry.money.amount.0;
+            *sums.entry(entry.credit).or_default() += entry.money.amount.0;
+        }
+        for (key, sum) in sums {
+            let balance = shard.accounts.get(&key).map(|account| account.balance.0);
+            if balance != Some(sum) {
+                violations.push(format!(
+                    "balance: {key:?} of shard {} is {balance:?}, its postings sum to {sum}",
+                    group.0
+                ));
+            }
+        }
+    }
+    violations
+}
+
+fn no_overdrafts(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (group, shard) in &final_state.shards {
+        let mut balances: BTreeMap<AccountKey, i64> = BTreeMap::new();
+        for entry in shard.journal.values() {
+            *balances.entry(entry.credit).or_default() += entry.money.amount.0;
+            let balance = balances.entry(entry.debit).or_default();
+            *balance -= entry.money.amount.0;
+            let may_be_negative =
+                matches!(entry.debit, AccountKey::Issue(_) | AccountKey::Clearing(..));
+            if *balance < 0 && !may_be_negative {
+                violations.push(format!(
+                    "overdraft: {:?} of shard {} fell to {balance}",
+                    entry.debit, group.0
+                ));
+            }
+        }
+    }
+    violations
+}
+
+/// For each payment, the amount that left one shard equals the amount that arrived in the other.
+fn cross_shard_payments_arrive_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut in_transit: BTreeMap<(GroupId, GroupId, PaymentId), i64> = BTreeMap::new();
+    for (group, entry) in entries(final_state) {
+        let (to_shard, from_shard) = (clearing(entry.credit), clearing(entry.debit));
+        let (payment, sign) = match (entry.key, to_shard, from_shard) {
+            (IdempotencyKey::Credit(share), Some(to), _) => {
+                ((group, to, PaymentId::Share(share)), 1)
+            }
+            (IdempotencyKey::Client(id), Some(to), _) => ((group, to, PaymentId::Transfer(id)), 1),
+            (IdempotencyKey::Reversal(_, id), Some(to), _) => {
+                ((group, to, PaymentId::Reversal(id)), 1)
+            }
+            (IdempotencyKey::IncomingShare(from, share), ..) => {
+                ((from, group, PaymentId::Share(share)), -1)
+            }
+            (IdempotencyKey::IncomingTransfer(from, id), ..) => {
+                ((from, group, PaymentId::Transfer(id)), -1)
+            }
+            (IdempotencyKey::IncomingReversal(from, id), ..) => {
+                ((from, group, PaymentId::Reversal(id)), -1)
+            }
+            _ => continue,
+        };
+        *in_transit.entry(payment).or_default() += sign * entry.money.amount.0;
+    }
+    let wrong = in_transit.into_iter().filter(|(_, fen)| *fen != 0);
+    wrong
+        .map(|((from, to, payment_id), fen)| {
+            format!(
+                "cross-shard: {fen} fen of {payment_id:?} are in transit from {} to {}",
+                from.0, to.0
+            )
+        })
+        .collect()
+}
+
+const fn clearing(key: AccountKey) -> Option<GroupId> {
+    if let AccountKey::Clearing(group, Currency::CNY) = key { Some(group) } else { None }
+}
+
+fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let orders = entries(final_state).filter_map(|(_, entry)| match (entry.key, entry.credit) {
+        (IdempotencyKey::Order(_), AccountKey::Escrow(packet)) => {
+            Some((PacketId::new(packet.0), entry.money.amount.0))
+        }
+        _ => None,
+    });
+    let paid: BTreeMap<PacketId, i64> = orders.collect();
+    let mut violations = Vec::new();
+    for (packet, total) in &paid {
+        let created = final_state.packets.get(packet).map(|view| view.packet.terms.total.0);
+        if created != Some(*total) {
+            violations.push(format!(
+                "order: {packet:?} was paid with {total}, but created with {created:?}"
+            ));
+        }
+    }
+    let unpaid = final_state.packets.keys().filter(|packet| !paid.contains_key(packet));
+    violations.extend(unpaid.map(|packet| format!("order: {packet:?} exists, but is not paid")));
+    let cancelled = history.purchases.iter().filter(|(_, purchase)| purchase.is_cancelled);
+    let cancelled = cancelled.filter(|(packet, _)| paid.contains_key(packet));
+    violations
+        .extend(cancelled.map(|(packet, _)| format!("order: {packet:?} is cancelled and paid")));
+    violations
+}
+
+fn packets_add_up(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (id, view) in &final_state.packets {
+        let Some(purchase) = history.purchases.get(id) else { continue };
+        let claimed: i64 = view.shares.iter().map(|share| share.fen.0).sum();
+        let refund = view.progress.refund.0;
+        if claimed + refund != purchase.total {
+            violations.push(format!(
+                "packet: {id:?} has {} fen, but {claimed} are claimed and {refund} refunded",
+                purchase.total
+            ));
+        }
+        let users: BTreeSet<_> = view.holders().collect();
+        if users.len() != view.shares.len() {
+            violations.push(format!("packet: a user has two shares of {id:?}"));
+        }
+        if view.shares.len() > usize::from(purchase.shares)
+            || view.shares.iter().any(|share| share.fen.0 < 1)
+        {
+            violations.push(format!("packet: {id:?} has too many shares, or an empty one"));
+        }
+    }
+    violations
+}
+
+fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for ((packet, user), credits) in &history.opened {
+        let claim = |number: u16| {
+            let position = usize::from(number).checked_sub(1)?;
+            final_state.packets.get(packet)?.shares.get(position).copied()
+        };
+        for credit in credits {
+            if claim(credit.share)
+                .is_none_or(|share| share.user != *user || share.fen != credit.fen)
+            {
+                violations
+                    .push(format!("open: {user:?} got {credit:?}, but there is no such claim"));
+            }
+        }
+    }
+    violations
+}
+
+fn shares(view: &PacketView) -> impl Iterator<Item = (ShareId, i64)> {
+    let packet = ledger::PacketId(view.id.bits());
+    (1_u32..).zip(&view.shares).map(move |(share, row)| (ShareId { packet, share }, row.fen.0))
+}
+
+fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let credits = entries(final_state).filter_map(|(group, entry)| match entry.key {
+        IdempotencyKey::Credit(share) => Some(((group, share), entry.money.amount.0)),
+        _ => None,
+    });
+    let mut credits: BTreeMap<(GroupId, ShareId), i64> = credits.collect();
+    let mut violations = Vec::new();
+    for view in final_state.packets.values() {
+        let group = shard_of(ledger::AccountId(view.packet.terms.payer.0));
+        for (share, fen) in shares(view) {
+            let credit = credits.remove(&(group, share));
+            if credit != Some(fen) {
+                violations.push(format!(
+                    "credit: {share:?} is worth {fen}, and credited with {credit:?}"
+                ));
+            }
+        }
+    }
+    violations.extend(
+        credits
+            .into_keys()
+            .map(|(_, share)| format!("credit: {share:?} is credited, but not claimed")),
+    );
+    violations
+}
+
+fn remainders_are_refunded_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let refunds = entries(final_state).filter_map(|(_, entry)| match entry.key {
+        IdempotencyKey::Refund(packet) => Some((PacketId::new(packet.0), entry.money.amount.0)),
+        _ => None,
+    });
+    let mut refunds: BTreeMap<PacketId, i64> = refunds.collect();
+    let mut violations = Vec::new();
+    for view in final_state.packets.values() {
+        let (owed, refund) = (view.progress.refund.0, refunds.remove(&view.id).unwrap_or(0));
+        if owed != refund {
+            violations
+                .push(format!("refund: {:?} owes {owed}, but {refund} were refunded", view.id));
+        }
+    }
+    violations
+        .extend(refunds.into_keys().map(|packet| format!("refund: {packet:?} does not exist")));
+    for (group, shard) in &final_state.shards {
+        let escrows = shard
+            .accounts
+            .iter()
+            .filter(|(key, row)| matches!(key, AccountKey::Escrow(_)) && row.balance.0 != 0);
+        violations.extend(escrows.map(|(key, row)| {
+            format!("refund: {key:?} of shard {} still holds {}", group.0, row.balance)
+        }));
+    }
+    violations
+}

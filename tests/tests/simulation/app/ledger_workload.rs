@@ -1,0 +1,245 @@
+//! The ledger workload: transfers, holds, linked transfers and cross-shard payments, and audits of
+//! random replicas during the faults.
+
+use std::sync::Arc;
+
+use ledger::{
+    AccountId, AccountKey, BatchItem, Command, CrossShardTransfer, Effect, ExternalTransfer, Fen,
+    Hold, LedgerView, Money, Operation, PostHold, ReplyBody, Transfer, TransferId, VoidHold,
+};
+use machine::GroupId;
+use rand::Rng as _;
+
+use super::client::AppClient;
+use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, LEDGERS, account};
+use crate::harness::NODES;
+
+/// An account that is never opened. Payments to it are reversed.
+const MISSING_ACCOUNT: u128 = 99;
+
+struct Payer {
+    env: Arc<Environment>,
+    client: AppClient,
+    client_id: u64,
+    count: u64,
+    /// Successful operations, for [`Self::repeat_earlier`].
+    succeeded: Vec<(GroupId, Operation)>,
+}
+
+/// Runs random operations until the faults are healed.
+pub(crate) async fn pay(env: Arc<Environment>, client_id: u64, client: AppClient) {
+    let mut payer = Payer { env, client, client_id, count: 0, succeeded: Vec::new() };
+    while !payer.env.is_healed() {
+        let group = LEDGERS[payer.client.rng.random_range(0..LEDGERS.len())];
+        match payer.client.rng.random_range(0..13) {
+            0..=4 => payer.transfer(group).await,
+            5..=6 => payer.hold(group).await,
+            7 => payer.chain(group).await,
+            8..=9 => payer.cross_shard_transfer(group).await,
+            10 => payer.fund_or_withdraw(group).await,
+            _ => payer.repeat_earlier().await,
+        }
+        payer.client.sleep_random(1..80).await;
+    }
+}
+
+impl Payer {
+    fn next_id(&mut self) -> TransferId {
+        self.count += 1;
+        TransferId(u128::from(self.client_id) << 64 | u128::from(self.count))
+    }
+
+    fn random_amount(&mut self) -> i64 {
+        // Some amounts exceed every balance.
+        if self.client.rng.random_range(0..8) == 0 {
+            1_000_000
+        } else {
+            self.client.rng.random_range(1..400)
+        }
+    }
+
+    fn random_account(&mut self, group: GroupId) -> AccountId {
+        account(group, self.client.rng.random_range(1..=ACCOUNTS))
+    }
+
+    fn random_transfer(&mut self, group: GroupId) -> Transfer {
+        let (id, debit, credit) =
+            (self.next_id(), self.random_account(group), self.random_account(group));
+        Transfer { id, debit, credit, money: Money::cny(self.random_amount()), code: 1, memo: 0 }
+    }
+
+    async fn execute(&mut self, group: GroupId, operation: Operation) {
+        if let Some(Ok(_)) = self.client.execute(&self.env, group, operation.clone()).await {
+            self.succeeded.push((group, operation));
+        }
+    }
+
+    async fn transfer(&mut self, group: GroupId) {
+        let transfer = self.random_transfer(group);
+        self.execute(group, Operation::Transfer(transfer)).await;
+    }
+
+    async fn cross_shard_transfer(&mut self, group: GroupId) {
+        let other_shard = LEDGERS[usize::from(group == LEDGERS[0])];
+        let mut transfer = self.random_transfer(group);
+        let is_missing = self.client.rng.random_range(0..4) == 0;
+        transfer.credit = if is_missing {
+            account(other_shard, MISSING_ACCOUNT)
+        } else {
+            self.random_account(other_shard)
+        };
+        self.execute(
+            group,
+            Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_group: other_shard }),
+        )
+        .await;
+    }
+
+    async fn fund_or_withdraw(&mut self, group: GroupId) {
+        let (id, account) = (self.next_id(), self.random_account(group));
+        let external = ExternalTransfer {
+            id,
+            account,
+            money: Money::cny(self.client.rng.random_range(1..200)),
+            memo: 0,
+        };
+        let is_funding = self.client.rng.random_range(0..2) == 0;
+        self.execute(
+            group,
+            if is_funding { Operation::Fund(external) } else { Operation::Withdraw(external) },
+        )
+        .await;
+    }
+
+    /// Repeats a successful operation, like a client that lost the reply.
+    async fn repeat_earlier(&mut self) {
+        if !self.succeeded.is_empty() {
+            let position = self.client.rng.random_range(0..self.succeeded.len());
+            let (group, operation) = self.succeeded[position].clone();
+            self.client.execute(&self.env, group, operation).await;
+        }
+    }
+
+    async fn hold(&mut self, group: GroupId) {
+        let Transfer { id: hold, debit, mut credit, money, code, memo } =
+            self.random_transfer(group);
+        let to_group = LEDGERS[self.client.rng.random_range(0..LEDGERS.len())];
+        if to_group != group {
+            credit = self.random_account(to_group);
+        }
+        let hold_ms = self.client.rng.random_range(300..4_000);
+        let operation =
+            Operation::Hold(Hold { id: hold, debit, credit, to_group, money, hold_ms, code, memo });
+        let result = self.client.execute(&self.env, group, operation).await;
+        if matches!(result, Some(Err(_))) {
+            return;
+        }
+        self.client.sleep_random(1..600).await;
+        let id = self.next_id();
+        let credit = if to_group == group {
+            AccountKey::Customer(credit)
+        } else {
+            AccountKey::Clearing(to_group, money.currency)
+        };
+        match self.client.rng.random_range(0..4) {
+            // The hold expires.
+            0 => {}
+            1 => {
+                self.client
+                    .execute(
+                        &self.env,
+                        group,
+                        Operation::VoidHold(VoidHold { id, hold, debit, credit }),
+                    )
+                    .await;
+            }
+            choice => {
+                let fen =
+                    if choice == 2 { money.amount.0 } else { money.amount.0 - money.amount.0 / 2 };
+                self.execute(
+                    group,
+                    Operation::PostHold(PostHold {
+                        id,
+                        hold,
+                        debit,
+                        credit,
+                        amount: Some(Fen(fen)),
+                    }),
+                )
+                .await;
+            }
+        }
+    }
+
+    /// Linked transfers, which are booked all or none.
+    async fn chain(&mut self, group: GroupId) {
+        let count = self.client.rng.random_range(2..=3);
+        let operations: Vec<Operation> =
+            (0..count).map(|_| Operation::Transfer(self.random_transfer(group))).collect();
+        let linked = |(position, operation): (usize, &Operation)| BatchItem {
+            is_linked: position + 1 < count,
+            ..BatchItem::single(operation.clone())
+        };
+        let items = operations.iter().enumerate().map(linked).collect();
+        {
+            let mut history = self.env.history.lock();
+            operations.iter().for_each(|operation| history.record_request(group, operation));
+            history
+                .chains
+                .push((group, operations.iter().filter_map(Operation::idempotency_key).collect()));
+        }
+        let response =
+            self.client.call(&self.env, self.env.ledger(group), &Command::Batch(items)).await;
+        let mut history = self.env.history.lock();
+        match response.map(|response| (response.is_only_attempt, response.reply.body)) {
+            None => {
+                operations.iter().for_each(|operation| history.record_unknown(group, operation));
+            }
+            Some((is_only_attempt, ReplyBody::Batch(results)))
+                if results.len() == operations.len() =>
+            {
+                operations.iter().zip(results).for_each(|(operation, result)| {
+                    history.record_result(group, operation, result, is_only_attempt);
+                });
+            }
+            Some((_, body)) => {
+                history.violations.push(format!("unexpected reply to a chain: {body:?}"));
+            }
+        }
+    }
+}
+
+/// Audits random replicas until the faults are healed. The audit must pass at every log index.
+pub(crate) async fn audit_replicas(env: Arc<Environment>, mut client: AppClient) {
+    while !env.is_healed() {
+        let group = LEDGERS[client.rng.random_range(0..LEDGERS.len())];
+        if let Some(replica) = env.ledger(group).cluster.group(client.rng.random_range(NODES))
+            && let Ok(audit) = replica.read_stale(|view| LedgerView::over(view.rows).audit())
+        {
+            let result = audit.map_err(|error| error.to_string()).and_then(|audit| {
+                let discrepancies = audit.discrepancies;
+                if discrepancies.is_empty() {
+                    Ok(())
+                } else {
+                    Err(format!("audit: shard {} during the run: {discrepancies:?}", group.0))
+                }
+            });
+            env.check(result);
+        }
+        client.sleep_random(300..1_500).await;
+    }
+}
+
+/// Whether the effect is a journal entry under the request's idempotency key.
+pub(crate) const fn is_booked(effect: Effect) -> bool {
+    matches!(effect, Effect::Booked(_) | Effect::Sent(_))
+}
+
+pub(crate) fn initial_funding(account: AccountId) -> Operation {
+    Operation::Fund(ExternalTransfer {
+        id: TransferId(account.0),
+        account,
+        money: Money::cny(INITIAL_BALANCE_FEN),
+        memo: 0,
+    })
+}

@@ -1,0 +1,219 @@
+//! The packet workload: users send and open red packets.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ledger::{
+    CreditShare, Effect, IdempotencyKey, LedgerView, Money, Operation, OperationResult, OrderId,
+    PayPacket, ReplyBody, ShareId,
+};
+use machine::Layout as _;
+use packets::{Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, PacketType, Reply, UserId};
+use rand::Rng as _;
+
+use super::client::AppClient;
+use super::environment::{CHAT, Environment, USERS, shard_of, wallet};
+use super::history::PacketPurchase;
+use super::queues::{WorkQueue, enqueue};
+
+/// Users open one of this many newest packets.
+const NEWEST: usize = 6;
+
+/// Sends packets until the faults are healed.
+pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut client: AppClient) {
+    let mut count = 0_u64;
+    while !env.is_healed() {
+        count += 1;
+        let order = packets::OrderId(u128::from(client_id) << 64 | u128::from(count) << 8);
+        let terms = random_terms(&mut client, order);
+        let packet = PacketId::of_order(order);
+        let pay = PayPacket {
+            order: OrderId(order.0),
+            packet: ledger::PacketId(packet.bits()),
+            payer: ledger::AccountId(terms.payer.0),
+            money: Money::cny(terms.total.0),
+            details: terms.to_bytes(),
+        };
+        let group = shard_of(pay.payer);
+        let purchase = PacketPurchase {
+            group,
+            total: terms.total.0,
+            shares: terms.shares,
+            is_cancelled: false,
+        };
+        env.history.lock().purchases.insert(packet, purchase);
+        let operation = Operation::PayPacket(pay);
+        match client.execute(&env, group, operation.clone()).await {
+            Some(Ok(Effect::Booked(_))) if client.rng.random_range(0..2) == 0 => {
+                create_packet(&env, &mut client, packet, terms).await;
+            }
+            None if client.rng.random_range(0..2) == 0 => {
+                cancel(&env, &mut client, packet, &operation).await;
+            }
+            _ => {}
+        }
+        client.sleep_random(50..500).await;
+    }
+}
+
+fn random_terms(client: &mut AppClient, order: packets::OrderId) -> PacketTerms {
+    let rng = &mut client.rng;
+    let sender = UserId(rng.random_range(1..=USERS));
+    let shares = rng.random_range(1..=4_u16);
+    PacketTerms {
+        order,
+        sender,
+        payer: packets::AccountId(wallet(sender).0),
+        kind: PacketType::GroupLucky { chat: CHAT },
+        total: Fen(i64::from(shares) * rng.random_range(1..60)),
+        shares,
+        greeting: String::new(),
+        cover: String::new(),
+        password: None,
+        life_ms: rng.random_range(500..5_000),
+    }
+}
+
+/// Creates a paid packet. Returns `false` if that is not confirmed.
+pub(crate) async fn create_packet(
+    env: &Environment,
+    client: &mut AppClient,
+    packet: PacketId,
+    terms: PacketTerms,
+) -> bool {
+    let command = Command::CreatePacket { packet, terms: Box::new(terms) };
+    match client.call(env, &env.packets, &command).await.map(|response| response.reply) {
+        Some(Reply::Created { .. }) => true,
+        None => false,
+        Some(other) => {
+            env.report(format!("packet: unexpected reply to a creation: {other:?}"));
+            false
+        }
+    }
+}
+
+/// Resolves a payment with an unknown outcome: it is either booked or cancelled for good.
+async fn cancel(env: &Environment, client: &mut AppClient, packet: PacketId, pay: &Operation) {
+    let Some(IdempotencyKey::Order(order)) = pay.idempotency_key() else { return };
+    let group = env.history.lock().purchases.get(&packet).map(|purchase| purchase.group);
+    let Some(group) = group else { return };
+    let command = ledger::Command::Single(Operation::SettleOrCancel(order));
+    let Some(response) = client.call(env, env.ledger(group), &command).await else { return };
+    let mut history = env.history.lock();
+    match response.reply.body {
+        ReplyBody::Single(Ok(Effect::Cancelled)) => {
+            if let Some(purchase) = history.purchases.get_mut(&packet) {
+                purchase.is_cancelled = true;
+            }
+        }
+        ReplyBody::Single(Ok(effect)) => history.record_result(group, pay, Ok(effect), false),
+        other => history.violations.push(format!("unexpected reply to a cancel: {other:?}")),
+    }
+}
+
+/// Opens packets until the faults are healed.
+pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
+    while !env.is_healed() {
+        client.sleep_random(10..150).await;
+        let newest: Vec<PacketId> =
+            env.history.lock().purchases.keys().rev().take(NEWEST).copied().collect();
+        if newest.is_empty() {
+            continue;
+        }
+        let packet = newest[client.rng.random_range(0..newest.len())];
+        let user = UserId(client.rng.random_range(1..=USERS));
+        let command =
+            Command::OpenPacket(OpenPacket { packet, user, chat: Some(CHAT), password: None });
+        match client.call(&env, &env.packets, &command).await.map(|response| response.reply) {
+            Some(Reply::Opened(credit)) => {
+                env.history.lock().opened.entry((packet, user)).or_default().push(credit);
+                // In half of the cases the server "crashes" here, and the sweep must find the
+                // claim.
+                if client.rng.random_range(0..2) == 0
+                    && !credit_share(&env, &mut client, &credit).await
+                {
+                    enqueue(&env, &mut client, WorkQueue::Credits, vec![encode_share(&credit)])
+                        .await;
+                }
+            }
+            // The packet does not exist yet, is empty or has expired.
+            Some(Reply::Refused(_)) | None => {}
+            Some(other) => env.report(format!("unexpected reply to an open: {other:?}")),
+        }
+    }
+}
+
+fn share_id(credit: &Credit) -> ShareId {
+    ShareId { packet: ledger::PacketId(credit.packet.bits()), share: u32::from(credit.share) }
+}
+
+/// The message for a pending credit.
+pub(crate) fn encode_share(credit: &Credit) -> Bytes {
+    share_id(credit).to_bytes()
+}
+
+/// Books the credit of a share, and marks the claim once the money has arrived. Returns `false` if
+/// that is not confirmed.
+pub(crate) async fn credit_share(
+    env: &Environment,
+    client: &mut AppClient,
+    credit: &Credit,
+) -> bool {
+    let (payer, account) = (ledger::AccountId(credit.payer.0), ledger::AccountId(credit.payee.0));
+    let share = share_id(credit);
+    let (from, to) = (shard_of(payer), shard_of(account));
+    let operation = Operation::CreditShare(CreditShare {
+        share,
+        payer,
+        account,
+        to_group: to,
+        money: Money::cny(credit.fen.0),
+    });
+    let is_credited = match client.execute(env, from, operation).await {
+        Some(Ok(Effect::Booked(_))) => true,
+        Some(Ok(Effect::Sent(_))) => {
+            has_arrived(env, client, IdempotencyKey::IncomingShare(from, share), account)
+        }
+        Some(result) => {
+            env.report(unexpected_result("credit", result));
+            false
+        }
+        None => false,
+    };
+    if !is_credited {
+        return false;
+    }
+    let mark = Command::MarkCredited { packet: credit.packet, share: credit.share };
+    match client.call(env, &env.packets, &mark).await.map(|response| response.reply) {
+        Some(Reply::Done) => true,
+        None => false,
+        Some(other) => {
+            env.report(format!("credit: unexpected reply to a mark: {other:?}"));
+            false
+        }
+    }
+}
+
+/// The violation for a credit or a refund that the ledger did not book.
+pub(crate) fn unexpected_result(label: &str, result: OperationResult) -> String {
+    format!("{label}: unexpected result from the ledger: {result:?}")
+}
+
+/// Whether a random replica of the account's shard has booked the incoming payment.
+fn has_arrived(
+    env: &Environment,
+    client: &mut AppClient,
+    key: IdempotencyKey,
+    account: ledger::AccountId,
+) -> bool {
+    let cluster = &env.ledger(shard_of(account)).cluster;
+    let running = cluster.running();
+    if running.is_empty() {
+        return false;
+    }
+    let replica = cluster.group(running[client.rng.random_range(0..running.len())]);
+    let found = replica.and_then(|replica| {
+        replica.read_stale(|view| LedgerView::over(view.rows).transfer(key)).ok()
+    });
+    matches!(found, Some(Ok(Some(_))))
+}

@@ -1,0 +1,91 @@
+//! Tests of the app's invariants: each planted bug must violate the expected ones.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+
+use super::environment::{Environment, LEDGERS};
+use super::machines::{AppBug, plant};
+use super::run::{no_faults, run_seed};
+use crate::harness::MEMBERS;
+use crate::queue_machine::{self, QueueBug};
+use crate::run::in_simulated_time;
+
+/// A planted bug can keep work from finishing, so these runs give up early.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A single seed may not trigger the bug.
+const SEEDS: std::ops::Range<u64> = 5..10;
+
+fn assert_detected(name: &str, bug: AppBug, expected: &[&str]) {
+    let mut reports = Vec::new();
+    for seed in SEEDS {
+        plant(bug);
+        let violations = in_simulated_time(seed, run_seed(seed, SHORT_TIMEOUT, no_faults)).err();
+        plant(AppBug::None);
+        let is_reported = |label: &&str| {
+            violations
+                .iter()
+                .flat_map(|violations| violations.lines())
+                .any(|line| line.starts_with(label))
+        };
+        if expected.iter().all(is_reported) {
+            return;
+        }
+        reports.extend(violations);
+    }
+    panic!("{name}: expected {expected:?}, found:\n{}", reports.join("\n\n"));
+}
+
+macro_rules! detects {
+    ($($name:ident: $bug:ident, [$($label:literal),+];)*) => {
+        $(#[test]
+        fn $name() {
+            assert_detected(stringify!($name), AppBug::$bug, &[$($label),+]);
+        })*
+    };
+}
+
+detects! {
+    detects_lost_transfers: LosesTransfers, ["lost"];
+    detects_forgotten_idempotency_keys: ForgetsIds, ["duplicated", "retry"];
+    detects_created_money: CreatesMoney, ["sum", "balance", "audit"];
+    detects_wrong_amounts: BooksWrongAmounts, ["unrequested"];
+    detects_dropped_incoming_payments: DropsIncomingPayments, ["cross-shard", "sum"];
+    detects_overdrafts: Overdraws, ["overdraft"];
+    detects_partial_chains: BooksPartialChains, ["refused", "chain"];
+    detects_dropped_credits: DropsCredits, ["credit", "refund"];
+    detects_second_shares: GivesSecondShares, ["packet"];
+    detects_overstated_shares: OverstatesShares, ["open"];
+    detects_diverging_replicas: Diverges, ["the replicas differ"];
+}
+
+#[test]
+fn detects_lost_queue_messages() {
+    let run_with_bug = |seed| {
+        queue_machine::plant(QueueBug::LosesSends);
+        let violations = in_simulated_time(seed, run_seed(seed, SHORT_TIMEOUT, no_faults)).err();
+        queue_machine::plant(QueueBug::None);
+        violations
+    };
+    let violations =
+        SEEDS.into_iter().find_map(run_with_bug).expect("the checker missed the lost messages");
+    assert!(violations.lines().any(|line| line.starts_with("order")), "{violations}");
+}
+
+#[test]
+fn detects_synced_writes_lost_on_all_disks() {
+    let lose_entries = async |env: &Environment, _: &mut StdRng| {
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        for group in LEDGERS {
+            let cluster = &env.ledger(group).cluster;
+            for node in 1..=MEMBERS {
+                cluster.kill(node).await;
+            }
+            (1..=MEMBERS).for_each(|node| cluster.lose_synced_entries(node, 40));
+        }
+    };
+    let violations = in_simulated_time(9, run_seed(9, SHORT_TIMEOUT, lose_entries))
+        .expect_err("the checker missed the lost writes");
+    assert!(violations.lines().any(|line| line.starts_with("lost")), "{violations}");
+}

@@ -1,0 +1,103 @@
+//! A queue client with a session. It retries a request under the same id.
+
+use std::time::Duration;
+
+use machine::{Layout as _, RequestId, key_hash};
+use queue_core::{Command, Reply};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use replica::ProposeError;
+use tokio::time::Instant;
+
+use crate::harness::NODES;
+use crate::history::IndexRange;
+use crate::run::QueueRun;
+
+const OWNER: u64 = 1;
+/// Timeout of one attempt.
+const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How many of 1,000 attempts with an unknown outcome are not retried, as if the client crashed.
+const GIVE_UP_PER_MILLE: u32 = 150;
+
+/// A reply, and the position of its command in the log.
+pub(crate) struct LoggedReply {
+    pub(crate) reply: Reply,
+    pub(crate) at: IndexRange,
+}
+
+pub(crate) struct SessionClient {
+    session: u64,
+    next_sequence: u64,
+    pub(crate) rng: StdRng,
+    may_give_up: bool,
+}
+
+impl SessionClient {
+    /// A client that may not give up retries every request until its outcome is known.
+    pub(crate) fn new(seed: u64, may_give_up: bool) -> Self {
+        Self { session: 0, next_sequence: 1, rng: StdRng::seed_from_u64(seed), may_give_up }
+    }
+
+    /// Retries a request until its outcome is known. `None`: the client gave up.
+    pub(crate) async fn call(&mut self, run: &QueueRun, command: &Command) -> Option<LoggedReply> {
+        let (after, mut is_first_attempt) = (run.last_replied_index(), true);
+        loop {
+            if run.is_past_deadline() {
+                run.report("progress: a client gets no reply after healing".to_owned());
+                return None;
+            }
+            if self.session == 0 {
+                self.open_session(run).await;
+            } else {
+                let (session, sequence) = (self.session, self.next_sequence);
+                let digest = key_hash(&command.to_bytes());
+                let request = RequestId { session, sequence, owner: OWNER, digest };
+                let node = self.rng.random_range(NODES);
+                match run.harness.cluster.propose(node, request, command, CALL_TIMEOUT).await {
+                    Ok(applied) => {
+                        self.next_sequence += 1;
+                        let to = applied.receipt.index;
+                        run.record_reply(to);
+                        let at =
+                            IndexRange { from: if is_first_attempt { to } else { after + 1 }, to };
+                        return Some(LoggedReply { reply: applied.reply, at });
+                    }
+                    Err(ProposeError::Unknown(_)) if self.should_give_up(run) => {
+                        self.next_sequence += 1;
+                        run.history.lock().unknown += 1;
+                        return None;
+                    }
+                    Err(ProposeError::Refused(refusal)) => {
+                        run.report(format!("the session refused a request: {refusal}"));
+                        return None;
+                    }
+                    Err(ProposeError::Unknown(_)) => is_first_attempt = false,
+                    Err(
+                        ProposeError::NotLeader { .. }
+                        | ProposeError::Overloaded { .. }
+                        | ProposeError::NotApplied(_),
+                    ) => {}
+                }
+            }
+            let pause = self.rng.random_range(5..80);
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    fn should_give_up(&mut self, run: &QueueRun) -> bool {
+        self.may_give_up && !run.is_healed() && self.rng.random_range(0..1_000) < GIVE_UP_PER_MILLE
+    }
+
+    async fn open_session(&mut self, run: &QueueRun) {
+        let Some(group) =
+            run.harness.cluster.leader().and_then(|leader| run.harness.cluster.group(leader))
+        else {
+            return;
+        };
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        if let Ok(Ok(session)) = tokio::time::timeout_at(deadline, group.open_session(OWNER)).await
+        {
+            self.session = session;
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Tests of the invariants: each planted bug must violate the expected one.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+
+use crate::nemesis;
+use crate::queue_machine::{QueueBug, last_panic_index, plant};
+use crate::run::{LIVENESS_TIMEOUT, QueueRun, in_simulated_time, run_seed};
+
+/// A planted bug can keep a queue from draining, so these runs give up early.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A single seed may not trigger the bug.
+const SEEDS: std::ops::Range<u64> = 5..10;
+
+fn assert_detected(name: &str, bug: QueueBug, expected: &str) {
+    plant(bug);
+    let run =
+        |seed| in_simulated_time(seed, run_seed(seed, SHORT_TIMEOUT, nemesis::no_faults)).err();
+    let violations = SEEDS.into_iter().find_map(run);
+    plant(QueueBug::None);
+    let Some(violations) = violations else { panic!("{name}: no invariant was violated") };
+    assert!(
+        violations.lines().any(|line| line.starts_with(expected)),
+        "{name}: other violations:\n{violations}"
+    );
+}
+
+macro_rules! detects {
+    ($($name:ident: $bug:ident, $label:literal;)*) => {
+        $(#[test]
+        fn $name() {
+            assert_detected(stringify!($name), QueueBug::$bug, $label);
+        })*
+    };
+}
+
+detects! {
+    detects_lost_sends: LosesSends, "lost";
+    detects_forgotten_acks: ForgetsAcks, "redelivered";
+    detects_shortened_leases: ShortensLeases, "lease overlap";
+    detects_reused_receipts: ReusesReceipts, "receipt order";
+    detects_shortened_delays: ShortensDelays, "delay";
+    detects_ignored_message_groups: IgnoresGroups, "group order";
+    detects_duplicated_sends: DuplicatesSends, "duplicated";
+    detects_diverging_replicas: Diverges, "the replicas differ";
+    detects_dropped_dead_letters: DropsDeadLetters, "lost";
+}
+
+/// After a panic in `apply`, an operator skips the entry or a snapshot replaces it.
+fn assert_survived(bug: QueueBug) {
+    plant(bug);
+    for seed in SEEDS {
+        let result =
+            in_simulated_time(seed, run_seed(seed, LIVENESS_TIMEOUT, nemesis::random_faults));
+        if let Err(violations) = result {
+            panic!("seed {seed}: {violations}");
+        }
+    }
+    plant(QueueBug::None);
+    assert_ne!(last_panic_index(), 0, "the bug was never triggered");
+}
+
+#[test]
+fn invariants_hold_after_a_panic_on_all_replicas_is_skipped() {
+    assert_survived(QueueBug::Panics);
+}
+
+#[test]
+fn invariants_hold_after_a_panic_on_some_replicas() {
+    assert_survived(QueueBug::PanicsOnSomeReplicas);
+}
+
+#[test]
+fn detects_synced_writes_lost_on_all_disks() {
+    let lose_entries = async |run: &QueueRun, _: &mut StdRng| {
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        for node in 1..=3 {
+            run.harness.cluster.kill(node).await;
+        }
+        for node in 1..=3 {
+            run.harness.cluster.lose_synced_entries(node, 40);
+        }
+    };
+    let violations = in_simulated_time(9, run_seed(9, SHORT_TIMEOUT, lose_entries))
+        .expect_err("the checker missed the lost writes");
+    assert!(violations.lines().any(|line| line.starts_with("lost")), "{violations}");
+}
+
+#[test]
+fn detects_a_panic_of_a_node() {
+    let panic_on_leader = async |run: &QueueRun, _: &mut StdRng| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        run.harness.cluster.panic_on_next_write(run.harness.cluster.leader().unwrap_or(1));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    };
+    let violations = in_simulated_time(9, run_seed(9, SHORT_TIMEOUT, panic_on_leader))
+        .expect_err("the checker missed the panic");
+    assert!(violations.lines().any(|line| line.starts_with("panic")), "{violations}");
+}

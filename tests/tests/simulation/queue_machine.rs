@@ -1,0 +1,204 @@
+//! The real queue state machine, wrapped so that a test can plant one bug in it.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use machine::{
+    Context, GroupId, Key, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
+};
+use queue_core::{Command, DeliveryNumber, MessageId, QueueMachine, Reply};
+
+/// A bug that an invariant must detect, or that the cluster must survive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueBug {
+    /// The unchanged state machine.
+    None,
+    /// Acknowledges some sends without applying them.
+    LosesSends,
+    /// Confirms some acks without applying them.
+    ForgetsAcks,
+    /// Ends leases after 20 ms, but reports the requested deadline.
+    ShortensLeases,
+    /// Returns some receipts that are smaller than earlier ones.
+    ReusesReceipts,
+    /// Halves the delays of sends.
+    ShortensDelays,
+    /// Ignores message groups.
+    IgnoresGroups,
+    /// Applies some sends twice.
+    DuplicatesSends,
+    /// Writes a row that differs between replicas.
+    Diverges,
+    /// Purges the dead-letter queue from time to time.
+    DropsDeadLetters,
+    /// Panics in the middle of some sends, on every replica.
+    Panics,
+    /// Panics on at most two replicas; the others apply the send.
+    PanicsOnSomeReplicas,
+}
+
+/// A planted panic hits every nth entry.
+const PANICS_NTH: u64 = 61;
+
+thread_local! {
+    /// A simulation runs on one thread, so this applies to all its replicas.
+    static BUG: Cell<QueueBug> = const { Cell::new(QueueBug::None) };
+    /// State outside the log, for [`QueueBug::Diverges`].
+    static HIDDEN_STATE: Cell<u64> = const { Cell::new(0) };
+    /// The log index of the last planted panic, and the number of panics at that index.
+    static LAST_PANIC: Cell<(u64, u32)> = const { Cell::new((0, 0)) };
+}
+
+/// Plants `bug` in all queue state machines on this thread.
+pub(crate) fn plant(bug: QueueBug) {
+    BUG.set(bug);
+}
+
+/// The log index of the last planted panic on this thread, or 0.
+pub(crate) fn last_panic_index() -> u64 {
+    LAST_PANIC.get().0
+}
+
+pub(crate) fn can_panic() -> bool {
+    is_planted(QueueBug::Panics) || is_planted(QueueBug::PanicsOnSomeReplicas)
+}
+
+fn should_panic(index: u64) -> bool {
+    let (last, count) = LAST_PANIC.get();
+    let count = if last == index { count + 1 } else { 1 };
+    let panics = index.is_multiple_of(PANICS_NTH)
+        && (is_planted(QueueBug::Panics)
+            || is_planted(QueueBug::PanicsOnSomeReplicas) && count <= 2);
+    if panics {
+        LAST_PANIC.set((index, count));
+    }
+    panics
+}
+
+fn is_planted(bug: QueueBug) -> bool {
+    BUG.get() == bug
+}
+
+/// The queue state machine with the bug that is planted on this thread.
+pub(crate) struct QueueUnderTest(QueueMachine);
+
+impl QueueUnderTest {
+    pub(crate) const fn queues(&self) -> &QueueMachine {
+        &self.0
+    }
+
+    /// The reply to a command that the bug drops.
+    fn fake_reply(&self, context: &Context, command: &Command) -> Option<Reply> {
+        let is_triggered = context.index.0.is_multiple_of(7);
+        match command {
+            Command::Send { messages, .. } if is_planted(QueueBug::LosesSends) && is_triggered => {
+                let ids = (0..messages.len() as u64)
+                    .map(|at| MessageId(context.index.0 << 20 | at))
+                    .collect();
+                Some(Reply::Sent { ids, first_seq: 1, duplicates: Vec::new() })
+            }
+            Command::Ack { receipts, .. } if is_planted(QueueBug::ForgetsAcks) && is_triggered => {
+                Some(Reply::Settled { results: vec![None; receipts.len()] })
+            }
+            _ => None,
+        }
+    }
+
+    fn mutate_command(command: Command) -> Command {
+        match command {
+            Command::Receive { queue, count, .. } if is_planted(QueueBug::ShortensLeases) => {
+                Command::Receive { queue, count, lease_ms: Some(20) }
+            }
+            Command::Send { queue, mut messages } => {
+                for message in &mut messages {
+                    if is_planted(QueueBug::ShortensDelays) {
+                        message.delay_ms = message.delay_ms.map(|delay_ms| delay_ms / 2);
+                    }
+                    if is_planted(QueueBug::IgnoresGroups) {
+                        message.group.clear();
+                    }
+                }
+                Command::Send { queue, messages }
+            }
+            other => other,
+        }
+    }
+}
+
+impl Machine for QueueUnderTest {
+    type Command = Command;
+    type Reply = Reply;
+
+    fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
+        QueueMachine::load(rows).map(Self)
+    }
+
+    fn keys(&self, command: &Command, keys: &mut Vec<Key>) {
+        self.0.keys(command, keys);
+    }
+
+    fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> Reply {
+        if let Some(fake_reply) = self.fake_reply(context, &command) {
+            return fake_reply;
+        }
+        let lease = if let Command::Receive { lease_ms, .. } = &command { *lease_ms } else { None };
+        let extra_command = match &command {
+            Command::Send { .. }
+                if is_planted(QueueBug::DuplicatesSends) && context.index.0.is_multiple_of(7) =>
+            {
+                Some(command.clone())
+            }
+            Command::Send { queue, .. }
+                if is_planted(QueueBug::DropsDeadLetters) && context.index.0.is_multiple_of(7) =>
+            {
+                self.0
+                    .queue_id("dead")
+                    .filter(|dead| dead != queue)
+                    .map(|queue| Command::Purge { queue })
+            }
+            _ => None,
+        };
+        let is_send = matches!(command, Command::Send { .. });
+        let mut reply = self.0.apply(context, Self::mutate_command(command), rows);
+        assert!(!is_send || !should_panic(context.index.0), "a planted assertion");
+        if let Reply::Received { deliveries } = &mut reply {
+            for delivery in deliveries {
+                if is_planted(QueueBug::ShortensLeases) {
+                    delivery.deadline = context.now.plus(lease.unwrap_or(0));
+                }
+                if is_planted(QueueBug::ReusesReceipts) && context.index.0.is_multiple_of(7) {
+                    delivery.receipt = DeliveryNumber(delivery.receipt.0 - 3);
+                }
+            }
+        }
+        if let Some(extra_command) = extra_command {
+            self.0.apply(context, extra_command, rows);
+        }
+        if is_planted(QueueBug::Diverges) {
+            HIDDEN_STATE.set(HIDDEN_STATE.get() + 1);
+            rows.put(
+                Bytes::from_static(&[0xee]),
+                Bytes::copy_from_slice(&HIDDEN_STATE.get().to_be_bytes()),
+            );
+        }
+        reply
+    }
+
+    fn save(&mut self, rows: &mut Rows) {
+        self.0.save(rows);
+    }
+
+    fn deliver(
+        &mut self,
+        context: &Context,
+        source: GroupId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        self.0.deliver(context, source, record, rows)
+    }
+
+    fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
+        self.0.due(rows, now)
+    }
+}

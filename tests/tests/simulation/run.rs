@@ -1,0 +1,295 @@
+//! One run of the queue simulation: faults, healing, a liveness check, then the invariants.
+
+use std::ops::AddAssign;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use machine::{GroupId, TimestampMs};
+use parking_lot::Mutex;
+use queue_core::{
+    Attributes, Command, DeadLetterCount, DeadLetterPolicy, MessageCounts, MessageId, QueueId,
+    Reply,
+};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use replica::simulation::OutboxNetwork;
+use tokio::time::Instant;
+
+use crate::client::SessionClient;
+use crate::harness::ClusterHarness;
+use crate::history::{History, MessageNumber, TestQueue};
+use crate::invariants;
+use crate::queue_machine::{QueueUnderTest, can_panic};
+use crate::workload::{acknowledge, consume, produce, receive};
+
+const PRODUCERS: u64 = 2;
+const CONSUMERS: u64 = 3;
+/// Time after healing within which all outstanding work must finish.
+pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
+const OPERATOR_INTERVAL: Duration = Duration::from_millis(700);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Machine time may be ahead of true time by at most the slew of one run.
+const TIME_ERROR_MAX_MS: u64 = 15_000;
+/// Long enough never to expire while the queues are drained.
+const LONG_LEASE_MS: u64 = 600_000;
+/// A message becomes a dead letter after this many failed attempts.
+const ATTEMPTS_MAX: u32 = 2;
+
+/// The state that the tasks of one run share.
+pub(crate) struct QueueRun {
+    pub(crate) harness: ClusterHarness<QueueUnderTest>,
+    pub(crate) history: Mutex<History>,
+    queues: Mutex<Vec<(TestQueue, QueueId)>>,
+    is_healed: AtomicBool,
+    last_replied_index: AtomicU64,
+    /// End of the liveness check. Set when the faults are healed.
+    deadline: Mutex<Option<Instant>>,
+}
+
+/// Counts of a successful run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QueueStats {
+    pub(crate) sent: u64,
+    pub(crate) delivered: u64,
+    pub(crate) dead: u64,
+    pub(crate) unknown: u64,
+    /// Faults injected or healed.
+    pub(crate) faults: u64,
+    /// Equal for identical runs.
+    pub(crate) fingerprint: u64,
+}
+
+impl AddAssign for QueueStats {
+    fn add_assign(&mut self, other: Self) {
+        self.sent += other.sent;
+        self.delivered += other.delivered;
+        self.dead += other.dead;
+        self.unknown += other.unknown;
+        self.faults += other.faults;
+        self.fingerprint ^= other.fingerprint;
+    }
+}
+
+impl QueueRun {
+    /// Records an invariant violation.
+    pub(crate) fn report(&self, violation: String) {
+        let mut history = self.history.lock();
+        if !history.violations.contains(&violation) {
+            history.violations.push(violation);
+        }
+    }
+
+    pub(crate) fn is_healed(&self) -> bool {
+        self.is_healed.load(Ordering::Relaxed)
+    }
+
+    /// A command that is sent from now on gets a higher index than this.
+    pub(crate) fn last_replied_index(&self) -> u64 {
+        self.last_replied_index.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_reply(&self, index: u64) {
+        self.last_replied_index.fetch_max(index, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_past_deadline(&self) -> bool {
+        self.deadline.lock().is_some_and(|deadline| Instant::now() > deadline)
+    }
+
+    pub(crate) fn queue_id(&self, test_queue: TestQueue) -> QueueId {
+        let queues = self.queues.lock();
+        queues
+            .iter()
+            .find(|(other, _)| *other == test_queue)
+            .map_or(QueueId(0), |(_, queue)| *queue)
+    }
+
+    /// Whether any replica has a message ready. The result may be stale.
+    pub(crate) fn has_ready(&self, queue: QueueId) -> bool {
+        let groups = self
+            .harness
+            .cluster
+            .running()
+            .into_iter()
+            .filter_map(|node| self.harness.cluster.group(node));
+        groups.into_iter().any(|group| {
+            group.read_stale(|view| view.machine.queues().has_ready(queue)).unwrap_or(false)
+        })
+    }
+
+    /// Reads the number in a message's body from any replica that has applied `index`.
+    pub(crate) fn number_of(&self, id: MessageId, index: u64) -> Option<MessageNumber> {
+        let groups = self
+            .harness
+            .cluster
+            .running()
+            .into_iter()
+            .filter_map(|node| self.harness.cluster.group(node));
+        groups.into_iter().find_map(|group| {
+            let body =
+                group.read_stale(|view| (view.index >= index).then(|| view.rows.body(id.body())));
+            let body = body.ok()??.ok()??;
+            body.first_chunk().map(|number| u64::from_be_bytes(*number))
+        })
+    }
+
+    /// Checks that one skewed clock does not push machine time ahead.
+    pub(crate) fn check_time(&self, timestamp: TimestampMs) {
+        let ahead = timestamp.0.saturating_sub(self.harness.cluster.true_time_ms());
+        if ahead > TIME_ERROR_MAX_MS {
+            self.report(format!("machine time is {ahead} ms ahead"));
+        }
+    }
+
+    async fn heal(&self, liveness_timeout: Duration) {
+        if let Err(violation) = self.harness.heal().await {
+            self.report(violation);
+        }
+        let deadline = Instant::now() + liveness_timeout;
+        *self.deadline.lock() = Some(deadline);
+        self.is_healed.store(true, Ordering::Relaxed);
+        if let Err(violation) = self.harness.finish_replacement(deadline).await {
+            self.report(violation);
+        }
+    }
+
+    async fn create_queues(&self, client: &mut SessionClient) {
+        for test_queue in TestQueue::ALL {
+            let policy = DeadLetterPolicy {
+                group: None,
+                queue: TestQueue::DeadLetters.name().to_owned(),
+                count: DeadLetterCount::Failed,
+                limit: ATTEMPTS_MAX,
+            };
+            let attributes = Attributes {
+                dead_letter: (test_queue == TestQueue::Standard).then_some(policy),
+                dedup_window_s: if test_queue == TestQueue::Standard { 600 } else { 0 },
+                ..Attributes::default()
+            };
+            let command = Command::CreateQueue { name: test_queue.name().to_owned(), attributes };
+            match client.call(self, &command).await.map(|response| response.reply) {
+                Some(Reply::Created { queue }) => self.queues.lock().push((test_queue, queue)),
+                other => self.report(format!("unexpected reply to a queue creation: {other:?}")),
+            }
+        }
+    }
+
+    async fn counts(&self, test_queue: TestQueue) -> Option<MessageCounts> {
+        let leader = self.harness.cluster.leader()?;
+        let queue = self.queue_id(test_queue);
+        let read = self
+            .harness
+            .cluster
+            .read(leader, |view| view.machine.queues().status(queue).map(|status| status.counts));
+        tokio::time::timeout(READ_TIMEOUT, read).await.ok()?.ok()?
+    }
+
+    /// Receives and acks all messages. The dead-letter queue is last, because the others fill it.
+    async fn drain(&self, client: &mut SessionClient) {
+        for test_queue in [TestQueue::Standard, TestQueue::Ordered, TestQueue::DeadLetters] {
+            let queue = self.queue_id(test_queue);
+            loop {
+                let deliveries = receive(self, client, test_queue, 32, LONG_LEASE_MS).await;
+                if !deliveries.is_empty() {
+                    let leases: Vec<_> =
+                        deliveries.iter().map(|delivery| (delivery.id, delivery.receipt)).collect();
+                    acknowledge(self, client, queue, &leases).await;
+                    continue;
+                }
+                let remaining = self.counts(test_queue).await;
+                if remaining.is_some_and(|remaining| {
+                    remaining.visible + remaining.leased + remaining.delayed == 0
+                }) {
+                    break;
+                }
+                if self.is_past_deadline() {
+                    return self.report(format!(
+                        "progress: queue {} does not drain: {remaining:?}",
+                        test_queue.name()
+                    ));
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+/// Skips each entry at which the group halts, as an operator would. A skip is refused while a
+/// replica is down or if one has applied the entry.
+async fn skip_halted_entries(run: Arc<QueueRun>) {
+    if !can_panic() {
+        return;
+    }
+    loop {
+        tokio::time::sleep(OPERATOR_INTERVAL).await;
+        let leader = run.harness.cluster.leader().and_then(|node| run.harness.cluster.group(node));
+        let Some(status) = leader.map(|leader| leader.status()) else { continue };
+        if status.halted.is_some() {
+            let skipped = run.harness.cluster.skip_entry(status.applied + 1).await;
+            run.harness.log(&format!("skip entry {}: {skipped:?}", status.applied + 1));
+        }
+    }
+}
+
+/// Runs the workload during `nemesis`, heals, and checks. The error lists the violations and the
+/// injected faults.
+pub(crate) async fn run_seed(
+    seed: u64,
+    liveness_timeout: Duration,
+    nemesis: impl AsyncFnOnce(&QueueRun, &mut StdRng),
+) -> Result<QueueStats, String> {
+    let harness =
+        ClusterHarness::start(GroupId(1), seed, Arc::new(OutboxNetwork::new(seed))).await?;
+    let run = Arc::new(QueueRun {
+        harness,
+        history: Mutex::default(),
+        queues: Mutex::default(),
+        is_healed: AtomicBool::new(false),
+        last_replied_index: AtomicU64::new(0),
+        deadline: Mutex::default(),
+    });
+    let mut owner = SessionClient::new(seed, false);
+    run.create_queues(&mut owner).await;
+    let new_client = |number: u64| SessionClient::new(seed ^ (number << 40), true);
+    let mut clients = Vec::new();
+    for client_id in 1..=PRODUCERS {
+        clients.push(tokio::spawn(produce(Arc::clone(&run), client_id, new_client(client_id))));
+    }
+    for client_id in 1..=CONSUMERS {
+        clients.push(tokio::spawn(consume(Arc::clone(&run), new_client(PRODUCERS + client_id))));
+    }
+    let operator = tokio::spawn(skip_halted_entries(Arc::clone(&run)));
+    nemesis(&run, &mut StdRng::seed_from_u64(seed)).await;
+    run.heal(liveness_timeout).await;
+    for client in clients {
+        client.await.map_err(|error| format!("a client panicked: {error}"))?;
+    }
+    run.drain(&mut owner).await;
+    let deadline = run.deadline.lock().unwrap_or_else(Instant::now);
+    if let Err(violation) = run.harness.wait_for_equal_replicas(deadline).await {
+        run.report(violation);
+    }
+    operator.abort();
+    let (fingerprint, faults) = (run.harness.fingerprint(), run.harness.fault_count());
+    run.harness.shut_down().await;
+    let history = std::mem::take(&mut *run.history.lock());
+    let result = invariants::check_invariants(&history).map(|stats| QueueStats {
+        faults,
+        fingerprint,
+        ..stats
+    });
+    result.map_err(|violations| format!("{violations}\nfaults:\n{}", run.harness.fault_log()))
+}
+
+/// Runs a future with paused time and a seeded scheduler.
+pub(crate) fn in_simulated_time<T>(seed: u64, run: impl Future<Output = T>) -> T {
+    let mut bytes = [0; 32];
+    bytes[..8].copy_from_slice(&seed.to_be_bytes());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .rng_seed(tokio::runtime::RngSeed::from_bytes(&bytes))
+        .build();
+    runtime.expect("a runtime starts").block_on(run)
+}
