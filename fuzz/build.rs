@@ -1,6 +1,4 @@
-//! Generates the messages of CMQ's TCP protocol, as the queue server's own build does.
-//!
-//! Must never: read another contract than the server's.
+//! Generates the messages of CMQ's TCP protocol from the queue server's definition.
 
 use std::error::Error;
 

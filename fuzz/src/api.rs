@@ -1,8 +1,8 @@
-//! The decoders of CMQ's protocols: what anybody may send over HTTP and over TCP, before a login too.
+//! The decoders of CMQ over HTTP and TCP. They run before authentication.
 
 pub(crate) mod cmq;
 mod cmq_http;
 mod cmq_tcp;
 
-pub(crate) use cmq_http::play as http;
-pub(crate) use cmq_tcp::play as tcp;
+pub(crate) use cmq_http::fuzz as http;
+pub(crate) use cmq_tcp::fuzz as tcp;

@@ -18,7 +18,7 @@ mod limits;
 mod packed_batch;
 
 use bytes::Bytes;
-use ledger::{Command, OrderId, BatchItem, Operation};
+use ledger::{BatchItem, Command, Operation, OrderId};
 use libfuzzer_sys::fuzz_target;
 use machine::Layout as _;
 use packets::PacketTerms;
@@ -28,12 +28,14 @@ use proto::packet::v1::SendPacketRequest;
 use proto::pay::v1::PlaceOrderRequest;
 
 /// The log must contain exactly what was decoded.
-fn propose(verbs: impl IntoIterator<Item = (bool, Operation)>) {
-    let steps: Vec<BatchItem> =
-        verbs.into_iter().map(|(is_linked, verb)| BatchItem { is_linked, ..BatchItem::single(verb) }).collect();
+fn propose(operations: impl IntoIterator<Item = (bool, Operation)>) {
+    let items: Vec<BatchItem> = operations
+        .into_iter()
+        .map(|(is_linked, operation)| BatchItem { is_linked, ..BatchItem::single(operation) })
+        .collect();
     // The server refuses an empty batch.
-    if !steps.is_empty() {
-        let command = Command::Batch(steps);
+    if !items.is_empty() {
+        let command = Command::Batch(items);
         assert_eq!(Command::from_bytes(&command.to_bytes()).as_ref(), Ok(&command));
     }
 }
@@ -45,7 +47,9 @@ fn decode_all(bytes: &Bytes) {
         assert_eq!(PacketTerms::from_bytes(&terms.to_bytes()).as_ref(), Ok(&terms));
     }
     if let Ok(request) = TransferRequest::decode(bytes.clone()) {
-        propose(decode::transfer_step(&request).map(|transfer| (false, Operation::Transfer(transfer))));
+        propose(
+            decode::transfer_step(&request).map(|transfer| (false, Operation::Transfer(transfer))),
+        );
     }
     let batch = BatchRequest::decode(bytes.clone())
         .ok()

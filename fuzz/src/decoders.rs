@@ -1,30 +1,27 @@
-//! Coverage-guided bytes for every decoder: what comes from a wire or a disk is read or refused, and never ends a process.
+//! Fuzzes the decoders of network and disk formats. No input may cause a panic.
 //!
-//! ```text
-//!  which u8 | bytes      which decoder; FUZZ_ONLY=n holds a run to one, so that its executions can be counted
-//! ```
+//! The first byte selects the decoder. `FUZZ_ONLY=n` selects decoder `n` for the whole run.
 //!
-//! The decoders are the server's own files, taken in by their paths: they are pure, and need neither RocksDB nor a socket.
-//!
-//! Must never: hold a copy of a decoder. Where one cannot be taken in, it is untangled in its own room.
+//! The decoders are the servers' own source files, included by path. So they must not depend on
+//! RocksDB or sockets.
 #![no_main]
-#![expect(dead_code, unused_imports, reason = "of each room only the decoders are called")]
+#![expect(dead_code, unused_imports, reason = "only the decoding functions are called")]
 
-#[path = "../../replica/src/rng.rs"]
-mod rng;
-#[path = "../../replica/src/codec.rs"]
-mod codec;
 mod api;
-#[path = "../../replica/src/limits.rs"]
-mod limits;
 #[path = "../../replica/src/cluster_epoch.rs"]
 mod cluster_epoch;
+#[path = "../../replica/src/codec.rs"]
+mod codec;
+#[path = "../../replica/src/limits.rs"]
+mod limits;
 mod log;
 mod net;
 #[path = "../../replica/src/raft_runtime.rs"]
 mod raft_runtime;
 #[path = "../../replica/src/raft_types.rs"]
 mod raft_types;
+#[path = "../../replica/src/rng.rs"]
+mod rng;
 mod rpc;
 mod service;
 mod state;
@@ -36,10 +33,10 @@ use libfuzzer_sys::fuzz_target;
 use machine::{EntryView, Layout as _, SystemCommand};
 
 const DECODERS: [fn(Bytes); 8] =
-    [entries, log::play, net::play, state::play, api::http, api::tcp, rpc::queue, rpc::others];
+    [fuzz_entries, log::fuzz, net::fuzz, state::fuzz, api::http, api::tcp, rpc::queue, rpc::others];
 
-/// Entries: the frame as it lies in a log, with a checksum that fits; what it holds, as the host takes it apart.
-fn entries(bytes: Bytes) {
+/// Log entries, with and without a valid checksum, and their commands.
+fn fuzz_entries(bytes: Bytes) {
     let _ = codec::read_entry(&bytes);
     let _ = codec::read_entry(&codec::with_checksum(&bytes));
     let _ = SystemCommand::from_bytes(&bytes);
@@ -52,6 +49,6 @@ fuzz_target!(|input: &[u8]| {
     static ONLY: OnceLock<Option<usize>> = OnceLock::new();
     let only = *ONLY
         .get_or_init(|| std::env::var("FUZZ_ONLY").ok().and_then(|number| number.parse().ok()));
-    let [which, rest @ ..] = input else { return };
-    DECODERS[only.unwrap_or(usize::from(*which)) % DECODERS.len()](Bytes::copy_from_slice(rest));
+    let [selector, rest @ ..] = input else { return };
+    DECODERS[only.unwrap_or(usize::from(*selector)) % DECODERS.len()](Bytes::copy_from_slice(rest));
 });

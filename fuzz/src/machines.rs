@@ -1,13 +1,8 @@
-//! Coverage-guided bytes for the pure machines: whatever an entry holds, it is applied, refused or parked.
+//! Fuzzes the state machines. A panic in `apply` would halt a group on all its replicas.
 //!
-//! ```text
-//!  which u8 | { kind u8 | bytes u16 | … } …      which machine; then commands, records and times, as long as there are bytes;
-//!                                                kind 255: the rest is the bytes of a damaged row
-//! ```
-//!
-//! Why here and not at the doors: a panic in `apply` stops all three replicas, a panic in a door one connection.
-//!
-//! Must never: give a machine what its host could not be given by a log.
+//! The first byte selects the state machine and the feature level. Steps follow, each as `kind u8 |
+//! length u16 | bytes`: a command, an outbox record, or time that passes. After kind 255, the rest
+//! of the input replaces one row.
 #![no_main]
 
 use bytes::Bytes;
@@ -15,16 +10,15 @@ use ledger::LedgerMachine;
 use libfuzzer_sys::fuzz_target;
 use machine::{
     Command, EntryWriter, FeatureLevel, GroupId, Host, Layout as _, LogIndex, Machine, MemoryStore,
-    RequestId, SystemCommand, TimestampMs, OutboxStream,
+    OutboxStream, RequestId, SystemCommand, TimestampMs,
 };
 use packets::PacketsMachine;
 use queue_core::{DirectoryMachine, QueueMachine};
 
-/// A history has no more entries than this.
 const ENTRIES_MAX: u64 = 64;
 
-fn play<M: Machine>(format: FeatureLevel, mut input: &[u8]) {
-    let mut store = MemoryStore::with_feature_level(format);
+fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
+    let mut store = MemoryStore::with_feature_level(level);
     let Ok(mut host) = Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST) else { return };
     let mut now = TimestampMs(1_700_000_000_000);
     for index in 1..=ENTRIES_MAX {
@@ -33,9 +27,9 @@ fn play<M: Machine>(format: FeatureLevel, mut input: &[u8]) {
             input = rest;
             break;
         }
-        let wanted = usize::from(u16::from_be_bytes([*high, *low])).min(rest.len());
-        let (bytes, left) = rest.split_at(wanted);
-        input = left;
+        let length = usize::from(u16::from_be_bytes([*high, *low])).min(rest.len());
+        let (bytes, remaining) = rest.split_at(length);
+        input = remaining;
         let bytes = Bytes::copy_from_slice(bytes);
         let mut command = Command::Machine(bytes.clone());
         match kind % 8 {
@@ -65,11 +59,11 @@ fn play<M: Machine>(format: FeatureLevel, mut input: &[u8]) {
             store.commit(&outcome.rows);
         }
     }
-    // What is left is a damaged row: refused or not, it may still be one.
+    // A corrupt row may load or fail to load, but must not cause a panic.
     let mut rows: std::collections::BTreeMap<_, _> =
         store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
-    if let [which, bytes @ ..] = input
-        && let Some(value) = rows.values_mut().nth(usize::from(*which))
+    if let [selector, bytes @ ..] = input
+        && let Some(value) = rows.values_mut().nth(usize::from(*selector))
     {
         *value = Bytes::copy_from_slice(bytes);
         let mut damaged = MemoryStore::default();
@@ -78,17 +72,17 @@ fn play<M: Machine>(format: FeatureLevel, mut input: &[u8]) {
     }
     assert!(
         Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST).is_ok(),
-        "what was written is read back"
+        "the state machine loads its own rows"
     );
 }
 
 fuzz_target!(|input: &[u8]| {
-    let [which, rest @ ..] = input else { return };
-    let format = if which / 4 % 2 == 0 { FeatureLevel::FIRST } else { FeatureLevel::LATEST };
-    match which % 4 {
-        0 => play::<QueueMachine>(format, rest),
-        1 => play::<DirectoryMachine>(format, rest),
-        2 => play::<LedgerMachine>(format, rest),
-        _ => play::<PacketsMachine>(format, rest),
+    let [selector, rest @ ..] = input else { return };
+    let level = if selector / 4 % 2 == 0 { FeatureLevel::FIRST } else { FeatureLevel::LATEST };
+    match selector % 4 {
+        0 => fuzz_machine::<QueueMachine>(level, rest),
+        1 => fuzz_machine::<DirectoryMachine>(level, rest),
+        2 => fuzz_machine::<LedgerMachine>(level, rest),
+        _ => fuzz_machine::<PacketsMachine>(level, rest),
     }
 });

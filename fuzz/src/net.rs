@@ -1,6 +1,4 @@
-//! The decoders of the replication protocol: requests and answers of peers.
-//!
-//! Must never: answer one.
+//! The decoders of the replication protocol's requests and responses.
 
 #[path = "../../replica/src/net/message.rs"]
 mod message;
@@ -11,13 +9,12 @@ use bytes::Bytes;
 use machine::Layout as _;
 use message::{Hello, ProposeResponse, Request};
 
-/// One message of a peer.
-pub(crate) fn play(bytes: Bytes) {
+pub(crate) fn fuzz(bytes: Bytes) {
     if let Ok((group, request)) = Request::decode(bytes.clone()) {
-        let again = request.encode(group);
+        let encoded = request.encode(group);
         assert!(
-            Request::decode(again).is_ok_and(|(same, _)| same == group),
-            "a request reads back"
+            Request::decode(encoded).is_ok_and(|(decoded_group, _)| decoded_group == group),
+            "the request survives a round trip"
         );
     }
     let _ = (Hello::from_bytes(&bytes), ProposeResponse::from_bytes(&bytes));

@@ -1,4 +1,4 @@
-//! The conversions between the contracts and the queue machine.
+//! The conversions between protobuf messages and the queue's commands.
 
 #[path = "../../queue-server/src/service/convert/mod.rs"]
 pub(crate) mod convert;

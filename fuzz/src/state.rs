@@ -1,6 +1,4 @@
-//! The decoders of stored state: positions, places of bodies, and the bodies of a snapshot.
-//!
-//! Must never: open a store.
+//! The decoders of stored state: positions, the body index, and the bodies of a snapshot.
 
 #[path = "../../replica/src/state/bodies.rs"]
 mod bodies;
@@ -12,14 +10,16 @@ mod snapshot;
 use bytes::Bytes;
 pub(crate) use snapshot::SnapshotFile;
 
-/// What a disk may hold in the place of a row or of a snapshot's file.
-pub(crate) fn play(bytes: Bytes) {
+pub(crate) fn fuzz(bytes: Bytes) {
     let _ = engine::read_position(bytes.to_vec());
     let _ = bodies::decode_index_entry(&bytes);
-    let mut seen = 0;
-    let read = bodies::decode_bodies(&bytes[..], bytes.len() as u64, &mut |_, body| {
-        seen += body.len();
+    let mut decoded_bytes = 0;
+    let result = bodies::decode_bodies(&bytes[..], bytes.len() as u64, &mut |_, body| {
+        decoded_bytes += body.len();
         Ok(())
     });
-    assert!(read.is_err() || seen <= bytes.len(), "no more comes out than was there");
+    assert!(
+        result.is_err() || decoded_bytes <= bytes.len(),
+        "the bodies are larger than the input"
+    );
 }

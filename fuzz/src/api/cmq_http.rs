@@ -1,4 +1,4 @@
-//! A request over HTTP: its pairs out of the query or the form, its signature, and every way to read a parameter.
+//! An HTTP request: its query or form, its signature, and all parameter accessors.
 
 #[path = "../../../queue-server/src/api/cmq_http/form.rs"]
 mod form;
@@ -13,17 +13,17 @@ use queue_core::Secret;
 use params::Params;
 use signature::Signed;
 
-/// One request; a zero byte parts query and body.
-pub(crate) fn play(bytes: Bytes) {
-    let at = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-    let (query, body) = bytes.split_at(at);
+/// A zero byte separates query and body.
+pub(crate) fn fuzz(bytes: Bytes) {
+    let separator = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
+    let (query, body) = bytes.split_at(separator);
     let Ok(pairs) = form::parse(query, body) else { return };
     let secret = Secret::new("a secret".to_owned());
     for method in ["GET", "POST"] {
         let signed = Signed { method, host: "127.0.0.1:80", path: "/", pairs: &pairs };
         assert!(
             signed.verify([&secret].into_iter()).is_none(),
-            "nobody signs with a secret that they do not have"
+            "a signature is valid without the secret"
         );
     }
     let params = Params::new(&pairs);

@@ -1,6 +1,4 @@
-//! What a segment holds, from bytes that need not come from one. Checksums are made to fit, or nothing behind them is met.
-//!
-//! Must never: accept what does not read back as it was written.
+//! The parts of a segment. Each is also tried with a valid checksum, to reach the code behind it.
 
 #[path = "../../../replica/src/log/segment/footer.rs"]
 mod footer;
@@ -20,8 +18,7 @@ const KINDS: [RecordKind; 5] = [
     RecordKind::Purge,
 ];
 
-/// One segment's worth of bytes.
-pub(crate) fn play(bytes: Bytes) {
+pub(crate) fn fuzz(bytes: Bytes) {
     let _ = SegmentHeader::read(&bytes);
     let _ = RecordHeader::read(&bytes, 7, 32);
     for kind in KINDS {
@@ -29,11 +26,15 @@ pub(crate) fn play(bytes: Bytes) {
         let _ = LogChange::decode(kind, &codec::with_checksum(&bytes));
     }
     let _ = footer::offset_from_tail(&bytes, bytes.len() as u64);
-    let head = SegmentHeader { number: 3, salt: 7 };
-    let _ = footer::decode(&bytes, head);
-    // A footer of these bytes, sealed as a segment's writer does it.
-    if let Ok(groups) = footer::decode(&footer::with_tail(&bytes, head, 32), head) {
-        let again = footer::encode(&groups, head, 32);
-        assert_eq!(footer::decode(&again, head).as_ref(), Ok(&groups), "a footer reads back");
+    let header = SegmentHeader { number: 3, salt: 7 };
+    let _ = footer::decode(&bytes, header);
+    // The input as the contents of a footer with a valid tail.
+    if let Ok(groups) = footer::decode(&footer::with_tail(&bytes, header, 32), header) {
+        let encoded = footer::encode(&groups, header, 32);
+        assert_eq!(
+            footer::decode(&encoded, header).as_ref(),
+            Ok(&groups),
+            "the footer survives a round trip"
+        );
     }
 }
