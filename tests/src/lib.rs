@@ -6,4 +6,3 @@ pub mod local;
 pub mod raw_grpc;
 pub mod repository;
 pub mod single_node;
-pub mod tidy;

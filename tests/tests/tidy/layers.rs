@@ -1,0 +1,156 @@
+//! Which files may use openraft and RocksDB, protobuf types and the wall clock.
+//!
+//! A crate may need a dependency that most of its files must not use. Comments and strings may
+//! mention anything.
+
+use crate::assert_no_violations;
+use crate::dependencies::is_engine;
+use crate::repository::{SourceFile, files};
+use crate::rust_source::RustSource;
+
+const SERVERS: [&str; 2] = ["queue-server", "redpacket-app"];
+/// Modules of a server that may use protobuf types, besides files named `convert*`.
+const API_MODULES: [&str; 2] = ["api", "service"];
+/// Modules of the crate `proto` that all files may use, because they are not generated.
+const SHARED_PROTO_MODULES: [&str; 4] = ["backup", "child_span", "placement", "traces"];
+/// The only file of the servers that reads the wall clock.
+const CLOCK_FILE: &str = "replica/src/clock.rs";
+/// Directories with code that does not run in a server.
+const CLIENT_DIRECTORIES: [&str; 4] = ["app-client", "cluster", "queue-client", "tests"];
+
+/// One violation for each line with a token index for which `is_match` holds.
+fn find_tokens(
+    file: &SourceFile,
+    problem: &str,
+    is_match: impl Fn(&RustSource, usize) -> bool,
+) -> Vec<String> {
+    let source = file.rust();
+    let matches = (0..source.tokens.len()).filter(|at| is_match(source, *at));
+    let mut violations: Vec<_> =
+        matches.map(|at| file.violation(source.tokens[at].line, problem)).collect();
+    violations.dedup();
+    violations
+}
+
+fn check_engines(file: &SourceFile) -> Vec<String> {
+    if file.is_under("replica") {
+        return Vec::new();
+    }
+    find_tokens(file, "only replica may use openraft and RocksDB", |source, at| {
+        is_engine(&source.tokens[at].text)
+    })
+}
+
+fn check_protobuf(file: &SourceFile) -> Vec<String> {
+    let is_api = API_MODULES.iter().any(|module| file.has_parent(module) || file.stem() == *module)
+        || file.stem().starts_with("convert");
+    if is_api || file.is_test() || !SERVERS.iter().any(|server| file.is_under(server)) {
+        return Vec::new();
+    }
+    let problem = "only api, service and convert modules may use protobuf types";
+    find_tokens(file, problem, |source, at| {
+        if !source.matches(at, &["proto", "::"]) {
+            return source.matches(at, &["use", "proto", "as"]);
+        }
+        // In `crate::proto::A`, `proto` is not the crate. In `use ::proto::A` it is.
+        let is_nested = matches!(&source.tokens[..at], [.., parent, separator]
+            if separator.text == "::" && parent.is_word() && parent.text != "use");
+        !is_nested && !SHARED_PROTO_MODULES.iter().any(|module| source.matches(at + 2, &[module]))
+    })
+}
+
+fn check_wall_clock(file: &SourceFile) -> Vec<String> {
+    let is_client = CLIENT_DIRECTORIES.iter().any(|directory| file.is_under(directory));
+    if is_client || file.is_test() || file.path == CLOCK_FILE {
+        return Vec::new();
+    }
+    find_tokens(file, &format!("only {CLOCK_FILE} may read the wall clock"), |source, at| {
+        matches!(source.tokens[at].text.as_str(), "SystemTime" | "UNIX_EPOCH")
+    })
+}
+
+/// Checkouts can share a target directory, so a path from compile time may be that of another one.
+fn check_build_path(file: &SourceFile) -> Vec<String> {
+    find_tokens(file, "read CARGO_MANIFEST_DIR at run time", |source, at| {
+        source.matches(at, &["env", "!", "(", "\"CARGO_MANIFEST_DIR\""])
+    })
+}
+
+#[test]
+fn files_use_only_what_their_layer_allows() {
+    let rules = [check_engines, check_protobuf, check_wall_clock, check_build_path];
+    let files = files();
+    let violations = files.iter().flat_map(|file| rules.iter().flat_map(move |rule| rule(file)));
+    assert_no_violations(&violations.collect::<Vec<_>>());
+}
+
+/// Each case is a path, a text, and the lines with a violation.
+#[track_caller]
+fn assert_lines(rule: fn(&SourceFile) -> Vec<String>, cases: &[(&str, &str, &[usize])]) {
+    for (path, text, expected) in cases {
+        let violations = rule(&SourceFile::new(path, text));
+        let line = |violation: &String| violation.split(':').nth(1)?.parse().ok();
+        let lines: Vec<usize> = violations.iter().filter_map(line).collect();
+        assert_eq!(lines, *expected, "{path}: {text}");
+    }
+}
+
+#[test]
+fn detects_an_engine_outside_replica() {
+    let main = "queue-server/src/main.rs";
+    assert_lines(
+        check_engines,
+        &[
+            ("replica/src/log/rocks.rs", "use rocksdb::DB;", &[]),
+            (main, "//! Not rocksdb.\nuse replica::Node;\nconst A: &str = \"rocksdb\";", &[]),
+            (main, "fn a() {\n    openraft::run();\n}", &[2]),
+            (main, "select! { _ = openraft_rt_tokio::run() => {} }", &[1]),
+            ("tests/tests/store.rs", "use replica::rocksdb;", &[1]),
+        ],
+    );
+}
+
+#[test]
+fn detects_protobuf_outside_the_api_modules() {
+    let (node, import) = ("queue-server/src/node.rs", "use proto::queue::v1::Queue;");
+    assert_lines(
+        check_protobuf,
+        &[
+            ("queue-server/src/api/grpc/send.rs", import, &[]),
+            ("queue-server/src/api.rs", import, &[]),
+            ("redpacket-app/src/packet/convert_claim.rs", import, &[]),
+            ("queue-client/src/lib.rs", import, &[]),
+            (node, "//! proto::A\nuse crate::proto::A;\nfn a(proto: u8) -> u8 { proto }", &[]),
+            (node, "use proto::A;\nuse proto as wire;\nfn a(b: ::proto::B) {}", &[1, 2, 3]),
+            (node, "use ::proto::A;\nfn a() { b(::proto::A) }", &[1, 2]),
+            (node, "use proto::placement::COPIES;\nuse proto::limits::A;", &[2]),
+            ("redpacket-app/src/main.rs", "m! { proto::A }", &[1]),
+            ("redpacket-app/src/main.rs", "use proto::traces;\nuse proto::{A, traces};", &[2]),
+        ],
+    );
+}
+
+#[test]
+fn detects_the_wall_clock_in_a_server() {
+    let planted = "use std::time::Instant;\nfn a() -> SystemTime {\n    std::time::UNIX_EPOCH\n}";
+    assert_lines(
+        check_wall_clock,
+        &[
+            (CLOCK_FILE, planted, &[]),
+            ("cluster/src/demo.rs", planted, &[]),
+            ("tests/src/local.rs", planted, &[]),
+            ("replica/src/group/proposer.rs", planted, &[2, 3]),
+        ],
+    );
+}
+
+#[test]
+fn detects_a_path_from_compile_time() {
+    assert_lines(
+        check_build_path,
+        &[
+            ("a.rs", "fn a() {\n    Path::new(env!(\"CARGO_MANIFEST_DIR\"));\n}", &[2]),
+            ("a.rs", "fn a() { var_os(\"CARGO_MANIFEST_DIR\"); env!(\"CARGO_PKG_NAME\"); }", &[]),
+        ],
+    );
+}
