@@ -152,7 +152,7 @@ pub(super) async fn move_queue(
         let progress = client.get_move(&queue).await.map_err(Error::queue(&queue))?;
         let is_running = matches!(
             progress.phase(),
-            MovePhase::Asked | MovePhase::Windows | MovePhase::Leases | MovePhase::Backlog
+            MovePhase::Requested | MovePhase::Windows | MovePhase::Leases | MovePhase::Backlog
         );
         if !wait || !is_running {
             output.details(&move_record(&progress));
@@ -165,7 +165,7 @@ pub(super) async fn move_queue(
 fn move_record(progress: &GetMoveReply) -> Record {
     let state = match progress.phase() {
         MovePhase::Unspecified => "never moved",
-        MovePhase::Asked => "preparing: the new group is asked for room",
+        MovePhase::Requested => "preparing: the new group is asked for room",
         MovePhase::Windows => "preparing: deduplication ids are copied",
         MovePhase::Leases => "switching: leases are copied, calls wait",
         MovePhase::Backlog => "switched: the remaining messages are copied",

@@ -61,7 +61,7 @@ impl QueueService {
 
 fn shown(from: GroupId, migration: &OutgoingMigration, left: u64) -> GetMoveReply {
     let (phase, declined) = match migration.phase {
-        queue_core::MigrationPhase::Requested => (MovePhase::Asked, String::new()),
+        queue_core::MigrationPhase::Requested => (MovePhase::Requested, String::new()),
         queue_core::MigrationPhase::DedupIds => (MovePhase::Windows, String::new()),
         queue_core::MigrationPhase::Leases => (MovePhase::Leases, String::new()),
         queue_core::MigrationPhase::Backlog => (MovePhase::Backlog, String::new()),

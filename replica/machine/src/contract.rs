@@ -7,7 +7,7 @@ use crate::key::{DenseKeyRange, Key};
 use crate::layout::{DecodeError, Layout};
 use crate::rows::{RowSource, Rows, StoreFailure};
 
-/// What `apply` knows besides the command and the rows. It is equal on all replicas.
+/// Input of `apply` besides the command and the rows. It is equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
     /// The group of this state machine.
@@ -80,7 +80,7 @@ impl core::fmt::Display for LoadError {
 
 impl core::error::Error for LoadError {}
 
-/// A deterministic state machine whose state is a set of rows.
+/// A deterministic state machine with a set of rows as its state.
 ///
 /// Invariant: what a state machine keeps in memory is a function of its rows. Loading the rows
 /// after [`Machine::save`] gives an equal state machine. The rows after an entry do not depend on
@@ -110,7 +110,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// it. They are read from the store with one call for the whole batch.
     fn keys(&self, command: &Self::Command, keys: &mut Vec<Key>);
 
-    /// Applies a command. Always ends with a reply, whatever the input.
+    /// Applies a command. Always ends with a reply, for any input.
     fn apply(&mut self, context: &Context, command: Self::Command, rows: &mut Rows) -> Self::Reply;
 
     /// Writes state that is in memory and not in the rows yet. Called once for each batch.

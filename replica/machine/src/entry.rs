@@ -79,7 +79,7 @@ pub enum Command {
     Machine(Bytes),
 }
 
-/// Commands that every group understands, whatever its state machine.
+/// Commands that every group understands, with any state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum SystemCommand {
     /// Opens a session. The reply is its id, a u64.

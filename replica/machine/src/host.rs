@@ -232,7 +232,7 @@ impl<M: Machine> Host<M> {
     }
 
     /// Skips entry `index` without applying it. Returns the rows to commit. All replicas must skip
-    /// the same entries; a [`SystemCommand::Skip`] in the log tells which.
+    /// the same entries; a [`SystemCommand::Skip`] in the log decides which.
     pub fn skip(&mut self, index: LogIndex) -> Rows {
         self.skipped.insert(index);
         let mut rows = Rows::default();

@@ -8,7 +8,7 @@ use crate::ids::{Destination, LogIndex};
 use crate::key::{Key, prefix_end};
 use crate::rows::{RowSource, Rows};
 
-/// First bytes of keys whose rows are scanned.
+/// First bytes of the keys of scanned rows.
 pub(crate) const SESSION: u8 = 0x01;
 pub(crate) const REPLIES: u8 = 0x02;
 pub(crate) const OUTBOX_STREAM: u8 = 0x04;
@@ -72,7 +72,7 @@ impl HostKey {
     }
 }
 
-/// Decodes all rows whose keys begin with `first_byte`, in key order.
+/// Decodes all rows with keys that begin with `first_byte`, in key order.
 pub(crate) fn load_all<V: Layout>(
     rows: &dyn RowSource,
     first_byte: u8,

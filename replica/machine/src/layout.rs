@@ -90,7 +90,7 @@ pub trait Layout: Sized {
     }
 }
 
-/// An enum whose layout begins with a tag byte. Implemented by `#[derive(Layout)]`.
+/// An enum with a layout that begins with a tag. Implemented by `#[derive(Layout)]`.
 pub trait TaggedLayout: Layout {
     /// Decodes the bytes after the tag. Errors: [`DecodeError::Unknown`] if no variant has `tag`.
     fn decode_tagged(tag: u8, input: &mut Reader) -> Result<Self, DecodeError>;

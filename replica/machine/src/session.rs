@@ -70,7 +70,7 @@ struct SessionRow {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SessionState {
     row: SessionRow,
-    /// The kept replies, by request: the entry whose row has the reply.
+    /// The kept replies, by request: the entry with the row of the reply.
     replies: BTreeMap<u64, LogIndex>,
     reply_rows: BTreeMap<LogIndex, ReplyRow>,
     /// Sum over `reply_rows`.
@@ -192,7 +192,7 @@ impl SessionTable {
         }
     }
 
-    /// The reply to a repeated request. `row` reads the row whose key [`Self::status`] returned.
+    /// The reply to a repeated request. `row` reads the row with the key from [`Self::status`].
     /// Within the entry of the first request the reply is not in that row yet.
     pub(crate) fn cached_reply<'rows>(
         &self,

@@ -141,7 +141,10 @@ async fn older_release_rejects_newer_data_with_the_reason() {
     }
     let refused =
         cluster.restart_at_level(3, OLD).await.expect_err("a feature level never decreases");
-    assert!(matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }), "{refused:?}");
+    assert!(
+        matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }),
+        "{refused:?}"
+    );
     assert!(refused.to_string().contains("start the newer release again"), "{refused}");
     // The level is also stored in the rows, so editing the metadata file does not help.
     std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
@@ -154,7 +157,10 @@ async fn older_release_rejects_newer_data_with_the_reason() {
         .expect("the write succeeds");
     let refused =
         cluster.restart_at_level(3, OLD).await.expect_err("the rows are of the newer release");
-    assert!(matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }), "{refused:?}");
+    assert!(
+        matches!(refused, StartError::NewerFeatureLevel { found: 2, supported: 1 }),
+        "{refused:?}"
+    );
     cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
     let leader = cluster.leader(GROUP).await;
 
