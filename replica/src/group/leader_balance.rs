@@ -55,6 +55,7 @@ fn next_step(status: &GroupStatus, node: u64, last_leader: Option<u64>) -> Balan
 /// Runs until this node leads the group, or is not its preferred leader.
 pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
     let (mut last_leader, mut transfers) = (None, 0);
+    let mut is_leading = group.0.clock.running();
     while transfers < TRANSFERS_MAX && !group.0.leadership.is_drained() {
         let status = group.status();
         match (next_step(&status, group.0.node, last_leader), group.leader()) {
@@ -70,7 +71,11 @@ pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
             (BalanceStep::Request | BalanceStep::Wait, _) => {}
         }
         last_leader = status.leader;
-        group.0.ticker.sleep(CHECK_INTERVAL).await;
+        tokio::select! {
+            () = group.0.ticker.sleep(CHECK_INTERVAL) => {}
+            // At once, or a transfer before the next check would be undone.
+            _ = is_leading.wait_for(|is_leading| *is_leading) => return,
+        }
     }
 }
 
