@@ -188,7 +188,7 @@ impl ClusterView {
                 .wide()
                 .with("acked", queue.acked)
                 .wide()
-                .with("partitions", queue.parts.max(1))
+                .with("partitions", queue.partitions.max(1))
                 .wide()
         };
         self.queues.values().map(record).collect()

@@ -109,7 +109,7 @@ pub fn sum_partitions(lines: Vec<QueueOverview>) -> Vec<QueueOverview> {
             sums.push(QueueOverview { queue: queue_of(&line.queue).to_owned(), ..line });
             continue;
         };
-        sum.parts = sum.parts.max(1) + 1;
+        sum.partitions = sum.partitions.max(1) + 1;
         sum.visible += line.visible;
         sum.leased += line.leased;
         sum.delayed += line.delayed;
@@ -229,7 +229,7 @@ mod tests {
         ]);
         let shown: Vec<_> = sums
             .iter()
-            .map(|sum| (sum.queue.as_str(), sum.parts, sum.sent, sum.oldest_ms))
+            .map(|sum| (sum.queue.as_str(), sum.partitions, sum.sent, sum.oldest_ms))
             .collect();
         assert_eq!(shown, [("a", 0, 1, 5), ("a.fifo", 0, 7, 1), ("b", 3, 9, 9)]);
     }

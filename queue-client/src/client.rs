@@ -120,9 +120,9 @@ impl Client {
             proto::child_span!("send", otel.kind = "producer", messaging.destination.name = queue);
         let sent = async {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
-            let parts = self.parts(queue).await?;
-            if parts > 1 {
-                return self.send_partitioned((queue, parts), messages).await;
+            let partitions = self.partitions(queue).await?;
+            if partitions > 1 {
+                return self.send_partitioned((queue, partitions), messages).await;
             }
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             self.run(call, CallTarget::Queue(queue)).await
@@ -134,9 +134,9 @@ impl Client {
     /// wait ends.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(WAIT_MS_MAX)));
-        match self.parts(queue).await? {
+        match self.partitions(queue).await? {
             1 => self.receive_from(queue, receive).await,
-            parts => self.receive_partitioned((queue, parts), receive).await,
+            partitions => self.receive_partitioned((queue, partitions), receive).await,
         }
     }
 
@@ -229,10 +229,10 @@ impl Client {
 
     /// The number of partitions. Errors: the queue cannot be located; a repeated call handles that
     /// itself.
-    pub(crate) async fn parts(&self, queue: &str) -> Result<u32, Error> {
-        let parts =
+    pub(crate) async fn partitions(&self, queue: &str) -> Result<u32, Error> {
+        let partitions =
             ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;
-        if self.repeats.is_some() { Ok(parts.unwrap_or(1)) } else { parts }
+        if self.repeats.is_some() { Ok(partitions.unwrap_or(1)) } else { partitions }
     }
 
     /// The request id that this client's calls repeat.

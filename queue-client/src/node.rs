@@ -9,7 +9,7 @@ use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
 use proto::queue::v1::history_client::HistoryClient;
 use proto::queue::v1::moves_client::MovesClient;
-use proto::queue::v1::parts_client::PartsClient;
+use proto::queue::v1::partitions_client::PartitionsClient;
 use proto::queue::v1::queue_client::QueueClient;
 use proto::queue::v1::topics_client::TopicsClient;
 use tls::Connector;
@@ -32,7 +32,7 @@ pub(crate) struct Node {
     topics: TopicsClient<Authorized>,
     history: HistoryClient<Authorized>,
     moves: MovesClient<Authorized>,
-    parts: PartsClient<Authorized>,
+    partitions: PartitionsClient<Authorized>,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
 
@@ -68,7 +68,7 @@ impl Node {
             .max_encoding_message_size(WIRE_BYTES_MAX);
         let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(WIRE_BYTES_MAX);
         let moves = MovesClient::new(channel.clone());
-        let parts = PartsClient::new(channel.clone());
+        let partitions = PartitionsClient::new(channel.clone());
         let history = HistoryClient::new(channel).max_decoding_message_size(WIRE_BYTES_MAX);
         Ok(Self {
             address: address.to_owned(),
@@ -76,7 +76,7 @@ impl Node {
             topics,
             history,
             moves,
-            parts,
+            partitions,
             stream: Mutex::new(None),
         })
     }
@@ -107,8 +107,8 @@ impl Node {
     }
 
     /// The client for partitioned queues.
-    pub(crate) fn parts(&self) -> PartsClient<Authorized> {
-        self.parts.clone()
+    pub(crate) fn partitions(&self) -> PartitionsClient<Authorized> {
+        self.partitions.clone()
     }
 
     /// Makes a call on the stream, which is opened if necessary.

@@ -13,8 +13,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::partitions::{messages_by_partition, partition_address, receipts_by_partition};
 use proto::queue::v1::{
-    FindReadyReply, FindReadyRequest, Message, NewMessage, ReceiptResult, RequestId, SendReply,
-    SendRequest, SpreadQueueReply, SpreadQueueRequest,
+    FindReadyReply, FindReadyRequest, Message, NewMessage, ReceiptResult, RequestId,
+    ScaleQueueReply, ScaleQueueRequest, SendReply, SendRequest,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -32,9 +32,9 @@ use crate::session::SessionKind;
 impl Client {
     /// Sets the number of partitions, which can only grow. They are distributed over the groups;
     /// existing messages stay where they are. Returns the group of each partition.
-    pub async fn spread_queue(&self, queue: &str, parts: u32) -> Result<Vec<u32>, Error> {
+    pub async fn scale_queue(&self, queue: &str, partitions: u32) -> Result<Vec<u32>, Error> {
         let reply =
-            self.run(SpreadQueueRequest { queue: queue.to_owned(), parts }, DIRECTORY).await?;
+            self.run(ScaleQueueRequest { queue: queue.to_owned(), partitions }, DIRECTORY).await?;
         self.state().forget_queue(queue);
         Ok(reply.groups)
     }
@@ -44,13 +44,13 @@ impl Client {
     /// Errors: as for [`Client::send`]; `Unknown` also if only some of the calls succeeded.
     pub(crate) async fn send_partitioned(
         &self,
-        (queue, parts): (&str, u32),
+        (queue, partitions): (&str, u32),
         messages: Vec<NewMessage>,
     ) -> Result<SendReply, Error> {
-        let by_partition = messages_by_partition(&messages, parts, self.state().turn());
+        let by_partition = messages_by_partition(&messages, partitions, self.state().turn());
         let is_unkeyed = messages
             .iter()
-            .all(|message| proto::partitions::partition_of_message(message, parts).is_none());
+            .all(|message| proto::partitions::partition_of_message(message, partitions).is_none());
         if let Some(request) = self.repeats().filter(|_| is_unkeyed || by_partition.len() > 1) {
             if by_partition.len() > 1 {
                 let reason =
@@ -63,11 +63,11 @@ impl Client {
             return self.run(call, CallTarget::Queue(queue)).await;
         }
         let count = messages.len();
-        let sends = by_partition.into_iter().map(|(part, indexes)| {
+        let sends = by_partition.into_iter().map(|(partition, indexes)| {
             let messages =
                 indexes.iter().filter_map(|index| messages.get(*index).cloned()).collect();
             async move {
-                let address = partition_address(queue, part);
+                let address = partition_address(queue, partition);
                 let call =
                     SendRequest { queue: address.clone(), messages, ..SendRequest::default() };
                 let sent = self.run(call, CallTarget::Queue(&address)).await?;
@@ -97,19 +97,19 @@ impl Client {
         make: impl Fn(String, Vec<u64>) -> V + Send + Sync,
         results: fn(V::Reply) -> Vec<ReceiptResult>,
     ) -> Result<Vec<ReceiptResult>, Error> {
-        let parts = self.parts(queue).await?;
-        if parts == 1 {
+        let partitions = self.partitions(queue).await?;
+        if partitions == 1 {
             return self
                 .run(make(queue.to_owned(), receipts.to_vec()), CallTarget::Queue(queue))
                 .await
                 .map(results);
         }
-        let by_partition = receipts_by_partition(receipts, parts);
+        let by_partition = receipts_by_partition(receipts, partitions);
         // Settling is idempotent. Only a single call can be the one that a request id repeats.
         let client = if by_partition.len() == 1 { self.clone() } else { self.repeating_none() };
         let (client, make) = (&client, &make);
-        let calls = by_partition.into_iter().map(|(part, indexes)| async move {
-            let address = partition_address(queue, part);
+        let calls = by_partition.into_iter().map(|(partition, indexes)| async move {
+            let address = partition_address(queue, partition);
             let receipts =
                 indexes.iter().filter_map(|index| receipts.get(*index).copied()).collect();
             let settled =
@@ -131,7 +131,7 @@ impl Client {
     /// messages.
     pub(crate) async fn receive_partitioned(
         &self,
-        (queue, parts): (&str, u32),
+        (queue, partitions): (&str, u32),
         receive: Receive,
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + receive.wait;
@@ -144,24 +144,26 @@ impl Client {
                 .messages);
         }
         let mut pause = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
-        let mut part = self.state().turn() % parts;
+        let mut partition = self.state().turn() % partitions;
         while Instant::now() < until {
-            match self.receive_from_partition((queue, part), &receive).await {
+            match self.receive_from_partition((queue, partition), &receive).await {
                 Ok(messages) if !messages.is_empty() => return Ok(messages),
                 Err(error @ Error::Refused { .. }) => return Err(error),
                 Ok(_) | Err(_) => {}
             }
-            let Some(next) = self.find_ready(queue, part + 1, &receive, until).await else { break };
-            if next == part {
+            let Some(next) = self.find_ready(queue, partition + 1, &receive, until).await else {
+                break;
+            };
+            if next == partition {
                 // Another client received the messages, or a node lags behind.
                 sleep(pause.pause(rand::random())).await;
             }
-            part = next;
+            partition = next;
         }
         if is_cancelled(receive.cancel.as_ref()) {
             return Ok(Vec::new());
         }
-        self.receive_from_each_partition((queue, parts), part, &receive).await
+        self.receive_from_each_partition((queue, partitions), partition, &receive).await
     }
 
     /// Receives from every partition, starting with `first`. Before an empty reply, every leader
@@ -169,7 +171,7 @@ impl Client {
     /// within the call's time, or the wait was cancelled.
     async fn receive_from_each_partition(
         &self,
-        (queue, parts): (&str, u32),
+        (queue, partitions): (&str, u32),
         first: u32,
         receive: &Receive,
     ) -> Result<Vec<Message>, Error> {
@@ -178,8 +180,11 @@ impl Client {
         let is_late = || Instant::now() >= deadline || is_cancelled(receive.cancel.as_ref());
         loop {
             let mut have_all_replied = true;
-            for step in 0..parts {
-                match self.receive_from_partition((queue, (first + step) % parts), receive).await {
+            for step in 0..partitions {
+                match self
+                    .receive_from_partition((queue, (first + step) % partitions), receive)
+                    .await
+                {
                     Ok(messages) if !messages.is_empty() => return Ok(messages),
                     Err(error @ Error::Refused { .. }) => return Err(error),
                     Err(error) if is_late() => return Err(error),
@@ -197,10 +202,10 @@ impl Client {
     /// are released.
     async fn receive_from_partition(
         &self,
-        (queue, part): (&str, u32),
+        (queue, partition): (&str, u32),
         receive: &Receive,
     ) -> Result<Vec<Message>, Error> {
-        let address = partition_address(queue, part);
+        let address = partition_address(queue, partition);
         let receive = Receive { wait: Duration::ZERO, cancel: None, ..receive.clone() };
         let result =
             self.with_timeout(PARTITION_TIMEOUT).receive_from(&address, receive.clone()).await;
@@ -238,7 +243,11 @@ impl Client {
         let mut options = self.options(until);
         options.cancel = receive.cancel.clone();
         let call = FindReadyRequest { queue: queue.to_owned(), first, wait_ms: 0 };
-        RetryLoop::new(self.state(), call, CallTarget::Anywhere, options).run().await.ok()?.part
+        RetryLoop::new(self.state(), call, CallTarget::Anywhere, options)
+            .run()
+            .await
+            .ok()?
+            .partition
     }
 }
 
@@ -260,15 +269,15 @@ fn combine<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
 }
 
 /// Idempotent, so it needs no request id; without a reply it may have been applied.
-impl RetryableRequest for SpreadQueueRequest {
-    type Reply = SpreadQueueReply;
+impl RetryableRequest for ScaleQueueRequest {
+    type Reply = ScaleQueueReply;
     const SESSION: Option<SessionKind> = None;
     const IS_WRITE: bool = true;
 
     fn set_request_id(&mut self, _: RequestId) {}
 
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<SpreadQueueReply, Status> {
-        reply_before(node.parts().spread_queue(with_deadline(self.clone(), until)), until).await
+    async fn attempt(&self, node: &Node, until: Instant) -> Result<ScaleQueueReply, Status> {
+        reply_before(node.partitions().scale_queue(with_deadline(self.clone(), until)), until).await
     }
 }
 
@@ -283,6 +292,6 @@ impl RetryableRequest for FindReadyRequest {
     }
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<FindReadyReply, Status> {
-        reply_before(node.parts().find_ready(with_deadline(self.clone(), until)), until).await
+        reply_before(node.partitions().find_ready(with_deadline(self.clone(), until)), until).await
     }
 }

@@ -186,17 +186,17 @@ struct BatchSender {
 impl BatchSender {
     /// Sends a batch, split by partition. A refusal by one partition does not delay the others.
     async fn send(&self, batch: Vec<PendingMessage>) {
-        let partitions = match self.client.parts(&self.queue).await {
+        let partitions = match self.client.partitions(&self.queue).await {
             // The same error occurs when sending.
             Ok(1) | Err(_) => return self.send_to_partition(batch).await,
-            Ok(parts) => batch
+            Ok(partitions) => batch
                 .iter()
-                .map(|pending| partition_of_message(&pending.message, parts))
+                .map(|pending| partition_of_message(&pending.message, partitions))
                 .collect::<Vec<_>>(),
         };
         let mut by_partition: BTreeMap<Option<u32>, Vec<PendingMessage>> = BTreeMap::new();
-        for (part, pending) in partitions.into_iter().zip(batch) {
-            by_partition.entry(part).or_default().push(pending);
+        for (partition, pending) in partitions.into_iter().zip(batch) {
+            by_partition.entry(partition).or_default().push(pending);
         }
         join_all(by_partition.into_values().map(|batch| self.send_to_partition(batch))).await;
     }

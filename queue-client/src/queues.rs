@@ -20,21 +20,22 @@ impl Client {
         queue: &str,
         attributes: QueueAttributes,
     ) -> Result<CreateQueueReply, Error> {
-        self.create_spread_queue(queue, 1, attributes).await
+        self.create_partitioned_queue(queue, 1, attributes).await
     }
 
     /// Creates a queue with several partitions, distributed over the groups, for more load than one
     /// group can take. It is used like any other queue. Messages of different partitions have no
     /// common order.
-    pub async fn create_spread_queue(
+    pub async fn create_partitioned_queue(
         &self,
         queue: &str,
-        parts: u32,
+        partitions: u32,
         attributes: QueueAttributes,
     ) -> Result<CreateQueueReply, Error> {
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
         self.state().forget_queue(&queue);
-        self.run(CreateQueueRequest { request: None, queue, attributes, parts }, DIRECTORY).await
+        self.run(CreateQueueRequest { request: None, queue, attributes, partitions }, DIRECTORY)
+            .await
     }
 
     /// Lists queues with `search` in their name, in order. `after`: `next` of the previous page,

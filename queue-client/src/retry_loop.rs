@@ -372,18 +372,18 @@ impl ClientState {
         queue: &str,
         deadline: Instant,
     ) -> Result<u32, Error> {
-        let Some((parts, is_old)) = state.parts(queue) else {
-            return Ok(state.locate_and_cache(NameKind::Queue, queue, deadline).await?.parts);
+        let Some((partitions, is_old)) = state.partitions(queue) else {
+            return Ok(state.locate_and_cache(NameKind::Queue, queue, deadline).await?.partitions);
         };
         if is_old {
             let (state, queue) = (Arc::clone(state), queue.to_owned());
             tokio::spawn(async move {
                 if let Ok(route) = state.locate(NameKind::Queue, &queue, deadline).await {
-                    state.set_partition_count(&queue, route.parts);
+                    state.set_partition_count(&queue, route.partitions);
                 }
             });
         }
-        Ok(parts)
+        Ok(partitions)
     }
 
     /// A new request id in `group`. Errors: no session could be opened, or no sequence number was
@@ -433,7 +433,11 @@ impl ClientState {
                 RetryLoop::new(self, call, CallTarget::Anywhere, CallOptions::until(deadline))
                     .run()
                     .await?;
-            Ok(Route { group: reply.group, parts: reply.parts.max(1), learned_at: Instant::now() })
+            Ok(Route {
+                group: reply.group,
+                partitions: reply.partitions.max(1),
+                learned_at: Instant::now(),
+            })
         }
         .boxed()
     }

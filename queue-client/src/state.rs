@@ -29,7 +29,7 @@ pub(crate) struct ClientState {
 pub(crate) struct Route {
     pub(crate) group: u32,
     /// Partitions of a queue; 1: not partitioned.
-    pub(crate) parts: u32,
+    pub(crate) partitions: u32,
     /// When this was learned.
     pub(crate) learned_at: Instant,
 }
@@ -62,7 +62,7 @@ impl ClientState {
     }
 
     /// The cached number of partitions, and whether the caller should refresh it.
-    pub(crate) fn parts(&self, queue: &str) -> Option<(u32, bool)> {
+    pub(crate) fn partitions(&self, queue: &str) -> Option<(u32, bool)> {
         let mut routes = self.routes.lock();
         let route = routes.get_mut(&(NameKind::Queue, queue.to_owned()))?;
         let is_old = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
@@ -70,13 +70,13 @@ impl ClientState {
             // Only one caller refreshes it.
             route.learned_at = Instant::now();
         }
-        Some((route.parts, is_old))
+        Some((route.partitions, is_old))
     }
 
     /// Updates the number of partitions.
-    pub(crate) fn set_partition_count(&self, queue: &str, parts: u32) {
+    pub(crate) fn set_partition_count(&self, queue: &str, partitions: u32) {
         if let Some(route) = self.routes.lock().get_mut(&(NameKind::Queue, queue.to_owned())) {
-            route.parts = parts;
+            route.partitions = partitions;
         }
     }
 

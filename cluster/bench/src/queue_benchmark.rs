@@ -109,7 +109,7 @@ pub(crate) async fn create_queue(
     let config = connection::client_config(cluster.addresses(Kind::Queue));
     let client = Client::new(config).map_err(Error::call("queue"))?;
     let queue = format!("{prefix}-{:08x}", rand::random::<u32>());
-    let created = client.create_spread_queue(&queue, partitions, QueueAttributes::default());
+    let created = client.create_partitioned_queue(&queue, partitions, QueueAttributes::default());
     created.await.map_err(Error::call("create queue"))?;
     Ok((client, queue))
 }

@@ -128,7 +128,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
     let (client, output) = (options.cluster.queue_client().await?, options.output);
     match command {
         QueueCommand::Create { queue, partitions, attributes } => {
-            let made = client.create_spread_queue(&queue, partitions, attributes.into()).await;
+            let made = client.create_partitioned_queue(&queue, partitions, attributes.into()).await;
             made.map_err(Error::queue(&queue))?;
             let groups = groups(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
             let text = format!("queue {queue} created in {}", in_groups(&groups));
@@ -173,7 +173,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         }
         QueueCommand::Redrive(command) => transfers::redrive(&client, output, command).await?,
         QueueCommand::Scale { queue, partitions } => {
-            let groups = client.spread_queue(&queue, partitions).await;
+            let groups = client.scale_queue(&queue, partitions).await;
             let groups = groups.map_err(Error::queue(&queue))?;
             let text = format!("queue {queue} is in {}", in_groups(&groups));
             output.result(&text, &Record::default().with("queue", queue).with("groups", groups));
@@ -191,7 +191,7 @@ async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<
         Ok::<_, queue_client::Error>((page.queues, page.next))
     });
     let records = queues.await.map_err(Error::call("queue list"))?.into_iter().map(|queue| {
-        let partitions = queue.parts.max(1);
+        let partitions = queue.partitions.max(1);
         Record::default()
             .with("queue", queue.queue)
             .with("group", queue.group)
@@ -212,10 +212,10 @@ async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<bool, Err
 
 /// The groups that hold the partitions of a queue.
 fn groups(queue: &GetQueueReply) -> Vec<u32> {
-    if queue.parts.is_empty() {
+    if queue.partitions.is_empty() {
         return vec![queue.group];
     }
-    queue.parts.iter().map(|partition| partition.group).collect()
+    queue.partitions.iter().map(|partition| partition.group).collect()
 }
 
 fn in_groups(groups: &[u32]) -> String {
@@ -255,7 +255,7 @@ fn queue_record(queue: &GetQueueReply) -> Record {
         record = record.with(name, value);
     }
     record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
-    let partitions = queue.parts.iter().map(|partition| {
+    let partitions = queue.partitions.iter().map(|partition| {
         let held = partition.counters.unwrap_or_default();
         let json =
             json!({"group": partition.group, "visible": held.visible, "leased": held.leased});

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::limits::WIRE_BYTES_MAX;
-use proto::queue::v1::parts_server::PartsServer;
+use proto::queue::v1::partitions_server::PartitionsServer;
 use proto::queue::v1::queue_server::QueueServer;
 use proto::queue::v1::{Message, NewMessage, RequestId};
 use queue_client::{Client, ClientConfig, Error};
@@ -70,7 +70,7 @@ pub(crate) struct NodeState {
     pub(crate) arrived: Notify,
     pub(crate) group: Mutex<u32>,
     /// Number of partitions of every queue.
-    pub(crate) parts: Mutex<u32>,
+    pub(crate) partitions: Mutex<u32>,
     pub(crate) lost: Mutex<Vec<u64>>,
     /// This many polls end at once without messages, as if another client had received them.
     pub(crate) slow_polls: Mutex<u32>,
@@ -95,7 +95,7 @@ impl Node {
             received: Mutex::default(),
             arrived: Notify::new(),
             group: Mutex::new(GROUP),
-            parts: Mutex::new(1),
+            partitions: Mutex::new(1),
             lost: Mutex::default(),
             slow_polls: Mutex::default(),
         };
@@ -122,7 +122,7 @@ impl Node {
             let service = QueueServer::new(fake.clone()).max_decoding_message_size(WIRE_BYTES_MAX);
             Server::builder()
                 .add_service(service)
-                .add_service(PartsServer::new(fake))
+                .add_service(PartitionsServer::new(fake))
                 .serve_with_incoming(incoming)
                 .await
         });

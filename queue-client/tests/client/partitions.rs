@@ -10,17 +10,17 @@ use tokio::sync::Notify;
 
 use crate::fake::{Node, Scripted, client, in_time, message, unknown};
 
-const PARTS: u32 = 3;
+const PARTITIONS: u32 = 3;
 
 fn node() -> Node {
     let node = Node::start();
-    *node.state.parts.lock() = PARTS;
+    *node.state.partitions.lock() = PARTITIONS;
     node
 }
 
 /// A receipt issued by a partition.
-fn receipt(part: u64, count: u64) -> u64 {
-    if part == 0 { count } else { 1 << 63 | part << 57 | count }
+fn receipt(partition: u64, count: u64) -> u64 {
+    if partition == 0 { count } else { 1 << 63 | partition << 57 | count }
 }
 
 fn queues(node: &Node, call: &str) -> Vec<String> {
@@ -35,7 +35,7 @@ fn of_group(group: &str) -> NewMessage {
 async fn messages_use_partitions_in_turn_and_groups_keep_theirs() {
     let node = node();
     let client = client(&[&node]);
-    for _ in 0..PARTS {
+    for _ in 0..PARTITIONS {
         in_time(client.send("q", vec![message(1), message(1)])).await.expect("send");
     }
     let used: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
@@ -97,8 +97,8 @@ async fn a_producer_splits_batches_by_partition() {
     for ticket in tickets {
         in_time(ticket.sent()).await.expect("send");
     }
-    let parts: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
-    assert_eq!(parts, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
+    let partitions: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
+    assert_eq!(partitions, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
 }
 
 #[tokio::test]
@@ -130,11 +130,11 @@ async fn receive(client: &Client, wait: Duration) -> Vec<u64> {
 async fn a_receive_finds_messages_of_any_partition() {
     let node = node();
     let client = client(&[&node]);
-    for part in 0..PARTS.into() {
-        node.put(receipt(part, 1), 0);
+    for partition in 0..PARTITIONS.into() {
+        node.put(receipt(partition, 1), 0);
         assert_eq!(
             receive(&client, Duration::ZERO).await,
-            [receipt(part, 1)],
+            [receipt(partition, 1)],
             "a receive without a wait must search all partitions"
         );
     }
@@ -149,7 +149,7 @@ async fn a_receive_finds_messages_of_any_partition() {
 #[tokio::test]
 async fn a_hanging_partition_delays_no_other_and_its_late_messages_are_released() {
     let node = node();
-    (0..PARTS.into()).for_each(|part| node.put(receipt(part, 1), 0));
+    (0..PARTITIONS.into()).for_each(|partition| node.put(receipt(partition, 1), 0));
     // Delays the partition that is tried first.
     let go = Arc::new(Notify::new());
     node.script("Receive", Scripted::After(Arc::clone(&go)));
@@ -167,7 +167,7 @@ async fn new_partitions_are_discovered() {
     let client = client(&[&node]);
     in_time(client.send("q", vec![message(1)])).await.expect("send");
     assert_eq!(queues(&node, "Send"), ["q"]);
-    assert_eq!(in_time(client.spread_queue("q", PARTS)).await, Ok(vec![1, 2, 3]));
+    assert_eq!(in_time(client.scale_queue("q", PARTITIONS)).await, Ok(vec![1, 2, 3]));
     in_time(client.send("q", vec![of_group("a")])).await.expect("send");
     assert_eq!(queues(&node, "Send")[1..], ["q.2"]);
     node.script("FindReady", Scripted::Fail(outcome::not_applied("not now", Hint::default())));
@@ -182,10 +182,11 @@ async fn new_partitions_are_discovered() {
 #[tokio::test]
 async fn scaling_without_a_reply_is_unknown() {
     let node = Node::start();
-    node.script("SpreadQueue", Scripted::Hang);
-    let spread =
-        in_time(client(&[&node]).with_timeout(Duration::from_millis(300)).spread_queue("q", PARTS))
-            .await;
+    node.script("ScaleQueue", Scripted::Hang);
+    let spread = in_time(
+        client(&[&node]).with_timeout(Duration::from_millis(300)).scale_queue("q", PARTITIONS),
+    )
+    .await;
     assert!(matches!(spread, Err(Error::Unknown { .. })), "{spread:?}");
 }
 

@@ -75,7 +75,7 @@ impl QueueService {
         let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
         let (mut queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
         for queue in &mut queues {
-            queue.parts = self.partitions(&queue.queue)?;
+            queue.partitions = self.partitions(&queue.queue)?;
         }
         Ok(ListQueuesReply { total, queues, next })
     }
@@ -167,7 +167,7 @@ fn queue_names(group: GroupId, queues: Vec<(QueueId, String)>) -> Vec<QueueName>
         queue: name,
         queue_id: queue.0,
         group: group.0,
-        parts: 0,
+        partitions: 0,
     };
     queues.into_iter().filter(is_queue).map(name).collect()
 }

@@ -83,7 +83,7 @@ operations! {
     CancelMoveRequest -> CancelMoveReply: at_leader;
     GetMoveRequest -> GetMoveReply: get_move;
 
-    SpreadQueueRequest -> SpreadQueueReply: spread_queue;
+    ScaleQueueRequest -> ScaleQueueReply: scale_queue;
     FindReadyRequest -> FindReadyReply: find_ready;
 
     ListKeysRequest -> ListKeysReply: list_keys;

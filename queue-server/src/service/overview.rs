@@ -57,7 +57,7 @@ pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
                 acked: status.totals.acked,
                 redelivered: status.totals.redelivered,
                 dead_lettered: status.totals.dead_lettered,
-                parts: 0,
+                partitions: 0,
             })
         };
         queues.into_iter().filter_map(line).collect()

@@ -161,12 +161,12 @@ impl QueueService {
     }
 
     /// Refuses: `PartitionsOutOfRange`, and what [`Self::partition`] refuses.
-    pub(super) async fn spread_queue(
+    pub(super) async fn scale_queue(
         &self,
-        call: SpreadQueueRequest,
-    ) -> ServiceResult<SpreadQueueReply> {
-        check_partitions(call.parts)?;
-        Ok(SpreadQueueReply { groups: self.partition(&call.queue, call.parts).await? })
+        call: ScaleQueueRequest,
+    ) -> ServiceResult<ScaleQueueReply> {
+        check_partitions(call.partitions)?;
+        Ok(ScaleQueueReply { groups: self.partition(&call.queue, call.partitions).await? })
     }
 
     /// Divides a queue into so many partitions; one that has more keeps them. Returns the group of
@@ -273,7 +273,9 @@ impl QueueService {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        Ok(FindReadyReply { part: self.ready_partition(&call.queue, call.first, until).await? })
+        Ok(FindReadyReply {
+            partition: self.ready_partition(&call.queue, call.first, until).await?,
+        })
     }
 
     /// A partition that may have messages, according to the local replicas, starting at `first`.
@@ -377,19 +379,22 @@ pub(super) fn merge_queue(mut partitions: Vec<GetQueueReply>) -> GetQueueReply {
     if partitions.len() < 2 {
         return partitions.pop().unwrap_or_default();
     }
-    let parts = partitions.iter();
-    let parts = parts.map(|part| QueuePart { group: part.group, counters: part.counters });
-    let parts = parts.collect();
+    let listed = partitions
+        .iter()
+        .map(|partition| QueuePartition { group: partition.group, counters: partition.counters });
+    let listed = listed.collect();
     let oldest = |of: fn(&GetQueueReply) -> u64| {
         partitions.iter().map(of).filter(|oldest| *oldest > 0).min().unwrap_or(0)
     };
-    let oldest_visible_ms = oldest(|part| part.oldest_visible_ms);
-    let oldest_unconsumed_ms = oldest(|part| part.oldest_unconsumed_ms);
-    let dead_letter_blocked_since_ms = oldest(|part| part.dead_letter_blocked_since_ms);
-    let counters = partitions.iter().filter_map(|part| part.counters).reduce(add_counters);
-    let mut blocked = partitions.iter().map(|part| &part.dead_letter_blocked);
+    let oldest_visible_ms = oldest(|partition| partition.oldest_visible_ms);
+    let oldest_unconsumed_ms = oldest(|partition| partition.oldest_unconsumed_ms);
+    let dead_letter_blocked_since_ms = oldest(|partition| partition.dead_letter_blocked_since_ms);
+    let counters =
+        partitions.iter().filter_map(|partition| partition.counters).reduce(add_counters);
+    let mut blocked = partitions.iter().map(|partition| &partition.dead_letter_blocked);
     let dead_letter_blocked = blocked.find(|text| !text.is_empty()).cloned().unwrap_or_default();
-    let dead_letters_waiting = partitions.iter().map(|part| part.dead_letters_waiting).sum();
+    let dead_letters_waiting =
+        partitions.iter().map(|partition| partition.dead_letters_waiting).sum();
     GetQueueReply {
         counters,
         oldest_visible_ms,
@@ -397,7 +402,7 @@ pub(super) fn merge_queue(mut partitions: Vec<GetQueueReply>) -> GetQueueReply {
         dead_letter_blocked,
         dead_letters_waiting,
         dead_letter_blocked_since_ms,
-        parts,
+        partitions: listed,
         ..partitions.swap_remove(0)
     }
 }
@@ -505,7 +510,7 @@ mod tests {
         let queue = merge_queue(vec![partition(1, 2, 0), partition(2, 3, 9), partition(3, 0, 7)]);
         let visible = queue.counters.map(|counters| counters.visible);
         assert_eq!((queue.group, queue.oldest_visible_ms, visible), (1, 7, Some(5)));
-        let groups: Vec<u32> = queue.parts.iter().map(|part| part.group).collect();
+        let groups: Vec<u32> = queue.partitions.iter().map(|partition| partition.group).collect();
         assert_eq!(groups, [1, 2, 3]);
         let single = partition(1, 2, 5);
         assert_eq!(merge_queue(vec![single.clone()]), single, "it lists no partitions");

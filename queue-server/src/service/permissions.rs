@@ -180,7 +180,7 @@ requests! {
     CancelMoveRequest: Manage on queue, audit, id all;
     GetMoveRequest: Manage on queue;
 
-    SpreadQueueRequest: Manage on queue, audit "{} in {} partitions" queue parts;
+    ScaleQueueRequest: Manage on queue, audit "{} in {} partitions" queue partitions;
     FindReadyRequest: Receive on queue;
 
     CreateKeyRequest: Manage on, audit "a new key";

@@ -32,7 +32,7 @@ impl QueueService {
             group: route.group.id().0,
             epoch: route.epoch,
             leader: route.group.leader().map(|leader| leader.address).unwrap_or_default(),
-            parts: route.partitions,
+            partitions: route.partitions,
         })
     }
 
@@ -42,11 +42,11 @@ impl QueueService {
         &self,
         call: CreateQueueRequest,
     ) -> ServiceResult<CreateQueueReply> {
-        check_partitions(call.parts.max(1))?;
+        check_partitions(call.partitions.max(1))?;
         if !is_queue_name(&call.queue) {
             return Err(Refusal::NameInvalid.into());
         }
-        let (queue, partitions) = (call.queue.clone(), call.parts);
+        let (queue, partitions) = (call.queue.clone(), call.partitions);
         let policy = call.attributes.as_ref().and_then(|wanted| wanted.dead_letter.as_ref());
         let beside = policy.map_or("", |policy| policy.queue.as_str());
         let group = self.router().place(NameKind::Queue, &queue, beside).await?.group.id();
@@ -142,7 +142,7 @@ impl QueueService {
             oldest_visible_ms: visible.map_or(0, |oldest| oldest.0),
             dead_letter_blocked: blocked_text(status.dead_letter_blocked),
             oldest_unconsumed_ms: unconsumed.map_or(0, |oldest| oldest.0),
-            parts: Vec::new(),
+            partitions: Vec::new(),
             dead_letters_waiting: status.blocked_dead_letters.map_or(0, |blocked| blocked.waiting),
             dead_letter_blocked_since_ms: status
                 .blocked_dead_letters

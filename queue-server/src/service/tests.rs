@@ -12,18 +12,18 @@ impl TestNode {
         reply.unwrap_or_else(|error| panic!("{} fails: {error}", O::NAME))
     }
 
-    async fn create(&self, queue: &str, attributes: QueueAttributes, parts: u32) {
+    async fn create(&self, queue: &str, attributes: QueueAttributes, partitions: u32) {
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        self.run(CreateQueueRequest { request: None, queue, attributes, parts }).await;
+        self.run(CreateQueueRequest { request: None, queue, attributes, partitions }).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
     let node = TestNode::start().await;
-    for (name, parts, group) in [("1.fifo", 1, "g"), ("2.fifo", 3, "g"), ("standard", 3, "")] {
+    for (name, partitions, group) in [("1.fifo", 1, "g"), ("2.fifo", 3, "g"), ("standard", 3, "")] {
         let attributes = QueueAttributes { group_batches: Some(true), ..Default::default() };
-        node.create(name, attributes, parts).await;
+        node.create(name, attributes, partitions).await;
         let (data_type, value) = ("Binary".to_owned(), vec![0, 255].into());
         let message = NewMessage {
             body: "body".into(),

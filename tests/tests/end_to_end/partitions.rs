@@ -114,12 +114,12 @@ async fn partitioned_queue_loses_nothing_in_a_leader_failover() {
     let cluster = start_cluster();
     let client = cluster.client().await;
     client
-        .create_spread_queue(QUEUE, PARTITIONS, QueueAttributes::default())
+        .create_partitioned_queue(QUEUE, PARTITIONS, QueueAttributes::default())
         .await
         .expect("create the queue");
     let created = client.get_queue(QUEUE).await.expect("get the queue");
     assert_eq!(
-        created.parts.iter().map(|part| part.group).collect::<BTreeSet<_>>(),
+        created.partitions.iter().map(|partition| partition.group).collect::<BTreeSet<_>>(),
         BTreeSet::from([1, 2, 3])
     );
     run_load(&cluster, async |consumed| {
@@ -131,9 +131,16 @@ async fn partitioned_queue_loses_nothing_in_a_leader_failover() {
     let queue = client.get_queue(QUEUE).await.expect("get the queue");
     let counters = queue.counters.expect("counters");
     assert_eq!((counters.visible, counters.leased, counters.sent), (0, 0, counters.acked));
-    let sent: Vec<u64> =
-        queue.parts.iter().filter_map(|part| part.counters).map(|part| part.sent).collect();
-    assert!(sent.iter().all(|part| *part > counters.sent / 10), "uneven partitions: {sent:?}");
+    let sent: Vec<u64> = queue
+        .partitions
+        .iter()
+        .filter_map(|partition| partition.counters)
+        .map(|partition| partition.sent)
+        .collect();
+    assert!(
+        sent.iter().all(|partition| *partition > counters.sent / 10),
+        "uneven partitions: {sent:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,15 +152,17 @@ async fn running_clients_find_the_partitions_of_a_scaled_queue() {
         cluster.run_ok(&["queue", "scale", QUEUE, "--partitions", "3"]);
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
-            let parts = client.get_queue(QUEUE).await.expect("get the queue").parts;
-            if parts.len() == 3
-                && parts.iter().all(|part| part.counters.is_some_and(|part| part.acked > 50))
+            let partitions = client.get_queue(QUEUE).await.expect("get the queue").partitions;
+            if partitions.len() == 3
+                && partitions.iter().all(|partition| {
+                    partition.counters.is_some_and(|partition| partition.acked > 50)
+                })
             {
                 return;
             }
             assert!(
                 Instant::now() < deadline,
-                "the running clients do not use all partitions: {parts:?}"
+                "the running clients do not use all partitions: {partitions:?}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -167,7 +176,7 @@ async fn running_clients_find_the_partitions_of_a_scaled_queue() {
     );
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("reuse the name");
     assert!(
-        client.get_queue(QUEUE).await.expect("get the queue").parts.is_empty(),
+        client.get_queue(QUEUE).await.expect("get the queue").partitions.is_empty(),
         "the new queue inherited partitions"
     );
 }
@@ -177,7 +186,7 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
     let cluster = start_cluster();
     let client = cluster.client().await;
     let attributes = QueueAttributes { rewind_s: Some(600), ..QueueAttributes::default() };
-    client.create_spread_queue(QUEUE, PARTITIONS, attributes).await.expect("create the queue");
+    client.create_partitioned_queue(QUEUE, PARTITIONS, attributes).await.expect("create the queue");
     let queue = || QUEUE.to_owned();
     for address in cluster.queue_addresses() {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("address");
@@ -185,7 +194,7 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
         let locate = || LocateRequest { queue: queue(), topic: String::new() };
         // The nodes see the new partitions at slightly different times.
         let deadline = Instant::now() + Duration::from_secs(30);
-        while node.locate(locate()).await.expect("locate").into_inner().parts != PARTITIONS {
+        while node.locate(locate()).await.expect("locate").into_inner().partitions != PARTITIONS {
             assert!(Instant::now() < deadline, "{address} does not report the partitions");
         }
         for number in 0..6 {
@@ -194,9 +203,11 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
                 .await
                 .expect("send");
         }
-        let partitions = client.get_queue(QUEUE).await.expect("get the queue").parts;
+        let partitions = client.get_queue(QUEUE).await.expect("get the queue").partitions;
         assert!(
-            partitions.iter().all(|part| part.counters.is_some_and(|part| part.visible == 2)),
+            partitions.iter().all(|partition| partition
+                .counters
+                .is_some_and(|partition| partition.visible == 2)),
             "{partitions:?}"
         );
         let peeked = client.peek(QUEUE, MessageState::Visible, &[], 4).await.expect("peek");

@@ -98,8 +98,8 @@ fn queue_methods() -> Vec<Row> {
         "CancelMove" "m" CancelMoveRequest { queue: name(), ..CancelMoveRequest::default() };
         "GetMove" "m" GetMoveRequest { queue: name() };
 
-        ["queue.v1.Parts"]
-        "SpreadQueue" "m" SpreadQueueRequest { queue: name(), parts: 65 };
+        ["queue.v1.Partitions"]
+        "ScaleQueue" "m" ScaleQueueRequest { queue: name(), partitions: 65 };
         "FindReady" "r" FindReadyRequest { queue: name(), ..FindReadyRequest::default() };
     }
 }

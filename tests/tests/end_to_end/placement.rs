@@ -105,7 +105,7 @@ async fn check_partitioned_queue(grpc: &str) {
         .expect("get the queue")
         .into_inner();
     assert_eq!(
-        (described.parts.len(), described.counters.map(|counters| counters.visible)),
+        (described.partitions.len(), described.counters.map(|counters| counters.visible)),
         (2, Some(4)),
         "{described:?}"
     );
@@ -145,7 +145,7 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     }
     let transaction = Some(TransactionPolicy { first_query_s: 60, queries_max: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
-    client.create_spread_queue(PARTITIONED, 2, attributes).await.expect("create the queue");
+    client.create_partitioned_queue(PARTITIONED, 2, attributes).await.expect("create the queue");
     let traffic = Traffic::start(&client);
     run_blocking(&cluster, &["node", "add"]).await;
     run_blocking(&cluster, &["node", "add"]).await;

@@ -9,7 +9,7 @@ use proto::outcome;
 use proto::partitions::partition_of_receipt;
 use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
-use proto::queue::v1::parts_server::Parts;
+use proto::queue::v1::partitions_server::Partitions;
 use proto::queue::v1::queue_server::Queue;
 use proto::queue::v1::*;
 use tokio::sync::mpsc;
@@ -125,9 +125,9 @@ impl NodeState {
 
     /// Whether the message is in this queue or partition.
     fn is_in(&self, queue: &str, message: &Message) -> bool {
-        let part = queue.rsplit_once('.').and_then(|(_, part)| part.parse().ok());
-        part.is_none_or(|part: u32| {
-            partition_of_receipt(message.receipt, *self.parts.lock()) == part
+        let partition = queue.rsplit_once('.').and_then(|(_, partition)| partition.parse().ok());
+        partition.is_none_or(|partition: u32| {
+            partition_of_receipt(message.receipt, *self.partitions.lock()) == partition
         })
     }
 
@@ -217,15 +217,15 @@ fn stream_only<T>() -> Result<Response<T>, Status> {
 }
 
 #[tonic::async_trait]
-impl Parts for Fake {
-    async fn spread_queue(
+impl Partitions for Fake {
+    async fn scale_queue(
         &self,
-        call: Request<SpreadQueueRequest>,
-    ) -> Result<Response<SpreadQueueReply>, Status> {
-        let parts = call.into_inner().parts;
-        self.record("SpreadQueue", None, parts.into()).await?;
-        *self.state.parts.lock() = parts;
-        Ok(Response::new(SpreadQueueReply { groups: (1..=parts).collect() }))
+        call: Request<ScaleQueueRequest>,
+    ) -> Result<Response<ScaleQueueReply>, Status> {
+        let partitions = call.into_inner().partitions;
+        self.record("ScaleQueue", None, partitions.into()).await?;
+        *self.state.partitions.lock() = partitions;
+        Ok(Response::new(ScaleQueueReply { groups: (1..=partitions).collect() }))
     }
 
     async fn find_ready(
@@ -237,15 +237,18 @@ impl Parts for Fake {
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         loop {
             let arrived = self.state.arrived.notified();
-            let parts = *self.state.parts.lock();
+            let partitions = *self.state.partitions.lock();
             let first = {
                 let messages = self.state.messages.lock();
-                let parts_with =
-                    messages.iter().map(|message| partition_of_receipt(message.receipt, parts));
-                parts_with.min_by_key(|part| (part + parts - call.first % parts) % parts)
+                let parts_with = messages
+                    .iter()
+                    .map(|message| partition_of_receipt(message.receipt, partitions));
+                parts_with.min_by_key(|partition| {
+                    (partition + partitions - call.first % partitions) % partitions
+                })
             };
             if first.is_some() || timeout_at(wait_until, arrived).await.is_err() {
-                return Ok(Response::new(FindReadyReply { part: first }));
+                return Ok(Response::new(FindReadyReply { partition: first }));
             }
         }
     }
@@ -273,9 +276,14 @@ impl Queue for Fake {
         self.record("Locate", None, 0).await?;
         let group = *self.state.group.lock();
         // Partitions have no partitions.
-        let parts =
-            if call.into_inner().queue.contains('.') { 1 } else { *self.state.parts.lock() };
-        Ok(Response::new(LocateReply { group, epoch: group.into(), leader: String::new(), parts }))
+        let partitions =
+            if call.into_inner().queue.contains('.') { 1 } else { *self.state.partitions.lock() };
+        Ok(Response::new(LocateReply {
+            group,
+            epoch: group.into(),
+            leader: String::new(),
+            partitions,
+        }))
     }
 
     async fn create_queue(

@@ -156,7 +156,7 @@ pub(super) fn overview(queue: &QueueOverview) -> Value {
         "acked": queue.acked,
         "redelivered": queue.redelivered,
         "dead_lettered": queue.dead_lettered,
-        "parts": queue.parts.max(1),
+        "parts": queue.partitions.max(1),
     })
 }
 
@@ -227,7 +227,7 @@ pub(super) fn queue(found: &GetQueueReply) -> Value {
         "oldest_visible_ms": found.oldest_visible_ms,
         "dead_letter_blocked": found.dead_letter_blocked,
         "dead_letters_waiting": found.dead_letters_waiting,
-        "parts": found.parts.iter().map(|part| json!({
+        "parts": found.partitions.iter().map(|part| json!({
             "group": part.group, "counters": part.counters.as_ref().map(counters),
         })).collect::<Vec<_>>(),
     })

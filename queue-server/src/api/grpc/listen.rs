@@ -16,7 +16,7 @@ use proto::admin::v1::members_server::MembersServer;
 use proto::limits::{FRAME_BYTES_MAX, WIRE_BYTES_MAX};
 use proto::queue::v1::history_server::HistoryServer;
 use proto::queue::v1::moves_server::MovesServer;
-use proto::queue::v1::parts_server::PartsServer;
+use proto::queue::v1::partitions_server::PartitionsServer;
 use proto::queue::v1::queue_server::QueueServer;
 use proto::queue::v1::topics_server::TopicsServer;
 use tls::{ConnectionLimiter, Incoming};
@@ -94,7 +94,7 @@ fn services(services: GrpcServices) -> Routes {
         .add_service(history)
         .add_service(backups)
         .add_service(MovesServer::new(services.clone()))
-        .add_service(PartsServer::new(services.clone()))
+        .add_service(PartitionsServer::new(services.clone()))
         .add_service(KeysServer::new(services.clone()))
         .add_service(MembersServer::new(services.clone()))
         .add_service(AdminServer::new(services))

@@ -9,7 +9,7 @@ use proto::admin::v1::members_server::Members;
 use proto::admin::v1::*;
 use proto::queue::v1::history_server::History;
 use proto::queue::v1::moves_server::Moves;
-use proto::queue::v1::parts_server::Parts;
+use proto::queue::v1::partitions_server::Partitions;
 use proto::queue::v1::queue_server::Queue;
 use proto::queue::v1::topics_server::Topics;
 use proto::queue::v1::*;
@@ -164,9 +164,9 @@ rpcs! { Moves
     }
 }
 
-rpcs! { Parts
+rpcs! { Partitions
     call {
-        spread_queue(SpreadQueueRequest) -> SpreadQueueReply;
+        scale_queue(ScaleQueueRequest) -> ScaleQueueReply;
         find_ready(FindReadyRequest) -> FindReadyReply;
     }
 }
