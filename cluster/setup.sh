@@ -141,7 +141,10 @@ find_missing_packages() {
         need "runs Tencent's SDK in the tests" python3 python3-venv
     fi
     if [[ -n "$needs_browser" ]] && ! has chromium && ! has chromium-browser && ! has google-chrome; then
-        need "runs the web pages in the tests" chromium fonts-dejavu-core
+        need "runs the web pages in the tests" chromium fonts-dejavu-core fonts-wqy-microhei
+    fi
+    if [[ -n "$needs_browser" ]] && ! has curl; then
+        need "runs the examples of the guides" curl
     fi
     if [[ -n "$needs_browser" ]] && ! { has node && has npm; }; then
         need "drives the browser and checks the web pages" nodejs npm

@@ -1,6 +1,5 @@
 //! The services of a node, as the API and the workers use them.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -16,6 +15,9 @@ use tokio::time::Instant;
 use crate::access::admission::AdmissionControl;
 use crate::access::degradation::Degradation;
 use crate::access::keys::{ClusterKeys, HmacKey};
+use crate::access::logins::Logins;
+use crate::access::passkeys::{Passkeys, PublicOrigin};
+use crate::access::password_verifier::PasswordVerifier;
 use crate::access::programs::ProgramCredentials;
 use crate::access::rate_limits::GuessLimiter;
 use crate::access::session::SessionTokens;
@@ -32,8 +34,8 @@ use crate::packet::change_counters::ChangeCounters;
 use crate::packet::directory::Directory;
 use crate::packet::open::PacketOpener;
 use crate::pay::{
-    MerchantKeys, MerchantOrders, OrphanedPayments, PacketCreator, PacketSender, PasswordHashes,
-    PaymentPasswords, RiskCheck, RiskClient, SentPacket, WebhookPublisher,
+    MerchantKeys, MerchantOrders, OrphanedPayments, PacketCreator, PacketSender, PaymentPasswords,
+    RiskCheck, RiskClient, SentPacket, WebhookPublisher,
 };
 use crate::queues::Queues;
 use crate::shard_map::ShardMap;
@@ -52,6 +54,10 @@ pub(crate) struct App {
     pub(crate) degradation: Arc<Degradation>,
     pub(crate) data: PathBuf,
     pub(crate) sessions: SessionTokens,
+    pub(crate) logins: Logins,
+    pub(crate) account_passwords: PasswordVerifier,
+    pub(crate) passkeys: Passkeys,
+    pub(crate) origin: Option<PublicOrigin>,
     /// Wrong passwords of packets.
     pub(crate) guesses: GuessLimiter<UserId>,
     pub(crate) subscribers: Subscribers,
@@ -113,12 +119,14 @@ impl App {
             ledger_writer: ledger_writer.clone(),
             queues: queues.clone(),
         };
+        let risk = Arc::new(RiskCheck::new(risk_client));
         let packet_sender = PacketSender {
             shards: Arc::clone(&shards),
             accounts: accounts.clone(),
             pending: pending.clone(),
             packet_creator,
             limits: config.packet_limits(),
+            risk: Arc::clone(&risk),
         };
         let Secrets { keys, programs } = secrets;
         let merchant_keys = MerchantKeys::new(Arc::clone(&shards), ledger_writer.clone(), &keys);
@@ -126,10 +134,9 @@ impl App {
             shards: Arc::clone(&shards),
             accounts: accounts.clone(),
             pending: pending.clone(),
-            risk: Arc::new(RiskCheck::new(risk_client)),
+            risk,
         };
         let changes = ChangeCounters::start(&shards);
-        let hashes = PasswordHashes::new(Arc::clone(&shards), Arc::clone(&changes));
         let packet_opener = PacketOpener {
             shards: Arc::clone(&shards),
             ledger_writer: ledger_writer.clone(),
@@ -142,6 +149,11 @@ impl App {
         Ok(Self {
             replica,
             directory: Directory { shards: Arc::clone(&shards) },
+            logins: Logins::new(Arc::clone(&shards), Arc::clone(&changes), config.session_ms()),
+            account_passwords: PasswordVerifier::new(ledger_writer.clone()),
+            passwords: PaymentPasswords::new(Arc::clone(&shards), ledger_writer),
+            passkeys: Passkeys::new(config.public_origin(), keys.passkeys),
+            origin: config.public_origin(),
             changes,
             shards,
             admission: AdmissionControl::new(config, Arc::clone(&degradation)),
@@ -149,17 +161,11 @@ impl App {
             degradation,
             data: config.data.clone(),
             guesses: GuessLimiter::default(),
-            sessions: SessionTokens::new(
-                keys.sessions,
-                programs,
-                config.open_registration,
-                config.session_ms(),
-            ),
+            sessions: SessionTokens::new(keys.sessions, programs, config.open_registration),
             orders,
             webhooks: WebhookPublisher { queues, keys: merchant_keys.clone() },
             merchant_keys,
             order_key: keys.orders,
-            passwords: PaymentPasswords::new(hashes, ledger_writer),
             subscribers: Subscribers::default(),
             accounts,
             packet_sender,
@@ -172,36 +178,6 @@ impl App {
             time: Mutex::default(),
             resend_after_ms: config.resend_after_ms,
         })
-    }
-
-    /// Whether a caller with this token may register as `user`. Returns the password fingerprint
-    /// for a new session; `None`: the session of the token continues. An existing wallet belongs to
-    /// its user, even right after its registration, because the members of a chat know each other's
-    /// ids; see [`SessionTokens::continues`]. With open registration everybody may.
-    ///
-    /// Refuses: `BadToken`, `SignInNeeded`. Errors: `Busy`, too many new users.
-    pub(crate) async fn check_registration(
-        &self,
-        user: UserId,
-        token: Option<&str>,
-        address: Option<IpAddr>,
-    ) -> Result<Option<ledger::Fingerprint>, Failure> {
-        let password = self.passwords.hashes.current_fingerprint(user).await?;
-        let continues = self.sessions.continues(token, user, password, self.recent_time()?);
-        if continues == Err(RequestError::BadToken) && !self.accounts.has_wallet(user).await? {
-            self.admission.check_new_user(address)?;
-            return Ok(Some(password));
-        }
-        Ok((!continues?).then_some(password))
-    }
-
-    /// The token of a new session. Errors: `NotApplied`.
-    pub(crate) fn issue_session(
-        &self,
-        user: UserId,
-        password: ledger::Fingerprint,
-    ) -> Result<String, Failure> {
-        Ok(self.sessions.issue(user, password, self.now()?))
     }
 
     /// Registers a user with a wallet. Refuses: as [`Self::check_funding`], the packets'

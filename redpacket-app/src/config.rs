@@ -13,6 +13,7 @@ use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
 use crate::access::keys::ClusterKeys;
+use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
 use crate::access::proxies::ProxyNetwork;
 use crate::app::Secrets;
@@ -40,6 +41,11 @@ pub struct Config {
     /// Address for HTTP: the phone page, health checks and metrics.
     #[arg(long)]
     pub http: SocketAddr,
+    /// Address at which browsers reach the phone page, such as `https://pay.example.com`. Passkeys
+    /// and the payment links of orders need it. Passkeys are bound to its host name. Default: for
+    /// an HTTP address on loopback, localhost with its port.
+    #[arg(long)]
+    pub origin: Option<PublicOrigin>,
     /// Initial member, as NODE=HOST:PORT with its gRPC address. Give this once for each member.
     #[arg(long = "member", value_parser = member, required = true)]
     pub members: Vec<(u64, String)>,
@@ -105,6 +111,10 @@ pub struct Config {
     /// limited.
     #[arg(long, default_value_t = 60)]
     pub address_new_users_per_minute: u32,
+    /// Maximum attempts a minute to sign in from one address; 0: unlimited. Addresses of this
+    /// machine are not limited.
+    #[arg(long, default_value_t = 60)]
+    pub address_sign_ins_per_minute: u32,
     /// Maximum new users a minute at this node; 0: unlimited.
     #[arg(long, default_value_t = 6000)]
     pub new_users_per_minute: u32,
@@ -129,7 +139,7 @@ pub struct Config {
     /// Programs can change the limit of a wallet.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..=BALANCE_FEN_MAX))]
     pub day_fen_max: i64,
-    /// gRPC address of a risk system, HOST:PORT. It approves each payment of an order.
+    /// gRPC address of a risk system, HOST:PORT. It approves each payment of an order or a packet.
     #[arg(long)]
     pub risk: Option<String>,
     /// Directory of a backup to restore into an empty node. Give all nodes of the new cluster,
@@ -225,6 +235,14 @@ impl Config {
 
     pub(crate) const fn initial_limits(&self) -> InitialLimits {
         InitialLimits { payment_max: Fen(self.payment_fen_max), day_max: Fen(self.day_fen_max) }
+    }
+
+    /// `--origin`, or its default.
+    pub(crate) fn public_origin(&self) -> Option<PublicOrigin> {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let is_local = self.http.ip().is_loopback() && !self.plain;
+        let local = is_local.then(|| format!("{scheme}://localhost:{}", self.http.port()));
+        self.origin.clone().or_else(|| local?.parse().ok())
     }
 
     /// Lifetime of a session.

@@ -33,6 +33,7 @@ mod tenpay;
 mod tls_setup;
 mod workers;
 
+pub use access::passkeys::PublicOrigin;
 pub use config::Config;
 pub use node::{NodeError, run};
 pub use recover::{Recover, recover};

@@ -5,6 +5,7 @@ mod calls;
 pub(crate) use calls::*;
 
 use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use replica::RowStoreMemory;
@@ -159,15 +160,24 @@ pub(crate) const AUDIT_DETAILS_MAX: usize = 5;
 
 // Sessions, passwords and risk.
 
-/// How long after its end a token still identifies its user, so that a new session can begin: 400
-/// days. It is long enough for a user who opens red packets once a year.
-pub(crate) const RENEWAL_MS: u64 = 400 * 24 * 3_600_000;
+/// Sessions of a user. A further sign-in ends the oldest one.
+pub(crate) const SESSIONS_MAX: usize = 20;
+/// Passkeys of a user.
+pub(crate) const PASSKEYS_MAX: usize = 10;
+/// Stored characters of the name of a device.
+pub(crate) const DEVICE_NAME_CHARS_MAX: usize = 48;
+/// Length of a username.
+pub(crate) const USERNAME_BYTES: RangeInclusive<usize> = 3..=32;
+/// Length of an account's password.
+pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
+/// Attempts to write a login that other requests change at the same time.
+pub(crate) const LOGIN_WRITE_ATTEMPTS_MAX: usize = 8;
 /// Oldest time that is used to check whether a session has ended.
 pub(crate) const SESSION_TIME_AGE_MAX: Duration = Duration::from_secs(1);
 /// Wrong passwords of packets after which a user must wait, and for how long.
 pub(crate) const GUESSES_MAX: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
-/// Payment passwords that are hashed concurrently. Each takes 19 MiB and some tens of milliseconds.
+/// Passwords of one kind that are hashed concurrently. Each takes 19 MiB and tens of milliseconds.
 pub(crate) const PASSWORD_CHECKS_MAX: usize = 2;
 /// Checks that wait for it, and their longest wait.
 pub(crate) const PASSWORDS_WAITING_MAX: usize = 100;
@@ -193,7 +203,7 @@ pub(crate) const ADMISSION_DELAY_MAX: Duration = Duration::from_secs(1);
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Rate limits permit the requests of this time at once.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
-/// Users, or addresses, whose recent requests, guesses or password hashes a node remembers.
+/// Users, or addresses, whose recent requests, guesses or sessions a node remembers.
 pub(crate) const RATE_KEYS_MAX: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("the number is not zero");
 /// How often the degradation file is read.
@@ -282,6 +292,8 @@ pub(crate) const GRPC_OPEN_ADDRESS_HELD_BYTES_MAX: usize = GRPC_OPEN_HELD_BYTES_
 pub(crate) const GRPC_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Size of health and reflection requests.
 pub(crate) const GRPC_OPEN_BYTES_MAX: usize = 4 * 1024;
+/// Size of the text of a QR code.
+pub(crate) const QR_TEXT_BYTES_MAX: usize = 512;
 /// Size of requests from phones and merchants.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 

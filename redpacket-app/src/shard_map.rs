@@ -59,6 +59,11 @@ impl ShardMap {
         &self.packets[&packets::group_for(packet, &self.packet_groups)]
     }
 
+    /// The first packet group. It decides about users, logins, chats and members.
+    pub(crate) fn directory(&self) -> &Arc<PacketShard> {
+        &self.packets[&self.packet_groups[0]]
+    }
+
     /// All shards of the ledger, by number.
     pub(crate) fn ledger_shards(&self) -> impl Iterator<Item = &Arc<LedgerShard>> {
         self.ledger.values()

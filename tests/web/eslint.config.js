@@ -7,6 +7,7 @@ export default [
       // The type check reports undefined names.
       "no-undef": "off",
       eqeqeq: "error",
+      "no-unused-vars": ["error", { argsIgnorePattern: "^_" }],
       "no-var": "error",
       "prefer-const": "error",
       "no-restricted-syntax": [

@@ -115,6 +115,8 @@ fn pages(cluster: &ClusterFile) -> String {
     let http =
         |nodes: &[NodeEntry]| nodes.first().map(|node| node.http.clone()).unwrap_or_default();
     let (phone, console) = (http(&cluster.app), http(&cluster.queue));
+    // Browsers allow no passkeys on an IP address.
+    let phone = phone.replace("127.0.0.1", "localhost");
     format!("Phone's page: http://{phone}/\nQueue console: http://{console}/console")
 }
 

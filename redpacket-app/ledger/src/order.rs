@@ -175,6 +175,7 @@ impl Transaction<'_> {
             state: OrderState::Open,
         };
         self.put(rows::order(order), row.to_bytes());
+        self.put(rows::merchant_order(merchant, placed, order), Bytes::new());
         self.state.counts.orders = self.state.counts.orders.saturating_add(1);
         Ok(Effect::Opened)
     }

@@ -15,6 +15,7 @@
 //! | 0x1a | order | `Order` |
 //! | 0x1b | account | `PasswordHash` |
 //! | 0x1c | account, scope | `PasswordAttempts` |
+//! | 0x1d | merchant, time of placing, order | empty |
 //! | 0x1f | | `State` |
 
 use bytes::Bytes;
@@ -39,6 +40,7 @@ pub(crate) const SPENDING_LIMIT: u8 = 0x19;
 pub(crate) const ORDER: u8 = 0x1a;
 pub(crate) const PASSWORD_HASH: u8 = 0x1b;
 pub(crate) const PASSWORD_ATTEMPTS: u8 = 0x1c;
+const MERCHANT_ORDER: u8 = 0x1d;
 pub(crate) const STATE: u8 = 0x1f;
 /// The pages of the journal: each new one has the highest key.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
@@ -120,6 +122,18 @@ pub(crate) fn order(order: OrderId) -> RowKey {
     by_id(ORDER, order.0)
 }
 
+/// The prefix of the index of a merchant's orders.
+pub(crate) fn merchant_orders(merchant: AccountId) -> RowKey {
+    by_id(MERCHANT_ORDER, merchant.0)
+}
+
+pub(crate) fn merchant_order(merchant: AccountId, placed: TimestampMs, order: OrderId) -> RowKey {
+    let mut key = merchant_orders(merchant);
+    key.u64(placed.0);
+    key.u128(order.0);
+    key
+}
+
 pub(crate) fn password_hash(account: AccountId) -> RowKey {
     by_id(PASSWORD_HASH, account.0)
 }
@@ -142,11 +156,11 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
 }
 
 impl AccountId {
-    /// The customer of a row that changes what a client of the account sees: the balance, a pending
-    /// credit or the password hash. `None`: another row.
+    /// The customer of a row that changes what a client of the account sees: the balance or a
+    /// pending credit. `None`: another row.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
-        let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT | PASSWORD_HASH, id @ ..]) = key else {
+        let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {
             return None;
         };
         id.first_chunk().map(|id| Self(u128::from_be_bytes(*id)))
@@ -202,7 +216,7 @@ mod tests {
         let table = [
             (account(AccountKey::Customer(id)), Some(id)),
             (pending_credit(&credit), Some(id)),
-            (password_hash(id), Some(id)),
+            (password_hash(id), None),
             (account(AccountKey::Escrow(PacketId(7))), None),
             (statement(id, JournalNumber(1)), None),
             (hold(TransferId(7)), None),

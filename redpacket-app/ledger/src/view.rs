@@ -51,6 +51,33 @@ impl<'a> LedgerView<'a> {
         self.get(rows::order(order))
     }
 
+    /// Up to `limit` (and `PAGE_MAX`) orders of a merchant, newest first. `after`: the last order
+    /// of the previous page, with the time at which it was placed.
+    pub fn orders_of(
+        &self,
+        merchant: AccountId,
+        after: Option<(TimestampMs, OrderId)>,
+        limit: usize,
+    ) -> Result<Vec<(OrderId, Order)>, LoadError> {
+        let prefix = rows::merchant_orders(merchant);
+        let end = match after {
+            Some((placed, order)) => {
+                rows::merchant_order(merchant, placed, order).as_slice().to_vec()
+            }
+            None => prefix_end(prefix.as_slice()),
+        };
+        let mut ids = Vec::new();
+        self.rows.scan_back(prefix.as_slice(), &end, &mut |key, _| {
+            ids.extend(key.last_chunk().map(|id| OrderId(u128::from_be_bytes(*id))));
+            ids.len() < limit.min(PAGE_MAX)
+        })?;
+        let mut orders = Vec::new();
+        for id in ids.into_iter().take(limit) {
+            orders.extend(self.order(id)?.map(|order| (id, order)));
+        }
+        Ok(orders)
+    }
+
     /// The hash of an account's payment password; `None`: it has none.
     pub fn password_hash(&self, account: AccountId) -> Result<Option<PasswordHash>, LoadError> {
         self.get(rows::password_hash(account))

@@ -1,14 +1,16 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
 //! Every command can be repeated: a duplicate changes nothing and gets the first reply. Only the
-//! reply of a `Tick` lists just the packets that it closed itself.
+//! reply of a `Tick` lists just the packets that it closed itself, and a `PutLogin` is refused
+//! once the login has been replaced again.
 
 use machine::{Key, Layout, TimestampMs};
 
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
-use crate::limits::{SHARES_MAX, TICK_PACKETS_MAX};
+use crate::limits::{NAME_BYTES_MAX, SHARES_MAX, TICK_PACKETS_MAX};
+use crate::login::Login;
 use crate::packet::{PacketPasswordHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;
 use crate::rows;
@@ -132,6 +134,15 @@ pub enum Command {
     /// `ShareAboveLimit`, `UserUnknown`.
     #[layout(tag = 11)]
     RefundOrphanedPayment(OrphanedPayment),
+    /// Writes the next revision of a user's login. Refuses: `BadName`, `UserUnknown`,
+    /// `LoginChanged`, `UsernameTaken`.
+    #[layout(tag = 12)]
+    PutLogin {
+        /// The user.
+        user: UserId,
+        /// The login.
+        login: Box<Login>,
+    },
 }
 
 impl Command {
@@ -164,6 +175,13 @@ impl Command {
             Self::Tick { packets } => {
                 for packet in packets.iter().take(TICK_PACKETS_MAX) {
                     keys.extend([rows::packet(*packet), rows::progress(*packet)]);
+                }
+            }
+            Self::PutLogin { user, login } => {
+                keys.extend([rows::user(*user), rows::login(*user)]);
+                // A longer username is refused before its row is read.
+                if login.username.len() <= NAME_BYTES_MAX {
+                    keys.push(rows::username(&login.username));
                 }
             }
             Self::RefundOrphanedPayment(payment) => {

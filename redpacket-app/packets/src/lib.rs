@@ -1,4 +1,5 @@
-//! Red packets: one group of them, as a deterministic state machine, with their users and chats.
+//! Red packets: one group of them, as a deterministic state machine, with their users, logins
+//! and chats.
 //!
 //! A packet is decided in one group, in the order of its log, without locks. The state machine does
 //! not move money: it records that a credit or a refund is due, the ledger books it, and a later
@@ -30,6 +31,7 @@ mod ids;
 mod invariants;
 pub mod limits;
 pub mod lists;
+mod login;
 mod machine;
 mod open;
 mod packet;
@@ -51,6 +53,7 @@ pub use fen::Fen;
 pub use ids::{
     AccountId, ChatId, OrderId, PacketId, TransferId, UserId, credit_id, group_for, refund_id,
 };
+pub use login::{Login, LoginSession, Passkey};
 pub use machine::PacketsMachine;
 pub use packet::{
     LargestShare, Packet, PacketPasswordHash, PacketPhase, PacketProgress, PacketTerms, PacketType,

@@ -8,7 +8,7 @@ use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
 use crate::ids::{ChatId, UserId};
 use crate::refusal::Refusal;
-use crate::{chat, claim, create, expiry, open, rows, user};
+use crate::{chat, claim, create, expiry, login, open, rows, user};
 
 /// One group of red packets. Only the counts are in memory; packets, users and claims are rows.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,6 +70,7 @@ fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Re
         Command::MarkRefunded { packet } => expiry::mark_refunded(context, packet),
         Command::CloseExpired { packet } => expiry::close_expired(context, packet),
         Command::Tick { packets } => Ok(expiry::tick(context, &packets)),
+        Command::PutLogin { user, login } => login::put(context, user, &login),
         Command::RefundOrphanedPayment(payment) => {
             create::refund_orphaned_payment(context, &payment)
         }

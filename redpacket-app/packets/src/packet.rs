@@ -240,10 +240,10 @@ impl PacketProgress {
         self.ended = now;
     }
 
-    /// The user with the largest share, once a packet with random shares has ended.
+    /// The user with the largest share, once all random shares are claimed.
     #[must_use]
     pub fn luckiest(&self, packet: &Packet) -> Option<UserId> {
-        let is_decided = packet.terms.kind.is_lucky() && self.phase != PacketPhase::Live;
+        let is_decided = packet.terms.kind.is_lucky() && self.phase == PacketPhase::SoldOut;
         self.largest.filter(|_| is_decided).map(|largest| largest.user)
     }
 }

@@ -9,7 +9,8 @@ use crate::chat::Chat;
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::ids::{ChatId, PacketId, UserId};
 use crate::limits::SHARES_MAX;
-use crate::packet::{Packet, PacketProgress};
+use crate::login::{Login, UsernameOwner};
+use crate::packet::{Packet, PacketProgress, PacketTerms};
 use crate::refusal::Refusal;
 use crate::rows::{self, ScanDirection};
 use crate::user::{User, YearTotals};
@@ -95,7 +96,7 @@ pub fn grab(
     }
     let chat = packet.terms.kind.chat();
     let is_member = match chat {
-        Some(chat) => source.get(&rows::member(chat, user))?.is_some(),
+        Some(chat) => is_member(source, chat, user)?,
         None => false,
     };
     if !packet.terms.kind.admits(user, is_member) {
@@ -112,6 +113,11 @@ pub fn grab(
 pub fn packet(source: &dyn RowSource, id: PacketId) -> Result<Option<PacketView>, LoadError> {
     let Some((packet, progress)) = read_packet(source, id)? else { return Ok(None) };
     Ok(Some(PacketView { id, packet, progress, shares: shares(source, id)? }))
+}
+
+/// The terms of a packet.
+pub fn terms(source: &dyn RowSource, id: PacketId) -> Result<Option<PacketTerms>, LoadError> {
+    Ok(rows::read::<Packet>(source, &rows::packet(id))?.map(|packet| packet.terms))
 }
 
 /// The credit of a share and its state, if the share is claimed.
@@ -158,6 +164,21 @@ pub fn users(source: &dyn RowSource, ids: &[UserId]) -> Result<Vec<Option<User>>
         value.map(|value| rows::decode(key, &value)).transpose()
     };
     keys.iter().zip(values).map(decode).collect()
+}
+
+/// The login of a user.
+pub fn login(source: &dyn RowSource, user: UserId) -> Result<Option<Login>, LoadError> {
+    rows::read(source, &rows::login(user))
+}
+
+/// The user with this username.
+pub fn user_named(source: &dyn RowSource, username: &str) -> Result<Option<UserId>, LoadError> {
+    Ok(rows::read(source, &rows::username(username))?.map(|UsernameOwner(user)| user))
+}
+
+/// Whether a user is in a chat.
+pub fn is_member(source: &dyn RowSource, chat: ChatId, user: UserId) -> Result<bool, LoadError> {
+    Ok(source.get(&rows::member(chat, user))?.is_some())
 }
 
 /// A chat.

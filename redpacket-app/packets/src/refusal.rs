@@ -88,6 +88,10 @@ refusals! {
     NotDue = 22, "the packet has not expired yet";
     /// The packet has no refund.
     NothingToRefund = 23, "the packet has no refund";
+    /// The login is not the next revision of the stored one.
+    LoginChanged = 24, "the login was changed by another request";
+    /// Another user has the username.
+    UsernameTaken = 25, "the username is taken: choose another one";
 }
 
 impl Refusal {

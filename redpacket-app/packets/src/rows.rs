@@ -1,15 +1,17 @@
 //! Keys of all rows, and functions to read rows.
 //!
 //! ```text
-//!  10 user                 User               30 expiry packet              live packets
-//!  11 chat                 Chat               31 since packet share         uncredited shares
-//!  12 chat user            ChatMember         32 ended packet               pending refunds
-//!  13 user chat            chats of a user    40 sender created packet      packets sent by a user
-//!  14 order                OrderPacket        41 user claimed packet        shares received by a user
-//!  20 packet               Packet             42 recipient created packet   direct packets for a user
-//!  21 packet               PacketProgress     43 chat created packet        packets in a chat
-//!  22 packet user          Claim              44 user year packet           luckiest user of a packet
-//!  23 packet share         Share              50                            PacketCounts
+//!  10 user          User             30 expiry packet             live packets
+//!  11 chat          Chat             31 since packet share        uncredited shares
+//!  12 chat user     ChatMember       32 ended packet              pending refunds
+//!  13 user chat     chats of a user  40 sender created packet     packets sent by a user
+//!  14 order         OrderPacket      41 user claimed packet       shares received by a user
+//!  15 user          Login            42 recipient created packet  direct packets for a user
+//!  16 username      UsernameOwner    43 chat created packet       packets in a chat
+//!  20 packet        Packet           44 user year packet          luckiest user of a packet
+//!  21 packet        PacketProgress   50                           PacketCounts
+//!  22 packet user   Claim
+//!  23 packet share  Share
 //! ```
 //!
 //! Keys are big-endian, so the rows of a list are in the order in which they are shown. Index rows
@@ -26,6 +28,8 @@ pub(crate) const CHAT: u8 = 0x11;
 pub(crate) const MEMBER: u8 = 0x12;
 pub(crate) const CHAT_OF: u8 = 0x13;
 pub(crate) const ORDER: u8 = 0x14;
+pub(crate) const LOGIN: u8 = 0x15;
+pub(crate) const USERNAME: u8 = 0x16;
 pub(crate) const PACKET: u8 = 0x20;
 pub(crate) const PROGRESS: u8 = 0x21;
 pub(crate) const CLAIM: u8 = 0x22;
@@ -40,12 +44,12 @@ pub(crate) const SHOWN: u8 = 0x43;
 pub(crate) const LUCKIEST: u8 = 0x44;
 pub(crate) const COUNTS: u8 = 0x50;
 
-/// The id of the user, chat or packet in the key of a row. `None` for orders, indexes by time and
-/// counts.
+/// The id of the user, chat or packet in the key of a row. `None` for orders, usernames, indexes
+/// by time and counts.
 #[must_use]
 pub fn id_of_row(key: &[u8]) -> Option<u128> {
     match key.split_first()? {
-        (&(USER..=CHAT_OF | PACKET..=SHARE | SENT..=LUCKIEST), id) => {
+        (&(USER..=CHAT_OF | LOGIN | PACKET..=SHARE | SENT..=LUCKIEST), id) => {
             id.first_chunk().map(|id| u128::from_be_bytes(*id))
         }
         _ => None,
@@ -80,6 +84,14 @@ pub(crate) fn chat_of(user: UserId, chat: ChatId) -> Key {
 
 pub(crate) fn order(order: OrderId) -> Key {
     key!(ORDER, order)
+}
+
+pub(crate) fn login(user: UserId) -> Key {
+    key!(LOGIN, user)
+}
+
+pub(crate) fn username(username: &str) -> Key {
+    [&[USERNAME], username.as_bytes()].concat().into()
 }
 
 pub(crate) fn packet(packet: PacketId) -> Key {

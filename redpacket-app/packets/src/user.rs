@@ -1,7 +1,7 @@
 //! Users, with totals per calendar year.
 //!
-//! Every group has all users, so that a packet can be opened within one group. Servers register a
-//! user in each group. The totals of a group cover its own packets; servers add them up.
+//! Servers copy each user from the first group to the others, so that a packet can be opened within
+//! one group. The totals of a group cover its own packets; servers add them up.
 
 use std::collections::BTreeMap;
 

@@ -62,6 +62,7 @@ pub(crate) struct AdmissionControl {
     addresses: KeyedRateLimiter<IpAddr>,
     new_users_by_address: KeyedRateLimiter<IpAddr>,
     new_users: KeyedRateLimiter<()>,
+    sign_ins_by_address: KeyedRateLimiter<IpAddr>,
     proxies: TrustedProxies,
     degradation: Arc<Degradation>,
 }
@@ -77,6 +78,7 @@ impl AdmissionControl {
             addresses: KeyedRateLimiter::per_second(config.address_rate, RATE_BURST),
             new_users_by_address: KeyedRateLimiter::per_minute(config.address_new_users_per_minute),
             new_users: KeyedRateLimiter::per_minute(config.new_users_per_minute),
+            sign_ins_by_address: KeyedRateLimiter::per_minute(config.address_sign_ins_per_minute),
             proxies: TrustedProxies(config.proxies.clone()),
             degradation,
         }
@@ -103,6 +105,11 @@ impl AdmissionControl {
             self.new_users_by_address.check(&key)?;
         }
         self.new_users.check(&())
+    }
+
+    /// Counts an attempt to sign in or to recover an account. Errors: `Busy`.
+    pub(crate) fn check_sign_in(&self, address: Option<IpAddr>) -> Result<(), Failure> {
+        address.and_then(rate_limit_key).map_or(Ok(()), |key| self.sign_ins_by_address.check(&key))
     }
 
     /// Admits a request, after its time in the queue. Errors: `Busy`.
@@ -192,6 +199,15 @@ mod tests {
         assert_eq!(register("2001:db8::1", 2) + register("2001:db8::2", 2), 3, "one customer");
         assert_eq!(register("192.0.2.2", 9), 2, "eight in total");
         assert_eq!(register("127.0.0.1", 9), 0, "the total includes this machine");
+    }
+
+    #[test]
+    fn sign_ins_are_limited_by_address() {
+        let admission = admission("--address-sign-ins-per-minute 3");
+        let accepted = |address: &str| {
+            (0..9).filter(|_| admission.check_sign_in(address.parse().ok()).is_ok()).count()
+        };
+        assert_eq!((accepted("192.0.2.1"), accepted("192.0.2.2")), (3, 3));
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! One secret of the cluster, and a key for each purpose that is derived from it with HKDF-SHA256
-//! (RFC 5869): session tokens, merchants' keys, webhooks, order ids.
+//! (RFC 5869): session tokens, passkey ceremonies, merchants' keys, webhooks, order ids.
 //!
 //! The secret itself never leaves the node. Programs have credentials of their own, see
 //! [`super::programs`].
@@ -60,6 +60,7 @@ impl HmacKey {
 #[derive(Clone)]
 pub(crate) struct ClusterKeys {
     pub(crate) sessions: HmacKey,
+    pub(crate) passkeys: HmacKey,
     pub(crate) merchants: HmacKey,
     pub(crate) webhooks: HmacKey,
     pub(crate) orders: HmacKey,
@@ -70,6 +71,7 @@ impl ClusterKeys {
         let root = HmacKey::new(HmacKey::new([0; 32]).sign(&[secret]));
         Self {
             sessions: root.derive_key("tercet session tokens"),
+            passkeys: root.derive_key("tercet passkey ceremonies"),
             merchants: root.derive_key("tercet merchants' keys"),
             webhooks: root.derive_key("tercet webhooks"),
             orders: root.derive_key("tercet order ids"),

@@ -452,7 +452,7 @@ impl<'a> Checker<'a> {
                     CreditState::Waiting => {}
                     CreditState::Credited => self.report.credits_now += 1,
                     CreditState::Queued | CreditState::CreditedFromQueue => {
-                        self.report.credits_queued += 1
+                        self.report.credits_queued += 1;
                     }
                 }
                 if share.is_credited() {

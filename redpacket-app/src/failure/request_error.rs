@@ -67,7 +67,28 @@ pub(crate) enum RequestError {
     /// The payment password is easy to guess.
     #[error("this payment password is easy to guess: avoid dates, repeated digits and sequences")]
     PasswordCommon = 34,
-    /// The session has ended, and the user has a payment password.
-    #[error("the session has ended: sign in with the payment password")]
-    SignInNeeded = 33,
+    /// The username does not exist, or the account's password is wrong.
+    #[error("the username or password is wrong")]
+    SignInFailed = 35,
+    /// The username has an invalid length or character.
+    #[error("a username must have 3 to 32 ASCII letters, digits, dots, dashes or underscores")]
+    UsernameInvalid = 36,
+    /// The account's password is too short, too long or easy to guess.
+    #[error("a password must have 10 to 128 characters, not only digits, and not be the username")]
+    AccountPasswordWeak = 37,
+    /// The recovery code is malformed or wrong, or the username does not exist.
+    #[error("the recovery code is wrong: it has 32 hexadecimal digits")]
+    RecoveryCodeWrong = 38,
+    /// The passkey is unknown, or its response is invalid or was used before.
+    #[error("the passkey was not accepted: try again, or use the password")]
+    PasskeyRejected = 39,
+    /// The node has no `--origin`.
+    #[error("passkeys are not available: the server must be started with --origin")]
+    PasskeysUnavailable = 40,
+    /// The account has the maximum number of passkeys.
+    #[error("the account has too many passkeys: remove one first")]
+    TooManyPasskeys = 41,
+    /// The day of a reconciliation file is malformed or in the future.
+    #[error("the day must be written as YYYY-MM-DD and must have begun in China")]
+    DayInvalid = 42,
 }

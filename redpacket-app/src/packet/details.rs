@@ -1,4 +1,4 @@
-//! A packet as a phone shows it: its shares, who has opened them, who was luckiest.
+//! A packet as a phone shows it: its shares with the names of their users.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use packets::read::{self, PacketView};
 use packets::{PacketId, Refusal, UserId};
 
 use crate::failure::Failure;
-use crate::pay::packet_sender::is_member;
+use crate::packet::directory::repair_copies_for_packet;
 use crate::shard_map::ShardMap;
 
 /// A packet with the names of its users.
@@ -15,7 +15,7 @@ use crate::shard_map::ShardMap;
 pub(crate) struct PacketDetails {
     pub(crate) view: PacketView,
     pub(crate) sender: String,
-    /// Names of the users who have opened it, in the order of the shares.
+    /// Names of the users with a share, in the order of the shares.
     pub(crate) names: Vec<String>,
 }
 
@@ -26,8 +26,14 @@ pub(crate) async fn read_details(
     user: UserId,
 ) -> Result<PacketDetails, Failure> {
     let shard = shards.packet_for(packet);
-    let details = shard.read_linearizable(|state| details(state.rows, packet, user)).await??;
-    Ok(details?)
+    let read = || shard.read_linearizable(move |state| details(state.rows, packet, user));
+    match read().await?? {
+        Err(Refusal::NotYours) => {
+            repair_copies_for_packet(shards, packet, user).await?;
+            Ok(read().await???)
+        }
+        details => Ok(details?),
+    }
 }
 
 fn details(
@@ -38,7 +44,7 @@ fn details(
     let Some(view) = read::packet(rows, packet)? else { return Ok(Err(Refusal::PacketUnknown)) };
     let terms = &view.packet.terms;
     let is_in_chat = match terms.kind.chat() {
-        Some(chat) => is_member(rows, chat, user)?,
+        Some(chat) => read::is_member(rows, chat, user)?,
         None => false,
     };
     if !(is_in_chat || terms.sender == user || terms.kind.admits(user, is_in_chat)) {

@@ -1,14 +1,20 @@
-//! Users and chats. Every packet group stores all of them, so an open needs only one group.
+//! Users, chats and their members.
+//!
+//! The first packet group is the directory: a user exists, or is a member of a chat, once that
+//! group has committed it. The other groups have copies, so that an open needs only one group. A
+//! copy is written right away, but may fail. So before a group's refusal of a user is returned,
+//! [`repair_copies`] writes what that group lacks.
 
 use std::sync::Arc;
 
-use futures::future::try_join_all;
-use packets::{ChatId, Command, Reply, UserId, read};
+use futures::future::join_all;
+use machine::{LoadError, RowSource};
+use packets::{ChatId, Command, PacketId, Reply, UserId, read};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::wallet_of;
-use crate::limits::COMMAND_DEADLINE;
-use crate::shard_map::ShardMap;
+use crate::limits::{COMMAND_ATTEMPT, COMMAND_DEADLINE};
+use crate::shard_map::{PacketShard, ShardMap};
 
 /// Registers users, and creates and fills chats.
 #[derive(Clone)]
@@ -20,7 +26,7 @@ impl Directory {
     /// Registers a user. Refuses: as [`Command::RegisterUser`].
     pub(crate) async fn register(&self, user: UserId, name: &str) -> Result<(), Failure> {
         let account = packets::AccountId(wallet_of(user).0);
-        self.propose_to_all(&Command::RegisterUser { user, account, name: name.to_owned() }).await
+        self.write(&Command::RegisterUser { user, account, name: name.to_owned() }).await
     }
 
     /// Creates a chat. Refuses: as [`Command::CreateChat`].
@@ -30,63 +36,92 @@ impl Directory {
         owner: UserId,
         name: &str,
     ) -> Result<(), Failure> {
-        self.propose_to_all(&Command::CreateChat { chat, owner, name: name.to_owned() }).await
+        self.write(&Command::CreateChat { chat, owner, name: name.to_owned() }).await
     }
 
     /// Adds a user to a chat. Returns the number of members. Refuses: as [`Command::JoinChat`].
     pub(crate) async fn join_chat(&self, chat: ChatId, user: UserId) -> Result<u32, Failure> {
-        self.propose_to_all(&Command::JoinChat { chat, user }).await?;
-        let Some(shard) = self.shards.packet_shards().next() else { return Ok(0) };
-        let chat = shard.read_local(|state| read::chat(state.rows, chat))??;
+        self.write(&Command::JoinChat { chat, user }).await?;
+        let chat = self.shards.directory().read_local(|state| read::chat(state.rows, chat))??;
         Ok(chat.map_or(0, |chat| chat.members))
     }
 
-    /// Errors: some groups may not have the change. A repeat completes it.
-    async fn propose_to_all(&self, command: &Command) -> Result<(), Failure> {
-        let groups = self.shards.packet_shards().map(|shard| async move {
-            match shard.propose(command, COMMAND_DEADLINE).await?.reply {
-                Reply::Done => Ok(()),
-                Reply::Refused(refusal) => Err(Failure::from(refusal)),
-                other => Err(unexpected(&other)),
-            }
-        });
-        first_then_others(groups.collect()).await
+    /// The displayed name of a user; empty if there is none.
+    pub(crate) async fn name_of(&self, user: UserId) -> Result<String, Failure> {
+        let read = self.shards.directory().read_linearizable(|state| read::user(state.rows, user));
+        Ok(read.await??.map(|user| user.name).unwrap_or_default())
+    }
+
+    /// Commits a change in the directory, then tries to copy it to the other groups.
+    async fn write(&self, command: &Command) -> Result<(), Failure> {
+        propose(self.shards.directory(), command).await?;
+        let others = self.shards.packet_shards().skip(1);
+        // Failed copies are repaired when they are needed.
+        join_all(others.map(|shard| shard.propose(command, COMMAND_ATTEMPT))).await;
+        Ok(())
     }
 }
 
-/// Runs the first proposal, and the others once it has succeeded. If the first group refuses,
-/// nothing was changed.
-///
-/// If all ran at once, two requests for the same number, or for the last place in a chat, could
-/// each be first in another group. Both would be refused, and neither could ever succeed.
-async fn first_then_others<P: Future<Output = Result<(), Failure>>>(
-    proposals: Vec<P>,
-) -> Result<(), Failure> {
-    let mut proposals = proposals.into_iter();
-    if let Some(first) = proposals.next() {
-        first.await?;
+async fn propose(shard: &PacketShard, command: &Command) -> Result<(), Failure> {
+    match shard.propose(command, COMMAND_DEADLINE).await?.reply {
+        Reply::Done => Ok(()),
+        Reply::Refused(refusal) => Err(refusal.into()),
+        other => Err(unexpected(&other)),
     }
-    try_join_all(proposals).await.map(|_| ())
+}
+
+/// Copies these users, the chat and their memberships in it from the directory to `shard`, if it
+/// lacks any. Afterwards a linearizable read of `shard` agrees with the directory.
+pub(crate) async fn repair_copies(
+    shards: &ShardMap,
+    shard: &PacketShard,
+    chat: Option<ChatId>,
+    users: &[UserId],
+) -> Result<(), Failure> {
+    let directory = shards.directory();
+    let facts =
+        directory.read_linearizable(|state| commands_for(state.rows, chat, users)).await??;
+    let copied = shard.read_local(|state| commands_for(state.rows, chat, users))??;
+    for command in facts.iter().filter(|command| !copied.contains(command)) {
+        propose(shard, command).await?;
+    }
+    Ok(())
+}
+
+/// As [`repair_copies`], for a user of an existing packet.
+pub(crate) async fn repair_copies_for_packet(
+    shards: &ShardMap,
+    packet: PacketId,
+    user: UserId,
+) -> Result<(), Failure> {
+    let shard = shards.packet_for(packet);
+    let terms = shard.read_local(|state| read::terms(state.rows, packet))??;
+    repair_copies(shards, shard, terms.and_then(|terms| terms.kind.chat()), &[user]).await
+}
+
+/// The commands that create what `rows` have of these users and this chat, in a valid order.
+fn commands_for(
+    rows: &dyn RowSource,
+    chat: Option<ChatId>,
+    users: &[UserId],
+) -> Result<Vec<Command>, LoadError> {
+    let chat_row = chat.map(|chat| read::chat(rows, chat)).transpose()?.flatten();
+    let mut commands = Vec::new();
+    for user in users.iter().copied().chain(chat_row.as_ref().map(|row| row.owner)) {
+        if let Some(row) = read::user(rows, user)? {
+            commands.push(Command::RegisterUser { user, account: row.account, name: row.name });
+        }
+    }
+    if let Some((chat, row)) = chat.zip(chat_row) {
+        commands.push(Command::CreateChat { chat, owner: row.owner, name: row.name });
+        for user in users.iter().copied() {
+            if read::is_member(rows, chat, user)? {
+                commands.push(Command::JoinChat { chat, user });
+            }
+        }
+    }
+    Ok(commands)
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn other_groups_get_no_proposal_if_the_first_refuses() {
-        let refused = || Err(Failure::from(packets::Refusal::AlreadyExists));
-        for (first, expected) in [(Ok(()), 3), (refused(), 1)] {
-            let count = &AtomicU32::new(0);
-            let replies = [first.clone(), Ok(()), Ok(())];
-            let proposals = replies.into_iter().map(|reply| async move {
-                count.fetch_add(1, Ordering::Relaxed);
-                reply
-            });
-            assert_eq!(first_then_others(proposals.collect()).await, first);
-            assert_eq!(count.load(Ordering::Relaxed), expected);
-        }
-    }
-}
+mod tests;

@@ -9,11 +9,10 @@ use std::sync::Arc;
 
 use machine::{LoadError, RowSource};
 use packets::lists::{self, ListCursor, ListPage, PacketItem, ReceivedItem};
-use packets::read::{self, YearView};
+use packets::read::{self, YearView, is_member};
 use packets::{ChatId, Refusal, UserId, YearTotals};
 
 use crate::failure::Failure;
-use crate::pay::packet_sender::is_member;
 use crate::shard_map::ShardMap;
 
 /// An item with the name of its packet's sender.
@@ -62,19 +61,28 @@ pub(crate) fn offered(
     })
 }
 
-/// Packets of a chat, the newest first, for one of its members. Refuses: `NotMember`.
-pub(crate) async fn of_chat(
-    shards: &Arc<ShardMap>,
+/// Refuses: `NotMember`.
+pub(crate) async fn check_member(
+    shards: &ShardMap,
     chat: ChatId,
     user: UserId,
+) -> Result<(), Failure> {
+    let directory = shards.directory();
+    if directory.read_local(|state| is_member(state.rows, chat, user))??
+        || directory.read_linearizable(|state| is_member(state.rows, chat, user)).await??
+    {
+        Ok(())
+    } else {
+        Err(Refusal::NotMember.into())
+    }
+}
+
+/// Packets of a chat, the newest first.
+pub(crate) fn of_chat(
+    shards: &Arc<ShardMap>,
+    chat: ChatId,
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
-    if let Some(shard) = shards.packet_shards().next()
-        && !shard.read_local(|state| is_member(state.rows, chat, user))??
-        && !shard.read_linearizable(|state| is_member(state.rows, chat, user)).await??
-    {
-        return Err(Refusal::NotMember.into());
-    }
     merge_pages(shards, page, |rows| {
         let found = lists::shown(rows, chat, page.after, page.limit)?;
         add_names(rows, found, |item| item.packet.terms.sender)
@@ -87,7 +95,7 @@ pub(crate) fn chats(
     user: UserId,
     after: Option<ChatId>,
 ) -> Result<Vec<(ChatId, packets::Chat)>, Failure> {
-    let Some(shard) = shards.packet_shards().next() else { return Ok(Vec::new()) };
+    let shard = shards.directory();
     let chats = shard.read_local(|state| {
         let mut chats = Vec::new();
         for id in lists::chats_of(state.rows, user, after, packets::limits::PAGE_ITEMS_MAX)? {
@@ -98,24 +106,20 @@ pub(crate) fn chats(
     Ok(chats??)
 }
 
-/// Members of a chat with their names, by id, after `after`, for one of them. Refuses: `NotMember`.
+/// Members of a chat with their names, by id, after `after`.
 pub(crate) fn members(
     shards: &Arc<ShardMap>,
     chat: ChatId,
-    user: UserId,
     after: Option<UserId>,
 ) -> Result<Vec<(UserId, String)>, Failure> {
-    let Some(shard) = shards.packet_shards().next() else { return Ok(Vec::new()) };
+    let shard = shards.directory();
     let members = shard.read_local(|state| {
-        if !is_member(state.rows, chat, user)? {
-            return Ok(None);
-        }
         let members = lists::members(state.rows, chat, after, packets::limits::PAGE_ITEMS_MAX)?;
         let users = read::users(state.rows, &members)?;
         let names = users.into_iter().map(|user| user.map(|user| user.name).unwrap_or_default());
-        Ok::<_, LoadError>(Some(members.into_iter().zip(names).collect()))
+        Ok::<_, LoadError>(members.into_iter().zip(names).collect())
     });
-    members??.ok_or_else(|| Refusal::NotMember.into())
+    Ok(members??)
 }
 
 /// A user's totals by year, the newest first.

@@ -10,4 +10,5 @@ pub(crate) mod lists;
 pub(crate) mod open;
 pub(crate) mod settle;
 pub(crate) mod sweep;
+pub(crate) mod timeline;
 pub(crate) mod user_state;

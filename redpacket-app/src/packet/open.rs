@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use crate::access::degradation::Degradation;
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_DEADLINE, IMMEDIATE_CREDIT_TIMEOUT};
+use crate::packet::directory::repair_copies_for_packet;
 use crate::packet::settle::{CreditStatus, ImmediateCredit, QueuedCredit, settle};
 use crate::queues::Queues;
 use crate::shard_map::{PacketShard, ShardMap};
@@ -141,9 +142,7 @@ impl PacketOpener {
                 self.cache_sold_out(shard, packet, Refusal::SoldOut)?;
                 Ok(answer)
             }
-            GrabResult::Refused(_) => Ok(shard
-                .read_linearizable(|state| grab(state.rows, packet, user, state.now))
-                .await??),
+            GrabResult::Refused(_) => read_grab_linearizable(&self.shards, packet, user).await,
         }
     }
 
@@ -178,6 +177,23 @@ impl PacketOpener {
             Some(CreditState::Waiting) | None => settle(&credit, self, self).await,
         };
         Ok(OpenedShare { credit, status })
+    }
+}
+
+/// The current state of the packet for this user, with the membership of the directory.
+pub(super) async fn read_grab_linearizable(
+    shards: &ShardMap,
+    packet: PacketId,
+    user: UserId,
+) -> Result<GrabResult, Failure> {
+    let shard = shards.packet_for(packet);
+    let read = || shard.read_linearizable(move |state| grab(state.rows, packet, user, state.now));
+    match read().await?? {
+        GrabResult::Refused(Refusal::UserUnknown | Refusal::NotYours) => {
+            repair_copies_for_packet(shards, packet, user).await?;
+            Ok(read().await??)
+        }
+        result => Ok(result),
     }
 }
 

@@ -21,7 +21,7 @@ use ledger::{AccountId, Effect, LedgerView, Operation, PasswordHash, SetPassword
 use crate::access::keys::{ClusterKeys, HmacKey};
 use crate::failure::{Failure, RequestError, unexpected};
 use crate::limits::COMMAND_DEADLINE;
-use crate::pay::password_hashes::fingerprint;
+use crate::pay::payment_passwords::fingerprint;
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 

@@ -125,6 +125,27 @@ impl MerchantOrders {
         }
     }
 
+    /// Orders of `merchant`, newest first, after the order `after`. Refuses: as [`Self::get`] for
+    /// that order.
+    pub(crate) async fn list(
+        &self,
+        merchant: AccountId,
+        after: Option<OrderId>,
+        limit: usize,
+    ) -> Result<Vec<OrderView>, Failure> {
+        let after = match after {
+            Some(order) => Some((self.get(merchant, order).await?.order.placed, order)),
+            None => None,
+        };
+        let read = self.shards.ledger_for(merchant).read_linearizable_with_time(|state| {
+            let orders = LedgerView::over(state.rows).orders_of(merchant, after, limit)?;
+            let views =
+                orders.into_iter().map(|(id, order)| OrderView { id, order, now: state.now });
+            Ok::<_, LoadError>(views.collect())
+        });
+        Ok(read.await??)
+    }
+
     /// An order of any merchant. Refuses: `OrderUnknown`.
     pub(crate) async fn find(&self, order: OrderId) -> Result<OrderView, Failure> {
         for shard in self.shards.ledger_shards() {
@@ -187,7 +208,9 @@ impl MerchantOrders {
                     OrderState::Closed(_) => return Err(Refusal::OrderClosed.into()),
                 }
                 let fen = money.amount.0;
-                self.risk.check(PaymentAttempt { payer, merchant, order, fen }).await?;
+                self.risk
+                    .check(PaymentAttempt { payer, merchant: Some(merchant), order, fen })
+                    .await?;
                 id
             }
         };

@@ -11,8 +11,8 @@ pub(crate) mod orphaned_payments;
 pub(crate) mod packet_creator;
 pub(crate) mod packet_order;
 pub(crate) mod packet_sender;
-pub(crate) mod password_hashes;
 pub(crate) mod payment_passwords;
+pub(crate) mod reconciliation;
 pub(crate) mod risk;
 pub(crate) mod webhooks;
 
@@ -21,7 +21,6 @@ pub(crate) use merchant_orders::MerchantOrders;
 pub(crate) use orphaned_payments::OrphanedPayments;
 pub(crate) use packet_creator::PacketCreator;
 pub(crate) use packet_sender::{PacketLimits, PacketSender, SentPacket};
-pub(crate) use password_hashes::PasswordHashes;
 pub(crate) use payment_passwords::PaymentPasswords;
 pub(crate) use risk::{RiskCheck, RiskClient};
 pub(crate) use webhooks::WebhookPublisher;

@@ -12,14 +12,15 @@ use std::sync::Arc;
 
 use ledger::{Effect, Money, Operation, PayPacket};
 use machine::{Layout as _, LoadError, RowSource, TimestampMs};
-use packets::{
-    ChatId, PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, lists, read,
-};
+use packets::{PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read};
 use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::PACKET_CREATION_TIMEOUT;
+use crate::packet::directory::repair_copies;
 use crate::pay::packet_creator::PacketCreator;
+use crate::pay::packet_order::{self, PacketOrderState};
+use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::ledger_writer::{ledger_account, ledger_packet};
@@ -67,17 +68,19 @@ pub(crate) struct PacketSender {
     pub(crate) pending: PendingCredits,
     pub(crate) packet_creator: PacketCreator,
     pub(crate) limits: PacketLimits,
+    pub(crate) risk: Arc<RiskCheck>,
 }
 
 impl PacketSender {
     /// Takes the payment and creates the packet. A repeat with the same order and terms returns the
     /// same packet.
     ///
-    /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`; then as the ledger's
-    /// `PayPacket`.
+    /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`, `TooRisky`; then as the
+    /// ledger's `PayPacket`.
     pub(crate) async fn send(&self, terms: PacketTerms) -> Result<SentPacket, Failure> {
         let packet = PacketId::of_order(terms.order);
         self.check_participants(packet, &terms).await?;
+        self.check_risk(&terms).await?;
         self.pay(packet, &terms).await?;
         match self.packet_creator.create(packet, terms, PACKET_CREATION_TIMEOUT).await {
             Ok((_, expires)) => Ok(SentPacket { packet, expires: Some(expires) }),
@@ -110,8 +113,22 @@ impl PacketSender {
         if shard.read_local(|state| participants(state.rows, terms))??.is_ok() {
             return Ok(());
         }
+        repair_copies(&self.shards, shard, terms.kind.chat(), &users_of(terms)).await?;
         shard.read_linearizable(|state| participants(state.rows, terms)).await???;
         Ok(())
+    }
+
+    /// Has a new payment assessed. A repeat must return the result of the first request.
+    async fn check_risk(&self, terms: &PacketTerms) -> Result<(), Failure> {
+        if !self.risk.has_client() {
+            return Ok(());
+        }
+        let status = packet_order::find(&self.shards, terms.order, terms.sender).await?;
+        if status.state != PacketOrderState::Absent {
+            return Ok(());
+        }
+        let (payer, order) = (ledger_account(terms.payer), ledger::OrderId(terms.order.0));
+        self.risk.check(PaymentAttempt { payer, merchant: None, order, fen: terms.total.0 }).await
     }
 
     async fn pay(&self, packet: PacketId, terms: &PacketTerms) -> Result<(), Failure> {
@@ -137,7 +154,18 @@ impl PacketSender {
     }
 }
 
-/// Whether the packet's group knows sender, chat and recipients, and no other payer has the packet
+/// The sender and the named recipients.
+fn users_of(terms: &PacketTerms) -> Vec<UserId> {
+    let mut users = vec![terms.sender];
+    match &terms.kind {
+        PacketType::Direct { recipient } => users.push(*recipient),
+        PacketType::Exclusive { users: named, .. } => users.extend(named),
+        PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => {}
+    }
+    users
+}
+
+/// Whether the packet's group has sender, chat and recipients, and no other payer has the packet
 /// id.
 fn participants(
     rows: &dyn RowSource,
@@ -148,42 +176,27 @@ fn participants(
     if existing.is_some_and(|existing| existing.packet.terms.payer != terms.payer) {
         return Ok(Err(Refusal::AlreadyExists));
     }
-    let mut users = vec![terms.sender];
-    if let PacketType::Direct { recipient } = terms.kind {
-        users.push(recipient);
-    }
-    if read::users(rows, &users)?.iter().any(Option::is_none) {
+    let users = users_of(terms);
+    // An unknown recipient in a chat is refused below, as a non-member.
+    let required = if terms.kind.chat().is_some() { &users[..1] } else { &users[..] };
+    if read::users(rows, required)?.iter().any(Option::is_none) {
         return Ok(Err(Refusal::UserUnknown));
     }
     let Some(chat) = terms.kind.chat() else { return Ok(Ok(())) };
     if read::chat(rows, chat)?.is_none() {
         return Ok(Err(Refusal::ChatUnknown));
     }
-    let mut members = vec![terms.sender];
-    if let PacketType::Exclusive { users, .. } = &terms.kind {
-        members.extend(users);
-    }
-    for user in members {
-        if !is_member(rows, chat, user)? {
+    for user in users {
+        if !read::is_member(rows, chat, user)? {
             return Ok(Err(Refusal::NotMember));
         }
     }
     Ok(Ok(()))
 }
 
-/// Whether a user is in a chat.
-pub(crate) fn is_member(
-    rows: &dyn RowSource,
-    chat: ChatId,
-    user: UserId,
-) -> Result<bool, LoadError> {
-    let before = user.0.checked_sub(1).map(UserId);
-    Ok(lists::members(rows, chat, before, 1)?.first() == Some(&user))
-}
-
 #[cfg(test)]
 mod tests {
-    use packets::{AccountId, Fen, OrderId};
+    use packets::{AccountId, ChatId, Fen, OrderId};
 
     use super::*;
 

@@ -1,5 +1,5 @@
-//! Risk checks for payments of orders: a maximum amount, a rate limit, then an external risk
-//! system, if there is one.
+//! Risk checks for payments: an external risk system, if there is one, assesses orders and packets.
+//! Orders also have a maximum amount and a rate limit.
 //!
 //! If the risk system does not answer, small payments are allowed and large ones fail, so that a
 //! tea can be paid while it restarts.
@@ -20,7 +20,8 @@ use crate::limits::{RISK_BURST, RISK_DEADLINE, RISK_OPEN_FEN_MAX, RISK_PAYMENT_F
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PaymentAttempt {
     pub(crate) payer: AccountId,
-    pub(crate) merchant: AccountId,
+    /// `None`: the payment is for a packet.
+    pub(crate) merchant: Option<AccountId>,
     pub(crate) order: OrderId,
     pub(crate) fen: i64,
 }
@@ -41,13 +42,20 @@ impl RiskCheck {
         Self { payers: KeyedRateLimiter::per_second(1, RISK_BURST), client }
     }
 
+    /// Whether an external risk system is configured.
+    pub(crate) const fn has_client(&self) -> bool {
+        self.client.is_some()
+    }
+
     /// Refuses: `TooRisky`. Errors: `Busy`, too many payments at once; `NotApplied`, no answer from
     /// the risk system.
     pub(crate) async fn check(&self, attempt: PaymentAttempt) -> Result<(), Failure> {
         if attempt.fen > RISK_PAYMENT_FEN_MAX {
             return Err(RequestError::TooRisky.into());
         }
-        self.payers.check(&attempt.payer)?;
+        if attempt.merchant.is_some() {
+            self.payers.check(&attempt.payer)?;
+        }
         let Some(client) = &self.client else { return Ok(()) };
         let error = match timeout(RISK_DEADLINE, client.is_allowed(attempt)).await {
             Ok(Ok(true)) => return Ok(()),
@@ -97,7 +105,7 @@ mod tests {
         ];
         for (answer, fen, expected) in table {
             let risk = RiskCheck::new(Some(Arc::new(FakeRiskClient(answer.clone()))));
-            let (payer, merchant, order) = (AccountId(1), AccountId(2), OrderId(3));
+            let (payer, merchant, order) = (AccountId(1), Some(AccountId(2)), OrderId(3));
             let attempt = PaymentAttempt { payer, merchant, order, fen };
             assert_eq!(risk.check(attempt).await, expected, "{answer:?} {fen}");
         }
@@ -108,7 +116,7 @@ mod tests {
         let risk = RiskCheck::new(None);
         let attempt = |payer| PaymentAttempt {
             payer: AccountId(payer),
-            merchant: AccountId(2),
+            merchant: Some(AccountId(2)),
             order: OrderId(3),
             fen: 1,
         };

@@ -82,14 +82,6 @@ impl Accounts {
         Ok(())
     }
 
-    /// Whether the user has a wallet. Errors: `NotApplied`.
-    pub(crate) async fn has_wallet(&self, user: UserId) -> Result<bool, Failure> {
-        let (account, key) = (wallet_of(user), AccountKey::Customer(wallet_of(user)));
-        let shard = self.shards.ledger_for(account);
-        let read = shard.read_linearizable(|state| LedgerView::over(state.rows).account(key));
-        Ok(read.await??.is_some())
-    }
-
     /// An account as it is now. Refuses: `AccountUnknown`.
     pub(crate) async fn read(&self, account: ledger::AccountId) -> Result<AccountView, Failure> {
         self.read_max_staleness(account, Duration::ZERO).await

@@ -11,3 +11,4 @@ pub(crate) mod outbox_relay;
 pub(crate) mod packet_refunds;
 pub(crate) mod pending_credits;
 pub(crate) mod settlement;
+pub(crate) mod statement;

@@ -35,6 +35,12 @@ fn register(user: u128, fund_fen: i64) -> RegisterUserRequest {
     RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen }
 }
 
+/// Registers a user as a program. Returns the token of a new session.
+async fn session(phone: &mut RedPacketClient<Channel>, user: u128) -> String {
+    let reply = phone.register_user(showing(PROGRAM, register(user, 0))).await;
+    reply.expect("registered").into_inner().token
+}
+
 async fn balance(phone: &mut RedPacketClient<Channel>, user: u128, token: &str) -> i64 {
     let reply = phone.balance(showing(token, BalanceRequest { user: id(user) })).await;
     reply.expect("the right user").into_inner().balance_fen
@@ -44,9 +50,8 @@ async fn balance(phone: &mut RedPacketClient<Channel>, user: u128, token: &str) 
 async fn only_its_user_can_use_a_wallet() {
     let (_node, channel) = start(&[]).await;
     let mut phone = RedPacketClient::new(channel.clone());
-    refused(phone.register_user(register(1, 1)).await, FUNDING_CLOSED, "a funded wallet");
-    let token = phone.register_user(register(1, 0)).await.expect("registered").into_inner().token;
-    let other = phone.register_user(register(2, 0)).await.expect("registered").into_inner().token;
+    refused(phone.register_user(register(1, 0)).await, BAD_TOKEN, "a registration by a stranger");
+    let (token, other) = (session(&mut phone, 1).await, session(&mut phone, 2).await);
     assert_eq!(balance(&mut phone, 1, &token).await, 0);
     for (what, shown) in
         [("no token", ""), ("another user's token", other.as_str()), ("a forged token", "forged")]
@@ -59,13 +64,9 @@ async fn only_its_user_can_use_a_wallet() {
         // Members of a chat know each other's id and name.
         refused(phone.register_user(showing(shown, register(1, 0))).await, BAD_TOKEN, what);
     }
-    for shown in [token.as_str(), PROGRAM] {
-        let again = phone
-            .register_user(showing(shown, register(1, 0)))
-            .await
-            .expect("a session of the same user");
-        assert_eq!(balance(&mut phone, 1, &again.into_inner().token).await, 0);
-    }
+    refused(phone.register_user(showing(&token, register(1, 0))).await, BAD_TOKEN, "a renewal");
+    let again = session(&mut phone, 1).await;
+    assert_eq!(balance(&mut phone, 1, &again).await, 0);
     let account = GetAccountRequest { account: id(1), stale_ms_max: 0 };
     let mut ledger_client = LedgerClient::new(channel);
     refused(
@@ -82,15 +83,11 @@ async fn only_programs_can_fund_a_wallet() {
     let (mut phone, mut wallet) =
         (RedPacketClient::new(channel.clone()), WalletClient::new(channel.clone()));
     let mut ledger_client = LedgerClient::new(channel);
-    let token = phone.register_user(register(1, 0)).await.expect("registered").into_inner().token;
+    let token = session(&mut phone, 1).await;
     let top_up = || TopUpRequest { user: id(1), id: id(5), amount_fen: 20 };
     refused(wallet.top_up(showing(&token, top_up())).await, FUNDING_CLOSED, "a top-up by the user");
     let fund = || FundRequest { id: id(6), account: id(1), amount_fen: 300, currency: 0 };
-    refused(
-        ledger_client.fund(showing(&token, fund())).await,
-        BAD_TOKEN,
-        "money for a user who asks for it",
-    );
+    refused(ledger_client.fund(showing(&token, fund())).await, BAD_TOKEN, "funding by the user");
     assert_eq!(balance(&mut phone, 1, &token).await, 0);
 
     wallet.top_up(showing(PROGRAM, top_up())).await.expect("topped up by a program");

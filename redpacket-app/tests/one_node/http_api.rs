@@ -1,4 +1,4 @@
-//! The phone API over HTTP: errors, rate limits, sessions, degradation and the event stream.
+//! The phone API over HTTP: errors, rate limits, degradation and the event stream.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::node::Node;
+use crate::node::{Node, PROGRAM};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Chats of a user with more than one page of them.
@@ -18,6 +18,7 @@ const CHATS: usize = 103;
 pub(crate) struct Answer {
     pub(crate) status: u16,
     head: String,
+    pub(crate) text: String,
     pub(crate) body: Value,
 }
 
@@ -68,17 +69,20 @@ impl Node {
         );
         // The node does not read an oversized request to its end.
         let _ = stream.write_all(request.as_bytes());
-        let mut said = Vec::new();
-        let _ = stream.read_to_end(&mut said);
-        let said = String::from_utf8_lossy(&said).into_owned();
-        let (head, text) = said.split_once("\r\n\r\n").unwrap_or((&said, ""));
+        let mut received = Vec::new();
+        let _ = stream.read_to_end(&mut received);
+        let received = String::from_utf8_lossy(&received).into_owned();
+        let (head, text) = received.split_once("\r\n\r\n").unwrap_or((&received, ""));
         let status =
             head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_default();
-        Answer {
-            status,
-            head: head.to_ascii_lowercase(),
-            body: serde_json::from_str(text).unwrap_or_default(),
-        }
+        let head = head.to_ascii_lowercase();
+        // Chunk sizes alternate with chunks. No body of this server contains CRLF.
+        let text: String = if head.contains("transfer-encoding: chunked") {
+            text.split("\r\n").skip(1).step_by(2).collect()
+        } else {
+            text.to_owned()
+        };
+        Answer { status, head, body: serde_json::from_str(&text).unwrap_or_default(), text }
     }
 
     pub(crate) fn post(&self, path: &str, body: &Value, token: Option<&str>) -> Answer {
@@ -100,7 +104,7 @@ impl Node {
         let answer = self.post(
             "/api/register",
             &json!({ "user": id(user), "name": "one", "fund_fen": fund_fen }),
-            None,
+            Some(PROGRAM),
         );
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.body["token"].as_str().expect("a token").to_owned()
@@ -139,7 +143,7 @@ fn errors_have_one_format_and_no_effect() {
         ("POST", "/api/grab".to_owned(), "[1]".to_owned(), 400, 20_020),
         ("POST", "/api/send".to_owned(), json!({ "total_fen": "much" }).to_string(), 400, 20_020),
         ("POST", "/api/grab".to_owned(), giant, 413, 20_021),
-        ("GET", "/api/bill?limit=many".to_owned(), String::new(), 400, 20_020),
+        ("GET", "/api/statement?limit=many".to_owned(), String::new(), 400, 20_020),
         ("GET", "/api/none".to_owned(), String::new(), 404, 20_022),
         ("GET", "/api/open".to_owned(), String::new(), 404, 20_022),
         ("POST", "/api/grab".to_owned(), "{}".to_owned(), 400, 20_001),
@@ -154,7 +158,7 @@ fn errors_have_one_format_and_no_effect() {
         ("POST", "/api/open".to_owned(), open(3, "year"), 403, 18),
         ("POST", "/api/open".to_owned(), open(2, "no idea"), 403, 19),
         ("GET", format!("/api/packet?user={}&packet={}", id(3), id(0x500)), String::new(), 403, 18),
-        ("GET", format!("/api/shown?user={}&chat={}", id(3), id(9)), String::new(), 403, 16),
+        ("GET", format!("/api/timeline?user={}&chat={}", id(3), id(9)), String::new(), 403, 16),
         ("GET", format!("/api/members?user={}&chat={}", id(3), id(9)), String::new(), 403, 16),
         ("GET", format!("/api/sent?user={}&cursor=ff", id(1)), String::new(), 400, 20_002),
         ("GET", format!("/api/sent?user={}&limit=1000", id(1)), String::new(), 400, 20_002),
@@ -197,66 +201,6 @@ fn rate_limited_client_gets_a_retry_after_time() {
 }
 
 #[test]
-fn signing_out_everywhere_else_ends_all_other_sessions() {
-    const PASSWORD: &str = "135790";
-    let node = Node::start(&[]);
-    let ask =
-        |token: &str| node.get(&format!("/api/balance?user={}", id(1)), Some(token)).refusal();
-    let post = |path: &str, token: &str, password: &str, is_alone: bool| {
-        let body = json!({ "user": id(1), "name": "one", "former": "", "password": password, "alone": is_alone });
-        node.post(path, &body, Some(token))
-    };
-    let begun = |answer: Answer| {
-        answer.body["token"].as_str().map(str::to_owned).ok_or_else(|| answer.refusal())
-    };
-    let sign_in = |token: &str, password: &str| begun(post("/api/sign-in", token, password, false));
-
-    let stolen = node.register(1, 0);
-    assert_eq!(ask(&stolen), (200, 0));
-    assert_eq!(
-        begun(post("/api/register", &stolen, "", false)),
-        Ok(stolen.clone()),
-        "no renewal has a later end"
-    );
-    assert_eq!(sign_in(&stolen, PASSWORD), Err((409, 20_024)), "there is no payment password yet");
-    let mut news = TcpStream::connect(&node.http).expect("the node listens");
-    news.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
-    let path = format!("/api/news?user={}", id(1));
-    let head = format!("host: localhost\r\nconnection: close\r\nauthorization: Bearer {stolen}");
-    write!(news, "GET {path} HTTP/1.1\r\n{head}\r\n\r\n").expect("it is asked");
-    news.read_exact(&mut [0; 12]).expect("an answer in time");
-
-    let first =
-        begun(post("/api/pay-password", &stolen, PASSWORD, false)).expect("the password is set");
-    assert_eq!(
-        (ask(&stolen), ask(&first)),
-        ((401, 20_004), (200, 0)),
-        "a new password ends all sessions"
-    );
-    news.read_to_end(&mut Vec::new()).expect("its stream of news, too");
-    let second =
-        begun(post("/api/sign-in", &first, PASSWORD, true)).expect("signed out everywhere else");
-    for over in [&stolen, &first] {
-        assert_eq!(ask(over), (401, 20_004));
-        assert_eq!(
-            begun(post("/api/register", over, "", false)),
-            Err((403, 20_033)),
-            "it begins no other by itself"
-        );
-    }
-    let beside =
-        sign_in(&first, PASSWORD).expect("another phone of his comes back with the password");
-    assert_eq!((ask(&second), ask(&beside)), ((200, 0), (200, 0)));
-
-    for _ in 0..5 {
-        assert_eq!(sign_in(&stolen, "000000"), Err((403, 20_025)));
-    }
-    assert_eq!(sign_in(&stolen, PASSWORD), Err((403, 20_023)), "locked out");
-    assert!(sign_in(&second, PASSWORD).is_ok(), "who was signed out locks out nobody else");
-    assert_eq!(sign_in("forged", PASSWORD), Err((401, 20_004)), "the password alone is not enough");
-}
-
-#[test]
 fn degradation_file_is_applied_without_a_restart() {
     let node = Node::start(&["--open-registration"]);
     node.register(1, 0);
@@ -281,7 +225,7 @@ fn new_event_stream_replaces_the_oldest() {
     let listen = |_| {
         let mut stream = TcpStream::connect(&node.http).expect("the node listens");
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
-        let path = format!("/api/news?user={}", id(1));
+        let path = format!("/api/events?user={}", id(1));
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
             .expect("it is asked");
         let mut head = [0; 12];
@@ -301,22 +245,22 @@ fn event_stream_sends_a_state_only_after_a_change() {
     let listen = |known: &str| {
         let mut stream = TcpStream::connect(&node.http).expect("the node listens");
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
-        let path = format!("/api/news?user={}", id(1));
+        let path = format!("/api/events?user={}", id(1));
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nlast-event-id: {known}\r\n\r\n")
             .expect("it is asked");
         stream
     };
     // Reads the next event: its id and the state.
     let event = |stream: &mut TcpStream| {
-        let mut said = String::new();
+        let mut received = String::new();
         let mut piece = [0; 4096];
-        while !said.split_once("event: news").is_some_and(|(_, rest)| rest.contains("\n\n")) {
+        while !received.split_once("event: state").is_some_and(|(_, rest)| rest.contains("\n\n")) {
             let read = stream.read(&mut piece).expect("an event in time");
-            assert!(read > 0, "the stream goes on: {said}");
-            said.push_str(&String::from_utf8_lossy(&piece[..read]));
+            assert!(read > 0, "the stream goes on: {received}");
+            received.push_str(&String::from_utf8_lossy(&piece[..read]));
         }
         let field = |name: &str| {
-            said.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
+            received.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
         };
         let state: Value = serde_json::from_str(&field("data: ")).expect("a state");
         (field("id: "), state)

@@ -1,10 +1,12 @@
 //! Tests with one node as a separate process, over its public addresses. Its queue is not
 //! available: what needs one is tested with whole clusters.
 
+mod accounts;
 mod bad_inputs;
 mod closed_registration;
 mod grpc_api;
 mod http_api;
+mod merchant_api;
 mod merchants;
 mod metrics;
 mod node;

@@ -8,12 +8,12 @@ use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{BillRequest, RegisterUserRequest};
+use proto::packet::v1::{BillRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
 use proto::pay::v1::merchants_client::MerchantsClient;
 use proto::pay::v1::risk_server::{Risk, RiskServer};
 use proto::pay::v1::wallet_client::WalletClient;
 use proto::pay::v1::{
-    JudgeReply, JudgeRequest, MoneyState, OrderState, PayOrderRequest, PlaceOrderRequest,
+    AssessReply, AssessRequest, MoneyState, OrderState, PayOrderRequest, PlaceOrderRequest,
     RegisterMerchantRequest, SetPayPasswordRequest, ShowOrderRequest,
 };
 use tokio::net::TcpListener;
@@ -37,16 +37,19 @@ const UNCHECKED_FEN: i64 = 20_000;
 #[derive(Clone)]
 struct FakeRiskService {
     refused_fen: i64,
-    requests: Arc<Mutex<Vec<JudgeRequest>>>,
+    requests: Arc<Mutex<Vec<AssessRequest>>>,
 }
 
 #[tonic::async_trait]
 impl Risk for FakeRiskService {
-    async fn judge(&self, request: Request<JudgeRequest>) -> Result<Response<JudgeReply>, Status> {
+    async fn assess(
+        &self,
+        request: Request<AssessRequest>,
+    ) -> Result<Response<AssessReply>, Status> {
         let request = request.into_inner();
         let allowed = request.amount_fen != self.refused_fen;
         self.requests.lock().push(request);
-        Ok(Response::new(JudgeReply { allowed }))
+        Ok(Response::new(AssessReply { allowed }))
     }
 }
 
@@ -145,8 +148,8 @@ impl Fixture {
 
 #[tokio::test]
 async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
-    let judge = FakeRiskService { refused_fen: 3 * UNCHECKED_FEN, requests: Arc::default() };
-    let (address, end, served) = judge.serve().await;
+    let risk = FakeRiskService { refused_fen: 3 * UNCHECKED_FEN, requests: Arc::default() };
+    let (address, end, served) = risk.serve().await;
     let (_node, channel) = start(&["--open-registration", "--risk", &address]).await;
     let mut fixture = Fixture::settle(channel.clone()).await;
 
@@ -161,19 +164,19 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
         fixture.wallet.show_order(ShowOrderRequest { user: id(PAYER), order: risky.clone() }).await;
     let shown = shown.expect("shown").into_inner().order.expect("an order");
     assert_eq!((shown.state(), shown.paid_ms), (OrderState::Open, 0));
-    let expected = JudgeRequest {
+    let expected = AssessRequest {
         user: id(PAYER),
         merchant: id(MERCHANT),
         order: risky.clone(),
         amount_fen: 3 * UNCHECKED_FEN,
     };
-    assert_eq!(judge.requests.lock().last(), Some(&expected));
+    assert_eq!(risk.requests.lock().last(), Some(&expected));
 
     let harmless = fixture.order(2 * UNCHECKED_FEN).await;
     assert_eq!(fixture.pay(&harmless).await, Ok(()));
-    let count = judge.requests.lock().len();
-    assert_eq!(fixture.pay(&harmless).await, Ok(()), "a repeat is stopped what became of it");
-    assert_eq!(judge.requests.lock().len(), count, "and is not judged again");
+    let count = risk.requests.lock().len();
+    assert_eq!(fixture.pay(&harmless).await, Ok(()), "a repeat has the first result");
+    assert_eq!(risk.requests.lock().len(), count, "and is not assessed again");
 
     drop(end);
     served.await.expect("the risk system is gone");
@@ -188,4 +191,37 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     let audit =
         AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
     assert!(audit.ok, "{:?}", audit.items);
+}
+
+#[tokio::test]
+async fn packets_are_assessed_once_and_a_refused_one_is_not_paid() {
+    let risk = FakeRiskService { refused_fen: 666, requests: Arc::default() };
+    let (address, _end, _served) = risk.serve().await;
+    let (_node, channel) = start(&["--open-registration", "--risk", &address]).await;
+    let mut fixture = Fixture::settle(channel).await;
+    let recipient = RegisterUserRequest { user: id(2), name: "two".to_owned(), fund_fen: 0 };
+    fixture.phone.register_user(recipient).await.expect("registered");
+    let packet = |order: u128, total_fen| SendPacketRequest {
+        order: id(order),
+        sender: id(PAYER),
+        kind: PacketKind::Direct.into(),
+        recipients: vec![id(2)],
+        total_fen,
+        shares: 1,
+        pay_password: PASSWORD.to_owned(),
+        ..SendPacketRequest::default()
+    };
+    let refused = fixture.phone.send_packet(packet(0x100, 666)).await.expect_err("too risky");
+    assert_eq!(outcome_of(&refused), Outcome::Refused { number: TOO_RISKY });
+    for _ in 0..2 {
+        fixture.phone.send_packet(packet(0x200, 100)).await.expect("sent");
+    }
+    assert_eq!(fixture.bill().await, (2, 10 * UNCHECKED_FEN - 100));
+    let assessed = |order, amount_fen| AssessRequest {
+        user: id(PAYER),
+        merchant: bytes::Bytes::new(),
+        order: id(order),
+        amount_fen,
+    };
+    assert_eq!(*risk.requests.lock(), [assessed(0x100, 666), assessed(0x200, 100)]);
 }

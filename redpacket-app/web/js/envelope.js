@@ -1,110 +1,121 @@
-/**
- * The envelope: a packet that can be opened, and its opening.
- *
- * ```
- *  grab ─> nothing left, or not for this user: said on the envelope
- *    └───> the coin ─> open, asked again under the same ids until there is an answer ─> the packet's page
- *                                      └─ the envelope was closed meanwhile: the amount is said in passing
- * ```
- *
- * Must never: show an amount before the server has said it, or say on one envelope what became of another.
- */
-import { go } from "./address.js";
-import { post } from "./api.js";
-import { avatar, button, cover, el, say, yuan } from "./dom.js";
-import { me } from "./state.js";
-import { keep } from "./packet.js";
-import { reason, t } from "./words.js";
+// The envelope: checks whether a share is left, then opens it.
 
-/** An open is asked for this long; its claim is safe meanwhile. */
-const OPEN_MS = 60_000;
-const FLIGHT_MS = 650;
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../../../vendor/preact.js";
+import { post, sleep } from "./api.js";
+import { yuan } from "./format.js";
+import { lastOpened, navigate, preferences, session, showToast } from "./state.js";
+import { ERROR, errorText, t } from "./text.js";
+import { Avatar, Dialog, Icon, useLoad } from "./ui.js";
 
-const dialog = () => document.getElementById("envelope");
-const isCalm = () => matchMedia("(prefers-reduced-motion: reduce)").matches;
+export const COVERS = ["red", "gold", "night", "spring"];
+const OPEN_TIMEOUT_MS = 60_000;
+const ANIMATION_MS = 500;
+/** Refusals after which the user can never open the packet. */
+const FINAL_ERRORS = [ERROR.notYours, ERROR.soldOut, ERROR.expired];
 
-/** What the envelope says of itself. */
-function face(packet, ...below) {
-  const from = el("h2", { id: "envelope-from", class: "envelope-from" }, avatar(packet.sender, packet.sender_name), el("span", { text: t("from", packet.sender_name) }));
-  const close = button("×", () => dialog().close(), { class: "envelope-close", "aria-label": t("close") });
-  const paper = el("div", { class: `envelope-cover ${cover(packet)}` }, el("div", { class: "envelope-flap", "aria-hidden": "true" }),
-    from, el("p", { class: "envelope-greeting", text: packet.greeting || t("greeting_default") }), ...below);
-  return [paper, close];
+/** The name of a cover comes from the sender, so only known ones become a class. */
+export const coverClass = ({ cover }) => `cover-${COVERS.includes(cover) ? cover : "red"}`;
+
+export const prefersReducedMotion = () => matchMedia("(prefers-reduced-motion: reduce)").matches;
+
+/** The sound of coins, and a short vibration. */
+function celebrate() {
+  if (!preferences.value.hasSound) return;
+  navigator.vibrate?.([30, 40, 30]);
+  const audio = new AudioContext();
+  [1976, 2637, 3136].forEach((frequency, index) => {
+    const start = audio.currentTime + index * 0.08;
+    const [tone, volume] = [new OscillatorNode(audio, { frequency }), new GainNode(audio)];
+    volume.gain.setValueAtTime(0.08, start).exponentialRampToValueAtTime(0.001, start + 0.4);
+    tone.connect(volume).connect(audio.destination);
+    tone.start(start);
+    tone.stop(start + 0.4);
+  });
+  setTimeout(() => audio.close(), 1000);
 }
 
-function details(packet) {
-  dialog().close();
-  go(`packet/${packet.packet}`);
-}
+export function Envelope({ packet, onClose }) {
+  const route = `packet/${packet.packet}`;
+  const { data: grab, error: grabError } = useLoad(() =>
+    post("/api/grab", { packet: packet.packet }),
+  );
+  const [{ phase, error: openError }, setStatus] = useState(
+    /** @type {any} */ ({ phase: "closed" }),
+  );
+  const form = useRef(/** @type {any} */ (null));
+  const isShown = useRef(true);
+  useLayoutEffect(() => () => void (isShown.current = false), []);
+  useEffect(() => {
+    if (grab?.claim) navigate(route);
+    else form.current?.elements[0].focus();
+  }, [grab]);
 
-const seeOthers = (packet) => button(t("see_others"), () => details(packet), { class: "envelope-link" });
-
-function over(packet, text) {
-  const isListed = packet.sender === me().user || packet.state !== "live";
-  dialog().replaceChildren(...face(packet, el("p", { class: "envelope-over", role: "alert", text }), isListed || packet.chat ? seeOthers(packet) : null));
-}
-
-/** The envelope with its coin; `isShown` says whether it is still this one that is looked at. */
-function closed(packet, hasPassword, isShown) {
-  const wrong = el("p", { class: "envelope-wrong", role: "alert" });
-  const password = hasPassword ? el("input", { class: "envelope-password", "aria-label": t("need_password"), placeholder: t("need_password"), maxlength: 64, autocomplete: "off" }) : null;
-  const coin = el("button", { class: "coin", "aria-label": t("open_label") }, el("span", { class: "coin-face", "aria-hidden": "true", text: t("open") }));
-  const status = el("p", { class: "envelope-status", role: "status" });
-  const open = async (event) => {
+  async function open(event) {
     event.preventDefault();
-    if (coin.disabled) return;
-    [coin.disabled, wrong.textContent, status.textContent] = [true, "", t("opening")];
-    dialog().classList.add("opening");
+    if (phase !== "closed") return;
+    const user = session.value.user;
+    const password = new FormData(event.target).get("password") ?? "";
+    setStatus({ phase: "opening" });
     try {
-      const { claim } = await post("/api/open", { packet: packet.packet, password: password?.value ?? "" }, OPEN_MS);
-      keep(packet, claim);
-      if (isShown()) {
-        dialog().classList.add("opened");
-        if (!isCalm()) await new Promise((resolve) => setTimeout(resolve, FLIGHT_MS));
-      }
-      // It can be closed in its flight, too.
-      if (isShown()) details(packet);
-      else say(`${t("you_got")} ${yuan(claim.fen)}`);
-    } catch (failed) {
-      if (!isShown()) return;
-      if (failed.refusal === 20) return over({ ...packet, state: "sold-out" }, t("sold_out_long"));
-      if (failed.refusal === 21) return over({ ...packet, state: "expired" }, t("expired_long"));
-      [coin.disabled, wrong.textContent, status.textContent] = [false, reason(failed), ""];
-      (password ?? coin).focus();
-    } finally {
-      if (isShown()) dialog().classList.remove("opening");
+      const { claim } = await post(
+        "/api/open",
+        { packet: packet.packet, password },
+        OPEN_TIMEOUT_MS,
+      );
+      if (session.value?.user !== user) return;
+      lastOpened.set({ packet, claim });
+      setStatus({ phase: "opened" });
+      if (!prefersReducedMotion()) await sleep(ANIMATION_MS);
+      if (isShown.current) navigate(route);
+      else showToast(t("youGot", yuan(claim.fen)));
+      celebrate();
+    } catch (error) {
+      setStatus({ phase: "closed", error });
     }
-  };
-  const form = el("form", { class: "envelope-form", on: { submit: open } }, password, wrong, coin, status);
-  dialog().replaceChildren(...face(packet, form, packet.chat ? seeOthers(packet) : null));
-  (password ?? coin).focus();
-}
-
-/** Which offer it is: what an earlier one still hears is not said on the envelope of a later one. */
-let turn = 0;
-
-/**
- * Shows a packet to who may open it.
- * @param {Object} packet as a list tells it
- */
-export async function offer(packet) {
-  const words = { 18: "not_yours_long", 20: "sold_out_long", 21: "expired_long" };
-  const back = document.activeElement;
-  turn += 1;
-  const own = turn;
-  const isShown = () => own === turn && dialog().open;
-  dialog().className = "";
-  dialog().onclose = () => back?.isConnected && back.focus();
-  dialog().replaceChildren(...face(packet, el("p", { class: "envelope-status", role: "status", text: "…" })));
-  dialog().showModal();
-  try {
-    const grabbed = await post("/api/grab", { packet: packet.packet });
-    if (!isShown()) return;
-    if (grabbed.claim) details(packet);
-    else closed(packet, grabbed.has_password, isShown);
-  } catch (failed) {
-    if (!isShown()) return;
-    if (packet.sender === me().user) return details(packet);
-    over(packet, words[failed.refusal] ? t(words[failed.refusal]) : reason(failed));
   }
+
+  const error = openError ?? grabError;
+  const canOpen = grab && !grab.claim && !FINAL_ERRORS.includes(error?.refusal);
+  const title = t("packetFrom", packet.sender_name);
+  return html`
+    <${Dialog} label=${title} look="envelope ${phase}" onClose=${onClose}>
+      <div class="envelope-paper ${coverClass(packet)}">
+        <div class="envelope-flap">
+          <h2><${Avatar} id=${packet.sender} name=${packet.sender_name} />${title}</h2>
+          <p class="envelope-greeting">${packet.greeting || t("defaultGreeting")}</p>
+          <p role="alert">${error && errorText(error)}</p>
+        </div>
+        ${
+          canOpen &&
+          html`
+            <form ref=${form} onSubmit=${open}>
+              ${
+                grab.has_password &&
+                html`
+                  <input
+                    name="password"
+                    aria-label=${t("packetPassword")}
+                    placeholder=${t("packetPassword")}
+                    autocomplete="off"
+                    required
+                  />
+                `
+              }
+              <button
+                class="coin"
+                aria-label=${t("openPacket")}
+                aria-disabled=${phase !== "closed"}
+              >
+                ${t("open")}
+              </button>
+            </form>
+          `
+        }
+        <a href="#${route}">${t("seeDetails")}</a>
+      </div>
+      <button class="envelope-close" aria-label=${t("close")} onClick=${onClose}>
+        <${Icon} name="close" />
+      </button>
+    <//>
+  `;
 }

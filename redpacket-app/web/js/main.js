@@ -1,140 +1,136 @@
-/**
- * The page: which view is shown, the bar above it and the tabs below it.
- *
- * A view is made by a function of the rest of the address behind `#`; it answers
- * `{title, nodes, back, tab, action, live, ready}`: what to show, where "back" leads, and what to do with news.
- *
- * Must never: know what a view is about.
- */
-import { go } from "./address.js";
-import { SESSION_ENDED, askSecretBy } from "./api.js";
+// The phone page: routes, the event stream, notifications and the offline cache.
+
+import { html, render, useEffect, useLayoutEffect, useState } from "../../../vendor/preact.js";
+import * as account from "./account.js";
+import { get } from "./api.js";
+import { Chat } from "./chat.js";
 import * as chats from "./chats.js";
-import { button, el, icon, say } from "./dom.js";
-import { resume } from "./send.js";
-import * as lists from "./lists.js";
-import * as news from "./news.js";
-import * as packet from "./packet.js";
-import * as pay from "./pay.js";
-import * as send from "./send.js";
-import { me, news as known, onNews } from "./state.js";
+import { subscribeToState } from "./events.js";
+import { yuan } from "./format.js";
+import { Packet } from "./packet.js";
+import { PaymentSheet, useConfirmation } from "./payment.js";
+import { Records } from "./records.js";
+import { SendToChat, SendToPerson } from "./send.js";
+import { RecoveryCode, SignIn } from "./sign-in.js";
+import * as state from "./state.js";
+import { useStore } from "./state.js";
+import { Entry, Statement } from "./statement.js";
+import { locale, t } from "./text.js";
 import * as wallet from "./wallet.js";
-import { language, reason, t } from "./words.js";
 
-const VIEWS = {
-  chats: chats.overview,
-  chat: chats.room,
-  "to-me": chats.toMe,
-  "new-chat": chats.enter,
-  contacts: chats.contacts,
-  send: send.toChat,
-  "send-to": send.toPerson,
-  packet: packet.details,
-  records: lists.records,
-  wallet: wallet.overview,
-  pay: pay.order,
-  "pay-password": pay.password,
-  "top-up": pay.topUp,
-  "take-out": pay.takeOut,
-};
-const TABS = [["chats", "chats"], ["contacts", "people"], ["records", "packets"], ["wallet", "wallet"]];
+const TOAST_MS = 3500;
 
-const part = (id) => document.getElementById(id);
-let shown = { stop: () => {}, turn: 0 };
+/** Screens by the first part of the route. They get the other parts as `args`. */
+const SCREENS = new Map(
+  Object.entries({
+    chats: chats.ChatList,
+    contacts: chats.Contacts,
+    "new-chat": chats.NewChat,
+    "chat-info": chats.ChatInfo,
+    join: chats.Join,
+    chat: Chat,
+    send: SendToChat,
+    "send-to": SendToPerson,
+    packet: Packet,
+    records: Records,
+    wallet: wallet.Wallet,
+    pay: wallet.PayOrder,
+    "top-up": wallet.TopUp,
+    withdraw: wallet.Withdraw,
+    statement: Statement,
+    entry: Entry,
+    me: account.Me,
+    devices: account.Devices,
+    passkeys: account.Passkeys,
+    password: account.ChangePassword,
+    "pay-password": account.PayPassword,
+    "recovery-code": account.ReplaceRecoveryCode,
+  }),
+);
 
-function bar(view) {
-  part("title").textContent = view.title;
-  document.title = view.title;
-  const back = part("back");
-  back.hidden = !view.back;
-  back.setAttribute("aria-label", t("back"));
-  back.replaceChildren(icon("back"));
-  back.onclick = () => go(view.back);
-  const action = part("action");
-  action.hidden = !view.action;
-  if (view.action) {
-    action.replaceChildren(view.action.icon ? icon(view.action.icon) : view.action.text);
-    action.setAttribute("aria-label", view.action.text);
-    action.onclick = view.action.press;
-  }
-  part("phone").dataset.look = view.look ?? "";
-}
-
-function tabs(current) {
-  const nav = part("tabs");
-  nav.hidden = !current;
-  nav.setAttribute("aria-label", t("tabs"));
-  nav.replaceChildren(...TABS.map(([name, drawing]) => {
-    const facts = { href: `#${name}`, "aria-current": name === current ? "page" : null };
-    return el("a", facts, icon(drawing), el("span", { text: t(name === "records" ? "red_packet" : name) }));
-  }));
-}
-
-/** Not even the ended session is taken: it ended too long ago, or the server signs with another key. */
-function refused(failed) {
-  say(reason(failed));
-  wallet.leave(location.hash.slice(1), true);
-}
-
-/** Shows what the address names. */
-async function render() {
-  const [name, ...rest] = decodeURIComponent(location.hash.slice(1)).split("/");
-  const turn = shown.turn + 1;
-  shown.stop();
-  shown = { stop: () => {}, turn };
-  document.documentElement.lang = language();
-  const make = me() ? VIEWS[name] ?? VIEWS.chats : wallet.welcome;
-  part("view").setAttribute("aria-busy", "true");
-  // News that comes while the view is made may be newer than what it is made of, and comes only once.
-  const before = known();
-  let view;
+function parseRoute(hash) {
   try {
-    view = await make(...rest);
-  } catch (failed) {
-    if (!("outcome" in failed)) throw failed;
-    // Somebody else may use the phone by now.
-    if (shown.turn !== turn) return;
-    if (failed.refusal === SESSION_ENDED) return refused(failed);
-    view = { title: t("app"), back: "chats", nodes: [el("p", { class: "empty", role: "alert", text: reason(failed) }), button(t("again"), render, { class: "quiet" })] };
+    return hash.slice(1).split("/").map(decodeURIComponent);
+  } catch {
+    return [];
   }
-  // Nobody waits for it any more.
-  if (shown.turn !== turn) return view.end?.();
-  bar(view);
-  tabs(view.tab);
-  part("view").replaceChildren(...view.nodes);
-  part("view").removeAttribute("aria-busy");
-  if (view.live) {
-    shown.stop = onNews(view.live);
-    if (known() !== before) view.live(known());
-  }
-  if (view.end) {
-    const stop = shown.stop;
-    shown.stop = () => { stop(); view.end(); };
-  }
-  // Who cannot see learns from the heading where he is now.
-  if (view.ready) view.ready();
-  else part("title").focus({ preventScroll: true });
 }
 
-function onLine(isConnected) {
-  const offline = part("offline");
-  if (isConnected && !offline.hidden) say(t("connected"));
-  offline.hidden = isConnected;
-  offline.textContent = isConnected ? "" : t("offline");
+function SignedIn({ session }) {
+  const [hash, setHash] = useState(location.hash);
+  useLayoutEffect(() => {
+    const update = () => setHash(location.hash);
+    addEventListener("hashchange", update);
+    return () => removeEventListener("hashchange", update);
+  }, []);
+  const [name, ...args] = parseRoute(hash);
+  const chat = (name === "chat" && args[0]) || "";
+  useEffect(() => subscribeToState(session, chat), [session.token, chat]);
+  useConfirmation(session.user);
+  const payment = useStore(state.activePayment);
+  return html`
+    <${SCREENS.get(name) ?? chats.ChatList} key=${hash} args=${args} />
+    ${payment && html`<${PaymentSheet} key=${payment.id} payment=${payment} />`}
+  `;
 }
 
-/** Tells of money that arrives while another view is open. */
-function announce() {
-  const waits = ({ claim }) => claim.credit !== "arrived";
-  onNews((state, before) => {
-    const waited = new Set(before.received.filter(waits).map((item) => item.packet));
-    const arrived = state.received.filter((item) => !waits(item) && waited.has(item.packet));
-    for (const { claim } of arrived) say(t("arrived_note", `¥${(claim.fen / 100).toFixed(2)}`));
-  });
+function Toast() {
+  const toast = useStore(state.toast);
+  useEffect(() => {
+    const timer = setTimeout(() => state.toast.set(null), TOAST_MS);
+    return () => clearTimeout(timer);
+  }, [toast]);
+  return html`<div class="toast" role="status">${toast && html`<p>${toast.text}</p>`}</div>`;
 }
 
-addEventListener("hashchange", render);
-askSecretBy((attempt) => pay.withSecret(t("sign_in_for", me().name), attempt));
-announce();
-render();
-resume();
-news.start(onLine, refused);
+function App() {
+  const session = useStore(state.session);
+  const recoveryCode = useStore(state.newRecoveryCode);
+  const { language, theme } = useStore(state.preferences);
+  useLayoutEffect(() => {
+    document.documentElement.lang = locale();
+    document.documentElement.dataset.theme = theme;
+  }, [language, theme]);
+  // The key renders every text again in another language.
+  let screen = html`<${SignIn} key=${language} />`;
+  if (session && recoveryCode) screen = html`<${RecoveryCode} code=${recoveryCode} />`;
+  else if (session) screen = html`<${SignedIn} key=${session.user} session=${{ ...session }} />`;
+  return html`${screen}<${Toast} />`;
+}
+
+/** Announces credits and refunds that arrive, on any screen. */
+function announceArrivals(current, previous) {
+  if (!current || !previous) return;
+  const before = (list, packet) => list.find((item) => item.packet === packet);
+  for (const { packet, claim } of current.received) {
+    const wasWaiting = before(previous.received, packet)?.claim.credit === "waiting";
+    const isShown = location.hash === `#packet/${packet}`;
+    if (wasWaiting && claim.credit === "arrived" && !isShown) {
+      state.showToast(t("creditArrived", yuan(claim.fen)));
+    }
+  }
+  for (const { packet, state: phase } of current.sent) {
+    const wasOpen = ["live", "expired"].includes(before(previous.sent, packet)?.state);
+    if (wasOpen && phase === "refunded") state.showToast(t("refundArrived"));
+  }
+}
+
+/** Caches the files of this version of the page, all or none, for the service worker. */
+async function prepareOffline() {
+  await navigator.serviceWorker.register("/service-worker.js");
+  const urls = performance.getEntriesByType("resource").map((entry) => new URL(entry.name));
+  const files = urls.map((url) => url.pathname).filter((path) => /\.(js|css)$/.test(path));
+  await (await caches.open("page")).addAll([...new Set(["/", "/icon.svg", ...files])]);
+}
+
+state.userState.subscribe(announceArrivals);
+state.isOffline.set(!navigator.onLine);
+addEventListener("offline", () => state.isOffline.set(true));
+addEventListener("online", () => state.session.value || state.isOffline.set(false));
+render(html`<${App} />`, document.body);
+// If these fail, the results of the last visit stay.
+get("/api/settings").then(
+  (settings) => state.serverSettings.set(settings),
+  () => {},
+);
+prepareOffline().catch(() => {});

@@ -1,116 +1,98 @@
-/**
- * What the phone remembers: who uses it and who has, which payments it has not heard the end of, and the last news.
- *
- * Must never: forget a payment before its end is known, it is asked again under its own number; or who has a wallet, which
- * nobody finds without his number and a token of his.
- */
+// State that several screens share. Persistent stores survive a reload and are shared by tabs.
 
-/** @typedef {{user: string, name: string, token: string, isRefused: (boolean|undefined)}} Me */
+import { useLayoutEffect, useState } from "../../../vendor/preact.js";
 
-/**
- * @typedef {Object} News how everything stands, as /api/news tells it
- * @property {?{balance_fen: number, held_fen: number, pending_fen: number, pending_credits: number}} balance
- * @property {Array<Object>} received
- * @property {Array<Object>} sent
- * @property {Array<Object>} offered
- * @property {Array<Object>} chats
- * @property {string} chats_next where /api/chats goes on; empty: these are all
- */
-
-const read = (key) => {
-  try {
-    return JSON.parse(localStorage.getItem(key) ?? "null");
-  } catch {
-    return null;
+class Store {
+  /** @param {any} value */
+  constructor(value) {
+    this.value = value;
+    /** @type {Set<(value: any, previous: any) => void>} */
+    this.listeners = new Set();
   }
-};
-const write = (key, value) => localStorage.setItem(key, JSON.stringify(value));
 
-/** A new number of 128 bits. */
-export function newId() {
-  return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+  set(value) {
+    const previous = this.value;
+    this.value = value;
+    for (const listener of [...this.listeners]) listener(value, previous);
+  }
+
+  /** Returns the function that ends the subscription. */
+  subscribe(listener) {
+    this.listeners.add(listener);
+    return () => void this.listeners.delete(listener);
+  }
 }
 
-/** @returns {?Me} */
-export const me = () => read("me");
+class PersistentStore extends Store {
+  constructor(key, initial) {
+    const read = () => {
+      try {
+        return JSON.parse(localStorage.getItem(key) ?? "null") ?? initial;
+      } catch {
+        return initial;
+      }
+    };
+    super(read());
+    this.key = key;
+    addEventListener("storage", (event) => {
+      if (event.key === key || event.key === null) super.set(read());
+    });
+  }
 
-/** @param {Me} who */
-export function setMe(who) {
-  write("me", who);
-  dropJoiningId();
+  set(value) {
+    localStorage.setItem(this.key, JSON.stringify(value));
+    super.set(value);
+  }
 }
 
-/** Another session of `user` has begun; he may have left the phone meanwhile. */
-export function setToken(user, token) {
-  const who = me();
-  if (who?.user === user) setMe({ ...who, token });
+/** The value of a store. The component renders again when it changes. */
+export function useStore(store) {
+  const [, setValue] = useState(store.value);
+  useLayoutEffect(() => {
+    setValue(store.value);
+    return store.subscribe(setValue);
+  }, [store]);
+  return store.value;
 }
 
-/**
- * Who has used this phone and may go on; the last one first.
- * @returns {Array<Me>}
- */
-export const people = () => read("people") ?? [];
+/** `{user, name, token}`; null: nobody is signed in. */
+export const session = new PersistentStore("session", null);
+/** By user, the payment that was sent and has no result yet. It never contains a password. */
+export const unconfirmedPayments = new PersistentStore("unconfirmedPayments", {});
+export const preferences = new PersistentStore("preferences", {
+  language: navigator.language.toLowerCase().startsWith("zh") ? "zh" : "en",
+  theme: "auto",
+  hasSound: true,
+});
+/** The reply of /api/settings. */
+export const serverSettings = new PersistentStore("serverSettings", {});
+/** The last event of /api/events; null before the first one. */
+export const userState = new Store(null);
+export const isOffline = new Store(false);
+/** The payment in the payment sheet; null: the sheet is closed. */
+export const activePayment = new Store(null);
+/** `{packet, claim}` of the last open. It is shown even if the packet cannot be loaded. */
+export const lastOpened = new Store(null);
+/** A recovery code that the user has not confirmed as saved. */
+export const newRecoveryCode = new Store(null);
+export const toast = new Store(null);
 
-/**
- * The phone belongs to nobody: who used it is kept apart, and nothing of his is shown to the next one.
- * @param {boolean} isRefused whether his session was not taken any more
- */
-export function dropMe(isRefused) {
-  const who = me();
-  if (who) write("people", [{ ...who, isRefused }, ...people().filter((one) => one.user !== who.user)]);
-  localStorage.removeItem("me");
-  known = NO_NEWS;
+session.subscribe((current, previous) => {
+  if (current?.user === previous?.user) return;
+  for (const store of [userState, activePayment, lastOpened]) store.set(null);
+});
+
+export const setPreference = (name, value) =>
+  preferences.set({ ...preferences.value, [name]: value });
+
+export const showToast = (text) => toast.set({ text });
+
+export function navigate(route) {
+  location.hash = route;
 }
 
-/** The number under which somebody registers: the same however often it is tried. */
-export function joiningId() {
-  const id = read("joining") ?? newId();
-  write("joining", id);
-  return id;
-}
-
-/** Whoever registers next takes another number. */
-export const dropJoiningId = () => localStorage.removeItem("joining");
-
-/** Payments whose end is not known, by order. */
-export const outbox = () => read("outbox") ?? {};
-
-/**
- * Remembers a payment before it is asked for.
- * @param {Object} fields of /api/send
- */
-export function remember(fields) {
-  write("outbox", { ...outbox(), [fields.order]: fields });
-}
-
-/** Forgets a payment whose end is known. */
-export function forget(order) {
-  const rest = outbox();
-  delete rest[order];
-  write("outbox", rest);
-}
-
-/** @type {News} */
-const NO_NEWS = { balance: null, received: [], sent: [], offered: [], chats: [], chats_next: "" };
-let known = NO_NEWS;
-const listeners = new Set();
-
-/** @returns {News} */
-export const news = () => known;
-
-/** @param {News} state */
-export function setNews(state) {
-  const before = known;
-  known = state;
-  for (const listener of [...listeners]) listener(state, before);
-}
-
-/**
- * Calls `listener` with all news from now on, and with those before them. Answers how to stop that.
- * @param {(state: News, before: News) => void} listener
- */
-export function onNews(listener) {
-  listeners.add(listener);
-  return () => listeners.delete(listener);
+/** 128 random bits as hexadecimal digits. */
+export function randomId() {
+  const bytes = [...crypto.getRandomValues(new Uint8Array(16))];
+  return bytes.map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

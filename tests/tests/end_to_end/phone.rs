@@ -1,40 +1,19 @@
-//! The phone's page in a real Chromium: people send, grab and open, also while the ledger's leader is dead.
+//! The phone page and the example shop in Chromium. The steps are listed in `tests/phone/run.js`.
 
 use std::process::Command;
 
-use serde_json::{Value, json};
 use tests::local::{LocalCluster, binary};
 
 #[test]
-fn people_play_the_evening_on_their_phones() {
+fn phones_and_a_shop_use_every_screen() {
+    let root = tests::repository::root();
+    let installed = Command::new(root.join("tests/web/install")).status();
+    assert!(installed.expect("the script runs").success(), "the web packages are installed");
     let cluster = LocalCluster::start(true);
-    let script = tests::repository::root().join("tests/phone/drive.py");
-    let mut drive = Command::new("python3");
-    drive.arg(script).arg(binary("tercet")).arg(cluster.path());
-    // For whoever wants to look at it, too.
-    drive.args(std::env::var_os("TERCET_PICTURES"));
-    let output = drive.output().expect("python3 runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let seen: Value = serde_json::from_slice(&output.stdout).expect("it prints JSON");
-    let expected = json!({
-        "sent, appeared, opened, booked": true,
-        "refused in words": true,
-        "by keyboard alone": true,
-        "every share while it is watched": true,
-        "each answer on its own envelope": true,
-        "to one person": true,
-        "lists, both languages": true,
-        "paid once without an answer": true,
-        "topped up, taken out": true,
-        "asked for the payment password": true,
-        "signed out everywhere else": true,
-        "signed out, and back": true,
-        "signed in by a link": true,
-        "refused, and back": true,
-        "over a broken line": true,
-        "waiting, then arrived": true,
-        "quiet console": true,
-    });
-    assert_eq!(seen, expected);
+    let mut node = Command::new("node");
+    node.arg(root.join("tests/phone/run.js")).arg(binary("tercet")).arg(cluster.path());
+    let output = node.output().expect("node runs");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
+    assert!(output.status.success() && stdout.ends_with("all steps passed\n"), "{stdout}{stderr}");
     cluster.run_ok(&["audit"]);
 }

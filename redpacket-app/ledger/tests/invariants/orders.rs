@@ -502,3 +502,17 @@ proptest! {
         prop_assert!(all.in_transit.is_empty(), "nothing sticks between the shards");
     }
 }
+
+#[test]
+fn orders_of_a_merchant_are_listed_newest_first_in_pages() {
+    let mut shard = shard();
+    shard.one(place(9, KIOSK, 10)).expect("placed");
+    shard.one(place(4, SHOP, 50)).expect("a repeat is listed once");
+    let page = |merchant, after: Option<u128>| -> Vec<u128> {
+        let after = after.map(|id| (order(&shard, id).placed, OrderId(id)));
+        let orders = shard.view().orders_of(AccountId(merchant), after, 3).expect("rows decode");
+        orders.iter().map(|(id, _)| id.0).collect()
+    };
+    assert_eq!((page(SHOP, None), page(SHOP, Some(1))), (vec![3, 2, 1], vec![4]));
+    assert_eq!((page(KIOSK, None), page(ANN, None)), (vec![9], vec![]));
+}

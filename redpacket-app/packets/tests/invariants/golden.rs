@@ -8,7 +8,9 @@ use packets::{
     Reply, UserId,
 };
 
-use crate::group::{CHAT, TestGroup, direct, exclusive, lucky, open, orphaned_payment, password};
+use crate::group::{
+    CHAT, TestGroup, direct, exclusive, login, lucky, open, orphaned_payment, password, put_login,
+};
 
 /// Hexadecimal digits. `[n]` stands for n zero bytes, if there are at least three.
 fn hex(bytes: &[u8]) -> String {
@@ -56,6 +58,7 @@ fn commands_have_golden_bytes() {
         Command::CloseExpired { packet },
         Command::Tick { packets: vec![packet] },
         Command::RefundOrphanedPayment(orphaned_payment(10, 300)),
+        put_login(2, login("li", 1)),
     ];
     let found = commands.iter().map(|command| hex(&command.to_bytes()));
     check(&found.zip(COMMANDS).collect::<Vec<_>>());
@@ -93,6 +96,7 @@ fn rows_have_golden_bytes() {
     group.run(&Command::MarkCredited { packet: sold, share: 2 });
     group.advance(1);
     group.run(&Command::CloseExpired { packet: over });
+    group.run(&put_login(2, login("li", 1)));
     // Keys below 0x10 belong to the host.
     let rows = group.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
     let found: Vec<String> =
@@ -102,7 +106,7 @@ fn rows_have_golden_bytes() {
     check(&found.into_iter().zip(ROWS).collect::<Vec<_>>());
 }
 
-const COMMANDS: [&str; 14] = [
+const COMMANDS: [&str; 15] = [
     "01[15]02[15]03[3]026c69",
     "02[15]04[15]02[3]027573",
     "03[15]04[15]02",
@@ -118,6 +122,8 @@ const COMMANDS: [&str; 14] = [
     "09[14]0a00",
     "0a[3]01[14]0a00",
     "0b[14]0a[16]01[12]acc00001[6]012c",
+    "0c[15]0201[7]01[3]026c69[3]01b1[35]01[3]01a1[3]01a2[3]01a3[3]0170[7]04[7]05[3]\
+     01[15]06[3]0173[7]07[7]08",
 ];
 const REPLIES: [&str; 5] = [
     "000015",
@@ -126,7 +132,7 @@ const REPLIES: [&str; 5] = [
     "03[14]0a000003[7]04[7]09[15]01[15]05[15]02",
     "04[3]01[14]0a[16]01[7]06[7]0900",
 ];
-const ROWS: [&str; 33] = [
+const ROWS: [&str; 35] = [
     "10[15]01 = 01[12]acc00001[3]067573657220310000019b752334[4]0107ea[7]03[7]0e[7]01[7]01",
     "10[15]02 = 01[12]acc00002[3]067573657220320000019b752334[4]0107ea[23]01[7]01",
     "11[15]c0 = 01[15]010000019b752334[4]02[3]086e65772079656172",
@@ -137,6 +143,9 @@ const ROWS: [&str; 33] = [
     "14[14]0100 = 01[14]0100",
     "14[14]0200 = 01[14]0200",
     "14[14]0300 = 01[14]0300",
+    "15[15]02 = 01[7]01[3]026c69[3]01b1[35]01[3]01a1[3]01a2[3]01a3[3]0170[7]04[7]05[3]\
+     01[15]06[3]0173[7]07[7]08",
+    "166c69 = 01[15]02",
     "20[14]0100 = 010000019b752334[15]01[16]01[12]acc0000103[15]c0[7]020002[3]09676f6f64206c75636b[9]05265c00",
     "20[14]0200 = 010000019b752334[15]02[16]01[12]acc0000101[15]02[7]070001[3]09676f6f64206c75636b[12]01",
     "20[14]0300 = 010000019b752334[15]03[16]01[12]acc0000104[15]c0[3]01[15]02[7]050001[3]09676f6f64206c75636b\

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
 use packets::limits::LIFE_MS_DEFAULT;
 use packets::{
-    AccountId, ChatId, Command, Credit, Fen, OpenPacket, OrderId, OrphanedPayment, PacketId,
-    PacketPasswordHash, PacketTerms, PacketType, PacketsMachine, Refusal, Reply, UserId, audit,
+    AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
+    OrphanedPayment, PacketId, PacketPasswordHash, PacketTerms, PacketType, PacketsMachine,
+    Passkey, Refusal, Reply, UserId, audit,
 };
 
 pub(crate) const GROUP: GroupId = GroupId(7);
@@ -157,4 +159,30 @@ pub(crate) fn orphaned_payment(number: u128, total: i64) -> OrphanedPayment {
 
 pub(crate) fn password(byte: u8) -> PacketPasswordHash {
     PacketPasswordHash([byte; 32])
+}
+
+/// A login with one passkey and one session.
+pub(crate) fn login(username: &str, revision: u64) -> Login {
+    let passkey = Passkey {
+        id: Bytes::from_static(&[0xa1]),
+        public_key: Bytes::from_static(&[0xa2]),
+        state: Bytes::from_static(&[0xa3]),
+        device: "p".to_owned(),
+        created: TimestampMs(4),
+        last_challenge: TimestampMs(5),
+    };
+    let session =
+        LoginSession { id: 6, device: "s".to_owned(), began: TimestampMs(7), ends: TimestampMs(8) };
+    Login {
+        revision,
+        username: username.to_owned(),
+        password_hash: Bytes::from_static(&[0xb1]),
+        recovery_hash: [0; 32],
+        passkeys: vec![passkey],
+        sessions: vec![session],
+    }
+}
+
+pub(crate) fn put_login(user: u128, login: Login) -> Command {
+    Command::PutLogin { user: UserId(user), login: Box::new(login) }
 }

@@ -7,6 +7,7 @@ mod golden;
 mod group;
 mod ids;
 mod lists;
+mod logins;
 mod model;
 mod open;
 mod orphaned_payments;

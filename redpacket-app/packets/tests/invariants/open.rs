@@ -2,7 +2,9 @@
 
 use packets::limits::CREDIT_RETRY_MS;
 use packets::read::{self, GrabResult};
-use packets::{Command, Credit, CreditState, Fen, PacketPhase, PacketType, Reply, UserId, sweep};
+use packets::{
+    Command, Credit, CreditState, Fen, PacketPhase, PacketTerms, PacketType, Reply, UserId, sweep,
+};
 
 use crate::group::{CHAT, SENDER, TestGroup, account, exclusive, lucky, open, terms};
 
@@ -78,6 +80,18 @@ fn only_named_users_can_open_an_exclusive_packet() {
     assert_eq!(group.open(packet, 1), Err(packets::Refusal::NotYours));
     assert_eq!(group.open(packet, 3).map(|credit| credit.fen), Ok(Fen(100)));
     assert_eq!(group.open(packet, 2).map(|credit| credit.fen), Ok(Fen(100)));
+    group.check();
+}
+
+#[test]
+fn a_packet_that_expired_with_shares_left_has_no_luckiest_user() {
+    let mut group = TestGroup::with_users(2);
+    let packet = group.send(PacketTerms { life_ms: 1, ..lucky(1, 300, 3) });
+    group.open(packet, 2).expect("a share is left");
+    group.advance(1);
+    group.run(&Command::CloseExpired { packet });
+    let view = read::packet(&group.store, packet).expect("rows").expect("it exists");
+    assert_eq!((view.luckiest(), view.progress.phase), (None, PacketPhase::RefundPending));
     group.check();
 }
 

@@ -10,8 +10,8 @@ use packets::{
 };
 
 use crate::group::{
-    CHAT, TestGroup, account, direct, exclusive, lucky, open, order, orphaned_payment, password,
-    register, terms,
+    CHAT, TestGroup, account, direct, exclusive, login, lucky, open, order, orphaned_payment,
+    password, put_login, register, terms,
 };
 
 /// Packets 1 (random shares, live), 2 (sold out), 3 (expired), 4 (with a password), 5 (direct to
@@ -26,6 +26,7 @@ fn group() -> TestGroup {
     group.open(sold, 2).expect("a share is left");
     group.send(PacketTerms { password: Some(password(7)), ..lucky(4, 100, 2) });
     group.send(direct(5, 2, 100));
+    group.run(&put_login(1, login("ann", 1)));
     group
 }
 
@@ -125,6 +126,10 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
             Refusal::UserUnknown,
         ),
         (Command::JoinChat { chat: ChatId(9), user: UserId(2) }, Refusal::ChatUnknown),
+        (put_login(2, login(&"n".repeat(NAME_BYTES_MAX + 1), 1)), Refusal::BadName),
+        (put_login(missing_user.0, login("eve", 1)), Refusal::UserUnknown),
+        (put_login(1, login("ann", 3)), Refusal::LoginChanged),
+        (put_login(2, login("ann", 1)), Refusal::UsernameTaken),
         (open(id(1), 5), Refusal::NotYours),
         (open_in(1, 2, None), Refusal::NotYours),
         (open_in(1, 2, Some(ChatId(9))), Refusal::NotYours),
@@ -259,7 +264,7 @@ fn a_repeated_create_returns_the_same_reply() {
 #[test]
 fn refusals_are_numbered_without_gaps_and_have_different_texts() {
     let numbers: Vec<u16> = Refusal::ALL.iter().map(|refusal| refusal.number()).collect();
-    assert_eq!(numbers, (1..=23).collect::<Vec<u16>>());
+    assert_eq!(numbers, (1..=25).collect::<Vec<u16>>());
     let mut texts: Vec<String> = Refusal::ALL.iter().map(ToString::to_string).collect();
     texts.sort();
     texts.dedup();

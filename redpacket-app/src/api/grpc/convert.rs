@@ -74,7 +74,7 @@ fn code(refusal: Refusal) -> Code {
         Refusal::Packets(P::PacketUnknown | P::ClaimUnknown | P::UserUnknown | P::ChatUnknown) => {
             Code::NotFound
         }
-        Refusal::Packets(P::AlreadyExists) => Code::AlreadyExists,
+        Refusal::Packets(P::AlreadyExists | P::UsernameTaken) => Code::AlreadyExists,
         Refusal::Packets(P::NotMember | P::NotYours | P::WrongPassword) => Code::PermissionDenied,
         Refusal::Packets(P::ChatFull) => Code::ResourceExhausted,
         Refusal::Packets(refusal) if refusal <= P::SenderIsRecipient => Code::InvalidArgument,
@@ -98,7 +98,9 @@ fn code(refusal: Refusal) -> Code {
             | RequestError::LockedOut
             | RequestError::PasswordWrong
             | RequestError::PasswordNeeded
-            | RequestError::SignInNeeded
+            | RequestError::SignInFailed
+            | RequestError::RecoveryCodeWrong
+            | RequestError::PasskeyRejected
             | RequestError::TooRisky,
         ) => Code::PermissionDenied,
         Refusal::Request(
@@ -140,7 +142,7 @@ pub(super) fn token<T>(request: &Request<T>) -> Option<&str> {
 }
 
 /// The token in the value of an authorization header.
-pub(super) fn bearer(value: &str) -> Option<&str> {
+pub(in crate::api) fn bearer(value: &str) -> Option<&str> {
     value.strip_prefix("Bearer ")
 }
 
@@ -178,17 +180,16 @@ pub(in crate::api) async fn admit<T>(
     if let Some(peer) = request.extensions().get::<tls::PeerInfo>() {
         peer.authenticated();
     }
-    let hashes = &app.passwords.hashes;
     // Before the user's rate limit is counted, so that a client that was signed out does not use it
     // up.
-    if let Some(session) = session.filter(|session| hashes.may_have_changed(session)) {
-        hashes.check(&session).await?;
+    if session.is_some_and(|session| app.logins.is_known_as_ended(&session)) {
+        return Err(RequestError::BadToken.into());
     }
     let admitted = app.admission.admit(class, user).await?;
     // All others after admission: the check may read a row, and rejected requests should cost
     // nothing.
     if let Some(session) = session {
-        hashes.check(&session).await?;
+        app.logins.check(&session).await?;
     }
     Ok(admitted)
 }

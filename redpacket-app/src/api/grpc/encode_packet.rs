@@ -214,7 +214,7 @@ const fn own_kind(line: &Line) -> BillKind {
 }
 
 /// The public id of a transfer.
-pub(super) fn transfer_id(key: IdempotencyKey) -> Bytes {
+pub(in crate::api) fn transfer_id(key: IdempotencyKey) -> Bytes {
     match key {
         IdempotencyKey::Client(id)
         | IdempotencyKey::IncomingTransfer(_, id)

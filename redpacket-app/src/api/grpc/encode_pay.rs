@@ -10,7 +10,7 @@ use crate::pay::merchant_orders::OrderView;
 use crate::pay::merchant_refunds::RefundView;
 use crate::tenpay::settlement::SettlementState;
 
-pub(super) fn order(view: &OrderView) -> wire::Order {
+pub(in crate::api) fn order(view: &OrderView) -> wire::Order {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let (state, payment) = match view.state() {
         OrderState::Open => (wire::OrderState::Open, None),
@@ -36,8 +36,8 @@ pub(super) fn order(view: &OrderView) -> wire::Order {
 pub(super) const fn state(state: SettlementState) -> MoneyState {
     match state {
         SettlementState::Settled => MoneyState::Arrived,
-        SettlementState::InTransit => MoneyState::UnderWay,
-        SettlementState::Suspended => MoneyState::Parked,
+        SettlementState::InTransit => MoneyState::InTransit,
+        SettlementState::Suspended => MoneyState::Suspended,
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) mod convert;
 pub(super) mod decode;
 mod encode_ledger;
 pub(super) mod encode_packet;
-mod encode_pay;
+pub(super) mod encode_pay;
 mod ledger_accounts;
 mod ledger_batch;
 mod ledger_holds;

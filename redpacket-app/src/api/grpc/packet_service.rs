@@ -20,7 +20,7 @@ use super::service::ApiService;
 use super::{decode, encode_packet as encode};
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
-use crate::failure::RequestError;
+use crate::failure::{RequestError, after_done};
 use crate::ids::wallet_of;
 use crate::packet::open::{Grabbed, OpenAttempt};
 use crate::packet::{details, lists};
@@ -35,18 +35,14 @@ impl RedPacket for ApiService {
         let app = self.app()?;
         convert::check_address(app, &request).map_err(packet_status)?;
         let token = convert::token(&request).map(str::to_owned);
-        let address = convert::address(app, &request);
+        app.sessions.check_program(token.as_deref()).map_err(packet_status)?;
         let RegisterUserRequest { user, name, fund_fen } = request.into_inner();
         let user = decode::user(&user).map_err(packet_status)?;
-        let new_session = app.check_registration(user, token.as_deref(), address).await;
-        let new_session = new_session.map_err(packet_status)?;
         let _admitted =
             app.admission.admit(RequestClass::List, user).await.map_err(packet_status)?;
         app.register(user, &name, fund_fen, token.as_deref()).await.map_err(packet_status)?;
-        let token = match new_session {
-            Some(password) => app.issue_session(user, password).map_err(packet_status)?,
-            None => token.unwrap_or_default(),
-        };
+        let session = app.logins.begin_session(user, "", |_| Ok(())).await;
+        let token = app.sessions.issue(&session.map_err(after_done).map_err(packet_status)?);
         Ok(Response::new(RegisterUserReply { account: wire_id(wallet_of(user).0), token }))
     }
 
@@ -178,7 +174,8 @@ impl RedPacket for ApiService {
         let ListChatRequest { chat, cursor, limit, .. } = request.into_inner();
         let chat = ChatId(decode::id(&chat).map_err(packet_status)?);
         let page = convert::page(&cursor, limit).map_err(packet_status)?;
-        let page = lists::of_chat(&app.shards, chat, user, page).await.map_err(packet_status)?;
+        lists::check_member(&app.shards, chat, user).await.map_err(packet_status)?;
+        let page = lists::of_chat(&app.shards, chat, page).map_err(packet_status)?;
         let packets = page.items.iter();
         let packets = packets.map(|(at, (item, name))| encode::item(at.packet, item, name));
         let (packets, next) = (packets.collect(), wire_cursor(page.next));

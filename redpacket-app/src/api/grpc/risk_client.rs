@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use proto::pay::v1::JudgeRequest;
+use proto::pay::v1::AssessRequest;
 use proto::pay::v1::risk_client::RiskClient as GrpcClient;
 use proto::traces;
 use tls::Connector;
@@ -31,9 +31,9 @@ pub(crate) fn risk_client(
 
 impl RiskClient for GrpcRiskClient {
     fn is_allowed(&self, attempt: PaymentAttempt) -> BoxFuture<'_, Result<bool, String>> {
-        let request = JudgeRequest {
+        let request = AssessRequest {
             user: wire_id(attempt.payer.0),
-            merchant: wire_id(attempt.merchant.0),
+            merchant: attempt.merchant.map(|merchant| wire_id(merchant.0)).unwrap_or_default(),
             order: wire_id(attempt.order.0),
             amount_fen: attempt.fen,
         };
@@ -43,7 +43,7 @@ impl RiskClient for GrpcRiskClient {
             request.metadata_mut().insert(traces::TRACEPARENT, value);
         }
         async move {
-            let reply = client.judge(request).await.map_err(|status| status.to_string())?;
+            let reply = client.assess(request).await.map_err(|status| status.to_string())?;
             Ok(reply.into_inner().allowed)
         }
         .boxed()

@@ -1,5 +1,4 @@
-//! The wallet's service: payments of orders, top-ups and withdrawals, payment passwords and
-//! sign-in.
+//! The wallet's service: payments of orders, top-ups and withdrawals, and payment passwords.
 
 use bytes::Bytes;
 use ledger::{Effect, Money, Operation, OrderId, OrderState, TransferId};
@@ -7,8 +6,7 @@ use packets::UserId;
 use proto::pay::v1::wallet_server::Wallet;
 use proto::pay::v1::{
     PayOrderReply, PayOrderRequest, SetPayPasswordReply, SetPayPasswordRequest, ShowOrderReply,
-    ShowOrderRequest, SignInReply, SignInRequest, TakeOutReply, TakeOutRequest, TopUpReply,
-    TopUpRequest,
+    ShowOrderRequest, TakeOutReply, TakeOutRequest, TopUpReply, TopUpRequest,
 };
 use tonic::Request;
 
@@ -30,11 +28,8 @@ impl Wallet for ApiService {
         let app = self.app()?;
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        reply(set_password(app, user, request.get_ref()).await)
-    }
-
-    async fn sign_in(&self, request: Request<SignInRequest>) -> Reply<SignInReply> {
-        reply(sign_in(self.app()?, &request).await)
+        let SetPayPasswordRequest { former, password, .. } = request.get_ref();
+        reply(app.passwords.set(user, former, password).await.map(|()| SetPayPasswordReply {}))
     }
 
     async fn show_order(&self, request: Request<ShowOrderRequest>) -> Reply<ShowOrderReply> {
@@ -64,27 +59,6 @@ impl Wallet for ApiService {
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
         reply(take_out(app, user, request.get_ref()).await)
     }
-}
-
-async fn set_password(
-    app: &App,
-    user: UserId,
-    request: &SetPayPasswordRequest,
-) -> Result<SetPayPasswordReply, Failure> {
-    let password = app.passwords.set(user, &request.former, &request.password).await?;
-    Ok(SetPayPasswordReply { token: app.issue_session(user, password)? })
-}
-
-/// Does not use the user's rate limit, because the caller is not authenticated yet. The number of
-/// concurrent password checks is limited anyway.
-async fn sign_in(app: &App, request: &Request<SignInRequest>) -> Result<SignInReply, Failure> {
-    convert::check_address(app, request)?;
-    let SignInRequest { user, password, alone } = request.get_ref();
-    let user = decode::user(user)?;
-    let token = convert::token(request);
-    let session = app.sessions.check_sign_in(token, user, app.recent_time()?)?;
-    let password = app.passwords.sign_in((user, session), password, *alone).await?;
-    Ok(SignInReply { token: app.issue_session(user, password)? })
 }
 
 async fn show_order(app: &App, user: UserId, order: &Bytes) -> Result<ShowOrderReply, Failure> {
@@ -120,9 +94,9 @@ async fn top_up(
 ) -> Result<TopUpReply, Failure> {
     let TopUpRequest { id, amount_fen, .. } = request.get_ref();
     app.check_funding(*amount_fen, convert::token(request))?;
-    let verb = Operation::Fund(wallet_transfer(user, id, *amount_fen)?);
+    let operation = Operation::Fund(wallet_transfer(user, id, *amount_fen)?);
     let account = wallet_of(user);
-    match app.accounts.ledger_writer.execute(account, verb, COMMAND_DEADLINE).await? {
+    match app.accounts.ledger_writer.execute(account, operation, COMMAND_DEADLINE).await? {
         Effect::Booked(_) => Ok(TopUpReply {}),
         other => Err(unexpected(&other)),
     }

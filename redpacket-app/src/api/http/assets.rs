@@ -11,37 +11,58 @@ use sha2::{Digest as _, Sha256};
 
 use super::json::digits;
 
-const HTML: &str = "text/html; charset=utf-8";
-const CSS: &str = "text/css; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-const SVG: &str = "image/svg+xml";
-const JSON: &str = "application/json";
+/// Path and content of a file in `web/`.
+macro_rules! asset {
+    ($file:literal) => {
+        (concat!("/", $file), include_bytes!(concat!("../../../web/", $file)))
+    };
+}
 
-/// Path, media type and content.
-const ASSETS: [(&str, &str, &str); 19] = [
-    ("/", HTML, include_str!("../../../web/phone.html")),
-    ("/phone.css", CSS, include_str!("../../../web/phone.css")),
-    ("/envelope.css", CSS, include_str!("../../../web/envelope.css")),
-    ("/icon.svg", SVG, include_str!("../../../web/icon.svg")),
-    ("/openapi.json", JSON, include_str!("../../../web/openapi.json")),
-    ("/js/address.js", SCRIPT, include_str!("../../../web/js/address.js")),
-    ("/js/api.js", SCRIPT, include_str!("../../../web/js/api.js")),
-    ("/js/chats.js", SCRIPT, include_str!("../../../web/js/chats.js")),
-    ("/js/dom.js", SCRIPT, include_str!("../../../web/js/dom.js")),
-    ("/js/envelope.js", SCRIPT, include_str!("../../../web/js/envelope.js")),
-    ("/js/lists.js", SCRIPT, include_str!("../../../web/js/lists.js")),
-    ("/js/main.js", SCRIPT, include_str!("../../../web/js/main.js")),
-    ("/js/news.js", SCRIPT, include_str!("../../../web/js/news.js")),
-    ("/js/packet.js", SCRIPT, include_str!("../../../web/js/packet.js")),
-    ("/js/pay.js", SCRIPT, include_str!("../../../web/js/pay.js")),
-    ("/js/send.js", SCRIPT, include_str!("../../../web/js/send.js")),
-    ("/js/state.js", SCRIPT, include_str!("../../../web/js/state.js")),
-    ("/js/wallet.js", SCRIPT, include_str!("../../../web/js/wallet.js")),
-    ("/js/words.js", SCRIPT, include_str!("../../../web/js/words.js")),
+const ASSETS: &[(&str, &[u8])] = &[
+    ("/", include_bytes!("../../../web/phone.html")),
+    ("/vendor/preact.js", include_bytes!("../../../../vendor/preact.js")),
+    asset!("phone.css"),
+    asset!("envelope.css"),
+    asset!("icon.svg"),
+    asset!("icon.png"),
+    asset!("manifest.json"),
+    asset!("openapi.json"),
+    asset!("service-worker.js"),
+    asset!("js/account.js"),
+    asset!("js/api.js"),
+    asset!("js/chat.js"),
+    asset!("js/chats.js"),
+    asset!("js/envelope.js"),
+    asset!("js/events.js"),
+    asset!("js/format.js"),
+    asset!("js/main.js"),
+    asset!("js/packet.js"),
+    asset!("js/passkeys.js"),
+    asset!("js/payment.js"),
+    asset!("js/records.js"),
+    asset!("js/send.js"),
+    asset!("js/sign-in.js"),
+    asset!("js/state.js"),
+    asset!("js/statement.js"),
+    asset!("js/text.js"),
+    asset!("js/ui.js"),
+    asset!("js/wallet.js"),
 ];
 
+fn media_type(path: &str) -> &'static str {
+    match path.rsplit_once('.').map(|(_, extension)| extension) {
+        Some("css") => "text/css; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("json") => "application/json",
+        Some("png") => "image/png",
+        Some("svg") => "image/svg+xml",
+        _ => "text/html; charset=utf-8",
+    }
+}
+
 /// The page can only load its own files and call its own server.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+                      img-src 'self' data:; connect-src 'self'; manifest-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 const fn headers() -> [(HeaderName, HeaderValue); 4] {
@@ -54,17 +75,19 @@ const fn headers() -> [(HeaderName, HeaderValue); 4] {
 }
 
 pub(super) fn router() -> Router {
-    ASSETS.into_iter().fold(Router::new(), |router, (path, kind, text)| {
-        let tag = format!("\"{}\"", digits(&Sha256::digest(text.as_bytes())));
-        router.route(path, get(async move |headers: HeaderMap| serve(&headers, kind, text, &tag)))
+    ASSETS.iter().fold(Router::new(), |router, &(path, content)| {
+        let kind = media_type(path);
+        let tag = format!("\"{}\"", digits(&Sha256::digest(content)));
+        router
+            .route(path, get(async move |headers: HeaderMap| serve(&headers, kind, content, &tag)))
     })
 }
 
-fn serve(request: &HeaderMap, kind: &'static str, text: &'static str, tag: &str) -> Response {
+fn serve(request: &HeaderMap, kind: &'static str, content: &'static [u8], tag: &str) -> Response {
     let is_known =
         request.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
     let mut response =
-        if is_known { StatusCode::NOT_MODIFIED.into_response() } else { text.into_response() };
+        if is_known { StatusCode::NOT_MODIFIED.into_response() } else { content.into_response() };
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response.headers_mut().extend(headers());
     // A digest is a valid header.
@@ -94,6 +117,7 @@ mod tests {
         let web = Path::new(&crate_dir).join("web");
         let mut expected = files(&web, "/");
         expected.extend(files(&web.join("js"), "/js/"));
+        expected.insert("/vendor/preact.js".to_owned());
         assert!(expected.remove("/phone.html") && expected.insert("/".to_owned()));
         assert_eq!(
             ASSETS.iter().map(|(path, ..)| (*path).to_owned()).collect::<BTreeSet<_>>(),
@@ -103,8 +127,9 @@ mod tests {
 
     #[test]
     fn page_has_no_inline_script_or_style_and_no_external_file() {
-        for (path, kind, text) in ASSETS {
-            if kind == HTML {
+        for (path, content) in ASSETS {
+            let text = String::from_utf8_lossy(content);
+            if *path == "/" {
                 assert!(!text.contains("<style") && !text.contains(" style="), "{path}");
                 assert!(
                     text.split("<script")
@@ -119,8 +144,8 @@ mod tests {
                     "{path}"
                 );
             }
-            // This is a namespace, not a link.
-            let plain = text.replace("http://www.w3.org/2000/svg", "");
+            // These are XML namespaces, not links.
+            let plain = text.replace("http://www.w3.org/", "");
             assert!(
                 !plain.contains("http://") && !plain.contains("https://"),
                 "{path} has an external link"
@@ -135,9 +160,9 @@ mod tests {
         };
         let table = [(HeaderMap::new(), 200), (known("\"a\""), 304), (known("\"b\""), 200)];
         for (headers, status) in table {
-            let response = serve(&headers, CSS, "x", "\"a\"");
+            let response = serve(&headers, "text/css", b"x", "\"a\"");
             assert_eq!(response.status(), status, "{headers:?}");
-            assert_eq!(response.headers()[header::CONTENT_TYPE], CSS);
+            assert_eq!(response.headers()[header::CONTENT_TYPE], "text/css");
             assert_eq!(response.headers()[header::CONTENT_SECURITY_POLICY], POLICY);
         }
     }

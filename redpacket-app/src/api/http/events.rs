@@ -1,8 +1,10 @@
 //! The event stream of a phone: sends the user's state whenever it has changed.
 //!
 //! ```text
-//!  id: 5be1…   event: news   data: {"balance": …, "received": […], "sent": […], "offered": […], "chats": […]}
+//!  id: 5be1…   event: state   data: {"balance": …, "received": […], "chats": […], …}
 //! ```
+//!
+//! With the parameter `chat`, the state includes the newest page of that timeline.
 //!
 //! The id of an event is a digest of the state. A phone that reconnects sends the last one as
 //! `Last-Event-ID`, and gets the state only if it is another one. No events are queued: the next
@@ -16,23 +18,24 @@ use axum::http::HeaderMap;
 use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
 use futures::Stream;
-use ledger::Fingerprint;
-use packets::UserId;
 use packets::lists::PacketItem;
+use packets::{ChatId, UserId};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 
-use super::json::{self, ErrorResponse, digits, id};
-use super::phone_api::{PhoneQuery, with_token};
-use super::request::QueryOf;
+use super::json::{self, ErrorResponse, digits};
+use super::phone_api::{PhoneQuery, timeline_chat};
+use super::request::{QueryOf, admit_user, bearer_token};
 use crate::access::load_shedding::RequestClass;
+use crate::access::session::UserSession;
 use crate::access::subscribers::Subscriber;
-use crate::api::grpc::convert::packet_status;
-use crate::api::grpc::{ApiService, convert, decode, encode_packet};
+use crate::api::grpc::{ApiService, encode_packet};
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
-use crate::limits::{EVENT_STREAM_LIFETIME, STATE_READ_EVERY};
+use crate::limits::{EVENT_STREAM_LIFETIME, STATE_ITEMS, STATE_READ_EVERY};
+use crate::packet::lists::PageRequest;
+use crate::packet::timeline::read_timeline;
 use crate::packet::user_state::{ListedItem, UserState, read_state};
 
 /// Bytes of the digest in an event's id.
@@ -42,9 +45,10 @@ struct EventStream {
     app: Arc<App>,
     subscriber: Subscriber,
     user: UserId,
-    /// The user's password when the stream began. A new one ends the stream, as it ends the
-    /// session.
-    password: Fingerprint,
+    /// The stream ends with it. `None`: a program has subscribed.
+    session: Option<UserSession>,
+    /// The timeline that the phone shows, as for [`read_timeline`].
+    timeline: Option<Option<ChatId>>,
     ends: Instant,
     /// Time of the next check for changes.
     next_check: Instant,
@@ -63,19 +67,23 @@ pub(super) async fn subscribe(
     QueryOf(query): QueryOf<PhoneQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
     let app = api.app()?;
-    let user = decode::user(&id(&query.user)).map_err(packet_status)?;
-    let password = app.passwords.hashes.local_fingerprint(user).map_err(packet_status)?;
-    // Phones learn from this stream whether a credit has arrived, so it has the class of such
-    // questions. It keeps no permit.
-    let admitted = convert::admit(app, &with_token(&headers, ()), RequestClass::Money, user).await;
-    drop(admitted.map_err(packet_status)?);
-    let subscriber = app.subscribers.add(user).map_err(packet_status)?;
+    // The stream shows whether a credit has arrived, so it has the class of such requests. It keeps
+    // no permit.
+    let (admitted, user) = admit_user(app, &headers, &query.user, RequestClass::Money).await?;
+    let session = app.sessions.check(bearer_token(&headers), user, app.recent_time()?)?;
+    let timeline = match query.chat.as_str() {
+        "" => None,
+        chat => Some(timeline_chat(app, user, chat).await?),
+    };
+    drop(admitted);
+    let subscriber = app.subscribers.add(user)?;
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
     let stream = EventStream {
         app: Arc::clone(app),
         subscriber,
         user,
-        password,
+        session,
+        timeline,
         ends: Instant::now() + EVENT_STREAM_LIFETIME,
         next_check: Instant::now(),
         digest: last.to_owned(),
@@ -101,31 +109,40 @@ impl EventStream {
                 let pause = self.subscriber.check_pause().max(STATE_READ_EVERY);
                 self.next_check = Instant::now() + pause;
                 // If a group has halted here, the phone connects to another node. If the session
-                // has ended, it is told so there.
+                // has ended, that node refuses it.
                 let state = self.read().ok()?.to_string();
                 let digest = digest(&state);
                 if digest != self.digest {
                     self.digest.clone_from(&digest);
-                    return Some(Event::default().event("news").id(digest).data(state));
+                    return Some(Event::default().event("state").id(digest).data(state));
                 }
             }
         }
         None
     }
 
-    /// Refuses: `BadToken`, the password has changed.
+    /// Refuses: `BadToken`, the session has ended.
     fn read(&mut self) -> Result<Value, Failure> {
         let changes = self.app.changes.sum(&self.ids);
-        if self.app.passwords.hashes.local_fingerprint(self.user)? != self.password {
+        if let Some(session) = &self.session
+            && !self.app.logins.is_active_locally(session)?
+        {
             return Err(RequestError::BadToken.into());
         }
         let state = read_state(&self.app.shards, &self.app.accounts, self.user)?;
-        let ids = state.ids(self.user);
+        let (mut ids, mut encoded) = (state.ids(self.user), encode(&state));
+        if let Some(chat) = self.timeline {
+            let page = PageRequest { after: None, limit: STATE_ITEMS };
+            let page = read_timeline(&self.app.shards, self.user, chat, page)?;
+            ids.extend(page.items.iter().map(|(cursor, _)| cursor.packet.bits()));
+            ids.extend(chat.map(|chat| chat.0));
+            encoded["timeline"] = json::timeline(&page, self.user);
+        }
         // New ids were not counted, and may have changed during the read. Then the state is read
         // once more.
         self.changes = (ids == self.ids).then_some(changes);
         self.ids = ids;
-        Ok(encode(&state))
+        Ok(encoded)
     }
 }
 

@@ -5,24 +5,44 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use packets::ChatId;
 use packets::limits::PAGE_ITEMS_MAX;
+use packets::lists::{ListCursor, ListPage};
+use packets::{ChatId, UserId};
 use proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
 use proto::packet::v1::{
-    BillLine, BillReply, Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet,
-    PacketKind, PacketState, Received, YearTotals,
+    Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet, PacketKind, PacketState,
+    Received, YearTotals,
 };
+use proto::pay::v1::{Order, OrderState};
+use qrcode::QrCode;
+use qrcode::render::svg;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use crate::failure::RequestError;
+use crate::api::grpc::convert::{packet_status, wire_cursor};
+use crate::api::grpc::{decode, encode_packet};
+use crate::failure::{Failure, RequestError};
+use crate::limits::QR_TEXT_BYTES_MAX;
+use crate::packet::timeline::{TimelineClaim, TimelineItem};
 
-/// The response of a failed call: it tells whether the call may have happened.
+/// The response of a failed call: it shows whether the call may have happened.
 pub(super) struct ErrorResponse(pub(super) Status);
 
 impl From<Status> for ErrorResponse {
     fn from(status: Status) -> Self {
         Self(status)
+    }
+}
+
+impl From<Failure> for ErrorResponse {
+    fn from(failure: Failure) -> Self {
+        Self(packet_status(failure))
+    }
+}
+
+impl From<RequestError> for ErrorResponse {
+    fn from(error: RequestError) -> Self {
+        Self(packet_status(error))
     }
 }
 
@@ -85,6 +105,11 @@ pub(super) fn id_digits(id: u128) -> String {
 pub(super) fn next<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
     let last = page.last().filter(|_| page.len() == PAGE_ITEMS_MAX);
     last.map_or_else(String::new, |last| id_digits(id(last)))
+}
+
+/// The last id of the previous page; `None`: the first page. Refuses: `BadId`.
+pub(super) fn id_cursor(cursor: &str) -> Result<Option<u128>, RequestError> {
+    (!cursor.is_empty()).then(|| decode::id(&id(cursor))).transpose()
 }
 
 /// Bytes as digits.
@@ -188,16 +213,44 @@ pub(super) fn year(year: &YearTotals) -> Value {
     json!({ "year": year.year, "count": year.count, "fen": year.fen, "luckiest": year.luckiest })
 }
 
-pub(super) fn bill(reply: &BillReply) -> Value {
-    json!({ "lines": reply.lines.iter().map(bill_line).collect::<Vec<_>>(), "next": reply.next })
+pub(super) fn timeline(page: &ListPage<TimelineItem>, user: UserId) -> Value {
+    let claim = |claim: &TimelineClaim| json!({ "user": id_digits(claim.user.0), "name": claim.name, "at_ms": claim.at.0 });
+    let item = |(cursor, entry): &(ListCursor, TimelineItem)| {
+        let TimelineItem { item, sender_name, claims, luckiest } = entry;
+        json!({
+            "packet": packet(&encode_packet::item(cursor.packet, item, sender_name)),
+            "is_for_user": item.packet.terms.kind.admits(user, true),
+            "claims": claims.iter().map(claim).collect::<Vec<_>>(),
+            "luckiest": luckiest.as_ref().map(claim),
+            "refund_fen": item.progress.refund.0, "ended_ms": item.progress.ended.0,
+        })
+    };
+    let items: Vec<Value> = page.items.iter().map(item).collect();
+    json!({ "items": items, "next": digits(&wire_cursor(page.next)) })
 }
 
-fn bill_line(line: &BillLine) -> Value {
-    let kind = line.kind().as_str_name().trim_start_matches("BILL_KIND_").to_ascii_lowercase();
+pub(super) fn merchant_order(order: &Order) -> Value {
+    let state = match order.state() {
+        OrderState::Open => "open",
+        OrderState::Closed => "closed",
+        OrderState::Paid => "paid",
+        OrderState::Unspecified => "",
+    };
     json!({
-        "number": line.number, "kind": kind, "amount_fen": line.amount_fen, "balance_fen": line.balance_fen,
-        "transfer": digits(&line.transfer), "packet": digits(&line.packet), "booked_ms": line.booked_ms,
+        "order": digits(&order.order), "merchant": digits(&order.merchant), "number": order.number,
+        "amount_fen": order.amount_fen, "subject": order.subject, "state": state,
+        "placed_ms": order.placed_ms, "ends_ms": order.ends_ms, "paid_ms": order.paid_ms,
+        "refunded_fen": order.refunded_fen,
     })
+}
+
+/// A QR code as an SVG document. Refuses: `BadField`.
+pub(super) fn qr_svg(text: &str) -> Result<String, RequestError> {
+    if !(1..=QR_TEXT_BYTES_MAX).contains(&text.len()) {
+        return Err(RequestError::BadField);
+    }
+    let code = QrCode::new(text).map_err(|_| RequestError::BadField)?;
+    Ok(code.render::<svg::Color<'_>>().build())
 }
 
 pub(super) fn chat((id, chat): &(ChatId, packets::Chat)) -> Value {

@@ -1,8 +1,11 @@
-//! The HTTP server: health, readiness, metrics, the phone page and its API.
+//! The HTTP server: health, readiness, metrics, the phone page and the API of phones and
+//! merchants.
 
+mod account_api;
 mod assets;
 mod events;
 mod json;
+mod merchant_api;
 mod metrics;
 mod phone_api;
 mod request;
@@ -61,12 +64,12 @@ async fn refuse_cross_site(request: Request, next: Next) -> Response {
 }
 
 /// All calls of the API: method, path and handler.
-fn calls() -> [(&'static str, &'static str, MethodRouter<ApiService>); 23] {
-    [
+fn calls() -> Vec<(&'static str, &'static str, MethodRouter<ApiService>)> {
+    vec![
         ("post", "/api/register", post(phone_api::register)),
-        ("get", "/api/news", get(events::subscribe)),
+        ("get", "/api/events", get(events::subscribe)),
         ("get", "/api/balance", get(phone_api::balance)),
-        ("get", "/api/bill", get(phone_api::bill)),
+        ("get", "/api/statement", get(wallet_api::statement)),
         ("get", "/api/chats", get(phone_api::chats)),
         ("post", "/api/chats", post(phone_api::create_chat)),
         ("post", "/api/join", post(phone_api::join_chat)),
@@ -76,16 +79,38 @@ fn calls() -> [(&'static str, &'static str, MethodRouter<ApiService>); 23] {
         ("post", "/api/grab", post(phone_api::grab)),
         ("post", "/api/open", post(phone_api::open)),
         ("get", "/api/packet", get(phone_api::packet)),
-        ("get", "/api/shown", get(phone_api::of_chat)),
-        ("get", "/api/offered", get(phone_api::offered)),
+        ("get", "/api/timeline", get(phone_api::timeline)),
+        ("get", "/api/chat", get(phone_api::chat)),
+        ("get", "/api/qr", get(phone_api::qr_code)),
         ("get", "/api/sent", get(phone_api::sent)),
         ("get", "/api/received", get(phone_api::received)),
         ("get", "/api/pay", get(wallet_api::order)),
         ("post", "/api/pay", post(wallet_api::pay)),
         ("post", "/api/pay-password", post(wallet_api::set_password)),
-        ("post", "/api/sign-in", post(wallet_api::sign_in)),
         ("post", "/api/top-up", post(wallet_api::top_up)),
         ("post", "/api/take-out", post(wallet_api::take_out)),
+        ("get", "/api/settings", get(account_api::settings)),
+        ("post", "/api/sign-up", post(account_api::sign_up)),
+        ("post", "/api/sign-in", post(account_api::sign_in)),
+        ("post", "/api/sign-in/challenge", post(account_api::begin_passkey_sign_in)),
+        ("post", "/api/sign-in/passkey", post(account_api::sign_in_with_passkey)),
+        ("post", "/api/sign-out", post(account_api::sign_out)),
+        ("post", "/api/recover", post(account_api::recover)),
+        ("get", "/api/account", get(account_api::account)),
+        ("post", "/api/account/password", post(account_api::change_password)),
+        ("post", "/api/account/recovery-code", post(account_api::replace_recovery_code)),
+        ("post", "/api/account/pay-password", post(account_api::reset_pay_password)),
+        ("post", "/api/passkeys/challenge", post(account_api::begin_adding_passkey)),
+        ("post", "/api/passkeys", post(account_api::add_passkey)),
+        ("post", "/api/passkeys/remove", post(account_api::remove_passkey)),
+        ("post", "/api/merchant/register", post(merchant_api::register)),
+        ("post", "/api/merchant/orders", post(merchant_api::place_order)),
+        ("get", "/api/merchant/orders", get(merchant_api::orders)),
+        ("get", "/api/merchant/order", get(merchant_api::order)),
+        ("post", "/api/merchant/close", post(merchant_api::close_order)),
+        ("post", "/api/merchant/refund", post(merchant_api::refund_order)),
+        ("get", "/api/merchant/refund", get(merchant_api::refund)),
+        ("get", "/api/merchant/reconciliation", get(merchant_api::reconciliation)),
     ]
 }
 
@@ -93,7 +118,7 @@ fn calls() -> [(&'static str, &'static str, MethodRouter<ApiService>); 23] {
 async fn traced(request: Request, next: Next) -> Response {
     let path = request.uri().path();
     // The event stream lasts for minutes.
-    if path == "/api/news" {
+    if path == "/api/events" {
         return next.run(request).await;
     }
     let name = format!("{} {path}", request.method());

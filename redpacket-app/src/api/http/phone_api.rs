@@ -1,28 +1,29 @@
-//! The API of the phone page: each call is converted to the gRPC call of the same name, so the
-//! rules, sessions and admission control are the same.
+//! The API of the phone page: packets and chats. A call that also exists in gRPC is converted to
+//! that one, so the rules, sessions and admission control are the same.
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
-use axum::{Extension, Json};
-use bytes::Bytes;
+use packets::{ChatId, Refusal, UserId, read};
 use proto::packet::v1::red_packet_server::RedPacket as _;
 use proto::packet::v1::{
-    BalanceRequest, BillRequest, CreateChatRequest, GetPacketRequest, GrabRequest, JoinChatRequest,
-    ListChatRequest, ListReceivedRequest, ListSentRequest, OpenRequest, OrderRequest, OrderState,
+    BalanceRequest, CreateChatRequest, GetPacketRequest, GrabRequest, JoinChatRequest,
+    ListReceivedRequest, ListSentRequest, OpenRequest, OrderRequest, OrderState,
     RegisterUserRequest, SendPacketRequest,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tonic::Request;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Status};
 
 use super::json::{self, ErrorResponse, bytes_of, digits, id};
-use super::request::{JsonBody, QueryOf};
+use super::request::{JsonBody, QueryOf, admit_user};
 use crate::access::load_shedding::RequestClass;
-use crate::api::grpc::convert::{CheckedAddress, packet_status};
-use crate::api::grpc::{ApiService, convert, decode, encode_packet};
-use crate::failure::RequestError;
+use crate::api::grpc::{ApiService, convert, decode};
+use crate::app::App;
+use crate::failure::Failure;
 use crate::packet::lists;
+use crate::packet::timeline::read_timeline;
 
 pub(super) type JsonReply = Result<Json<Value>, ErrorResponse>;
 
@@ -31,7 +32,8 @@ pub(super) type JsonReply = Result<Json<Value>, ErrorResponse>;
 #[serde(default)]
 pub(super) struct PhoneQuery {
     pub(super) user: String,
-    chat: String,
+    pub(super) chat: String,
+    text: String,
     packet: String,
     order: String,
     cursor: String,
@@ -79,7 +81,6 @@ pub(super) fn with_token<T>(headers: &HeaderMap, body: T) -> Request<T> {
 
 pub(super) async fn register(
     State(api): State<ApiService>,
-    address: Option<Extension<CheckedAddress>>,
     headers: HeaderMap,
     JsonBody(command): JsonBody<PhoneCommand>,
 ) -> JsonReply {
@@ -88,11 +89,7 @@ pub(super) async fn register(
         name: command.name,
         fund_fen: command.fund_fen,
     };
-    let mut request = with_token(&headers, request);
-    if let Some(Extension(address)) = address {
-        request.extensions_mut().insert(address);
-    }
-    let reply = api.register_user(request).await?.into_inner();
+    let reply = api.register_user(with_token(&headers, request)).await?.into_inner();
     Ok(Json(json!({ "account": digits(&reply.account), "token": reply.token })))
 }
 
@@ -107,17 +104,6 @@ pub(super) async fn balance(
         "balance_fen": reply.balance_fen, "held_fen": reply.held_fen, "pending_fen": reply.pending_fen,
         "pending_credits": reply.pending_credits,
     })))
-}
-
-pub(super) async fn bill(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
-) -> JsonReply {
-    let cursor = query.cursor.parse().unwrap_or_default();
-    let request = BillRequest { user: id(&query.user), cursor, limit: query.limit };
-    let reply = api.bill(with_token(&headers, request)).await?.into_inner();
-    Ok(Json(json::bill(&reply)))
 }
 
 pub(super) async fn create_chat(
@@ -211,22 +197,6 @@ pub(super) async fn packet(
     Ok(Json(json::details(&reply)))
 }
 
-pub(super) async fn of_chat(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
-) -> JsonReply {
-    let request = ListChatRequest {
-        user: id(&query.user),
-        chat: id(&query.chat),
-        cursor: bytes_of(&query.cursor),
-        limit: query.limit,
-    };
-    let reply = api.list_chat(with_token(&headers, request)).await?.into_inner();
-    let packets: Vec<Value> = reply.packets.iter().map(json::packet).collect();
-    Ok(Json(json!({ "packets": packets, "next": digits(&reply.next) })))
-}
-
 pub(super) async fn sent(
     State(api): State<ApiService>,
     headers: HeaderMap,
@@ -259,69 +229,81 @@ pub(super) async fn received(
     Ok(Json(json!({ "received": received, "next": digits(&reply.next), "years": years })))
 }
 
-/// Direct packets for the user. There is no gRPC call for it.
-pub(super) async fn offered(
+/// The chat of a timeline; `None` for `direct`. Refuses: `BadId`, `NotMember`.
+pub(super) async fn timeline_chat(
+    app: &App,
+    user: UserId,
+    chat: &str,
+) -> Result<Option<ChatId>, Failure> {
+    if chat == "direct" {
+        return Ok(None);
+    }
+    let chat = decode::chat(&id(chat))?;
+    lists::check_member(&app.shards, chat, user).await?;
+    Ok(Some(chat))
+}
+
+pub(super) async fn timeline(
     State(api): State<ApiService>,
     headers: HeaderMap,
     QueryOf(query): QueryOf<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
-    let user = decode::user(&id(&query.user)).map_err(packet_status)?;
-    let request = with_token(&headers, ());
-    let _admitted =
-        convert::admit(app, &request, RequestClass::List, user).await.map_err(packet_status)?;
-    let page = convert::page(&bytes_of(&query.cursor), query.limit).map_err(packet_status)?;
-    let page = lists::offered(&app.shards, user, page).map_err(packet_status)?;
-    let packets =
-        page.items.iter().map(|(at, (item, name))| encode_packet::item(at.packet, item, name));
-    let packets: Vec<Value> = packets.map(|packet| json::packet(&packet)).collect();
-    Ok(Json(json!({ "packets": packets, "next": digits(&convert::wire_cursor(page.next)) })))
+    let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+    let page = convert::page(&bytes_of(&query.cursor), query.limit)?;
+    let chat = timeline_chat(app, user, &query.chat).await?;
+    Ok(Json(json::timeline(&read_timeline(&app.shards, user, chat, page)?, user)))
 }
 
-/// Chats of the user. There is no gRPC call for it.
+/// The name and size of a chat. Its id is the invitation, so any user with the id can read them.
+pub(super) async fn chat(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(query): QueryOf<PhoneQuery>,
+) -> JsonReply {
+    let app = api.app()?;
+    let (_admitted, _) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+    let chat = decode::chat(&id(&query.chat))?;
+    let read = app.shards.directory().read_linearizable(|state| read::chat(state.rows, chat));
+    let row = read.await?.map_err(Failure::from)?.ok_or(Failure::from(Refusal::ChatUnknown))?;
+    Ok(Json(json::chat(&(chat, row))))
+}
+
+pub(super) async fn qr_code(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(query): QueryOf<PhoneQuery>,
+) -> JsonReply {
+    let (_admitted, _) = admit_user(api.app()?, &headers, &query.user, RequestClass::List).await?;
+    Ok(Json(json!({ "svg": json::qr_svg(&query.text)? })))
+}
+
 pub(super) async fn chats(
     State(api): State<ApiService>,
     headers: HeaderMap,
     QueryOf(query): QueryOf<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
-    let user = decode::user(&id(&query.user)).map_err(packet_status)?;
-    let request = with_token(&headers, ());
-    let _admitted =
-        convert::admit(app, &request, RequestClass::List, user).await.map_err(packet_status)?;
-    let chats = lists::chats(&app.shards, user, after(&query.cursor, decode::chat)?)
-        .map_err(packet_status)?;
+    let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+    let chats = lists::chats(&app.shards, user, json::id_cursor(&query.cursor)?.map(ChatId))?;
     let next = json::next(&chats, |(chat, _)| chat.0);
     Ok(Json(json!({ "chats": chats.iter().map(json::chat).collect::<Vec<_>>(), "next": next })))
 }
 
-/// Members of a chat. There is no gRPC call for it.
 pub(super) async fn members(
     State(api): State<ApiService>,
     headers: HeaderMap,
     QueryOf(query): QueryOf<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
-    let user = decode::user(&id(&query.user)).map_err(packet_status)?;
-    let chat = decode::chat(&id(&query.chat)).map_err(packet_status)?;
-    let request = with_token(&headers, ());
-    let _admitted =
-        convert::admit(app, &request, RequestClass::List, user).await.map_err(packet_status)?;
-    let members = lists::members(&app.shards, chat, user, after(&query.cursor, decode::user)?)
-        .map_err(packet_status)?;
+    let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
+    let (chat, after) = (decode::chat(&id(&query.chat))?, json::id_cursor(&query.cursor)?);
+    lists::check_member(&app.shards, chat, user).await?;
+    let members = lists::members(&app.shards, chat, after.map(UserId))?;
     let next = json::next(&members, |(user, _)| user.0);
     let members: Vec<Value> = members
         .iter()
         .map(|(user, name)| json!({ "user": json::id_digits(user.0), "name": name }))
         .collect();
     Ok(Json(json!({ "members": members, "next": next })))
-}
-
-/// The last id of the previous page; `None`: the first page. Refuses: `BadId`.
-fn after<T>(
-    cursor: &str,
-    decode: fn(&Bytes) -> Result<T, RequestError>,
-) -> Result<Option<T>, Status> {
-    let after = (!cursor.is_empty()).then(|| decode(&id(cursor)));
-    after.transpose().map_err(packet_status)
 }

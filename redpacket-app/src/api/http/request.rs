@@ -3,19 +3,24 @@
 use axum::Json;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{ConnectInfo, FromRequest, FromRequestParts, Query, Request, State};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use packets::UserId;
 use proto::outcome::{Hint, not_applied};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::json::ErrorResponse;
+use super::json::{ErrorResponse, id};
+use super::phone_api::with_token;
 use super::server::PeerAddress;
-use crate::api::grpc::convert::{CheckedAddress, packet_status};
-use crate::app::AppCell;
-use crate::failure::RequestError;
+use crate::access::admission::AdmittedRequest;
+use crate::access::load_shedding::RequestClass;
+use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
+use crate::api::grpc::decode;
+use crate::app::{App, AppCell};
+use crate::failure::{Failure, RequestError};
 use crate::limits::BODY_MAX;
 
 /// A JSON body. Refuses: `BodyTooLarge`, `BadForm`. Errors: not applied, it did not arrive in time.
@@ -71,6 +76,23 @@ pub(super) async fn check_address(
         request.extensions_mut().insert(CheckedAddress(client));
     }
     Ok(next.run(request).await)
+}
+
+/// The token or key of a request.
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    convert::bearer(headers.get(header::AUTHORIZATION)?.to_str().ok()?)
+}
+
+/// Admits a phone's request that has no gRPC call, and returns its user. Refuses: `BadId`,
+/// `BadToken`. Errors: `Busy`.
+pub(super) async fn admit_user(
+    app: &App,
+    headers: &HeaderMap,
+    user: &str,
+    class: RequestClass,
+) -> Result<(AdmittedRequest, UserId), Failure> {
+    let user = decode::user(&id(user))?;
+    Ok((convert::admit(app, &with_token(headers, ()), class, user).await?, user))
 }
 
 /// Refuses: `CallUnknown`.

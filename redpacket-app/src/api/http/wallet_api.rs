@@ -1,20 +1,29 @@
-//! The wallet part of the phone API: orders, money in and out, payment passwords and sign-in.
+//! The wallet part of the phone API: orders, money in and out, the statement, payment passwords.
+
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use ledger::{EntryKind, JournalNumber, StatementQuery};
+use machine::TimestampMs;
+use packets::limits::PAGE_ITEMS_MAX;
 use proto::pay::v1::wallet_server::Wallet as _;
 use proto::pay::v1::{
-    MoneyState, Order, OrderState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest,
-    SignInRequest, TakeOutRequest, TopUpRequest,
+    MoneyState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest, TakeOutRequest,
+    TopUpRequest,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::json::{digits, id};
+use super::json::{digits, id, id_digits, merchant_order};
 use super::phone_api::{JsonReply, with_token};
-use super::request::{JsonBody, QueryOf};
-use crate::api::grpc::ApiService;
+use super::request::{JsonBody, QueryOf, admit_user};
+use crate::access::load_shedding::RequestClass;
+use crate::api::grpc::{ApiService, decode, encode_packet};
+use crate::failure::RequestError;
+use crate::ids::wallet_of;
+use crate::tenpay::statement::{kind_name, subject_of};
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -33,21 +42,60 @@ pub(super) struct WalletCommand {
     amount_fen: i64,
     former: String,
     password: String,
-    alone: bool,
 }
 
-fn order_json(order: &Order) -> Value {
-    let state = match order.state() {
-        OrderState::Open => "open",
-        OrderState::Closed => "closed",
-        OrderState::Paid => "paid",
-        OrderState::Unspecified => "",
-    };
-    json!({
-        "order": digits(&order.order), "merchant": digits(&order.merchant), "number": order.number,
-        "amount_fen": order.amount_fen, "subject": order.subject, "state": state, "ends_ms": order.ends_ms,
-        "paid_ms": order.paid_ms, "refunded_fen": order.refunded_fen,
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StatementFilter {
+    user: String,
+    from_ms: Option<u64>,
+    before_ms: Option<u64>,
+    category: String,
+    cursor: u64,
+    limit: u32,
+}
+
+/// The kinds of entries in a category; empty: all. Refuses: `BadField`.
+fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
+    Ok(match category {
+        "" => Vec::new(),
+        "packets" => vec![EntryKind::Packet, EntryKind::Credit, EntryKind::Refund],
+        "orders" => vec![EntryKind::Payment, EntryKind::Reversal],
+        "transfers" => vec![EntryKind::Funded, EntryKind::Withdrawn, EntryKind::Transfer],
+        _ => return Err(RequestError::BadField),
     })
+}
+
+pub(super) async fn statement(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(filter): QueryOf<StatementFilter>,
+) -> JsonReply {
+    let app = api.app()?;
+    let (_admitted, user) = admit_user(app, &headers, &filter.user, RequestClass::Money).await?;
+    let query = StatementQuery {
+        from: filter.from_ms.map(TimestampMs),
+        before: filter.before_ms.map(TimestampMs),
+        kinds: kinds_of(&filter.category)?,
+        cursor: (filter.cursor > 0).then_some(JournalNumber(filter.cursor)),
+        limit: decode::limit(filter.limit, PAGE_ITEMS_MAX)?,
+        ..StatementQuery::default()
+    };
+    let page = app.accounts.bill(wallet_of(user), &query, Duration::ZERO).await?;
+    let mut lines = Vec::with_capacity(page.lines.len());
+    for line in &page.lines {
+        let subject = subject_of(&app.shards, line)?;
+        lines.push(json!({
+            "number": line.number.0, "kind": kind_name(line), "amount_fen": line.change.0,
+            "balance_fen": line.balance.0, "booked_ms": line.entry.at.0,
+            "transfer": digits(&encode_packet::transfer_id(line.entry.key)),
+            "packet": subject.packet.map(|packet| id_digits(packet.bits())).unwrap_or_default(),
+            "order": subject.order.map(|order| id_digits(order.0)).unwrap_or_default(),
+            "order_number": subject.order_number, "title": subject.title,
+            "sender_name": subject.sender_name,
+        }));
+    }
+    Ok(Json(json!({ "lines": lines, "next": page.next.map_or(0, |number| number.0) })))
 }
 
 pub(super) async fn order(
@@ -57,9 +105,8 @@ pub(super) async fn order(
 ) -> JsonReply {
     let request = ShowOrderRequest { user: id(&query.user), order: id(&query.order) };
     let reply = api.show_order(with_token(&headers, request)).await?.into_inner();
-    Ok(Json(
-        json!({ "order": reply.order.as_ref().map(order_json), "has_password": reply.has_password }),
-    ))
+    let order = reply.order.as_ref().map(merchant_order);
+    Ok(Json(json!({ "order": order, "has_password": reply.has_password })))
 }
 
 pub(super) async fn pay(
@@ -86,26 +133,22 @@ pub(super) async fn set_password(
         former: command.former,
         password: command.password,
     };
-    let reply = api.set_pay_password(with_token(&headers, request)).await?.into_inner();
-    Ok(Json(json!({ "token": reply.token })))
+    api.set_pay_password(with_token(&headers, request)).await?;
+    Ok(Json(json!({})))
 }
 
-pub(super) async fn sign_in(
-    State(api): State<ApiService>,
-    headers: HeaderMap,
-    JsonBody(command): JsonBody<WalletCommand>,
-) -> JsonReply {
-    let request =
-        SignInRequest { user: id(&command.user), password: command.password, alone: command.alone };
-    let reply = api.sign_in(with_token(&headers, request)).await?.into_inner();
-    Ok(Json(json!({ "token": reply.token })))
-}
-
+/// With a password, as for a payment by card, nothing is booked unless it is right.
 pub(super) async fn top_up(
     State(api): State<ApiService>,
     headers: HeaderMap,
     JsonBody(command): JsonBody<WalletCommand>,
 ) -> JsonReply {
+    if !command.password.is_empty() {
+        let app = api.app()?;
+        let (_admitted, user) =
+            admit_user(app, &headers, &command.user, RequestClass::Money).await?;
+        app.passwords.check(user, &command.password).await?;
+    }
     let request = TopUpRequest {
         user: id(&command.user),
         id: id(&command.id),

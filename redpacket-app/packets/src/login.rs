@@ -1,0 +1,99 @@
+//! Logins: the credentials and sessions of a user.
+//!
+//! The servers hash, verify and decide. The state machine only replaces a login if it has not
+//! changed since it was read, and keeps usernames unique. All logins are in the first group.
+
+use bytes::Bytes;
+use machine::{Layout, TimestampMs};
+
+use crate::command::Reply;
+use crate::ids::UserId;
+use crate::limits::NAME_BYTES_MAX;
+use crate::machine::CommandContext;
+use crate::refusal::Refusal;
+use crate::rows;
+
+/// The credentials and sessions of a user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
+#[layout(version = 1)]
+pub struct Login {
+    /// Number of writes so far.
+    pub revision: u64,
+    /// The name for signing in. It never changes. Empty: a program has registered the user, and
+    /// only a program can begin a session.
+    pub username: String,
+    /// Hash of the password, in the format of the servers.
+    pub password_hash: Bytes,
+    /// Hash of the recovery code.
+    pub recovery_hash: [u8; 32],
+    /// The passkeys, oldest first.
+    pub passkeys: Vec<Passkey>,
+    /// The sessions, oldest first.
+    pub sessions: Vec<LoginSession>,
+}
+
+/// A WebAuthn credential.
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+pub struct Passkey {
+    /// The credential id.
+    pub id: Bytes,
+    /// The public key, in the format of the servers.
+    pub public_key: Bytes,
+    /// The signature counter and flags, in the format of the servers.
+    pub state: Bytes,
+    /// The device on which it was created.
+    pub device: String,
+    /// When it was added.
+    pub created: TimestampMs,
+    /// When the last challenge that it signed was issued. Only later ones are accepted.
+    pub last_challenge: TimestampMs,
+}
+
+/// A signed-in device.
+#[derive(Clone, Debug, PartialEq, Eq, Layout)]
+pub struct LoginSession {
+    /// The id in the session's token.
+    pub id: u128,
+    /// The name of the device.
+    pub device: String,
+    /// When it began.
+    pub began: TimestampMs,
+    /// When it expires.
+    pub ends: TimestampMs,
+}
+
+/// The row of a username.
+#[derive(Layout)]
+#[layout(version = 1)]
+pub(crate) struct UsernameOwner(pub(crate) UserId);
+
+/// Writes the next revision of a login. Refuses: `BadName`, `UserUnknown`, `LoginChanged`,
+/// `UsernameTaken`.
+pub(crate) fn put(
+    context: &mut CommandContext<'_>,
+    user: UserId,
+    login: &Login,
+) -> Result<Reply, Refusal> {
+    let stored = rows::get::<Login>(context.rows, &rows::login(user));
+    if stored.as_ref() == Some(login) {
+        return Ok(Reply::Done);
+    }
+    if login.username.len() > NAME_BYTES_MAX {
+        return Err(Refusal::BadName);
+    }
+    context.check_user(user)?;
+    let stored = stored.unwrap_or_default();
+    let is_renamed = stored.revision > 0 && stored.username != login.username;
+    if is_renamed || stored.revision.checked_add(1) != Some(login.revision) {
+        return Err(Refusal::LoginChanged);
+    }
+    if stored.revision == 0 && !login.username.is_empty() {
+        let key = rows::username(&login.username);
+        if context.rows.get(&key).is_some() {
+            return Err(Refusal::UsernameTaken);
+        }
+        context.rows.put(key, UsernameOwner(user).to_bytes());
+    }
+    context.rows.put(rows::login(user), login.to_bytes());
+    Ok(Reply::Done)
+}

@@ -1,0 +1,161 @@
+//! Reads and changes logins, and checks that a session has not been ended.
+//!
+//! Every request needs that check. Its result is cached, and the login is read again from local
+//! rows when the change counters show a change of the user. So a session ends on each node as soon
+//! as the node has applied the change.
+
+use std::sync::Arc;
+
+use lru::LruCache;
+use machine::{LoadError, TimestampMs};
+use packets::{Command, Login, LoginSession, Refusal, Reply, UserId, read};
+use parking_lot::Mutex;
+
+use crate::access::session::UserSession;
+use crate::failure::{Failure, RequestError, after_done, unexpected};
+use crate::limits::{
+    COMMAND_DEADLINE, DEVICE_NAME_CHARS_MAX, LOGIN_WRITE_ATTEMPTS_MAX, RATE_KEYS_MAX, SESSIONS_MAX,
+};
+use crate::packet::change_counters::ChangeCounters;
+use crate::shard_map::ShardMap;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CachedSession {
+    /// With the user's change counter from before the login was read.
+    Active(u64),
+    /// Final.
+    Ended,
+}
+
+pub(crate) struct Logins {
+    shards: Arc<ShardMap>,
+    changes: Arc<ChangeCounters>,
+    session_ms: u64,
+    /// By the id of the session.
+    cache: Mutex<LruCache<u128, CachedSession>>,
+}
+
+impl Logins {
+    pub(crate) fn new(
+        shards: Arc<ShardMap>,
+        changes: Arc<ChangeCounters>,
+        session_ms: u64,
+    ) -> Self {
+        Self { shards, changes, session_ms, cache: Mutex::new(LruCache::sparse(RATE_KEYS_MAX)) }
+    }
+
+    /// The current login of a user; an empty one if there is none.
+    pub(crate) async fn get(&self, user: UserId) -> Result<Login, Failure> {
+        let read = self.shards.directory().read_linearizable(|state| read::login(state.rows, user));
+        Ok(read.await??.unwrap_or_default())
+    }
+
+    /// The user and login with this username.
+    pub(crate) async fn find(&self, username: &str) -> Result<Option<(UserId, Login)>, Failure> {
+        let read = self.shards.directory().read_linearizable(|state| {
+            let Some(user) = read::user_named(state.rows, username)? else { return Ok(None) };
+            Ok::<_, LoadError>(read::login(state.rows, user)?.map(|login| (user, login)))
+        });
+        Ok(read.await??)
+    }
+
+    /// Changes a login. After a concurrent write `change` is called again, possibly with a login
+    /// that it has changed before. Refuses: as `change` and [`Command::PutLogin`].
+    pub(crate) async fn update(
+        &self,
+        user: UserId,
+        mut change: impl FnMut(&mut Login, TimestampMs) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let shard = self.shards.directory();
+        for _ in 0..LOGIN_WRITE_ATTEMPTS_MAX {
+            let read = shard
+                .read_linearizable_with_time(|state| (read::login(state.rows, user), state.now));
+            let (stored, now) = read.await?;
+            let stored = stored?.unwrap_or_default();
+            let mut login = stored.clone();
+            login.sessions.retain(|session| now < session.ends);
+            change(&mut login, now)?;
+            if login == stored {
+                return Ok(());
+            }
+            login.revision += 1;
+            let command = Command::PutLogin { user, login: Box::new(login) };
+            let applied = shard.propose(&command, COMMAND_DEADLINE).await?;
+            match applied.reply {
+                // The next request to this node must see the change.
+                Reply::Done => {
+                    return shard.wait_applied(applied.receipt.index).await.map_err(after_done);
+                }
+                Reply::Refused(Refusal::LoginChanged) => {}
+                Reply::Refused(refusal) => return Err(refusal.into()),
+                other => return Err(unexpected(&other)),
+            }
+        }
+        Err(Failure::Unknown("the account was changed by other requests: retry".to_owned()))
+    }
+
+    /// Begins a session in the same write as `change`. Beyond the limit the oldest session ends.
+    pub(crate) async fn begin_session(
+        &self,
+        user: UserId,
+        device: &str,
+        mut change: impl FnMut(&mut Login) -> Result<(), Failure>,
+    ) -> Result<UserSession, Failure> {
+        let (id, mut ends) = (rand::random(), TimestampMs(0));
+        let update = self.update(user, |login, began| {
+            if login.sessions.iter().any(|session| session.id == id) {
+                return Ok(());
+            }
+            change(login)?;
+            ends = began.plus(self.session_ms);
+            login.sessions.push(LoginSession { id, device: device_name(device), began, ends });
+            if login.sessions.len() > SESSIONS_MAX {
+                login.sessions.remove(0);
+            }
+            Ok(())
+        });
+        update.await?;
+        Ok(UserSession { user, id, ends })
+    }
+
+    /// Whether an earlier check has found that the session has ended.
+    pub(crate) fn is_known_as_ended(&self, session: &UserSession) -> bool {
+        self.cache.lock().peek(&session.id) == Some(&CachedSession::Ended)
+    }
+
+    /// Whether the local rows have the session. Errors: `NotApplied`.
+    pub(crate) fn is_active_locally(&self, session: &UserSession) -> Result<bool, Failure> {
+        // Read before the row, so that a change during the read is noticed by the next call.
+        let active = CachedSession::Active(self.changes.sum(&[session.user.0]));
+        if self.cache.lock().get(&session.id) == Some(&active) {
+            return Ok(true);
+        }
+        let directory = self.shards.directory();
+        let login = directory.read_local(|state| read::login(state.rows, session.user))??;
+        let is_active =
+            login.is_some_and(|login| login.sessions.iter().any(|own| own.id == session.id));
+        if is_active {
+            self.cache.lock().put(session.id, active);
+        }
+        Ok(is_active)
+    }
+
+    /// Refuses: `BadToken`, the session has ended. Errors: `NotApplied`.
+    pub(crate) async fn check(&self, session: &UserSession) -> Result<(), Failure> {
+        if self.is_active_locally(session)? {
+            return Ok(());
+        }
+        // The session may have begun on a node that is ahead of this one.
+        self.shards.directory().catch_up().await?;
+        if self.is_active_locally(session)? {
+            return Ok(());
+        }
+        self.cache.lock().put(session.id, CachedSession::Ended);
+        Err(RequestError::BadToken.into())
+    }
+}
+
+/// The stored part of a device's name. The name is only displayed.
+pub(crate) fn device_name(device: &str) -> String {
+    device.chars().take(DEVICE_NAME_CHARS_MAX).collect()
+}

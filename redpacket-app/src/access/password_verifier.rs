@@ -1,0 +1,157 @@
+//! Hashes passwords with Argon2id, and verifies them with a limit on wrong attempts.
+//!
+//! The ledger counts an attempt before its password is compared, so all nodes share one count.
+//! After a few wrong attempts each further one has to wait, longer and longer, see
+//! [`ledger::limits::PASSWORD_DELAYS_MS`].
+
+use std::sync::Arc;
+
+use argon2::password_hash::{Error, PasswordHash as PhcString, SaltString};
+use argon2::{Argon2, PasswordHasher as _, PasswordVerifier as _};
+use bytes::Bytes;
+use ledger::{Operation, PasswordCheck};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use crate::failure::{Failure, RequestError};
+use crate::limits::{
+    COMMAND_DEADLINE, PASSWORD_CHECKS_MAX, PASSWORD_WAIT_MAX, PASSWORDS_WAITING_MAX,
+};
+use crate::tenpay::ledger_writer::LedgerWriter;
+
+/// Sign-ins and payments have one each, so that a flood of sign-ins does not stop payments.
+pub(crate) struct PasswordVerifier {
+    ledger_writer: LedgerWriter,
+    /// Limits concurrent hashes, because of their memory.
+    hashing: Arc<Semaphore>,
+    /// Limits the waiting requests, so that they do not use up the permits of all requests.
+    waiting: Semaphore,
+}
+
+impl PasswordVerifier {
+    pub(crate) fn new(ledger_writer: LedgerWriter) -> Self {
+        Self {
+            ledger_writer,
+            hashing: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
+            waiting: Semaphore::new(PASSWORDS_WAITING_MAX),
+        }
+    }
+
+    /// The hash of a password as a PHC string. Errors: `Busy`.
+    pub(crate) async fn hash(&self, password: &str) -> Result<Bytes, Failure> {
+        hash(self.permit().await?, password).await
+    }
+
+    /// Counts an attempt and compares the password. Refuses: `LockedOut`. Errors: `Busy`,
+    /// `NotApplied`.
+    pub(crate) async fn verify(
+        &self,
+        attempts: PasswordCheck,
+        stored: &Bytes,
+        password: &str,
+    ) -> Result<bool, Failure> {
+        // Before the attempt is counted: a request without a permit is no attempt.
+        let permit = self.permit().await?;
+        let begin = Operation::BeginPasswordCheck(attempts);
+        match self.ledger_writer.execute(attempts.account, begin, COMMAND_DEADLINE).await {
+            Ok(_) => {}
+            Err(locked) if locked == ledger::Refusal::PasswordLocked.into() => {
+                return Err(RequestError::LockedOut.into());
+            }
+            // The attempt may be counted, but the call that needs the password did not happen.
+            Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
+            Err(failure) => return Err(failure),
+        }
+        let is_match = matches(permit, stored, password).await?;
+        if is_match {
+            self.clear_attempts(attempts).await;
+        }
+        Ok(is_match)
+    }
+
+    /// Restarts the count of attempts. If that fails, the next match restarts it.
+    pub(crate) async fn clear_attempts(&self, attempts: PasswordCheck) {
+        let clear = Operation::ClearPasswordChecks(attempts);
+        let cleared = self.ledger_writer.execute(attempts.account, clear, COMMAND_DEADLINE).await;
+        if let Err(failure) = cleared {
+            tracing::debug!(%failure, "cannot clear the count of attempts");
+        }
+    }
+
+    /// Permission to compute one hash. Errors: `Busy`.
+    async fn permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let busy = || Failure::Busy { after_ms: 1000 };
+        let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
+        match timeout(PASSWORD_WAIT_MAX, Arc::clone(&self.hashing).acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(busy()),
+        }
+    }
+}
+
+/// Hashes a password with a random salt. The default parameters of the library are the first choice
+/// of OWASP's password storage cheat sheet for Argon2id: 19 MiB, 2 iterations, 1 lane.
+async fn hash(permit: OwnedSemaphorePermit, password: &str) -> Result<Bytes, Failure> {
+    let password = password.to_owned();
+    run_blocking(permit, move || {
+        let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>())?;
+        let hash = Argon2::default().hash_password(password.as_bytes(), &salt)?;
+        Ok(Bytes::from(hash.to_string()))
+    })
+    .await
+}
+
+/// Whether the password belongs to the stored hash.
+async fn matches(
+    permit: OwnedSemaphorePermit,
+    stored: &Bytes,
+    password: &str,
+) -> Result<bool, Failure> {
+    let (stored, password) = (stored.clone(), password.to_owned());
+    run_blocking(permit, move || {
+        let stored = std::str::from_utf8(&stored).map_err(|_| Error::PhcStringField)?;
+        let stored = PhcString::new(stored)?;
+        match Argon2::default().verify_password(password.as_bytes(), &stored) {
+            Err(Error::Password) => Ok(false),
+            verified => verified.map(|()| true),
+        }
+    })
+    .await
+}
+
+async fn run_blocking<T: Send + 'static>(
+    permit: OwnedSemaphorePermit,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Failure> {
+    let result = tokio::task::spawn_blocking(move || {
+        let result = work();
+        drop(permit);
+        result
+    });
+    let failed =
+        |reason: String| Failure::NotApplied(format!("cannot check the password: {reason}"));
+    let result = result.await.map_err(|error| failed(error.to_string()))?;
+    result.map_err(|error| failed(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn permit() -> OwnedSemaphorePermit {
+        Arc::new(Semaphore::new(1)).acquire_owned().await.expect("it is open")
+    }
+
+    #[tokio::test]
+    async fn only_the_same_password_matches_and_each_hash_has_its_own_salt() {
+        let one = hash(permit().await, "123456").await.expect("hashed");
+        let two = hash(permit().await, "123456").await.expect("hashed");
+        assert_ne!(one, two);
+        assert!(one.len() <= ledger::limits::PASSWORD_HASH_BYTES_MAX);
+        for (password, expected) in [("123456", true), ("123457", false), ("", false)] {
+            assert_eq!(matches(permit().await, &one, password).await, Ok(expected), "{password}");
+        }
+        let invalid = Bytes::from_static(&[1; 49]);
+        assert!(matches(permit().await, &invalid, "123456").await.is_err());
+    }
+}

@@ -1,0 +1,286 @@
+//! Sign-up, sign-in by password, and recovery.
+//!
+//! A sign-in or recovery fails in the same way, and after the same work, whether the username
+//! exists or not. Only a sign-up shows that a username is taken.
+//!
+//! The client draws the recovery code, so a sign-up or recovery with a lost reply can be repeated.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use ledger::{AccountId, PasswordCheck};
+use packets::{Login, Refusal, UserId};
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+
+use crate::access::session::UserSession;
+use crate::app::App;
+use crate::failure::{Failure, RequestError, after_done};
+use crate::ids::{derive_id, wallet_of};
+use crate::limits::{ACCOUNT_PASSWORD_CHARS, USERNAME_BYTES};
+
+/// Scope of the attempts at an account's password. Scope 0 is that of payment passwords.
+const ACCOUNT_PASSWORD: u128 = 1;
+/// Compared if the username does not exist. It has the parameters of real hashes.
+const UNMATCHABLE_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$\
+                                AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+
+/// A request to sign up, sign in or recover. Each uses some of the fields.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SignInForm {
+    username: String,
+    password: String,
+    /// The name of the device, for the list of sessions.
+    device: String,
+    /// The displayed name of a new user.
+    name: String,
+    fund_fen: i64,
+    recovery_code: String,
+    new_recovery_code: String,
+}
+
+/// Creates a user with a wallet and a login.
+///
+/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `UsernameTaken`; as
+/// [`App::register`]. Errors: `Busy`.
+pub(crate) async fn sign_up(
+    app: &App,
+    form: &SignInForm,
+    address: Option<IpAddr>,
+) -> Result<UserSession, Failure> {
+    let username = parse_username(&form.username)?;
+    check_new_password(&form.password, &username)?;
+    let recovery_hash = recovery_hash(&form.recovery_code)?;
+    app.admission.check_new_user(address)?;
+    // The same for a repeat, so that it completes an interrupted sign-up.
+    let parts = [&recovery_hash[..], username.as_bytes(), b" ", form.name.as_bytes()];
+    let user = UserId(derive_id(&parts));
+    if app.logins.find(&username).await?.is_some_and(|(owner, _)| owner != user) {
+        return Err(Refusal::UsernameTaken.into());
+    }
+    let password_hash = app.account_passwords.hash(&form.password).await?;
+    // The login comes last: with it the account is complete.
+    app.register(user, &form.name, form.fund_fen, None).await?;
+    let session = app.logins.begin_session(user, &form.device, |login| {
+        if login.revision == 0 {
+            login.username.clone_from(&username);
+            login.password_hash = password_hash.clone();
+            login.recovery_hash = recovery_hash;
+        } else if login.recovery_hash != recovery_hash {
+            return Err(Refusal::UsernameTaken.into());
+        }
+        Ok(())
+    });
+    session.await.map_err(after_done)
+}
+
+/// Begins a session by password. Refuses: `UsernameInvalid`, `LockedOut`, `SignInFailed`.
+pub(crate) async fn sign_in(
+    app: &App,
+    form: &SignInForm,
+    address: Option<IpAddr>,
+) -> Result<UserSession, Failure> {
+    let username = parse_username(&form.username)?;
+    app.admission.check_sign_in(address)?;
+    let found = app.logins.find(&username).await?;
+    let hash = match &found {
+        Some((_, login)) => login.password_hash.clone(),
+        None => Bytes::from_static(UNMATCHABLE_HASH.as_bytes()),
+    };
+    let is_match =
+        app.account_passwords.verify(attempts_of(&username), &hash, &form.password).await?;
+    let (user, _) = found.filter(|_| is_match).ok_or(RequestError::SignInFailed)?;
+    app.logins.begin_session(user, &form.device, |login| check_unchanged(login, &hash)).await
+}
+
+/// Replaces the password and the recovery code, removes all passkeys and ends all other sessions.
+///
+/// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`.
+pub(crate) async fn recover(
+    app: &App,
+    form: &SignInForm,
+    address: Option<IpAddr>,
+) -> Result<UserSession, Failure> {
+    let username = parse_username(&form.username)?;
+    check_new_password(&form.password, &username)?;
+    let (code, new_code) =
+        (recovery_hash(&form.recovery_code)?, recovery_hash(&form.new_recovery_code)?);
+    app.admission.check_sign_in(address)?;
+    // A repeat finds the new code.
+    let is_valid = |login: &Login| [code, new_code].contains(&login.recovery_hash);
+    let found = app.logins.find(&username).await?;
+    let (user, _) =
+        found.filter(|(_, login)| is_valid(login)).ok_or(RequestError::RecoveryCodeWrong)?;
+    let password_hash = app.account_passwords.hash(&form.password).await?;
+    let session = app.logins.begin_session(user, &form.device, |login| {
+        if !is_valid(login) {
+            return Err(RequestError::RecoveryCodeWrong.into());
+        }
+        login.password_hash = password_hash.clone();
+        login.recovery_hash = new_code;
+        login.passkeys.clear();
+        login.sessions.clear();
+        Ok(())
+    });
+    let session = session.await?;
+    app.account_passwords.clear_attempts(attempts_of(&username)).await;
+    app.account_passwords.clear_attempts(attempts_when_signed_in(user)).await;
+    Ok(session)
+}
+
+/// Checks the password of a signed-in user, before a change of credentials. Returns the login.
+/// Refuses: `LockedOut`, `SignInFailed`.
+pub(crate) async fn confirm(app: &App, user: UserId, password: &str) -> Result<Login, Failure> {
+    let login = app.logins.get(user).await?;
+    let attempts = attempts_when_signed_in(user);
+    if login.password_hash.is_empty()
+        || !app.account_passwords.verify(attempts, &login.password_hash, password).await?
+    {
+        return Err(RequestError::SignInFailed.into());
+    }
+    Ok(login)
+}
+
+/// Changes the password, and ends all sessions but `current`. Refuses: as [`confirm`];
+/// `AccountPasswordWeak`.
+pub(crate) async fn change_password(
+    app: &App,
+    (user, current): (UserId, Option<u128>),
+    password: &str,
+    new_password: &str,
+) -> Result<(), Failure> {
+    let confirmed = confirm(app, user, password).await?;
+    check_new_password(new_password, &confirmed.username)?;
+    let hash = app.account_passwords.hash(new_password).await?;
+    let update = app.logins.update(user, |login, _| {
+        if login.password_hash != hash {
+            check_unchanged(login, &confirmed.password_hash)?;
+        }
+        login.password_hash = hash.clone();
+        login.sessions.retain(|session| Some(session.id) == current);
+        Ok(())
+    });
+    update.await?;
+    app.account_passwords.clear_attempts(attempts_of(&confirmed.username)).await;
+    Ok(())
+}
+
+/// Replaces the recovery code. It can reset the payment password, so that one is needed too.
+/// Refuses: `RecoveryCodeWrong`; as [`confirm`]; `PasswordNeeded`, `PasswordWrong`.
+pub(crate) async fn replace_recovery_code(
+    app: &App,
+    user: UserId,
+    (password, pay_password): (&str, &str),
+    new_code: &str,
+) -> Result<(), Failure> {
+    let new_code = recovery_hash(new_code)?;
+    let confirmed = confirm(app, user, password).await?;
+    app.passwords.check_if_set(user, pay_password).await?;
+    let update = app.logins.update(user, |login, _| {
+        check_unchanged(login, &confirmed.password_hash)?;
+        login.recovery_hash = new_code;
+        Ok(())
+    });
+    update.await
+}
+
+/// Refuses: `RecoveryCodeWrong`.
+pub(crate) async fn check_recovery_code(
+    app: &App,
+    user: UserId,
+    code: &str,
+) -> Result<(), Failure> {
+    if app.logins.get(user).await?.recovery_hash == recovery_hash(code)? {
+        Ok(())
+    } else {
+        Err(RequestError::RecoveryCodeWrong.into())
+    }
+}
+
+/// Refuses: `SignInFailed`, the password was changed after it had been verified.
+pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(), Failure> {
+    if login.password_hash == verified_hash {
+        Ok(())
+    } else {
+        Err(RequestError::SignInFailed.into())
+    }
+}
+
+/// Sign-ins are counted by username, so that unknown usernames lock like existing ones.
+fn attempts_of(username: &str) -> PasswordCheck {
+    let account = AccountId(derive_id(&[b"username", username.as_bytes()]));
+    PasswordCheck { account, scope: ACCOUNT_PASSWORD }
+}
+
+/// A count of its own, which strangers cannot use up.
+const fn attempts_when_signed_in(user: UserId) -> PasswordCheck {
+    PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD }
+}
+
+/// The username in lower case. Refuses: `UsernameInvalid`.
+fn parse_username(text: &str) -> Result<String, RequestError> {
+    let username = text.trim().to_ascii_lowercase();
+    let is_valid = USERNAME_BYTES.contains(&username.len())
+        && username.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    if is_valid { Ok(username) } else { Err(RequestError::UsernameInvalid) }
+}
+
+/// Refuses: `AccountPasswordWeak`.
+fn check_new_password(password: &str, username: &str) -> Result<(), RequestError> {
+    let is_valid = ACCOUNT_PASSWORD_CHARS.contains(&password.chars().count())
+        && !password.eq_ignore_ascii_case(username)
+        && !password.bytes().all(|byte| byte.is_ascii_digit());
+    if is_valid { Ok(()) } else { Err(RequestError::AccountPasswordWeak) }
+}
+
+/// A code has 128 random bits, so a fast hash is enough. Dashes and spaces are ignored. Refuses:
+/// `RecoveryCodeWrong`.
+fn recovery_hash(code: &str) -> Result<[u8; 32], RequestError> {
+    let digits = code.to_ascii_lowercase().replace(['-', ' '], "");
+    if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(RequestError::RecoveryCodeWrong);
+    }
+    Ok(Sha256::digest(digits).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use argon2::{Params, PasswordHash};
+
+    use super::*;
+
+    #[test]
+    fn usernames_are_ascii_and_ignore_case() {
+        for (text, expected) in [
+            (" Ann.Li ", Some("ann.li")),
+            ("13800138000", Some("13800138000")),
+            ("an", None),
+            ("ann li", None),
+            ("аnn", None),
+            (&"a".repeat(33), None),
+        ] {
+            assert_eq!(parse_username(text).ok().as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn weak_passwords_are_refused() {
+        for (password, is_valid) in [
+            ("ten letters", true),
+            ("too short", false),
+            ("12345678901", false),
+            ("Ann.Li.1988", false),
+            (&"x".repeat(129), false),
+        ] {
+            assert_eq!(check_new_password(password, "ann.li.1988").is_ok(), is_valid, "{password}");
+        }
+    }
+
+    #[test]
+    fn unknown_usernames_cost_as_much_as_existing_ones() {
+        let hash = PasswordHash::new(UNMATCHABLE_HASH).expect("a PHC string");
+        let costs = |params: Params| (params.m_cost(), params.t_cost(), params.p_cost());
+        assert_eq!(Params::try_from(&hash).map(costs), Ok(costs(Params::default())));
+    }
+}

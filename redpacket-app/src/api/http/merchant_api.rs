@@ -1,0 +1,169 @@
+//! The merchants' service in JSON, with the list of orders and the reconciliation file.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use ledger::{AccountId, OrderId};
+use packets::limits::PAGE_ITEMS_MAX;
+use proto::pay::v1::merchants_server::Merchants as _;
+use proto::pay::v1::{
+    CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, PlaceOrderRequest,
+    Refund, RefundOrderRequest, RegisterMerchantRequest,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::json::{self, ErrorResponse, digits, id, id_digits};
+use super::phone_api::{JsonReply, with_token};
+use super::request::{JsonBody, QueryOf, bearer_token};
+use crate::api::grpc::{ApiService, decode, encode_pay};
+use crate::app::App;
+use crate::failure::Failure;
+use crate::pay::reconciliation::reconciliation_file;
+
+/// The query or body of a call. Each call uses some of the fields.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct MerchantFields {
+    merchant: String,
+    webhook_url: String,
+    renew_keys: bool,
+    number: String,
+    amount_fen: i64,
+    subject: String,
+    life_ms: u64,
+    refund: String,
+    cursor: String,
+    limit: u32,
+    day: String,
+}
+
+/// An order with the link at which it is paid, and the QR code of that link.
+fn order_with_link(app: &App, order: &Order) -> JsonReply {
+    let url = app.origin.as_ref().map(|to| format!("{}/#pay/{}", to.url, digits(&order.order)));
+    let qr_svg = url.as_deref().map(json::qr_svg).transpose()?;
+    Ok(Json(json!({ "order": json::merchant_order(order), "pay_url": url, "qr_svg": qr_svg })))
+}
+
+fn refund_json(refund: &Refund) -> JsonReply {
+    let state = match refund.state() {
+        MoneyState::Arrived => "arrived",
+        MoneyState::InTransit => "in_transit",
+        MoneyState::Suspended => "suspended",
+        MoneyState::Unspecified => "",
+    };
+    Ok(Json(json!({
+        "order": digits(&refund.order), "refund": refund.refund, "amount_fen": refund.amount_fen,
+        "state": state, "at_ms": refund.at_ms,
+    })))
+}
+
+/// Checks the merchant's key. Refuses: `BadId`, `BadToken`.
+async fn authorize(app: &App, headers: &HeaderMap, merchant: &str) -> Result<AccountId, Failure> {
+    let merchant = decode::account(&id(merchant))?;
+    app.merchant_keys.check(bearer_token(headers), merchant).await?;
+    Ok(merchant)
+}
+
+pub(super) async fn register(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    JsonBody(fields): JsonBody<MerchantFields>,
+) -> JsonReply {
+    let MerchantFields { merchant, webhook_url, renew_keys, .. } = fields;
+    let request = RegisterMerchantRequest { merchant: id(&merchant), webhook_url, renew_keys };
+    let reply = api.register_merchant(with_token(&headers, request)).await?.into_inner();
+    Ok(Json(json!({ "key": reply.key, "webhook_secret": reply.webhook_secret })))
+}
+
+pub(super) async fn place_order(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    JsonBody(fields): JsonBody<MerchantFields>,
+) -> JsonReply {
+    let MerchantFields { merchant, number, amount_fen, subject, life_ms, .. } = fields;
+    let request =
+        PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, life_ms };
+    let order = api.place_order(with_token(&headers, request)).await?;
+    order_with_link(api.app()?, order.get_ref())
+}
+
+pub(super) async fn order(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(MerchantFields { merchant, number, .. }): QueryOf<MerchantFields>,
+) -> JsonReply {
+    let request = GetOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
+    let order = api.get_order(with_token(&headers, request)).await?;
+    order_with_link(api.app()?, order.get_ref())
+}
+
+pub(super) async fn close_order(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    JsonBody(MerchantFields { merchant, number, .. }): JsonBody<MerchantFields>,
+) -> JsonReply {
+    let request = CloseOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
+    let order = api.close_order(with_token(&headers, request)).await?;
+    order_with_link(api.app()?, order.get_ref())
+}
+
+pub(super) async fn refund_order(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    JsonBody(fields): JsonBody<MerchantFields>,
+) -> JsonReply {
+    let MerchantFields { merchant, number, refund, amount_fen, .. } = fields;
+    let (merchant, order) = (id(&merchant), Bytes::new());
+    let request = RefundOrderRequest { merchant, order, number, refund, amount_fen };
+    refund_json(api.refund_order(with_token(&headers, request)).await?.get_ref())
+}
+
+pub(super) async fn refund(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(MerchantFields { merchant, number, refund, .. }): QueryOf<MerchantFields>,
+) -> JsonReply {
+    let request = GetRefundRequest { merchant: id(&merchant), order: Bytes::new(), number, refund };
+    refund_json(api.get_refund(with_token(&headers, request)).await?.get_ref())
+}
+
+pub(super) async fn orders(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(fields): QueryOf<MerchantFields>,
+) -> JsonReply {
+    let app = api.app()?;
+    let merchant = authorize(app, &headers, &fields.merchant).await?;
+    let limit = decode::limit(fields.limit, PAGE_ITEMS_MAX)?;
+    let after = json::id_cursor(&fields.cursor)?.map(OrderId);
+    let orders = app.orders.list(merchant, after, limit).await?;
+    let last = orders.last().filter(|_| orders.len() == limit);
+    let next = last.map_or_else(String::new, |last| id_digits(last.id.0));
+    let orders: Vec<Value> =
+        orders.iter().map(|order| json::merchant_order(&encode_pay::order(order))).collect();
+    Ok(Json(json!({ "orders": orders, "next": next })))
+}
+
+pub(super) async fn reconciliation(
+    State(api): State<ApiService>,
+    headers: HeaderMap,
+    QueryOf(fields): QueryOf<MerchantFields>,
+) -> Result<Response, ErrorResponse> {
+    let app = api.app()?;
+    let merchant = authorize(app, &headers, &fields.merchant).await?;
+    let permit = Arc::clone(&app.streams).try_acquire_owned();
+    let permit = permit.map_err(|_| Failure::Busy { after_ms: 1000 })?;
+    let file = reconciliation_file(Arc::clone(&app.shards), merchant, &fields.day).await?;
+    let file = file.inspect(move |_| {
+        let _held_until_the_end = &permit;
+    });
+    let content_type = [(header::CONTENT_TYPE, "text/csv; charset=utf-8")];
+    Ok((content_type, Body::from_stream(file)).into_response())
+}

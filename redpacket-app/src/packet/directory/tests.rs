@@ -1,0 +1,83 @@
+//! A group that has missed the copies of users, a chat and its members.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use machine::{FeatureLevel, GroupId};
+use packets::read::GrabResult;
+use packets::{AccountId, Fen, OrderId, PacketTerms, PacketType, Refusal};
+use replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
+
+use super::*;
+use crate::packet::details::read_details;
+use crate::packet::open::read_grab_linearizable;
+use crate::shard::Shard;
+
+const CHAT: ChatId = ChatId(9);
+const OTHER_GROUP: GroupId = GroupId(102);
+
+async fn start(data: &std::path::Path) -> (RaftNode, Arc<ShardMap>) {
+    let replica = RaftNode::open(RaftNodeConfig {
+        node: 1,
+        data_dir: data.to_owned(),
+        members: BTreeMap::from([(1, "127.0.0.1:1".to_owned())]),
+        timers: RaftTimers::default(),
+        linger: Duration::ZERO,
+        wall: system_wall_clock(),
+        max_feature_level: FeatureLevel::LATEST,
+        scrub: ScrubSchedule::default(),
+        tls: None,
+    });
+    let replica = replica.expect("the replica opens");
+    let ledger = replica.add_group(GroupId(1)).await.expect("the group opens");
+    let ledger = vec![Arc::new(Shard::new(ledger, replica.recent_fsyncs()))];
+    let mut packets = Vec::new();
+    for id in [GroupId(101), OTHER_GROUP] {
+        let group = replica.add_group(id).await.expect("the group opens");
+        packets.push(Arc::new(Shard::new(group, replica.recent_fsyncs())));
+    }
+    replica.start_serving();
+    (replica, Arc::new(ShardMap::new(ledger, packets)))
+}
+
+#[tokio::test]
+async fn members_of_the_directory_can_send_see_and_open_in_every_group() {
+    let data = tempfile::tempdir().expect("a folder can be made");
+    let (_replica, shards) = start(data.path()).await;
+    let [owner, sender, opener, reader, stranger] = [1, 2, 3, 4, 5].map(UserId);
+    let register =
+        |user: UserId| Command::RegisterUser { user, account: AccountId(user.0), name: "n".into() };
+    let mut commands = [owner, sender, opener, reader, stranger].map(register).to_vec();
+    commands.push(Command::CreateChat { chat: CHAT, owner, name: "chat".into() });
+    commands.extend([sender, opener, reader].map(|user| Command::JoinChat { chat: CHAT, user }));
+    for command in &commands {
+        propose(shards.directory(), command).await.expect("the directory accepts it");
+    }
+
+    let mut ids = (1..).map(|number| PacketId::new(number << 8));
+    let packet = ids.find(|id| shards.packet_for(*id).group.id() == OTHER_GROUP).expect("endless");
+    let terms = Box::new(PacketTerms {
+        order: OrderId(packet.bits()),
+        sender,
+        payer: AccountId(sender.0),
+        kind: PacketType::GroupLucky { chat: CHAT },
+        total: Fen(100),
+        shares: 2,
+        greeting: String::new(),
+        cover: String::new(),
+        password: None,
+        life_ms: 3_600_000,
+    });
+    let (shard, create) = (shards.packet_for(packet), Command::CreatePacket { packet, terms });
+    assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));
+    repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("repaired");
+    let created = shard.propose(&create, COMMAND_DEADLINE).await.expect("it is answered").reply;
+    assert!(matches!(created, Reply::Created { .. }), "{created:?}");
+
+    let grabbed = read_grab_linearizable(&shards, packet, opener).await;
+    assert!(matches!(grabbed, Ok(GrabResult::Available { shares: 2, .. })), "{grabbed:?}");
+    read_details(&shards, packet, reader).await.expect("a member sees the packet");
+    let refused = read_grab_linearizable(&shards, packet, stranger).await;
+    assert_eq!(refused, Ok(GrabResult::Refused(Refusal::NotYours)));
+    assert_eq!(read_details(&shards, packet, stranger).await, Err(Refusal::NotYours.into()));
+}

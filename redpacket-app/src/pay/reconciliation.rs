@@ -1,0 +1,109 @@
+//! A merchant's daily reconciliation file: every journal entry of its account in one day, as CSV.
+//!
+//! The first row has the opening balance and the last row the closing balance, both read from the
+//! ledger. A file without the last row is incomplete.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt as _, stream};
+use ledger::limits::PAGE_MAX;
+use ledger::{AccountId, LedgerView, StatementLine, StatementOrder, StatementQuery};
+use machine::{LoadError, TimestampMs};
+use packets::limits::YEAR_ZONE_MS;
+
+use crate::failure::{Failure, RequestError};
+use crate::shard_map::ShardMap;
+use crate::tenpay::statement::{kind_name, subject_of};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+const HEADER: &str = "kind,entry,time_ms,order,number,amount_fen,balance_fen\n";
+
+/// The file of a day, in pieces. For a day that has not ended, it has the entries until now, and
+/// its last row is `interim` instead of `closing`. Refuses: `DayInvalid`.
+pub(crate) async fn reconciliation_file(
+    shards: Arc<ShardMap>,
+    merchant: AccountId,
+    day: &str,
+) -> Result<impl Stream<Item = Result<String, Failure>> + use<>, Failure> {
+    let from = start_of_day(day).ok_or(RequestError::DayInvalid)?;
+    let end = from.plus(DAY_MS);
+    let read = shards.ledger_for(merchant).read_linearizable_with_time(|state| {
+        // Entries of the current millisecond may still follow.
+        let (view, before) = (LedgerView::over(state.rows), end.min(state.now));
+        let balances = (view.balance_at(merchant, from)?, view.balance_at(merchant, before)?);
+        Ok::<_, LoadError>((before, balances))
+    });
+    let (before, (opening, closing)) = read.await??;
+    if before < from {
+        return Err(RequestError::DayInvalid.into());
+    }
+    let first = format!("{HEADER}opening,,{},,,0,{}\n", from.0, opening.0);
+    let kind = if before == end { "closing" } else { "interim" };
+    let last = format!("{kind},,{},,,0,{}\n", before.0, closing.0);
+    let mut query = Some(StatementQuery {
+        order: StatementOrder::OldestFirst,
+        from: Some(from),
+        before: Some(before),
+        limit: PAGE_MAX,
+        ..StatementQuery::default()
+    });
+    let pages = std::iter::from_fn(move || {
+        let current = query.take()?;
+        Some(read_page(&shards, merchant, current).map(|(rows, next)| {
+            query = next;
+            rows
+        }))
+    });
+    // Other tasks run between two pages.
+    Ok(stream::iter([Ok(first)].into_iter().chain(pages).chain([Ok(last)])).then(|piece| async {
+        tokio::task::yield_now().await;
+        piece
+    }))
+}
+
+/// The rows of a page, and the query of the next one.
+fn read_page(
+    shards: &ShardMap,
+    merchant: AccountId,
+    query: StatementQuery,
+) -> Result<(String, Option<StatementQuery>), Failure> {
+    let shard = shards.ledger_for(merchant);
+    let page =
+        shard.read_local(|state| LedgerView::over(state.rows).statement(merchant, &query))??;
+    let mut rows = String::new();
+    for line in &page.lines {
+        let StatementLine { number, change, balance, entry, .. } = line;
+        let subject = subject_of(shards, line)?;
+        let order = subject.order.map_or_else(String::new, |order| format!("{:032x}", order.0));
+        let (kind, order_number) = (kind_name(line), subject.order_number.replace('"', "\"\""));
+        let (number, at, change, balance) = (number.0, entry.at.0, change.0, balance.0);
+        // Writing to a String cannot fail.
+        let _ =
+            writeln!(rows, "{kind},{number},{at},{order},\"{order_number}\",{change},{balance}");
+    }
+    Ok((rows, page.next.map(|next| StatementQuery { cursor: Some(next), ..query })))
+}
+
+/// Midnight in China at the start of a day such as `2026-02-17`.
+fn start_of_day(day: &str) -> Option<TimestampMs> {
+    if day.len() != 10 || !day.is_ascii() {
+        return None;
+    }
+    let midnight = |day: &str| humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok();
+    let since_epoch = midnight(day)?.duration_since(midnight("1970-01-01")?).ok()?;
+    u64::try_from(since_epoch.as_millis()).ok()?.checked_sub(YEAR_ZONE_MS).map(TimestampMs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn day_starts_at_midnight_in_china() {
+        assert_eq!(start_of_day("2026-01-01"), Some(TimestampMs(1_767_196_800_000)));
+        for day in ["2026-02-30", "2026-1-1", "1970-01-01", "today", "", "２０２6"] {
+            assert_eq!(start_of_day(day), None, "{day}");
+        }
+    }
+}

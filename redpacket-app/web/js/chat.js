@@ -1,0 +1,137 @@
+// The timeline of a chat, or of the user's direct packets.
+
+import { html, useEffect, useState } from "../../../vendor/preact.js";
+import { get } from "./api.js";
+import { Envelope, coverClass } from "./envelope.js";
+import { shortTime, yuan } from "./format.js";
+import { navigate, session, useStore, userState } from "./state.js";
+import { t } from "./text.js";
+import { Avatar, Icon, LoadMore, Loading, Screen, useLoad } from "./ui.js";
+
+/** A longer pause between two messages shows the time. */
+const TIME_GAP_MS = 5 * 60_000;
+
+const idOf = (item) => item.packet.packet;
+
+/** Adds the newest page to a timeline. If they do not overlap, packets between may be missing. */
+function withNewest(timeline, page) {
+  const ids = new Set(page.items.map(idOf));
+  const older = timeline?.items.filter((item) => !ids.has(idOf(item))) ?? [];
+  if (older.length === (timeline?.items.length ?? 0)) return page;
+  return { items: [...page.items, ...older], next: timeline.next };
+}
+
+function useTimeline(chat) {
+  const [timeline, setTimeline] = useState(/** @type {any} */ (null));
+  const { data: first, error } = useLoad(() => get("/api/timeline", { chat }));
+  const state = useStore(userState);
+  const pushed = state?.timelineChat === chat ? state.timeline : null;
+  const newest = pushed ?? first;
+  useEffect(() => {
+    if (newest) setTimeline((known) => withNewest(known, newest));
+  }, [newest]);
+  async function loadOlder() {
+    const cursor = timeline.next;
+    const page = await get("/api/timeline", { chat, cursor });
+    setTimeline((known) =>
+      known.next === cursor ? { items: [...known.items, ...page.items], next: page.next } : known,
+    );
+  }
+  return { timeline, error, loadOlder };
+}
+
+/** The packet and the notices about it, each with its time. */
+function messagesOf(item, user) {
+  const { packet, claims, luckiest, refund_fen } = item;
+  const isOwn = packet.sender === user;
+  const notice = (key, at, text) => ({ key: `${packet.packet}/${key}`, at, text, item });
+  const messages = [notice("", packet.created_ms, null)];
+  for (const claim of claims) {
+    let text = t("openedYours", claim.name);
+    if (claim.user === user) text = isOwn ? t("youOpenedOwn") : t("youOpened", packet.sender_name);
+    messages.push(notice(claim.user, claim.at_ms, text));
+  }
+  if (luckiest && packet.shares > 1) {
+    const text = luckiest.user === user ? t("youAreLuckiest") : t("luckiestIs", luckiest.name);
+    messages.push(notice("luckiest", luckiest.at_ms, text));
+  }
+  if (isOwn && packet.state === "refunded") {
+    messages.push(notice("refund", item.ended_ms, t("refundNotice", yuan(refund_fen))));
+  }
+  return messages;
+}
+
+function PacketCard({ item, user, onOpen }) {
+  const { packet } = item;
+  const isOpened = item.claims.some((claim) => claim.user === user);
+  let status = "";
+  if (isOpened) status = t("opened");
+  else if (packet.state !== "live") status = t(packet.state);
+  else if (!item.is_for_user) status = t("forOthers");
+  const open = () => (isOpened ? navigate(`packet/${packet.packet}`) : onOpen(packet));
+  return html`
+    <div class="message ${packet.sender === user ? "own" : ""}">
+      <${Avatar} id=${packet.sender} name=${packet.sender_name} />
+      <div>
+        <small>${packet.sender_name}</small>
+        <button class="card ${coverClass(packet)} ${status ? "faded" : ""}" onClick=${open}>
+          <span class="card-icon" />
+          <span class="card-text">
+            <span>${packet.greeting || t("defaultGreeting")}</span>
+            ${status && html`<small>${status}</small>`}
+          </span>
+          <small class="card-kind">${t(packet.kind)}</small>
+        </button>
+      </div>
+    </div>
+  `;
+}
+
+export function Chat({ args: [chat] }) {
+  const user = session.value.user;
+  const isDirect = chat === "direct";
+  const { timeline, error, loadOlder } = useTimeline(chat);
+  const listed = userState.value?.chats.find((own) => own.chat === chat);
+  const loadInfo = async () => (isDirect || listed ? null : get("/api/chat", { chat }));
+  const { data: loaded } = useLoad(loadInfo);
+  const info = listed ?? loaded;
+  const [envelope, setEnvelope] = useState(/** @type {any} */ (null));
+
+  const messages = (timeline?.items ?? []).toReversed().flatMap((item) => messagesOf(item, user));
+  messages.sort((a, b) => a.at - b.at);
+  const show = ({ key, at, text, item }, index) => html`
+    <div key=${key}>
+      ${at - (messages[index - 1]?.at ?? 0) > TIME_GAP_MS && html`<p class="notice">${shortTime(at)}</p>`}
+      ${
+        text
+          ? html`<p class="notice"><span class="card-icon" />${text}</p>`
+          : html`<${PacketCard} item=${item} user=${user} onOpen=${setEnvelope} />`
+      }
+    </div>
+  `;
+  const title = isDirect
+    ? t("directPackets")
+    : info
+      ? `${info.name} (${info.members})`
+      : t("chats");
+  const more = html`<a class="tool" href="#chat-info/${chat}" aria-label=${t("chatInfo")}
+    ><${Icon} name="more"
+  /></a>`;
+  const send = html`<a class="button red" href="#send/${chat}">${t("sendPacket")}</a>`;
+  return html`
+    <${Screen}
+      title=${title}
+      back="chats"
+      look="chat"
+      action=${!isDirect && more}
+      footer=${!isDirect && send}
+    >
+      <div class="timeline">
+        ${timeline?.next && html`<${LoadMore} cursor=${timeline.next} load=${loadOlder} />`}
+        ${timeline ? html`<div role="log">${messages.map(show)}</div>` : html`<${Loading} error=${error} />`}
+        ${timeline?.items.length === 0 && html`<p class="empty">${t("noPackets")}</p>`}
+      </div>
+    <//>
+    ${envelope && html`<${Envelope} key=${envelope.packet} packet=${envelope} onClose=${() => setEnvelope(null)} />`}
+  `;
+}

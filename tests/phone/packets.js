@@ -1,0 +1,319 @@
+// Steps about red packets and chats.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+
+import { FIRST_FEN } from "./accounts.js";
+import { PIN, SCREEN, eventually, toFen } from "./phone.js";
+
+const newId = () => randomBytes(16).toString("hex");
+
+/** Sends a packet through the API, for what the form cannot do or would take long to do. */
+async function sendByApi(phone, chat, fields) {
+  const packet = { order: newId(), kind: "lucky", chat, total_fen: 10, shares: 1, ...fields };
+  const reply = await phone.api("/api/send", { ...packet, pay_password: PIN });
+  assert.ok(reply.packet, JSON.stringify(reply));
+  return reply.packet;
+}
+
+export async function sendAndOpen({ ann, ben, chen, chat }) {
+  await ann.preparePacket(chat, { Total: "88.88", Quantity: "3", Greeting: "Happy New Year" });
+  await ann.enterPin("123456", "Choose a payment password");
+  await ann.enterPin("123456", "Enter it once more");
+  await ann.sees("That is easy to guess");
+  await ann.chooseFirstPin();
+  await ann.isOn("Family");
+
+  await ben.card("Happy New Year").click();
+  await ben.button("Open the red packet").waitFor();
+  await ben.inspect("envelope");
+  await ben.page.evaluate(() => {
+    const recorded = (Object(window).recorded = { amounts: new Set(), vibrations: 0 });
+    navigator.vibrate = () => Boolean(++recorded.vibrations);
+    const record = () => recorded.amounts.add(document.querySelector(".share")?.textContent);
+    new MutationObserver(record).observe(document.body, {
+      subtree: true,
+      characterData: true,
+      childList: true,
+    });
+  });
+  // The share is shown even while the packet cannot be loaded.
+  const release = await ben.holdResponses("**/api/packet?*");
+  await ben.press("Open the red packet");
+  const bens = await ben.arrivedShare();
+  await eventually(async () => toFen(await ben.page.locator(".share").innerText()), bens);
+  await release();
+  const recorded = () =>
+    ben.page.evaluate(() => {
+      const { amounts, vibrations } = Object(window).recorded;
+      return `counted up: ${[...amounts].filter(Boolean).length > 1}, vibrations: ${vibrations}`;
+    });
+  await eventually(recorded, "counted up: true, vibrations: 1");
+  await ben.press("Sound and vibration");
+
+  await ann.sees("Ben opened your red packet");
+  const chens = await chen.openPacket("Happy New Year");
+  await ann.sees("小陈 opened your red packet");
+  await ben.sees("2 of 3 opened");
+  assert.equal(await ben.page.getByText("Luckiest").count(), 0, "a share is left");
+  const anns = await ann.openPacket("Happy New Year");
+  assert.equal(anns + bens + chens, 8888);
+  const largest = await ben.page
+    .locator(".row", { hasText: "Luckiest" })
+    .locator(".row-end")
+    .innerText();
+  assert.equal(toFen(largest), Math.max(anns, bens, chens));
+  await ben.inspect("packet");
+  await chen.page.emulateMedia({ colorScheme: "dark" });
+  await chen.sees("手气最佳");
+  await chen.inspect("packet-dark");
+  await ann.hasBalance(FIRST_FEN - 8888 + anns);
+  await ben.hasBalance(FIRST_FEN + bens);
+  await ben.inspect("wallet");
+
+  await ben.preparePacket(chat, { Total: "6.66", Quantity: "3", Greeting: "Good fortune!" });
+  await ben.chooseFirstPin();
+  await ann.go(`chat/${chat}`);
+  await ann.card("Good fortune!").waitFor();
+  await ann.sees(/All taken\. .*luckiest/);
+  await ann.inspect("chat");
+  await ben.openPacket("Good fortune!");
+  assert.match(await recorded(), /vibrations: 1$/, "sound and vibration are off");
+}
+
+export async function explainRefusals({ ann, ben, chen, chat }) {
+  await ann.preparePacket(chat, { Total: "5000", Quantity: "2" });
+  await ann.sees("A share can be at most ¥200.00");
+  await ann.inspect("send");
+  const balance = await ann.balance();
+  await ann.preparePacket(chat, {
+    Total: "18.88",
+    Quantity: "1",
+    Greeting: "Only one",
+    "Secret word": "year",
+  });
+  await ann.enterPin("000000");
+  await ann.sees("The payment password is wrong");
+  await ann.page.keyboard.press("Escape");
+  await ann.page.getByRole("dialog").waitFor({ state: "detached" });
+  await ann.press("Prepare red packet");
+  for (const digit of "1359") await ann.press(digit);
+  await ann.press("Delete a digit");
+  await ann.inspect("payment-sheet");
+  for (const digit of "790") await ann.press(digit);
+  await ann.card("Only one").waitFor();
+  await ann.hasBalance(balance - 1888);
+
+  await ben.go(`chat/${chat}`);
+  await ben.card("Only one").click();
+  await ben.fill({ "Secret word": "no idea" });
+  await ben.press("Open the red packet");
+  await ben.sees("The secret word is wrong");
+  await ben.inspect("secret-word");
+  await ben.fill({ "Secret word": "year" });
+  await ben.press("Open the red packet");
+  assert.equal(await ben.arrivedShare(), 1888);
+
+  // A phone on its side shows less than an envelope, and can still close it.
+  await chen.go(`chat/${chat}`);
+  await chen.card("Only one").click();
+  await chen.sees("手慢了");
+  await chen.page.setViewportSize({ width: 640, height: 320 });
+  await chen.press("关闭");
+  await chen.page.setViewportSize(SCREEN);
+  await chen.inspect("chat-dark");
+
+  // The late refusal of one packet does not appear on the envelope of another. The name of a cover
+  // and a greeting are text, never markup.
+  await sendByApi(ann, chat, { greeting: "<b>In time</b>", cover: "red envelope-flap" });
+  const release = await chen.holdResponses("**/api/grab");
+  await chen.card("Only one").click();
+  await chen.press("关闭");
+  await chen.card("<b>In time</b>").click();
+  assert.equal(await chen.page.locator(".card.envelope-flap").count(), 0);
+  await release();
+  await chen.press("拆开红包");
+  assert.equal(await chen.arrivedShare(), 10);
+}
+
+export async function useKeyboardAlone({ ann, chat }) {
+  const { keyboard } = ann.page;
+  const hasFocus = (selector) =>
+    ann.page.locator(`${selector}:focus`).waitFor({ state: "attached" });
+  await ann.go(`chat/${chat}`);
+  await ann.tabTo(ann.page.getByRole("link", { name: "Send a red packet" }));
+  await keyboard.press("Enter");
+  await ann.tabTo(ann.page.getByLabel("Total"));
+  await keyboard.type("0.33\n");
+  await hasFocus(".pin input");
+  await keyboard.type(PIN);
+  await ann.tabTo(ann.card("Best wishes"));
+  await keyboard.press("Enter");
+  await hasFocus(".coin");
+  await keyboard.press("Escape");
+  await ann.page.getByRole("dialog").waitFor({ state: "detached" });
+  await hasFocus(".card");
+  await keyboard.press("Enter");
+  await hasFocus(".coin");
+  await keyboard.press("Space");
+  await ann.arrivedShare();
+  await hasFocus("h1");
+}
+
+export async function sendToChosenPeople({ ann, ben, chen, chat }) {
+  await ann.go(`send/${chat}`);
+  await ann.choose("Kind", "For chosen people");
+  await ann.page.getByLabel("小陈").check();
+  await ann.fill({ "Amount each": "2", Greeting: "Chosen" });
+  await ann.press("Prepare red packet");
+  await ann.enterPin();
+  await ben.go(`chat/${chat}`);
+  await ben.card("Chosen").getByText("For somebody else").waitFor();
+  await chen.go(`chat/${chat}`);
+  assert.equal(await chen.openPacket("Chosen"), 200);
+
+  // Members arrive one by one, as those of a large chat arrive in pages.
+  await ann.page.route("**/api/members?*", async (route) => {
+    const { members } = await (await route.fetch()).json();
+    await route.fulfill({
+      json: { members: members.slice(0, 1), next: members[1] ? members[0].user : "" },
+    });
+  });
+  await ann.isOn("Family");
+  await ann.go("contacts");
+  await eventually(() => ann.page.getByRole("listitem").count(), 3);
+  await ann.inspect("contacts");
+  await ann.follow("Ben");
+  await ann.fill({ Total: "6.66", Greeting: "For you" });
+  await ann.page.unrouteAll({ behavior: "wait" });
+  await ann.press("Prepare red packet");
+  await ann.enterPin();
+  await ben.go("chats");
+  await ben.sees("Packets for me");
+  await ben.inspect("chats");
+  await ben.follow("Packets for me");
+  assert.equal(await ben.openPacket("For you"), 666);
+
+  await ben.go("records");
+  await ben.sees("4 packets");
+  await ben.inspect("records");
+  await ben.follow("Sent");
+  await ben.sees(/^1 packet$/);
+  await ben.go("me");
+  await ben.choose("Appearance", "Dark");
+  await ben.choose("Language", "中文");
+  await ben.isOn("我");
+  await ben.inspect("me-dark");
+  await ben.choose("外观", "浅色");
+  await ben.choose("语言", "English");
+}
+
+export async function refundExpiredPacket({ ann, chat }) {
+  const balance = await ann.balance();
+  await ann.go(`chat/${chat}`);
+  await sendByApi(ann, chat, { total_fen: 123, greeting: "Short-lived", life_ms: 1000 });
+  await ann.sees("Your red packet expired. ¥1.23 came back to you");
+  await ann.card("Short-lived").click();
+  await ann.sees("This packet has expired");
+  await ann.press("Close");
+  await ann.hasBalance(balance);
+}
+
+export async function loadOlderPackets({ ben, chen, chat }) {
+  for (let count = 0; count < 40; count++)
+    await sendByApi(chen, chat, { greeting: `No. ${count}` });
+  await ben.go(`chat/${chat}`);
+  await ben.card("No. 39").waitFor();
+  assert.equal(await ben.card("Best wishes").count(), 0, "it is on an older page");
+  await eventually(async () => {
+    await ben.page.locator("main").evaluate((main) => main.scrollTo(0, -main.scrollHeight));
+    return ben.card("Happy New Year").count();
+  }, 1);
+  assert.equal(await ben.card("No. ").count(), 40);
+  await ben.openPacket("Best wishes");
+}
+
+export async function catchUpAfterOffline({ ann, ben, chat }) {
+  await ben.go(`chat/${chat}`);
+  await ben.card("No. 39").waitFor();
+  await ben.page.context().setOffline(true);
+  await ben.sees("You are offline");
+  await ben.inspect("offline");
+  // U+2028 ends a line in JavaScript, but not in the event stream.
+  await sendByApi(ann, chat, { greeting: "While you were away\u2028from us" });
+  await ben.page.context().setOffline(false);
+  await ben.card("While you were away").waitFor();
+  await ben.page.getByText("You are offline").waitFor({ state: "detached" });
+}
+
+/** The wallet cannot accept the credit, so it waits until an operator books it. */
+export async function waitForSuspendedCredit({ ann, ben, chat, tercet }) {
+  const { user } = JSON.parse((await ben.storage()).session);
+  const balance = await ben.balance();
+  await tercet("account", "set-limit", user, "1.00");
+  await sendByApi(ann, chat, { total_fen: 1688, greeting: "Peace and health" });
+  await ben.go(`chat/${chat}`);
+  await ben.card("Peace and health").click();
+  await ben.press("Open the red packet");
+  await ben.sees("Waiting: it is safe");
+  await ben.page.locator(".share", { hasText: "16.88" }).waitFor();
+  await ben.sees("1 of 1 opened");
+  await ben.inspect("waiting");
+
+  await tercet("account", "set-limit", user, "99999");
+  // The exit code is 1 while there are any.
+  const { stdout } = await tercet("ledger", "suspense", "list", "-o", "json").catch(
+    (error) => error,
+  );
+  const [{ group, number }] = JSON.parse(stdout);
+  await tercet("ledger", "suspense", "retry", String(group), String(number));
+  assert.equal(await ben.arrivedShare(), 1688);
+  await ben.hasBalance(balance + 1688);
+}
+
+/** The node that leads the first ledger group, if any. */
+async function ledgerLeader(tercet) {
+  // An unhealthy cluster has another exit code, and the same output.
+  const { stdout } = await tercet("cluster", "status", "-o", "json").catch((error) => error);
+  const leads = ({ group, role }) => group === 1 && role === "leader";
+  const { nodes } = JSON.parse(stdout);
+  return nodes.find(({ node, groups }) => node.startsWith("a") && groups?.some(leads))?.node;
+}
+
+/** The leader hangs while packets are opened. A credit can be faster than the page, so it repeats. */
+export async function waitWhileTheLedgerLeaderIsDown({ ann, ben, chen, chat, home, tercet }) {
+  const phones = [ann, ben, chen];
+  await tercet("degrade", "set", "credits=queued");
+  for (let round = 1, hasWaited = false; !hasWaited; round++) {
+    assert.ok(round <= 6, "no credit has been shown as waiting");
+    const greeting = `Round ${round}`;
+    await sendByApi(chen, chat, { total_fen: 2800, shares: 3, greeting });
+    for (const phone of phones) {
+      await phone.go(`chat/${chat}`);
+      await phone.card(greeting).click();
+      await phone.page.locator(".coin").waitFor();
+    }
+    await eventually(async () => ![home, undefined].includes(await ledgerLeader(tercet)), true);
+    const leader = await ledgerLeader(tercet);
+    await tercet("dev", "kill", leader, "--signal", "STOP");
+    const open = async ({ page }) => {
+      const hasWaited = page.evaluate(
+        () =>
+          new Promise((resolve) => {
+            new MutationObserver(() => {
+              const credit = document.querySelector(".credit.waiting, .credit.arrived");
+              if (credit) resolve(credit.matches(".waiting"));
+            }).observe(document.body, { subtree: true, childList: true, attributes: true });
+          }),
+      );
+      await page.locator(".coin").click();
+      return hasWaited;
+    };
+    hasWaited = (await Promise.all(phones.map(open))).includes(true);
+    await tercet("dev", "kill", leader);
+    const shares = await Promise.all(phones.map((phone) => phone.arrivedShare()));
+    assert.equal(shares[0] + shares[1] + shares[2], 2800);
+    await tercet("dev", "start", leader);
+  }
+  await tercet("degrade", "set", "credits=direct");
+}

@@ -1,0 +1,88 @@
+// Drives phones and a shop through the phone page in Chromium, against a local cluster.
+//
+//   node tests/phone/run.js TERCET_BINARY CLUSTER_FOLDER
+//
+// With TERCET_PICTURES=FOLDER it saves screenshots there; phone.png is the one of the README.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { promisify } from "node:util";
+
+import { launchBrowser } from "../web/browser.js";
+import * as accounts from "./accounts.js";
+import * as packets from "./packets.js";
+import * as payments from "./payments.js";
+import { Phone, SCREEN } from "./phone.js";
+
+const [binary, folder] = process.argv.slice(2);
+const pictures = process.env.TERCET_PICTURES;
+// The second node leads the first ledger group. The phones use the first, which is never stopped.
+const [home] = JSON.parse(readFileSync(join(folder, "cluster.json"), "utf8")).app;
+
+/** Each step builds on the ones before it, and adds to `world` what later ones need. */
+const STEPS = [
+  accounts.signUpAndJoinByQrCode,
+  packets.sendAndOpen,
+  packets.explainRefusals,
+  packets.useKeyboardAlone,
+  packets.sendToChosenPeople,
+  packets.refundExpiredPacket,
+  packets.loadOlderPackets,
+  packets.catchUpAfterOffline,
+  payments.payOnceDespiteLostResponses,
+  payments.topUpAndWithdraw,
+  payments.buyAtTheShop,
+  payments.followTheMerchantGuide,
+  payments.findAnEntryInTheStatement,
+  accounts.usePasskey,
+  accounts.endSessions,
+  accounts.recoverAccount,
+  accounts.installAndStartOffline,
+  packets.waitForSuspendedCredit,
+  packets.waitWhileTheLedgerLeaderIsDown,
+];
+
+async function composeReadmePicture(browser, folder) {
+  const names = ["chat", "payment-sheet", "envelope", "waiting", "packet-dark"];
+  const images = names.map((name) => {
+    const png = readFileSync(join(folder, `${name}.png`), "base64");
+    const style = `width: ${SCREEN.width}px; border-radius: 16px; outline: 1px solid #8886`;
+    return `<img style="${style}" src="data:image/png;base64,${png}">`;
+  });
+  const viewport = { width: names.length * (SCREEN.width + 16), height: SCREEN.height + 16 };
+  const page = await browser.newPage({ viewport });
+  await page.setContent(`<body style="display: flex; gap: 16px">${images.join("")}`);
+  await page.screenshot({ path: join(folder, "phone.png"), omitBackground: true });
+}
+
+const browser = await launchBrowser();
+/** @type {any} */
+const world = {
+  browser,
+  home: home.node,
+  url: `http://${home.http.replace("127.0.0.1", "localhost")}`,
+  tercet: (...args) => promisify(execFile)(binary, [...args, "--dir", folder]),
+};
+try {
+  for (const step of STEPS) {
+    const start = Date.now();
+    await step(world);
+    assert.deepEqual(
+      Phone.all.flatMap((phone) => phone.errors),
+      [],
+      `errors in ${step.name}`,
+    );
+    console.log(`${step.name}: ${Date.now() - start} ms`);
+  }
+  if (pictures) await composeReadmePicture(browser, pictures);
+  console.log("all steps passed");
+} catch (error) {
+  for (const { page, errors } of Phone.all.filter(({ page }) => !page.isClosed())) {
+    console.error(`--- ${page.url()}\n${await page.locator("body").innerText()}`, errors);
+  }
+  throw error;
+} finally {
+  await browser.close();
+}
