@@ -257,7 +257,7 @@ impl App {
         Ok((report, groups))
     }
 
-    /// Time of the packet groups, as far as this node knows.
+    /// Time of the packet groups, as this node has applied it.
     pub(crate) fn now(&self) -> Result<TimestampMs, Failure> {
         let times = self.shards.packet_shards().map(|shard| shard.read_local(|state| state.now));
         times.reduce(|one, other| Ok(one?.max(other?))).unwrap_or(Ok(TimestampMs(0)))
@@ -283,7 +283,7 @@ impl App {
     }
 }
 
-/// Whether a group knows a leader and has applied nearly all committed entries. It also serves
+/// Whether a group has a leader and has applied nearly all committed entries. It also serves
 /// while its copy is repaired. A halted group is ignored: it may have halted on every node, and the
 /// other groups serve.
 fn is_ready(group: &GroupStatus) -> bool {

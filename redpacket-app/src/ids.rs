@@ -1,6 +1,6 @@
 //! Ids that are computed from what they name, so that a repeated request has the same one.
 //!
-//! Anybody who knows the parts can compute such an id. Ids that must be secret are derived from a
+//! Anybody with the parts can compute such an id. Ids that must be secret are derived from a
 //! key, see `access::keys`.
 
 use ledger::AccountId;
@@ -20,7 +20,7 @@ pub(crate) const fn wallet_of(user: UserId) -> AccountId {
     AccountId(user.0)
 }
 
-/// The user who owns a wallet.
+/// The owner of a wallet.
 pub(crate) const fn owner_of(wallet: AccountId) -> UserId {
     UserId(wallet.0)
 }

@@ -51,7 +51,7 @@ pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
 /// Batches of a ledger shard that a node has in flight.
 pub(crate) const BATCHES_IN_FLIGHT_MAX: u32 = 2;
 /// A batch that begins with fewer operations is the only one in flight, so that more callers share
-/// the next one: a log entry costs the same whatever its size.
+/// the next one: a log entry costs the same regardless of its size.
 pub(crate) const LARGE_BATCH_OPERATIONS: usize = 1024;
 /// Requests that wait for a batch. Further callers wait until there is room.
 pub(crate) const BATCH_REQUESTS_WAITING_MAX: usize = 4096;
@@ -203,7 +203,7 @@ pub(crate) const ADMISSION_DELAY_MAX: Duration = Duration::from_secs(1);
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Rate limits permit the requests of this time at once.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
-/// Users, or addresses, whose recent requests, guesses or sessions a node remembers.
+/// Keys in each cache of recent requests, guesses or sessions.
 pub(crate) const RATE_KEYS_MAX: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("the number is not zero");
 /// How often the degradation file is read.

@@ -2,10 +2,10 @@
 //!
 //! | name | message |
 //! |---|---|
-//! | `credits` | a share whose credit is not booked yet: `ledger::ShareId` |
+//! | `credits` | a share that is not credited yet: `ledger::ShareId` |
 //! | `packet-paid` | a packet that is paid and must be created: `ledger::LedgerRecord::PacketPaid` |
 //! | `packet-expiry` | a packet that has expired (delayed message): `packets::PacketId` |
-//! | `pay-notices-X` | topics with the webhooks for merchants whose number ends with X |
+//! | `pay-notices-X` | topics with the webhooks for merchants with ids that end in X |
 //! | `--journal-topic` | the journals of the ledger: `tercet.ledger.v1.JournalReply` |
 //!
 //! A message only names what to process. Users, accounts, amounts and terms are read from the
@@ -96,7 +96,7 @@ impl Queues {
             ..QueueAttributes::default()
         };
         match self.client.create_queue(queue, attributes).await {
-            // Whatever the reason: the queue may exist already.
+            // After any error: the queue may exist already.
             Err(refused @ Error::Refused { .. }) => {
                 self.client.get_queue(queue).await.map(|_| ()).map_err(|_| refused)
             }
@@ -149,7 +149,7 @@ impl Queues {
         // The background task that creates this queue may not be done yet.
         self.try_create_queue(DEAD_WEBHOOKS).await?;
         match self.client.subscribe(topic, name, subscription.clone()).await {
-            // Whatever the reason: the subscription may exist already. Otherwise the change is
+            // After any error: the subscription may exist already. Otherwise the change is
             // refused too.
             Err(Error::Refused { .. }) => {
                 let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };

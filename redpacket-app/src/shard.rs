@@ -7,7 +7,7 @@
 //! | `read_linearizable` | everything that was acknowledged before the call |
 //! | `read_linearizable_with_time` | the same, with the current time of the group |
 //!
-//! Every node answers every request. For a linearizable read a follower asks the leader for its
+//! Every node answers every request. For a linearizable read a follower requests the leader's
 //! commit index and waits until it has applied that entry; concurrent reads share one such request.
 //! Nothing is logged for a read, so a read-only group can be read too.
 //!
@@ -53,7 +53,7 @@ impl TimeCommand for PacketsMachine {
 pub(crate) struct ShardState<'a, M> {
     pub machine: &'a M,
     pub rows: &'a dyn RowSource,
-    /// Time of the group, as far as this node knows.
+    /// Time of the group, as this node has applied it.
     pub now: TimestampMs,
 }
 
@@ -180,7 +180,7 @@ impl<M: TimeCommand> Shard<M> {
         self.read_linearizable(read).await
     }
 
-    /// Makes sure that this node knows the current time of the group. A follower knows it only from
+    /// Makes sure that this node has the current time of the group. A follower gets it only from
     /// log entries, and the last one may be hours old.
     pub(crate) async fn refresh_time(&self) {
         if self.group.is_leader() {

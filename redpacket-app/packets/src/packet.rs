@@ -16,7 +16,7 @@ use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, UserId};
 use crate::refusal::Refusal;
 
-/// Who can open a packet, and how the total is divided.
+/// The recipients of a packet, and how the total is divided.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum PacketType {
     /// One share for one user.
@@ -89,7 +89,7 @@ pub struct PacketTerms {
     pub sender: UserId,
     /// The account that paid, and that receives the refund.
     pub payer: AccountId,
-    /// Who can open the packet, and how it is divided.
+    /// The recipients, and how it is divided.
     pub kind: PacketType,
     /// The amount, 1 to 20,000 fen for each share.
     pub total: Fen,

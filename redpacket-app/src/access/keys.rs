@@ -124,7 +124,7 @@ pub(crate) fn write_secret(file: &Path, text: &str) {
     std::fs::set_permissions(file, Permissions::from_mode(0o600)).expect("its mode is set");
 }
 
-/// Errors: the secret is too short. `source` says where it comes from.
+/// Errors: the secret is too short. `source` is its file or variable.
 pub(crate) fn check_secret(secret: &str, source: &str) -> Result<(), String> {
     if secret.len() >= SECRET_BYTES_MIN {
         return Ok(());

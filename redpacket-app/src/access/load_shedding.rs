@@ -11,7 +11,7 @@
 //! - Otherwise the limit rises: at once to 80 % of the known capacity, then by 1 % of the accepted
 //!   requests, by 2 % and by 4 %. After a burst that interrupted ten calm windows it rises by 25 %.
 //!
-//! Money always passes. Rejected clients are told when to retry, see [`retry_schedule`].
+//! Money always passes. Rejected clients get a retry-after time, see [`retry_schedule`].
 //!
 //! The queueing delay is the measure because clients notice it, and because it needs no calibration
 //! for a machine. The limit follows counts of requests and not levels: at ten times the capacity a

@@ -3,7 +3,7 @@
 //! Admission control protects the node from the sum of all requests; these limits protect all
 //! clients from a single one.
 //!
-//! States are kept for the most recent keys only, so memory is bounded whatever keys a client
+//! States are kept for the most recent keys only, so memory is bounded for any keys that a client
 //! invents.
 
 use std::hash::Hash;
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_has_its_own_burst_and_is_told_when_to_retry() {
+    fn each_key_has_its_own_burst_and_gets_a_retry_after_time() {
         let limiter = KeyedRateLimiter::per_minute(6);
         assert!((0..6).all(|_| limiter.check(&1).is_ok()));
         let rejected = limiter.check(&1);

@@ -1,4 +1,4 @@
-//! Grab and open: whether a share is left, and who gets it.
+//! Grab and open: checks for a free share, and claims it.
 //!
 //! ```text
 //!  open ─> cached final result (sold out, or this user's share) ─> answered by this node
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Many more users want a popular packet than it has shares. Results that never change are answered
-//! by any node; only users who may still get a share cause a log entry. A refusal that may be out
+//! by any node; only users that may still get a share cause a log entry. A refusal that may be out
 //! of date is confirmed by a linearizable read.
 
 use std::sync::Arc;

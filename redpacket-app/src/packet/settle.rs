@@ -1,4 +1,4 @@
-//! What a phone is told about the credit of its share.
+//! The status of a credit in the reply to an open.
 //!
 //! ```text
 //!  ledger books it in time ─────────> arrived

@@ -1,4 +1,4 @@
-//! Finds and refunds orphaned payments: those whose packet was never created. The leader of a
+//! Finds and refunds orphaned payments: those without a packet. The leader of a
 //! ledger shard does it.
 //!
 //! ```text

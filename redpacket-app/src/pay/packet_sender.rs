@@ -171,7 +171,7 @@ fn participants(
     rows: &dyn RowSource,
     terms: &PacketTerms,
 ) -> Result<Result<(), Refusal>, LoadError> {
-    // The payer's shard knows only its own packets, and would accept the payment.
+    // The payer's shard has only its own packets, and would accept the payment.
     let existing = read::packet(rows, PacketId::of_order(terms.order))?;
     if existing.is_some_and(|existing| existing.packet.terms.payer != terms.payer) {
         return Ok(Err(Refusal::AlreadyExists));

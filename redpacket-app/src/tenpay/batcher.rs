@@ -1,8 +1,8 @@
 //! Batches the operations of concurrent callers into one log entry of a ledger shard.
 //!
-//! A log entry costs a round trip to the majority and its fsyncs, whatever its size. While a batch
-//! is in flight, further requests queue up and share the next one, so a lone request is proposed at
-//! once. Large batches overlap, because they are worth an entry of their own.
+//! A log entry costs a round trip to the majority and its fsyncs, regardless of its size. While a
+//! batch is in flight, further requests queue up and share the next one, so a lone request is
+//! proposed at once. Large batches overlap, because they are worth an entry of their own.
 //!
 //! The operations of a caller stay together and in order, and each caller gets the answers to its
 //! own.

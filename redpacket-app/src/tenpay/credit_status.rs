@@ -1,6 +1,6 @@
 //! Updates the status of a credit in its packet's group: credited, or queued.
 //!
-//! A phone is told "arrived" as soon as the ledger has booked the credit; the status follows. If an
+//! A phone gets "arrived" as soon as the ledger has booked the credit; the status follows. If an
 //! update is lost, the sweep finds the claim, books it again without effect, and updates it. So
 //! these updates have a low priority and are logged together with other commands.
 

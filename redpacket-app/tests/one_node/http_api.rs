@@ -227,7 +227,7 @@ fn new_event_stream_replaces_the_oldest() {
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
         let path = format!("/api/events?user={}", id(1));
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-            .expect("it is asked");
+            .expect("the request is sent");
         let mut head = [0; 12];
         stream.read_exact(&mut head).expect("an answer in time");
         assert_eq!(&head, b"HTTP/1.1 200");
@@ -247,7 +247,7 @@ fn event_stream_sends_a_state_only_after_a_change() {
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
         let path = format!("/api/events?user={}", id(1));
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nlast-event-id: {known}\r\n\r\n")
-            .expect("it is asked");
+            .expect("the request is sent");
         stream
     };
     // Reads the next event: its id and the state.
@@ -295,7 +295,7 @@ fn event_stream_sends_a_state_only_after_a_change() {
     });
     assert_eq!(node.post("/api/send", &packet, None).status, 200);
     let (third, state) = event(&mut stream);
-    assert_ne!(second, third, "what was known is not told again");
+    assert_ne!(second, third, "a known state is not sent again");
     assert!(
         state["balance"]["balance_fen"] == 400 || state["sent"][0]["packet"] == id(0x500),
         "{state}"

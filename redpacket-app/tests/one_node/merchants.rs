@@ -1,4 +1,4 @@
-//! Merchants' keys, and who can see their orders.
+//! Merchants' keys, and the visibility of their orders.
 
 use bytes::Bytes;
 use proto::outcome::{Outcome, outcome_of};

@@ -9,7 +9,7 @@ use crate::node::Node;
 pub(crate) fn page(node: &Node) -> String {
     let mut stream = TcpStream::connect(&node.http).expect("the node listens");
     write!(stream, "GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-        .expect("it is asked");
+        .expect("the request is sent");
     let mut page = String::new();
     stream.read_to_string(&mut page).expect("it answers");
     page

@@ -85,9 +85,9 @@ pub(crate) async fn start(more: &[&str]) -> (Node, Channel) {
     loop {
         if let Ok(channel) = endpoint.connect().await {
             let request = OrderRequest { order: id(1), sender: id(1) };
-            let asked = RedPacketClient::new(channel.clone()).order(request).await;
-            if asked.is_ok()
-                || asked.is_err_and(|status| matches!(outcome_of(&status), Outcome::Refused { .. }))
+            let reply = RedPacketClient::new(channel.clone()).order(request).await;
+            if reply.is_ok()
+                || reply.is_err_and(|status| matches!(outcome_of(&status), Outcome::Refused { .. }))
             {
                 return (node, channel);
             }

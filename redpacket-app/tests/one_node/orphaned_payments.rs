@@ -37,7 +37,7 @@ async fn payment_without_a_packet_is_refunded_once() {
     let sent = node.post("/api/send", &packet, None);
     assert_eq!((sent.status, sent.body["is_sent"].as_bool()), (200, Some(false)), "{sent:?}");
     assert_eq!(balance(&node), Some(700));
-    node.until("an operator is told that it cannot go back", || {
+    node.until("the failed refund is reported", || {
         let page = metrics::page(&node);
         page.lines().any(|line| {
             line.starts_with("tercet_app_ledger_orphaned_payments{") && line.ends_with(" 1")

@@ -186,10 +186,10 @@ async fn idle_connections_do_not_block_others() {
     let node = tokio::task::spawn_blocking(|| Node::start(&["--open-registration"]))
         .await
         .expect("it starts");
-    let mut crowd = Vec::new();
+    let mut connections = Vec::new();
     for number in 0..IDLE_CONNECTIONS.min(most / 4) {
         let address = if number % 8 == 0 { &node.grpc } else { &node.http };
-        crowd.push(TcpStream::connect(address).await.expect("the node listens"));
+        connections.push(TcpStream::connect(address).await.expect("the node listens"));
     }
     // Another local address has a budget of its own.
     let socket = TcpSocket::new_v4().expect("a socket can be made");
@@ -211,7 +211,7 @@ async fn idle_connections_do_not_block_others() {
         node
     });
     let _node = node.await.expect("the node serves");
-    drop(crowd);
+    drop(connections);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn packet_needs_the_payment_password_if_there_is_one() {
     assert_eq!(send(1, 0x600, "anything").status, 200, "and none is looked at");
     let set = json!({ "user": user(1), "password": PASSWORD });
     assert_eq!(node.post("/api/pay-password", &set, None).status, 200);
-    assert_eq!(send(1, 0x700, "").refusal(), (403, 20_029), "it is asked for");
+    assert_eq!(send(1, 0x700, "").refusal(), (403, 20_029), "the password is required");
     assert_eq!(send(1, 0x700, "000000").refusal(), (403, 20_025));
     assert_eq!(balance(), Some(800), "nothing was paid");
     let sent = send(1, 0x700, PASSWORD);
@@ -59,7 +59,7 @@ fn packet_needs_the_payment_password_if_there_is_one() {
     assert_eq!(
         send(1, 0x700, "").refusal(),
         (403, 20_029),
-        "and asks for the password like the first"
+        "and needs the password like the first"
     );
     assert_eq!(send(2, 0x800, "").status, 200, "one user's password is no other's");
     let large = json!({ "user": user(1), "order": user(0x900), "kind": "lucky", "chat": user(9), "total_fen": 30_000, "shares": 1 });
@@ -192,7 +192,7 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     fixture.restrict(merchant, 0).await;
     assert_eq!(fixture.pay().await, Ok(()), "the same payer pays the same order");
     assert_eq!(fixture.balance().await, 700);
-    assert_eq!(fixture.pay().await, Ok(()), "a repeat is told what became of it");
+    assert_eq!(fixture.pay().await, Ok(()), "a repeat has the first result");
     assert_eq!(fixture.balance().await, 700, "and pays nothing");
     let audit =
         AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();

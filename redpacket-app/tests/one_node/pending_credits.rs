@@ -195,7 +195,7 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     assert_eq!(
         refusals,
         [0, 0, u32::from(SHORT)],
-        "the share is booked, and the transfer asked for again"
+        "the share is booked, and the transfer is repeated"
     );
     for (user, left) in [(payer, 0), (holder, standing[1]), (sender, 0), (leaver, 0), (buyer, 0)] {
         let seen = balance(&mut phone, user).await;

@@ -1,4 +1,4 @@
-//! The load shedder of a group whose callers know its limit: two groups and three callers; one
+//! The load shedder of a group that advertises its limit: two groups and three callers; one
 //! group is overloaded.
 //!
 //! ```text

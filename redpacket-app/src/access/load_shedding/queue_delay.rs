@@ -5,7 +5,7 @@
 //!  accepted  all ──┴── fewer lists ──┴── fewer grabs ──┴── no grabs ──┴── fewer sends ─────┴── opens, money
 //! ```
 //!
-//! The load shedder reacts within a second, which is too slow for a crowd that arrives at midnight.
+//! The load shedder reacts within a second, which is too slow for a spike at midnight.
 //! The thresholds are low because an open passes the run queue dozens of times, a grab once: where
 //! everything waits 20 ms, an open takes a second.
 //!

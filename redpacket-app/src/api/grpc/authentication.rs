@@ -33,7 +33,7 @@ use crate::limits::{
 // One caller can send two of the largest requests at a time.
 const _: () = assert!(GRPC_CALLER_HELD_BYTES_MAX > 2 * proto::limits::WIRE_BYTES_MAX);
 
-/// Who may make a call.
+/// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     /// Everyone.

@@ -1,6 +1,6 @@
 //! Decodes requests: from the types of the contracts to those of the state machines.
 //!
-//! Everyone who can connect controls these bytes, so these functions depend on nothing else and the
+//! Any client controls these bytes, so these functions depend on nothing else and the
 //! fuzz targets run them. No request can name an internal account of the ledger.
 
 use std::collections::BTreeSet;

@@ -124,7 +124,7 @@ fn is_short((answer, _): &DatedAnswer) -> bool {
     matches!(answer, Err(Refusal::CreditsPending))
 }
 
-/// Books the pending credits of payers whose balance was too low, then executes their transfers,
+/// Books the pending credits of payers with too low a balance, then executes their transfers,
 /// and the chains that contain them, once more. These answers are final. Errors: `Unknown`, the
 /// other transfers are booked.
 async fn retry_short(
@@ -150,7 +150,7 @@ async fn retry_short(
     Ok(())
 }
 
-/// The indexes of all chains with a payer whose balance was too low. An unlinked transfer is a
+/// The indexes of all chains with a payer with too low a balance. An unlinked transfer is a
 /// chain of one.
 fn short_chains(transfers: &[LinkedTransfer], answers: &[DatedAnswer]) -> Vec<usize> {
     let (mut places, mut begin, mut has_short) = (Vec::new(), 0, false);
@@ -166,7 +166,7 @@ fn short_chains(transfers: &[LinkedTransfer], answers: &[DatedAnswer]) -> Vec<us
     places
 }
 
-/// Books pending credits of payers, who need these amounts, until `PENDING_CREDITS_TIMEOUT`.
+/// Books pending credits of payers, up to these amounts, until `PENDING_CREDITS_TIMEOUT`.
 async fn book_pending(app: &App, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
     let (pending, since) = (&app.packet_opener.pending, Instant::now());
     let payers = owed.into_iter().map(|(payer, fen)| pending.settle_for_payment(payer, fen, since));
