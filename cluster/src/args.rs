@@ -11,7 +11,7 @@ use crate::cert::{self, CertCommand};
 use crate::check::{self, CheckCommand};
 use crate::context::{self, ContextCommand};
 use crate::degrade::{self, DegradeCommand};
-use crate::dev::{self, DevCommand};
+use crate::dev::{self, DevArgs};
 use crate::error::Error;
 use crate::key::{self, KeyCommand};
 use crate::ledger::{self, LedgerCommand};
@@ -26,7 +26,7 @@ use crate::top::{self, TopOptions};
 use crate::topic::{self, SubscriptionCommand, TopicCommand};
 
 const EXIT_CODES: &str = "Examples:
-  tercet dev up --app                                    start a cluster on this machine
+  tercet dev                                             run a server for tests on this machine
   tercet queue create orders
   tercet queue send orders 'first order'
   tercet queue receive orders --ack
@@ -103,9 +103,9 @@ pub(crate) enum TercetCommand {
     /// Saved names for clusters.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Clusters on this machine, for development and tests.
-    #[command(subcommand)]
-    Dev(DevCommand),
+    /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands run
+    /// a replicated cluster on this machine.
+    Dev(DevArgs),
     /// Write a file for the analysis of a problem. It contains no keys and no messages.
     #[command(after_help = "Example: tercet support-bundle problem.json")]
     SupportBundle {
@@ -184,7 +184,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Check(command) => check::run(options, command).await,
         TercetCommand::Degrade(command) => degrade::run(options, &command),
         TercetCommand::Context(command) => context::run(options, command),
-        TercetCommand::Dev(command) => dev::run(options, command).await,
+        TercetCommand::Dev(args) => dev::run(options, args).await,
         TercetCommand::SupportBundle { file } => support_bundle::run(options, &file).await,
         TercetCommand::Completion { shell } => {
             let mut script = Vec::new();
@@ -295,6 +295,8 @@ mod tests {
         context list
         context use prod
         context delete prod
+        dev
+        dev --queue a --queue b.fifo --keys --host 0.0.0.0 --port 0 --data D -o json
         dev up --nodes 5 --base-port 7000 --app --queue-groups 3 --tls --keys
         dev kill leader --signal 19
         dev start a1
@@ -318,7 +320,7 @@ mod tests {
             "dev up --nodes 0",
             "dev kill",
             "dev kill 1 --signal 99",
-            "dev",
+            "dev --queue q up",
             "node add --name 4",
             "queue create q --retention 86400",
             "queue create q --dead-letter-queue d",

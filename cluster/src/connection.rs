@@ -68,6 +68,16 @@ pub(crate) fn set_credentials(given: CredentialFiles) {
 /// Chooses the credentials for all calls: those of the command line, else `own`, those of the
 /// cluster. Errors: a file cannot be read.
 pub fn configure(own: &CredentialFiles) -> Result<(), Error> {
+    configure_with(own, None)
+}
+
+/// Chooses the credentials for `tercet dev`: those of the command line, else the key pair that is
+/// valid there with and without `--keys`.
+pub(crate) fn configure_for_dev() -> Result<(), Error> {
+    configure_with(&CredentialFiles::default(), Some(Credentials::new("AKIDlocal", "local")))
+}
+
+fn configure_with(own: &CredentialFiles, default_key: Option<Credentials>) -> Result<(), Error> {
     let given = GIVEN.get().cloned().unwrap_or_default();
     let key = given.key.as_ref().or(own.key.as_ref());
     let certs = given.certs.as_ref().or(own.certs.as_ref());
@@ -75,7 +85,8 @@ pub fn configure(own: &CredentialFiles) -> Result<(), Error> {
         credentials: key
             .map(|key| Credentials::read(key))
             .transpose()
-            .map_err(|error| Error::Impossible(error.to_string()))?,
+            .map_err(|error| Error::Impossible(error.to_string()))?
+            .or(default_key),
         certificates: certs
             .map(|certs| CertReloader::open(certs, None))
             .transpose()

@@ -1,4 +1,9 @@
-//! `tercet dev`: clusters on this machine, for development and tests.
+//! `tercet dev`: a test server of one process, and clusters on this machine.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
 
 use clap::Subcommand;
 use rustix::process::Signal;
@@ -7,15 +12,87 @@ use crate::cert;
 use crate::error::Error;
 use crate::file::{ClusterFile, Folder, Kind};
 use crate::key;
+use crate::limits::{DEV_GRPC_PORT, DEV_HTTP_PORT, DEV_TCP_PORT};
 use crate::nodes::{self, Shape, Target};
-use crate::output::Record;
+use crate::output::{Output, Record};
 use crate::target::CommonOptions;
 
-/// Commands of `tercet dev`.
+/// Options of `tercet dev`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "Examples:
+  tercet dev --queue orders --queue jobs.fifo
+  tercet dev --host 0.0.0.0 --data /var/tmp/queues
+  tercet dev --port 0 -o json")]
+pub(crate) struct DevArgs {
+    #[command(subcommand)]
+    command: Option<DevCommand>,
+    /// Create this queue at the start. A name that ends in .fifo makes a FIFO queue. Repeatable.
+    #[arg(long = "queue", value_name = "NAME")]
+    queues: Vec<String>,
+    /// Keep the data in this directory. By default it is held in memory and deleted at the end.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Check keys and signatures. The key pair AKIDlocal / local has all permissions, and `tercet
+    /// key create` makes others. By default any key and signature is accepted.
+    #[arg(long)]
+    keys: bool,
+    /// Address to listen on. With 0.0.0.0 every machine that can reach this one has full access.
+    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
+    host: IpAddr,
+    /// Port for HTTP: SQS, SNS, CMQ, the console and metrics. 0 chooses free ports for all
+    /// protocols.
+    #[arg(long, default_value_t = DEV_HTTP_PORT)]
+    port: u16,
+    /// Port for gRPC, which `tercet` itself uses [default: 7101].
+    #[arg(long, value_name = "PORT")]
+    grpc_port: Option<u16>,
+    /// Port for CMQ's TCP protocol [default: 7301].
+    #[arg(long, value_name = "PORT")]
+    tcp_port: Option<u16>,
+    /// Host name by which clients of gRPC and of CMQ's TCP protocol reach the server. SQS clients
+    /// can use any name [default: the address of --host, or 127.0.0.1].
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+}
+
+impl DevArgs {
+    /// Replaces this process with the test server. Returns only if that fails.
+    fn exec_server(self, options: &CommonOptions) -> Result<bool, Error> {
+        if options.cluster.dir.is_some() {
+            let text = "--dir is for `tercet dev up`; keep the test server's data with --data DIR";
+            return Err(Error::Impossible(text.to_owned()));
+        }
+        let port = |given: Option<u16>, known| given.unwrap_or(if self.port == 0 { 0 } else { known });
+        let own = if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
+        let binary = nodes::binary(Kind::Queue)?;
+        let mut server = Command::new(&binary);
+        server.args([
+            "dev".to_owned(),
+            format!("--host={}", self.host),
+            format!("--advertise={}", self.advertise.clone().unwrap_or_else(|| own.to_string())),
+            format!("--port={}", self.port),
+            format!("--grpc-port={}", port(self.grpc_port, DEV_GRPC_PORT)),
+            format!("--tcp-port={}", port(self.tcp_port, DEV_TCP_PORT)),
+        ]);
+        server.args(self.queues.iter().map(|queue| format!("--queue={queue}")));
+        server.args(self.keys.then_some("--keys"));
+        server.args((options.output == Output::Json).then_some("--json"));
+        if std::env::var_os("RUST_LOG").is_none() {
+            server.env("RUST_LOG", "warn,openraft=error");
+        }
+        if let Some(data) = &self.data {
+            server.arg("--data").arg(data);
+        }
+        Err(Error::on(&binary)(server.exec()))
+    }
+}
+
+/// Commands for a local cluster of several processes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start a cluster in the background: a new one, or the stopped one in the directory. Returns
-    /// when all nodes are ready.
+    /// Start a replicated cluster in the background: a new one, or the stopped one in the
+    /// directory. Returns when all nodes are ready.
     #[command(after_help = "Examples:
   tercet dev up --app
   tercet dev up --dir /var/tmp/secure --tls --keys")]
@@ -53,7 +130,8 @@ pub(crate) enum DevCommand {
 }
 
 /// Runs a command.
-pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<bool, Error> {
+pub(crate) async fn run(options: &CommonOptions, mut args: DevArgs) -> Result<bool, Error> {
+    let Some(command) = args.command.take() else { return args.exec_server(options) };
     let (path, output) = (options.cluster.directory(), options.output);
     match command {
         DevCommand::Up { shape, tls, keys } => {

@@ -11,6 +11,13 @@ pub const GROUPS: u32 = 2;
 /// First group of queues, and of accounts.
 pub const FIRST_GROUP: u32 = 1;
 
+/// HTTP port of `tercet dev`. Users of ElasticMQ know it as the port of SQS.
+pub(crate) const DEV_HTTP_PORT: u16 = 9324;
+/// gRPC port of `tercet dev`.
+pub(crate) const DEV_GRPC_PORT: u16 = 7101;
+/// Port of `tercet dev` for CMQ's TCP protocol.
+pub(crate) const DEV_TCP_PORT: u16 = 7301;
+
 /// Lowest port of local clusters.
 pub(crate) const PORT_MIN: u16 = 10_000;
 /// Highest port, if the system does not tell the range of outgoing connections.

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  --server HOST:PORT | --context NAME | --dir DIR        one of them, else
-//!  TERCET_CONTEXT, then TERCET_DIR or ./tercet-local if it holds a cluster, then the current context
+//!  TERCET_CONTEXT, then TERCET_DIR or ./tercet-local if it holds a cluster, then the current
+//!  context, then `tercet dev` on its default port
 //! ```
 //! One node of a remote cluster is enough: it names the others.
 
@@ -18,7 +19,7 @@ use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
 use crate::file::{ClusterFile, DIR_DEFAULT, Folder, Kind, NodeEntry};
-use crate::limits::CALL_MAX;
+use crate::limits::{CALL_MAX, DEV_GRPC_PORT};
 use crate::output::Output;
 
 /// Options of every command.
@@ -26,7 +27,7 @@ use crate::output::Output;
 pub(crate) struct CommonOptions {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
-    /// FeatureLevel of the results.
+    /// Format of the results.
     #[arg(short, long, value_enum, default_value_t, global = true)]
     pub(crate) output: Output,
 }
@@ -54,6 +55,8 @@ enum Location {
     Servers(Vec<String>),
     Context(String),
     Directory(PathBuf),
+    /// The test server on its default port.
+    Dev,
 }
 
 impl ClusterOptions {
@@ -82,10 +85,12 @@ impl ClusterOptions {
             return Ok(location);
         }
         let directory = self.directory();
-        match current {
-            Some(current) if !Folder::holds_cluster(&directory) => Ok(Location::Context(current)),
-            _ => Ok(Location::Directory(directory)),
-        }
+        Ok(match current {
+            _ if Folder::holds_cluster(&directory) => Location::Directory(directory),
+            Some(current) => Location::Context(current),
+            None if directory.as_os_str() == DIR_DEFAULT => Location::Dev,
+            None => Location::Directory(directory),
+        })
     }
 
     fn resolve(&self) -> Result<Location, Error> {
@@ -98,7 +103,7 @@ impl ClusterOptions {
     pub(crate) fn local(&self) -> Result<Folder, Error> {
         match self.resolve()? {
             Location::Directory(directory) => Folder::open(&directory),
-            Location::Servers(_) | Location::Context(_) => Err(Error::Impossible(
+            Location::Servers(_) | Location::Context(_) | Location::Dev => Err(Error::Impossible(
                 "this command needs a local cluster: name its directory with --dir".to_owned(),
             )),
         }
@@ -117,6 +122,15 @@ impl ClusterOptions {
                 let context = contexts.find(&name)?;
                 connection::configure(&context.credentials)?;
                 discover(&context.servers).await
+            }
+            Location::Dev => {
+                connection::configure_for_dev()?;
+                discover(&[format!("127.0.0.1:{DEV_GRPC_PORT}")]).await.map_err(|error| {
+                    Error::Impossible(format!(
+                        "{error}; start a test server with `tercet dev`, or name a cluster with \
+                         --server, --context or --dir"
+                    ))
+                })
             }
         }
     }

@@ -110,6 +110,9 @@ pub struct Config {
     /// group rebalance --copies` changes it later.
     #[arg(long, env = "TERCET_COPIES", default_value_t = COPIES, value_parser = parse_copies)]
     pub copies: usize,
+    /// The node is the test server `tercet dev`, which may listen anywhere without TLS and keys.
+    #[arg(skip)]
+    pub is_dev: bool,
 }
 
 /// A listener that may accept callers without a certificate.

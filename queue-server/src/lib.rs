@@ -12,6 +12,7 @@
 
 mod api;
 pub mod config;
+mod dev;
 mod node;
 mod node_replacement;
 mod push;
@@ -21,5 +22,6 @@ mod serve;
 mod service;
 mod tls_listeners;
 
+pub use dev::{DevOptions, run_dev};
 pub use recover::{Recover, recover};
 pub use serve::{RunError, run};

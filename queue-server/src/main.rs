@@ -1,10 +1,11 @@
 //! `queue-server`: one node of the queue.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use queue_server::Recover;
 use queue_server::config::Config;
+use queue_server::{DevOptions, Recover};
 use rustix::fs::Mode;
 use telemetry::LogFormat;
 
@@ -18,6 +19,13 @@ async fn main() -> ExitCode {
     if let Some(command) = Recover::from_args() {
         telemetry::start_log(LogFormat::Text);
         return queue_server::recover(&command).await.into();
+    }
+    if let Some(options) = DevOptions::from_args() {
+        telemetry::start_log(LogFormat::Text);
+        // The test server replaces `tercet`, so it has that command's errors and exit codes.
+        let Err(error) = queue_server::run_dev(options).await else { std::process::exit(0) };
+        let _ = writeln!(std::io::stderr(), "error: {error}");
+        std::process::exit(3)
     }
     let config = Config::parse();
     if let Err(error) = config.telemetry.start("queue-server", config.node) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use machine::GroupId;
 use replica::{
@@ -26,6 +27,10 @@ use crate::tls_listeners::TlsListeners;
 
 /// Time for running calls to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_millis(200);
+
+/// The only node of `tercet dev` has no followers, so slow timers cost nothing and keep it idle.
+const DEV_TIMERS: RaftTimers =
+    RaftTimers { heartbeat_ms: 1000, election_ms_min: 3000, election_ms_max: 3100 };
 
 /// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +69,7 @@ impl RunError {
     }
 }
 
-fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunError {
+pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunError {
     let what = what.into();
     move |error| RunError::Io { what, error }
 }
@@ -73,27 +78,44 @@ fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunError {
 ///
 /// Boxed: otherwise the whole server is compiled again in the crate that awaits it.
 pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
-    Box::pin(serve(config))
+    Box::pin(async move {
+        if let Some(fault) = config.fault() {
+            return Err(RunError::Config(fault));
+        }
+        let bind = async |address| {
+            TcpListener::bind(address).await.map_err(io(format!("listening on {address}")))
+        };
+        let (grpc, http) = (bind(config.grpc).await?, bind(config.http).await?);
+        let listeners = Listeners { grpc, http, tcp: bind(config.tcp).await? };
+        let until_signal = |_| {
+            async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local()
+        };
+        serve(config, listeners, Box::new(until_signal)).await
+    })
 }
 
-async fn serve(config: Config) -> Result<(), RunError> {
-    if let Some(fault) = config.fault() {
-        return Err(RunError::Config(fault));
-    }
+/// The sockets of a node.
+pub(crate) struct Listeners {
+    pub(crate) grpc: TcpListener,
+    pub(crate) http: TcpListener,
+    pub(crate) tcp: TcpListener,
+}
+
+/// Called when the groups are open. The node stops when the returned future ends.
+type Lifetime = Box<dyn FnOnce(QueueService) -> LocalBoxFuture<'static, Result<(), RunError>>>;
+
+pub(crate) async fn serve(
+    config: Config,
+    listeners: Listeners,
+    lifetime: Lifetime,
+) -> Result<(), RunError> {
     let operator =
         config.operator_key.as_deref().map(read_operator).transpose().map_err(RunError::Config)?;
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     tracing::debug!(descriptors = tls::descriptors(), "limit of open files");
-    let grpc = TcpListener::bind(config.grpc)
-        .await
-        .map_err(io(format!("listening on {}", config.grpc)))?;
-    let http = TcpListener::bind(config.http)
-        .await
-        .map_err(io(format!("listening on {}", config.http)))?;
-    let tcp =
-        TcpListener::bind(config.tcp).await.map_err(io(format!("listening on {}", config.tcp)))?;
+    let Listeners { grpc, http, tcp } = listeners;
     let replica = Arc::new(RaftNode::open(replica_config(&config, &tls_listeners))?);
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
@@ -104,8 +126,8 @@ async fn serve(config: Config) -> Result<(), RunError> {
     let node = Arc::new(Node::new(&config, Arc::clone(&replica), Arc::clone(&tls_listeners)));
     tokio::spawn(tls_listeners.identity.clone().watch());
     let (stop, stopped) = watch::channel(false);
-    let keys =
-        Arc::new(KeyRing::new(Arc::clone(&node), operator, config.local_key, config.key_rate));
+    let keys = KeyRing::new(Arc::clone(&node), operator, config.local_key, config.key_rate);
+    let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
     let service = QueueService::new(Arc::clone(&node));
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless);
@@ -129,7 +151,7 @@ async fn serve(config: Config) -> Result<(), RunError> {
         });
         let after =
             Some(Duration::from_secs(config.replace_after_s)).filter(|after| !after.is_zero());
-        tokio::spawn(node_replacement::run(service, after));
+        tokio::spawn(node_replacement::run(service.clone(), after));
         tokio::spawn(push::run(
             Arc::clone(&node),
             (push::AddressFilter::new(&config.push_allow), config.nodes()),
@@ -138,7 +160,7 @@ async fn serve(config: Config) -> Result<(), RunError> {
         ));
         let Config { node, grpc, http, tcp, .. } = &config;
         tracing::info!(node, %grpc, %http, %tcp, "serving");
-        wait_for_signal().await.map_err(io("waiting for a signal"))
+        lifetime(service).await
     };
     tokio::select! {
         served = serve => served?,
@@ -159,7 +181,7 @@ pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> R
         node: config.node,
         data_dir: config.data.clone(),
         members: config.members(),
-        timers: RaftTimers::default(),
+        timers: if config.is_dev { DEV_TIMERS } else { RaftTimers::default() },
         wall: system_wall_clock(),
         linger: Duration::from_millis(config.linger_ms),
         tls: NodeTls::of(&tls_listeners.identity),

@@ -39,6 +39,9 @@ impl Caller {
 
     /// Refuses: `KeyWrong`.
     pub(crate) fn with_key(keys: &Arc<KeyRing>, credentials: Credentials) -> ServiceResult<Self> {
+        if keys.accepts_any_key() {
+            return Ok(Self::keyless("dev"));
+        }
         keys.authorize(&credentials, &RequiredPermission::AnyKey)?;
         let (keys, name) = (Arc::clone(keys), credentials.id().into());
         let rate_limit = keys.rate_limit(credentials.id());

@@ -70,7 +70,7 @@ pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult};
 pub(crate) use self::forwarding::ForwardedCalls;
 #[cfg(test)]
 pub(crate) use self::key_ring::pair;
-pub(crate) use self::key_ring::{KeyRing, read_operator};
+pub(crate) use self::key_ring::{KeyRing, LOCAL_KEY, read_operator};
 pub(crate) use self::name_matching::choose_spelling;
 pub(crate) use self::operations::ServiceOperation;
 pub(crate) use self::permissions::RequiredPermission;

@@ -98,6 +98,9 @@ impl CmqHttp {
         let pairs = form::parse(parts.uri.query().unwrap_or_default().as_bytes(), body)?;
         let params = Params::new(&pairs);
         let action = Action::named(params.text("Action").ok_or(codes::NO_ACTION)?)?;
+        if self.keys.accepts_any_key() {
+            return Ok(SignedCall { action, pairs, caller: Caller::keyless("dev"), name: None });
+        }
         let id = params.required("SecretId")?;
         params.required("Signature")?;
         CmqError::unless(id.starts_with("AKID"), codes::SECRET_ID)?;

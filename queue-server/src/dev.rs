@@ -1,0 +1,282 @@
+//! `queue-server dev`: a cluster of one node for tests. `tercet dev` replaces itself with this
+//! command, and has the defaults and the help text.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Parser;
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
+use proto::queue::v1::CreateQueueRequest;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+use crate::config::Config;
+use crate::serve::{Listeners, RunError, io, serve};
+use crate::service::{Caller, LOCAL_KEY, QueueService};
+
+/// A file system in memory that every Linux has.
+const MEMORY_DIR: &str = "/dev/shm";
+/// With less free space there the data goes to the temporary directory. Containers get 64 MiB by
+/// default, which is the size of one segment of the log.
+const MEMORY_FREE_BYTES_MIN: u64 = 1 << 30;
+const TEMPORARY_PREFIX: &str = "tercet-dev-";
+/// File in the data directory with the gRPC address that the groups have stored for this node.
+const ADDRESS_FILE: &str = "grpc-address";
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The test server. Start it with `tercet dev`, which explains these options.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "queue-server dev", version)]
+pub struct DevOptions {
+    #[arg(long)]
+    host: IpAddr,
+    #[arg(long)]
+    advertise: String,
+    #[arg(long)]
+    port: u16,
+    #[arg(long)]
+    grpc_port: u16,
+    #[arg(long)]
+    tcp_port: u16,
+    #[arg(long)]
+    data: Option<PathBuf>,
+    #[arg(long = "queue")]
+    queues: Vec<String>,
+    #[arg(long)]
+    keys: bool,
+    #[arg(long)]
+    json: bool,
+}
+
+impl DevOptions {
+    /// Parses the command line if its subcommand is `dev`.
+    #[must_use]
+    pub fn from_args() -> Option<Self> {
+        let is_dev = std::env::args_os().nth(1).is_some_and(|word| word == "dev");
+        is_dev.then(|| Self::parse_from(std::env::args_os().skip(1)))
+    }
+
+    async fn listen(&self, flag: &str, port: u16) -> Result<(TcpListener, u16), RunError> {
+        let address = SocketAddr::new(self.host, port);
+        let bound = TcpListener::bind(address).await;
+        let bound = bound.and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+        match bound {
+            Ok((port, listener)) => Ok((listener, port)),
+            Err(error) if error.kind() == ErrorKind::AddrInUse => Err(RunError::Config(format!(
+                "port {port} is in use; stop the program that listens on {address}, or choose \
+                 another port with {flag}"
+            ))),
+            Err(error) => Err(io(format!("cannot listen on {address}"))(error)),
+        }
+    }
+
+    /// The address of a port for clients.
+    fn advertised(&self, port: u16) -> String {
+        match self.advertise.parse() {
+            Ok(ip) => SocketAddr::new(ip, port).to_string(),
+            Err(_) => format!("{}:{port}", self.advertise),
+        }
+    }
+}
+
+/// Runs the test server until SIGINT or SIGTERM. Boxed for the same reason as [`crate::run`].
+pub fn run_dev(options: DevOptions) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    run(options).boxed_local()
+}
+
+async fn run(options: DevOptions) -> Result<(), RunError> {
+    // Registered before the temporary directory exists, so that an early signal removes it too.
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(io("signal handler"))?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(io("signal handler"))?;
+    let stored = options.data.as_ref().and_then(|data| stored_address(data));
+    let stored_port = stored.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
+    let grpc_port = stored_port.filter(|_| options.grpc_port == 0).unwrap_or(options.grpc_port);
+    let (http, http_port) = options.listen("--port", options.port).await?;
+    let (grpc, grpc_port) = options.listen("--grpc-port", grpc_port).await?;
+    let (tcp, tcp_port) = options.listen("--tcp-port", options.tcp_port).await?;
+    let addresses = Addresses {
+        http: format!("http://{}", options.advertised(http_port)),
+        grpc: options.advertised(grpc_port),
+        tcp: options.advertised(tcp_port),
+    };
+    let temporary;
+    let data = if let Some(data) = &options.data {
+        keep_address(data, stored, &addresses.grpc)?;
+        data
+    } else {
+        temporary = TemporaryDir::create(&temporary_parent())?;
+        &temporary.path
+    };
+    let bound = |port| SocketAddr::new(options.host, port);
+    let flags = [
+        "queue-server".to_owned(),
+        "--node=1".to_owned(),
+        format!("--data={}", data.display()),
+        format!("--member=1={}", addresses.grpc),
+        format!("--grpc={}", bound(grpc_port)),
+        format!("--http={}", bound(http_port)),
+        format!("--tcp={}", bound(tcp_port)),
+        format!("--tcp-route={}", addresses.tcp),
+        (if options.keys { "--local-key" } else { "--keyless" }).to_owned(),
+    ];
+    // With `--plain` any host name is accepted, such as that of a container.
+    let fixed = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
+                 --disk-free-min-bytes=134217728";
+    let flags = flags.iter().map(String::as_str).chain(fixed.split_whitespace());
+    let config = Config::try_parse_from(flags);
+    let config = config.map_err(|error| RunError::Config(error.to_string()))?;
+    let banner = banner(&options, &addresses, data);
+    let queues = options.queues.clone();
+    let until_signal = move |service: QueueService| {
+        async move {
+            let start = async {
+                create_queues(&service, &queues).await?;
+                // The server is useful without a reader of its output.
+                let _ = writeln!(std::io::stdout(), "{banner}");
+                std::future::pending().await
+            };
+            tokio::select! {
+                failed = start => failed,
+                _ = interrupt.recv() => Ok(()),
+                _ = terminate.recv() => Ok(()),
+            }
+        }
+        .boxed_local()
+    };
+    let config = Config { is_dev: true, ..config };
+    serve(config, Listeners { grpc, http, tcp }, Box::new(until_signal)).await
+}
+
+/// The addresses for clients.
+struct Addresses {
+    http: String,
+    grpc: String,
+    tcp: String,
+}
+
+/// The text that is printed when the server is ready.
+fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
+    let Addresses { http, grpc, tcp } = addresses;
+    let purpose = "Tercet for tests and development: one node, no replication, no TLS.";
+    if options.json {
+        let fields = json!({ "http": http, "grpc": grpc, "tcp": tcp, "data": data });
+        return format!(r#"{{"about":"{purpose}",{}"#, fields.to_string().trim_start_matches('{'));
+    }
+    let (id, secret) = LOCAL_KEY;
+    let keys = if options.keys {
+        format!("checked; id {id} with secret {secret} has all permissions")
+    } else {
+        "any access key and signature is accepted".to_owned()
+    };
+    let data = match &options.data {
+        Some(data) => data.display().to_string(),
+        None if data.starts_with(MEMORY_DIR) => "in memory, deleted at the end".to_owned(),
+        None => format!("{}, deleted at the end", data.display()),
+    };
+    let mut rows = vec![
+        ("SQS, SNS, CMQ", http.clone()),
+        ("console", format!("{http}/console")),
+        ("gRPC", grpc.clone()),
+        ("CMQ over TCP", tcp.clone()),
+        ("keys", keys),
+        ("data", data),
+    ];
+    rows.extend(options.queues.iter().map(|name| ("queue", format!("{http}/000000000000/{name}"))));
+    let rows = rows.iter().map(|(name, value)| format!("  {name:<15}{value}"));
+    format!("{purpose}\n{}\nReady. Press Ctrl-C to stop.", rows.collect::<Vec<_>>().join("\n"))
+}
+
+/// Waits until the node is ready, and creates those of the queues that do not exist.
+async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), RunError> {
+    while !service.node().not_ready().is_empty() {
+        sleep(READY_POLL_INTERVAL).await;
+    }
+    for name in names {
+        if service.check_queue_exists(name).await.is_ok() {
+            continue;
+        }
+        let request = CreateQueueRequest { queue: name.clone(), ..CreateQueueRequest::default() };
+        service.call(&Caller::keyless("dev"), request).await.map_err(|error| {
+            let reason = tonic::Status::from(error);
+            RunError::Config(format!("cannot create queue {name:?}: {}", reason.message()))
+        })?;
+    }
+    Ok(())
+}
+
+fn stored_address(data: &Path) -> Option<String> {
+    fs::read_to_string(data.join(ADDRESS_FILE)).ok().map(|text| text.trim().to_owned())
+}
+
+/// Clients get the node's address from the members of its groups, so it cannot change later.
+fn keep_address(data: &Path, stored: Option<String>, address: &str) -> Result<(), RunError> {
+    match stored {
+        Some(stored) if stored == address => Ok(()),
+        Some(stored) => Err(RunError::Config(format!(
+            "the data in {} belongs to the gRPC address {stored}, not {address}; choose that one \
+             with --advertise and --grpc-port, or use another --data",
+            data.display()
+        ))),
+        None => fs::create_dir_all(data)
+            .and_then(|()| fs::write(data.join(ADDRESS_FILE), format!("{address}\n")))
+            .map_err(io(data.display().to_string())),
+    }
+}
+
+fn temporary_parent() -> PathBuf {
+    let free_bytes = rustix::fs::statvfs(MEMORY_DIR).map(|stat| stat.f_bavail * stat.f_frsize);
+    let has_room = free_bytes.is_ok_and(|bytes| bytes >= MEMORY_FREE_BYTES_MIN);
+    if has_room { MEMORY_DIR.into() } else { std::env::temp_dir() }
+}
+
+/// A directory that is deleted when this value is dropped. It is locked while its process lives,
+/// so the next server can delete the directory of one that was killed.
+struct TemporaryDir {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl TemporaryDir {
+    fn create(parent: &Path) -> Result<Self, RunError> {
+        Self::delete_abandoned(parent);
+        let name = format!("{TEMPORARY_PREFIX}{:016x}", rand::random::<u64>());
+        // It gets its name when it is locked: until then it would look abandoned.
+        let (new, path) = (parent.join(format!(".{name}")), parent.join(name));
+        let create = || -> std::io::Result<File> {
+            fs::create_dir(&new)?;
+            let lock = File::open(&new)?;
+            lock.lock()?;
+            fs::rename(&new, &path)?;
+            Ok(lock)
+        };
+        let lock = create().map_err(io(format!("cannot create {}", path.display())))?;
+        Ok(Self { path, _lock: lock })
+    }
+
+    fn delete_abandoned(parent: &Path) {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            let is_ours = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
+                && entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_ours && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
+                // Another server may delete it at the same time.
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+    }
+}
+
+impl Drop for TemporaryDir {
+    fn drop(&mut self) {
+        // A background thread of the storage can create a file during the first attempt.
+        let removed = fs::remove_dir_all(&self.path).or_else(|_| fs::remove_dir_all(&self.path));
+        if let Err(error) = removed {
+            tracing::warn!(path = %self.path.display(), %error, "cannot delete the data");
+        }
+    }
+}
