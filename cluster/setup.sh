@@ -9,6 +9,7 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:?HOME is not set}/.cache/ter
 # Set to yes by a caller that needs them, before install_tools.
 needs_python=""
 needs_browser=""
+needs_packaging=""
 # Packages to install, and the purpose of each.
 packages=()
 purposes=()
@@ -139,6 +140,9 @@ find_missing_packages() {
     fi
     if [[ -n "$needs_python" ]] && ! tests/cmq/venv --fits; then
         need "runs Tencent's SDK in the tests" python3 python3-venv
+    fi
+    if [[ -n "$needs_packaging" ]] && ! { has patchelf && has curl && [[ -x /sbin/ip ]]; }; then
+        need "builds the release and installs it in the tests" patchelf curl iproute2
     fi
     if [[ -n "$needs_browser" ]] && ! has chromium && ! has chromium-browser && ! has google-chrome; then
         need "runs the web pages in the tests" chromium fonts-dejavu-core fonts-wqy-microhei

@@ -1,6 +1,7 @@
 //! The command line: all commands, and the functions that run them.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
@@ -24,6 +25,7 @@ use crate::support_bundle;
 use crate::target::CommonOptions;
 use crate::top::{self, TopOptions};
 use crate::topic::{self, SubscriptionCommand, TopicCommand};
+use crate::units;
 
 const EXIT_CODES: &str = "Examples:
   tercet dev                                             run a server for tests on this machine
@@ -148,8 +150,12 @@ pub(crate) enum ClusterCommand {
         watch: bool,
     },
     /// Show the health and its reasons. Exits with 1 if the cluster is not healthy.
-    #[command(after_help = "Example: tercet cluster health")]
-    Health,
+    #[command(after_help = "Example: tercet cluster health --wait 2m")]
+    Health {
+        /// Time to wait until the cluster is healthy.
+        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
+        wait: Duration,
+    },
     /// Watch nodes and queues.
     #[command(after_help = "Examples:
   tercet cluster top --sort in --filter orders
@@ -170,7 +176,9 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Cluster(ClusterCommand::Status { watch }) => {
             status::status(options, watch).await
         }
-        TercetCommand::Cluster(ClusterCommand::Health) => status::health(options).await,
+        TercetCommand::Cluster(ClusterCommand::Health { wait }) => {
+            status::health(options, wait).await
+        }
         TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Group(command) => Box::pin(node::run_group(options, command)).await,
@@ -261,6 +269,7 @@ mod tests {
         group rebalance --copies 5
         group skip-entry 1 77 --app --yes
         key create --grant orders*=send,receive --grant *=manage
+        key init F
         key list
         key rotate AKIDx --overlap 1m
         key grant AKIDx --grant q=send

@@ -28,7 +28,7 @@ pub(crate) struct DevArgs {
     #[command(subcommand)]
     command: Option<DevCommand>,
     /// Create this queue at the start. A name that ends in .fifo makes a FIFO queue. Repeatable.
-    #[arg(long = "queue", value_name = "NAME")]
+    #[arg(long = "queue", env = "TERCET_DEV_QUEUES", value_name = "NAME", value_delimiter = ',')]
     queues: Vec<String>,
     /// Keep the data in this directory. By default it is held in memory and deleted at the end.
     #[arg(long, value_name = "DIR")]
@@ -38,7 +38,7 @@ pub(crate) struct DevArgs {
     #[arg(long)]
     keys: bool,
     /// Address to listen on. With 0.0.0.0 every machine that can reach this one has full access.
-    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
+    #[arg(long, env = "TERCET_DEV_HOST", value_name = "IP", default_value = "127.0.0.1")]
     host: IpAddr,
     /// Port for HTTP: SQS, SNS, CMQ, the console and metrics. 0 chooses free ports for all
     /// protocols.
@@ -63,7 +63,8 @@ impl DevArgs {
             let text = "--dir is for `tercet dev up`; keep the test server's data with --data DIR";
             return Err(Error::Impossible(text.to_owned()));
         }
-        let port = |given: Option<u16>, known| given.unwrap_or(if self.port == 0 { 0 } else { known });
+        let port =
+            |given: Option<u16>, known| given.unwrap_or(if self.port == 0 { 0 } else { known });
         let own = if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
         let binary = nodes::binary(Kind::Queue)?;
         let mut server = Command::new(&binary);

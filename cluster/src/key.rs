@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -26,6 +26,13 @@ use crate::units::{self, millis};
 /// Commands of `tercet key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
+    /// Write the operator's key pair of a new cluster into a file. It has all permissions; each
+    /// node gets the file with --operator-key.
+    #[command(after_help = "Example: tercet key init operator.key")]
+    Init {
+        /// The new file.
+        file: PathBuf,
+    },
     /// Create a key pair and print its id and secret.
     #[command(after_help = "Example: tercet key create --grant 'orders*=send,receive'")]
     Create {
@@ -81,26 +88,37 @@ fn grant(text: &str) -> Result<KeyGrant, String> {
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<bool, Error> {
-    let (mut client, output) = (client(options).await?, options.output);
+    let output = options.output;
     let failed = |status: Status| Error::call::<&str>("key")(status.message());
     match command {
+        KeyCommand::Init { file } => {
+            let name = file.display().to_string();
+            if !create_operator(&file)? {
+                return Err(Error::Impossible(format!("{name} exists; choose a new file")));
+            }
+            let text = format!("operator's key pair written to {name}");
+            output.result(&text, &Record::default().with("file", name));
+        }
         KeyCommand::Create { grants } => {
+            let mut client = client(options).await?;
             let key = client.create_key(CreateKeyRequest { grants }).await.map_err(failed)?;
             let key = key.into_inner();
             let text = format!("{} {}", key.id, key.secret);
             output.result(&text, &Record::default().with("id", key.id).with("secret", key.secret));
         }
         KeyCommand::List => {
-            let keys = list(&client).await.map_err(failed)?;
+            let keys = list(&client(options).await?).await.map_err(failed)?;
             output.list(&keys.iter().map(key_record).collect::<Vec<_>>());
         }
         KeyCommand::Rotate { id, overlap } => {
+            let mut client = client(options).await?;
             let request = RotateKeyRequest { id: id.clone(), overlap_ms: millis(overlap) };
             let secret = client.rotate_key(request).await.map_err(failed)?.into_inner().secret;
             let record = Record::default().with("id", id).with("secret", secret.as_str());
             output.result(&secret, &record);
         }
         KeyCommand::Grant { id, grants } => {
+            let mut client = client(options).await?;
             let request = GrantKeyRequest { id: id.clone(), grants };
             client.grant_key(request).await.map_err(failed)?;
             let keys = list(&client).await.map_err(failed)?;
@@ -108,6 +126,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
             output.list(&key.map(key_record).collect::<Vec<_>>());
         }
         KeyCommand::Revoke { id, confirmation } => {
+            let mut client = client(options).await?;
             confirmation
                 .ask(&format!("Delete key pair {id}? Its programs lose access at once."))?;
             client.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(failed)?;
@@ -142,15 +161,19 @@ async fn client(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error
     last
 }
 
-/// Creates the operator's key pair of a local cluster, unless there is one.
-pub(crate) fn create_operator(file: &Path) -> Result<(), Error> {
+/// Creates the operator's key pair in a file; `false` if the file exists.
+pub(crate) fn create_operator(file: &Path) -> Result<bool, Error> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(file);
     let mut created = match created {
-        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(false),
         created => created.map_err(Error::on(file))?,
     };
     let text = format!("AKIDoperator {:032x}\n", rand::random::<u128>());
-    created.write_all(text.as_bytes()).and_then(|()| created.sync_all()).map_err(Error::on(file))
+    created
+        .write_all(text.as_bytes())
+        .and_then(|()| created.sync_all())
+        .map_err(Error::on(file))?;
+    Ok(true)
 }
 
 fn key_record(key: &Key) -> Record {

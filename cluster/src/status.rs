@@ -2,6 +2,7 @@
 //! `health` and `top`, `node list` and `group list` print parts of it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::{join, join_all};
 use proto::admin::v1::{GroupKind, GroupStatus, QueueOverview, QueuesRequest, Role, StatusReply};
@@ -15,7 +16,7 @@ use crate::admin::{self, View};
 use crate::error::Error;
 use crate::file::{ClusterFile, Kind, NodeEntry};
 use crate::interrupt::interrupts;
-use crate::limits::{STATUS_MAX, WATCH_INTERVAL};
+use crate::limits::{POLL_PAUSE, STATUS_MAX, WATCH_INTERVAL};
 use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
 use crate::target::{CommonOptions, PolledCluster};
 use crate::warnings::warnings;
@@ -334,7 +335,7 @@ fn led_term(views: &[View], node: &str, group: u32) -> u64 {
     clippy::cast_sign_loss,
     reason = "a positive number to read"
 )]
-fn rate(now: u64, before: u64, elapsed: std::time::Duration) -> u64 {
+fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
     let count = u32::try_from(now.saturating_sub(before)).unwrap_or(u32::MAX);
     (f64::from(count) / elapsed.as_secs_f64().max(0.001)).round() as u64
 }
@@ -394,8 +395,23 @@ pub(crate) async fn status(options: &CommonOptions, watch: bool) -> Result<bool,
 }
 
 /// Prints the health and its reasons; `true` if the cluster is healthy.
-pub(crate) async fn health(options: &CommonOptions) -> Result<bool, Error> {
-    let view = ClusterView::fetch(&options.cluster.nodes().await?).await;
+pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bool, Error> {
+    let started = Instant::now();
+    let view = loop {
+        let is_last = started.elapsed() >= wait;
+        match options.cluster.nodes().await {
+            Ok(cluster) => {
+                let view = ClusterView::fetch(&cluster).await;
+                if is_last || view.is_healthy() {
+                    break view;
+                }
+            }
+            Err(error) if is_last => return Err(error),
+            // The nodes may still be starting.
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_PAUSE * 10).await;
+    };
     let record = Record::default()
         .with("health", view.health.summary())
         .with("reasons", view.health.reasons.clone())
@@ -406,8 +422,6 @@ pub(crate) async fn health(options: &CommonOptions) -> Result<bool, Error> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// A node with one replica of group 1.

@@ -6,16 +6,17 @@ use tests::repository::read;
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 10] = [
+const SCRIPTS: [&str; 11] = [
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
     "cluster/peers/run",
     "cluster/rocksdb",
     "cluster/setup.sh",
-    "deploy/debian/build",
+    "deploy/release",
     "fuzz/run",
     "tests/cmq/venv",
+    "tests/deploy/install-guide",
     "tests/run",
 ];
 /// The variable that names a directory of schemas for kubeconform, which would otherwise download
