@@ -87,9 +87,8 @@ pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
         };
         let (grpc, http) = (bind(config.grpc).await?, bind(config.http).await?);
         let listeners = Listeners { grpc, http, tcp: bind(config.tcp).await? };
-        let until_signal = |_| {
-            async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local()
-        };
+        let until_signal =
+            |_| async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local();
         serve(config, listeners, Box::new(until_signal)).await
     })
 }

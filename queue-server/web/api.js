@@ -1,76 +1,81 @@
-/**
- * Calls to the node that serves this page. It asks the other nodes itself.
- */
+// Requests to the node that serves this page.
 
-/** Why a call failed: "refused", "not-applied", "unknown", or "lost" when the node did not answer at all. */
-export class Fault extends Error {
-  /** @param {string} outcome @param {string} text */
-  constructor(outcome, text) {
-    super(text);
-    this.outcome = outcome;
-  }
+import { useEffect, useRef, useState } from "../../vendor/preact.js";
 
-  /** A sentence for people. */
-  get sentence() {
-    if (this.outcome === "refused") return `Refused: ${this.message}`;
-    if (this.outcome === "not-applied") return `Nothing was changed: ${this.message}`;
-    if (this.outcome === "unknown") return `It may have happened: ${this.message}`;
-    return `The node does not answer: ${this.message}`;
-  }
-}
+/** @type {Record<string, string>} */
+const OUTCOMES = {
+  refused: "Refused",
+  "not-applied": "Nothing was changed",
+  unknown: "The change may or may not have been made",
+  unreachable: "The node does not respond",
+};
 
-/** @param {Response} response */
-async function read(response) {
-  const text = await response.text();
-  let answer;
+/** @param {string} outcome a key of OUTCOMES @param {string} text */
+const failure = (outcome, text) => new Error(`${OUTCOMES[outcome]}: ${text}`);
+
+/** @param {string} path @param {RequestInit} init @param {number} timeoutMs */
+async function request(path, init, timeoutMs) {
+  // Without a valid response, the outcome of a change is unknown.
+  const fallback = init.method === "POST" ? "unknown" : "unreachable";
+  // The page's own URL may contain credentials, which fetch refuses.
+  const url = `${location.origin}/console/api/${path}`;
+  let response, text;
   try {
-    answer = JSON.parse(text);
-  } catch {
-    throw new Fault(response.ok ? "lost" : "refused", text.slice(0, 200) || `status ${response.status}`);
-  }
-  if (response.ok) return answer;
-  throw new Fault(answer.error?.outcome ?? "unknown", answer.error?.text ?? `status ${response.status}`);
-}
-
-/** @param {string} path @param {RequestInit} init @param {number} ms how long to wait */
-async function call(path, init, ms) {
-  let response;
-  try {
-    response = await fetch(path, { ...init, signal: AbortSignal.timeout(ms), credentials: "same-origin" });
+    response = await fetch(url, { ...init, signal: AbortSignal.timeout(timeoutMs) });
+    text = await response.text();
   } catch (error) {
-    throw new Fault(init.method === "POST" ? "unknown" : "lost", String(error?.message ?? error));
+    throw failure(fallback, error.message);
   }
-  return read(response);
+  let body;
+  try {
+    body = JSON.parse(text);
+  } catch {
+    const isRefused = response.status >= 400 && response.status < 500;
+    throw failure(isRefused ? "refused" : fallback, text.slice(0, 200) || response.statusText);
+  }
+  if (response.ok) return body;
+  throw failure(body.error?.outcome ?? fallback, body.error?.text ?? response.statusText);
 }
 
-/**
- * Looks. What is empty is not asked for.
- * @param {string} what @param {Record<string, string | number>} [wanted] @param {number} [ms]
- */
-export function ask(what, wanted = {}, ms = 4000) {
-  const given = Object.entries(wanted).filter(([, value]) => value !== "" && value !== 0);
-  const query = new URLSearchParams(given.map(([name, value]) => [name, String(value)]));
-  return call(`/console/api/${what}${query.size ? `?${query}` : ""}`, {}, ms);
+/** Reads. @param {string} path @param {Record<string, any>} [query] */
+export function get(path, query = {}, timeoutMs = 4000) {
+  return request(`${path}?${new URLSearchParams(query)}`, {}, timeoutMs);
 }
 
-/** Acts. @param {string} what @param {object} order */
-export function act(what, order) {
+/** Makes a change. @param {string} path @param {object} body */
+export function post(path, body) {
   const headers = { "content-type": "application/json" };
-  return call(`/console/api/${what}`, { method: "POST", headers, body: JSON.stringify(order) }, 8000);
+  return request(path, { method: "POST", headers, body: JSON.stringify(body) }, 12_000);
 }
 
 /**
- * Takes a turn again and again, so many milliseconds from one beginning to the next, one at a time. Returns what ends it.
- * @param {number} ms @param {() => Promise<void>} turn
+ * Calls `load` at once and then every `intervalMs`, one call at a time. It starts again when a
+ * dependency changes. After an error, `data` keeps the last result.
+ * @param {() => Promise<any>} load @param {number} intervalMs @param {unknown[]} [dependencies]
+ * @returns {{data?: any, error?: string}}
  */
-export function every(ms, turn) {
-  let isOver = false;
-  let timer = 0;
-  const next = async () => {
-    const begun = performance.now();
-    await turn();
-    if (!isOver) timer = setTimeout(next, Math.max(20, ms - (performance.now() - begun)));
-  };
-  next();
-  return () => { isOver = true; clearTimeout(timer); };
+export function usePolling(load, intervalMs, dependencies = []) {
+  const [state, setState] = useState({});
+  const latestLoad = useRef(load);
+  latestLoad.current = load;
+  useEffect(() => {
+    let isStopped = false;
+    let timer;
+    async function poll() {
+      const started = performance.now();
+      const update = await latestLoad.current().then(
+        (data) => ({ data, error: undefined }),
+        (error) => ({ error: error.message }),
+      );
+      if (isStopped) return;
+      setState((before) => ({ ...before, ...update }));
+      timer = setTimeout(poll, Math.max(20, intervalMs - (performance.now() - started)));
+    }
+    poll();
+    return () => {
+      isStopped = true;
+      clearTimeout(timer);
+    };
+  }, dependencies);
+  return state;
 }

@@ -1,63 +1,107 @@
-/**
- * The audit: are the replicas of every group the same, and does the money add up?
- */
+// The audit: whether the replicas of every group are equal, and whether the money adds up.
 
-import { ask } from "./api.js";
-import { facts, h, say, sheet } from "./dom.js";
-import { hue } from "./picture.js";
-import { clock, number, span, yuan } from "./words.js";
+import { html, useState } from "../../vendor/preact.js";
+import { get } from "./api.js";
+import {
+  Badge,
+  Card,
+  ErrorNote,
+  GroupDot,
+  HealthCard,
+  PageHeader,
+  Properties,
+} from "./components.js";
+import { formatCount, formatDuration, formatTime, formatYuan } from "./format.js";
 
-const AUDIT_MAX_MS = 70_000;
-const FINDINGS = {
-  agree: ["good", "equal", "All replicas stand at one entry and have the same rows."],
-  differ: ["bad", "different", "Two replicas stand at one entry and differ. That must never happen: keep all data and report it."],
-  unsure: ["warn", "not compared", "Not all replicas answered, or came to one entry in time. Ask again."],
+const TIMEOUT_MS = 70_000;
+const RESULTS = {
+  equal: ["good", "All replicas have the same rows at the same log entry."],
+  different: [
+    "bad",
+    "Two replicas differ at the same log entry. Keep all data and report this as a bug.",
+  ],
+  incomplete: ["warn", "There is only one replica, or some did not respond in time."],
 };
 
-/** @param {any} group */
-function compared(group) {
-  const [kind, word, sentence] = FINDINGS[group.finding];
-  const hash = (replica) => h("li", {}, `node ${replica.node}: `, replica.hash ? h("code", {}, `${replica.hash.slice(0, 16)}… at entry ${number(replica.index)}`) : "no answer");
-  return h("div", {},
-    h("p", {}, h("span", { class: `dot ${hue(group.group)}`, "aria-hidden": "true" }), h("b", {}, `Group ${group.group} `), h("span", { class: `badge ${kind}` }, word)),
-    h("p", { class: "soft" }, sentence), h("ul", {}, ...group.replicas.map(hash)));
+function GroupResult({ group, result, replicas }) {
+  const [kind, explanation] = RESULTS[result];
+  const replica = ({ node, hash, index }) =>
+    html`<li>
+      node ${node}:
+      ${hash ? html`<code>${hash.slice(0, 16)}…</code> at entry ${formatCount(index)}` : "no response"}
+    </li>`;
+  return html`
+    <p><${GroupDot} group=${group} /><b>Group ${group}</b> <${Badge} kind=${kind}>${result}<//></p>
+    <p class="muted">${explanation}</p>
+    <ul>
+      ${replicas.map(replica)}
+    </ul>
+  `;
 }
 
-/** @param {any} money */
-function booked(money) {
-  if (!money) return [h("p", { class: "soft" }, "This queue node was told of no payment app (its option --app), so there is no money to audit.")];
-  if (money.why) return [h("p", { class: "note bad" }, `No audit was given: ${money.why}`)];
-  const items = money.items.map((item) => h("li", { class: item.is_ok ? "good" : "bad" }, `${item.name}${item.is_ok ? "" : `: ${item.detail}`}`));
-  return [
-    h("p", { class: `note ${money.is_ok ? "good" : "bad"}` }, money.is_ok ? `All ${money.items.length} invariants hold.` : "The money does not add up."),
-    facts([["Packets", number(money.packets)], ["Paid in", yuan(money.fen_in)], ["Went out", yuan(money.fen_out)], ["Credits at once", number(money.credits_now)], ["Credits by queue", number(money.credits_queued)], ["Longest wait", span(money.longest_wait_ms)]]),
-    h("h2", {}, "Invariants"), h("ul", { class: "reasons" }, ...items),
+function MoneyResult({ money }) {
+  if (!money)
+    return html`<p class="muted">
+      No payment server is configured; name one with <code>--app</code>.
+    </p>`;
+  if (money.error) return html`<${ErrorNote} error="The audit failed: ${money.error}" />`;
+  const pairs = [
+    ["Packets", formatCount(money.packets)],
+    ["Paid in", formatYuan(money.fen_in)],
+    ["Paid out", formatYuan(money.fen_out)],
+    ["Direct credits", formatCount(money.credits_now)],
+    ["Queued credits", formatCount(money.credits_queued)],
+    ["Longest wait", formatDuration(money.longest_wait_ms)],
   ];
+  const item = ({ name, is_ok: isOk, detail }) =>
+    html`<li class=${isOk ? "good" : "bad"}>${isOk ? name : `Violated: ${name}: ${detail}`}</li>`;
+  return html`
+    <p class="note ${money.is_ok ? "good" : "bad"}">
+      ${money.is_ok ? `All ${money.items.length} invariants hold.` : "The money does not add up."}
+    </p>
+    <${Properties} pairs=${pairs} />
+    <h2>Invariants</h2>
+    <ul class="reasons">
+      ${money.items.map(item)}
+    </ul>
+  `;
 }
 
-/** @param {HTMLElement} root */
-export function auditView(root) {
-  const said = h("p", { class: "soft", role: "status" }, "Hashes every row of every replica, for which each group stands still for a moment, and asks the ledger to add up.");
-  const reasons = h("ul", { class: "reasons" });
-  const found = h("div", { class: "columns" });
-  const run = h("button", { type: "button", class: "main", onclick: async () => {
-    /** @type {HTMLButtonElement} */ (run).disabled = true;
-    say(said, "Auditing …");
+export function AuditPage({ cluster }) {
+  /** @typedef {{isRunning?: boolean, audit?: any, error?: string}} AuditState */
+  const [{ isRunning, audit, error }, setState] = useState(/** @type {AuditState} */ ({}));
+  async function run() {
+    if (isRunning) return;
+    setState({ isRunning: true });
     try {
-      const audit = await ask("audit", {}, AUDIT_MAX_MS);
-      found.replaceChildren(sheet("Money", ...booked(audit.money)), sheet("Replicas", ...audit.groups.map(compared)));
-      say(said, `Audited at ${clock(audit.now_ms)}.`);
-    } catch (fault) {
-      say(said, fault.sentence ?? fault.message);
+      setState({ audit: await get("audit", {}, TIMEOUT_MS) });
+    } catch (error) {
+      setState({ error: error.message });
     }
-    /** @type {HTMLButtonElement} */ (run).disabled = false;
-  } }, "Audit now");
-  root.append(h("div", { class: "head" }, h("h1", { class: "grow" }, "Audit"), said, run), sheet("Verdict", reasons), found);
-  const look = (look) => {
-    const lines = look.reasons.length ? look.reasons : ["Every member is up and has what the leaders have."];
-    if (reasons.dataset.text === lines.join("\n")) return;
-    reasons.dataset.text = lines.join("\n");
-    reasons.replaceChildren(...lines.map((line) => h("li", { class: look.verdict === "healthy" ? "good" : look.verdict === "degraded" ? "" : "bad" }, line)));
-  };
-  return { look };
+  }
+  return html`
+    <${PageHeader} title="Audit">
+      <p class="muted" role="status">
+        ${isRunning ? "Running …" : audit && `Finished at ${formatTime(audit.now_ms)}`}
+      </p>
+      <button type="button" class="primary" aria-disabled=${Boolean(isRunning)} onClick=${run}>
+        Run audit
+      </button>
+    <//>
+    <p class="note">
+      The audit reads every row of every replica and of the ledger. It adds disk load, and pauses
+      each group for a moment.
+    </p>
+    <${ErrorNote} error=${error} />
+    ${cluster && html`<${HealthCard} cluster=${cluster} />`}
+    ${
+      audit &&
+      html`<div class="columns">
+        <${Card} title="Money"><${MoneyResult} money=${audit.money} /><//>
+        <${Card} title="Replicas"
+          >${audit.groups.map((group) => html`<${GroupResult} ...${group} />`)}<//
+        >
+      </div>`
+    }
+  `;
 }

@@ -1,119 +1,129 @@
-/**
- * The cluster: its picture, the verdict with its reasons, the nodes and the groups.
- */
+// The cluster: its diagram, health, groups and nodes.
 
-import { h, put, say, sheet, table } from "./dom.js";
-import { draw, note, rate, spark } from "./history.js";
-import { hue, lagWords, picture } from "./picture.js";
-import { number, perSecond, size, some, span } from "./words.js";
+import { html } from "../../vendor/preact.js";
+import {
+  Badge,
+  Card,
+  GroupDot,
+  HealthCard,
+  PageHeader,
+  Table,
+  countColumn,
+  groupColor,
+} from "./components.js";
+import { Diagram } from "./diagram.js";
+import { NONE, formatBytes, formatCount, formatDuration, plural } from "./format.js";
+import { RateChart } from "./rates.js";
 
-/** A cell that holds a mark. @param {HTMLElement} cell @param {string} kind @param {string} text */
-function badge(cell, kind, text) {
-  const found = cell.firstElementChild ?? cell.appendChild(h("span"));
-  put(found, "class", `badge ${kind}`);
-  say(found, text);
+/** The target of outbox records that leave the cluster, such as pushes. */
+const EXTERNAL_TARGET = 2 ** 32 - 1;
+
+/** A column that has a value only while the node is up. */
+const liveColumn = (title, cell) => ({
+  title,
+  class: "number",
+  cell: (node) => (node.is_up ? cell(node) : NONE),
+});
+
+function nodeState(node) {
+  if (!node.is_up) return html`<${Badge} kind="bad">down<//>`;
+  return node.quarantined
+    ? html`<${Badge} kind="warn">quarantined<//>`
+    : html`<${Badge} kind="good">up<//>`;
 }
 
-const NODES = [
-  { title: "Node", show: (node) => `node ${node.node}` },
-  { title: "State", show: (node, cell) => badge(cell, node.is_up ? (node.quarantined ? "warn" : "good") : "bad", node.is_up ? (node.quarantined ? "quarantined" : "up") : "down") },
-  { title: "Address", kind: "mono", show: (node) => node.grpc },
-  { title: "Up for", isNumber: true, show: (node) => (node.is_up ? span(node.uptime_ms) : "–") },
-  { title: "fsync p50", isNumber: true, show: (node) => (node.is_up ? span(node.fsync.p50_us / 1000) : "–") },
-  { title: "fsync p99", isNumber: true, show: (node) => (node.is_up ? span(node.fsync.p99_us / 1000) : "–") },
-  { title: "Disk free", isNumber: true, show: (node) => (node.is_up && node.disk_bytes ? `${size(node.disk_free_bytes)} (${Math.round((100 * node.disk_free_bytes) / node.disk_bytes)} %)` : "–") },
-  { title: "Version", show: (node) => node.version ?? "–" },
+const NODE_COLUMNS = [
+  { title: "Node", cell: (node) => `node ${node.node}` },
+  { title: "State", cell: nodeState },
+  { title: "Address", cell: (node) => html`<code>${node.grpc}</code>` },
+  liveColumn("Uptime", (node) => formatDuration(node.uptime_ms)),
+  liveColumn("fsync p50", (node) => formatDuration(node.fsync.p50_us / 1000)),
+  liveColumn("fsync p99", (node) => formatDuration(node.fsync.p99_us / 1000)),
+  liveColumn(
+    "Disk free",
+    (node) => `${formatBytes(node.disk_free_bytes)} of ${formatBytes(node.disk_bytes)}`,
+  ),
+  liveColumn("Version", (node) => node.version),
 ];
 
-const GROUPS = [
-  { title: "Group", show: (group, cell) => {
-    if (!cell.firstElementChild) cell.append(h("span", { class: `dot ${hue(group.group)}`, "aria-hidden": "true" }), h("span"));
-    say(cell.lastElementChild, `${group.group} ${group.kind}`);
-  } },
-  { title: "Leader", show: (group, cell) => badge(cell, group.leader ? "good" : "bad", group.leader ? `node ${group.leader}` : "none") },
-  { title: "Term", isNumber: true, show: (group) => number(group.term) },
-  { title: "Committed", isNumber: true, show: (group) => number(group.committed) },
+const GROUP_COLUMNS = [
+  {
+    title: "Group",
+    cell: ({ group, kind }) => html`<${GroupDot} group=${group} />${group} ${kind}`,
+  },
+  {
+    title: "Leader",
+    cell: ({ leader }) =>
+      html`<${Badge} kind=${leader ? "good" : "bad"}>${leader ? `node ${leader}` : "none"}<//>`,
+  },
+  countColumn("Term", "term"),
+  countColumn("Committed", "committed"),
 ];
 
-/** The groups, with a column a node. @param {string[]} nodes */
-function groupsTable(nodes) {
-  const columns = nodes.map((node) => ({
-    title: `node ${node}`,
-    show: (group, cell) => {
-      const replica = group.replicas.find((one) => one.node === node);
-      const behind = (replica?.lag ?? 0) > 0;
-      if (!replica && !group.members.includes(node)) badge(cell, "", "–"); // others hold it
-      else if (!replica) badge(cell, "bad", "gone");
-      else if (replica.parked) badge(cell, "bad", "parked");
-      else badge(cell, replica.role === "stopped" ? "bad" : behind || replica.repairing ? "warn" : "", `${replica.role}, ${lagWords(replica.lag)}${replica.repairing ? ", repairing" : ""}`);
-    },
+/** The state of a node's replica of a group. */
+function replicaState(group, node) {
+  const replica = node.is_up && group.replicas.find((replica) => replica.node === node.node);
+  if (!replica)
+    return group.members.includes(node.node) ? html`<${Badge} kind="bad">missing<//>` : NONE;
+  if (replica.halted) return html`<${Badge} kind="bad">halted<//>`;
+  const notes = [
+    replica.lag > 0 && `${formatCount(replica.lag)} behind`,
+    replica.repairing && "repairing",
+  ].filter(Boolean);
+  const kind = replica.role === "stopped" ? "bad" : notes.length ? "warn" : "";
+  return html`<${Badge} kind=${kind}>${[replica.role, ...notes].join(", ")}<//>`;
+}
+
+function describeBacklog({ source, target, waiting, refused }) {
+  const to = target === EXTERNAL_TARGET ? "external subscribers" : `group ${target}`;
+  return `${plural(waiting, "record")} from group ${source} to ${to}${refused ? ` (${refused})` : ""}`;
+}
+
+export function ClusterPage({ cluster }) {
+  if (!cluster) return html`<${PageHeader} title="Cluster" summary="Loading …" />`;
+  const { nodes, groups, outbox } = cluster;
+  const up = nodes.filter((node) => node.is_up).length;
+  const summary = `${up} of ${plural(nodes.length, "node")} up, ${plural(groups.length, "group")}`;
+  const replicaColumns = nodes.map((node) => ({
+    title: `Node ${node.node}`,
+    cell: (group) => replicaState(group, node),
   }));
-  return table("Groups", [...GROUPS, ...columns], (group) => String(group.group));
-}
-
-/** How fast each group's log grows: a curve a group. */
-function speeds() {
-  const element = h("div", { class: "speed" });
-  /** @type {Map<number, {text: Element, curve: Element}>} */
-  const made = new Map();
-  const update = (groups) => {
-    for (const { group, committed } of groups) {
-      const name = `entries ${group}`;
-      let one = made.get(group);
-      if (!one) {
-        one = { text: h("span", { class: "soft" }), curve: spark(`Entries of group ${group}, lately`, `big ${hue(group)}`) };
-        made.set(group, one);
-        element.append(h("div", {}, h("span", {}, `Group ${group}`, one.text), one.curve));
-      }
-      if (committed) note(name, committed);
-      draw(one.curve, name);
-      say(one.text, `${perSecond(rate(name))} entries/s`);
-    }
-  };
-  return { element, update };
-}
-
-/** @param {HTMLElement} root */
-export function clusterView(root) {
-  const drawn = picture();
-  const reasons = h("ul", { class: "reasons" });
-  const courier = h("p", { class: "soft" });
-  const legend = h("p", { class: "soft" }, "A thick arc: the node leads that group. Light on a thread: entries are on their way.");
-  const speed = speeds();
-  const nodes = table("Nodes", NODES, (node) => node.node);
-  const groups = h("div");
-  /** @type {ReturnType<typeof table> | undefined} */
-  let held;
-  let members = "";
-  const summary = h("p", { class: "soft" });
-  root.append(
-    h("div", { class: "head" }, h("h1", { class: "grow" }, "The cluster, now"), summary),
-    h("div", { class: "columns" },
-      h("section", { class: "sheet", "aria-label": "Picture" }, drawn.element, legend),
-      h("div", { class: "stack" }, sheet("Verdict", reasons), sheet("Entries written", speed.element), sheet("Between the groups", courier))),
-    sheet("Groups", groups),
-    sheet("Nodes", nodes.element),
-  );
-
-  const look = (look) => {
-    drawn.update(look);
-    speed.update(look.groups);
-    nodes.update(look.nodes);
-    const now = look.nodes.map((node) => node.node).join(" ");
-    if (now !== members || !held) { members = now; held = groupsTable(look.nodes.map((node) => node.node)); groups.replaceChildren(held.element); }
-    // A dead node's replicas are unknown, whatever was heard of them before.
-    const ups = new Set(look.nodes.filter((node) => node.is_up).map((node) => node.node));
-    held.update(look.groups.map((group) => ({ ...group, replicas: group.replicas.filter((replica) => ups.has(replica.node)) })));
-    say(summary, `${look.nodes.filter((node) => node.is_up).length} of ${some(look.nodes.length, "node")} up, ${some(look.groups.length, "group")}`);
-    const kind = look.verdict === "healthy" ? "good" : look.verdict === "degraded" ? "" : "bad";
-    const lines = look.reasons.length ? look.reasons : ["Every member is up and has what the leaders have."];
-    const text = kind + lines.join("\n");
-    if (reasons.dataset.text !== text) {
-      reasons.dataset.text = text;
-      reasons.replaceChildren(...lines.map((line) => h("li", { class: kind }, line)));
-    }
-    const waiting = look.courier.map((pair) => `${some(pair.waiting, "record")} from group ${pair.source} to ${pair.target === 4294967295 ? "outside" : `group ${pair.target}`}${pair.refused ? ` (${pair.refused})` : ""}`);
-    say(courier, waiting.length ? waiting.join("; ") : "Nothing waits to cross from one group to another.");
-  };
-  return { look };
+  const chart = ({ group }) =>
+    html`<${RateChart}
+      title="Group ${group}"
+      counter="entries ${group}"
+      color=${groupColor(group)}
+    />`;
+  return html`
+    <${PageHeader} title="Cluster" summary=${summary} />
+    <div class="columns">
+      <${Card}>
+        <${Diagram} cluster=${cluster} />
+        <p class="muted">
+          Each arc is a replica; a thick arc is a leader. Dots move while entries are replicated.
+        </p>
+      <//>
+      <div class="stack">
+        <${HealthCard} cluster=${cluster} />
+        <${Card} title="Log entries">${groups.map(chart)}<//>
+        <${Card} title="Outbox"
+          ><p class="muted">
+            ${outbox.map(describeBacklog).join("; ") || "No records wait for another group."}
+          </p><//
+        >
+      </div>
+    </div>
+    <${Card} title="Groups">
+      <${Table}
+        label="Groups"
+        columns=${[...GROUP_COLUMNS, ...replicaColumns]}
+        rows=${groups}
+        rowKey=${(group) => group.group}
+        empty="No node reports a group."
+      />
+    <//>
+    <${Card} title="Nodes">
+      <${Table} label="Nodes" columns=${NODE_COLUMNS} rows=${nodes} rowKey=${(node) => node.node} />
+    <//>
+  `;
 }

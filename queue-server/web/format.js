@@ -1,25 +1,31 @@
-/**
- * Numbers and times as people read them.
- */
+// Formats of numbers, times and links.
 
-const COUNT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
-const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
-const RATE = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
-const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3 });
-const DAY = new Intl.DateTimeFormat("en-GB", { year: "numeric", month: "short", day: "numeric" });
+const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const DECIMAL = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
+const TIME = new Intl.DateTimeFormat("en-GB", {
+  hour: "2-digit",
+  minute: "2-digit",
+  second: "2-digit",
+  fractionalSecondDigits: 3,
+});
+const DATE = new Intl.DateTimeFormat("en-GB", { year: "numeric", month: "short", day: "numeric" });
+
+/** Shown in place of a missing value. */
+export const NONE = "–";
 
 /** @param {number} count */
-export const number = (count) => (Math.abs(count) >= 1_000_000 ? SHORT : COUNT).format(count);
+export const formatCount = (count) => (Math.abs(count) >= 1e6 ? COMPACT : INTEGER).format(count);
 
-/** Per second. @param {number} rate */
-export const perSecond = (rate) => (rate >= 10_000 ? SHORT : RATE).format(rate);
+/** @param {number} perSecond */
+export const formatRate = (perSecond) =>
+  `${(perSecond >= 1e4 ? COMPACT : DECIMAL).format(perSecond)}/s`;
 
 /** @param {number} ms */
-export function span(ms) {
-  if (ms < 0) return "0 s";
-  if (ms < 1000) return `${Math.round(ms)} ms`;
+export function formatDuration(ms) {
+  if (ms < 1000) return `${Math.max(0, Math.round(ms))} ms`;
   const seconds = ms / 1000;
-  if (seconds < 10) return `${RATE.format(seconds)} s`;
+  if (seconds < 10) return `${DECIMAL.format(seconds)} s`;
   if (seconds < 120) return `${Math.floor(seconds)} s`;
   const minutes = seconds / 60;
   if (minutes < 120) return `${Math.floor(minutes)} min`;
@@ -28,24 +34,33 @@ export function span(ms) {
 }
 
 /** @param {number} bytes */
-export function size(bytes) {
+export function formatBytes(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
-  let at = 0;
-  while (bytes >= 1024 && at < units.length - 1) { bytes /= 1024; at += 1; }
-  return `${bytes < 10 && at > 0 ? RATE.format(bytes) : Math.round(bytes)} ${units[at]}`;
+  const power = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  const value = bytes / 1024 ** power;
+  return `${value < 10 ? DECIMAL.format(value) : Math.round(value)} ${units[power]}`;
 }
 
-/** An instant of machine time. @param {number} ms 0 = none */
-export const clock = (ms) => (ms ? CLOCK.format(new Date(ms)) : "–");
+/** @param {number} ms Unix time; 0 is none */
+export const formatTime = (ms) => (ms ? TIME.format(ms) : NONE);
 
-/** With its day. @param {number} ms 0 = none */
-export const instant = (ms) => (ms ? `${DAY.format(new Date(ms))}, ${CLOCK.format(new Date(ms))}` : "–");
+/** @param {number} ms Unix time; 0 is none */
+export const formatDateTime = (ms) => (ms ? `${DATE.format(ms)}, ${TIME.format(ms)}` : NONE);
 
-/** How long ago. @param {number} now @param {number} then 0 = never */
-export const ago = (now, then) => (then ? `${span(now - then)} ago` : "–");
+/** @param {number} count @param {string} noun */
+export const plural = (count, noun) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;
 
-/** One, or several. @param {number} count @param {string} one @param {string} [several] */
-export const some = (count, one, several = `${one}s`) => `${number(count)} ${count === 1 ? one : several}`;
+/** The size of a list that may be cut. @param {number} shown @param {number} total @param {string} noun */
+export const formatTotal = (shown, total, noun) =>
+  (shown < total ? `${shown} of ` : "") + plural(total, noun);
 
-/** Money, from fen. @param {number} fen */
-export const yuan = (fen) => `¥${(fen / 100).toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: 2 })}`;
+/** @param {number} fen */
+export const formatYuan = (fen) =>
+  `¥${(fen / 100).toLocaleString("en", { minimumFractionDigits: 2 })}`;
+
+/** A message's body; binary ones are in hex. */
+export const formatBody = (body) =>
+  (body.text ?? `0x${body.hex}`) + (body.is_truncated ? " …" : "");
+
+/** The link to a page of the console. @param {...string} segments */
+export const route = (...segments) => `#/${segments.map(encodeURIComponent).join("/")}`;

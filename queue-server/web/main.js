@@ -1,109 +1,141 @@
-/**
- * The console: finds the view that the address names, and keeps looking at the cluster.
- *
- * A view is a function (root, words, shared) that fills `root` and may return `{ look, close }`: `look` is called with
- * every look at the cluster, `close` when another view is opened.
- */
+// The frame of the console: navigation, routing by the URL's fragment, and the cluster's health.
 
-import { ask, every } from "./api.js";
-import { auditView } from "./audit.js";
-import { clusterView } from "./cluster.js";
-import { put, say } from "./dom.js";
-import { messageView } from "./message.js";
-import { queueView } from "./queue.js";
-import { queuesView } from "./queues.js";
-import { topicView, topicsView } from "./topics.js";
+import { html, render, useEffect, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
+import { get, usePolling } from "./api.js";
+import { AuditPage } from "./audit.js";
+import { ClusterPage } from "./cluster.js";
+import { route } from "./format.js";
+import { KeysPage } from "./keys.js";
+import { MessagePage } from "./message.js";
+import { QueuePage } from "./queue.js";
+import { QueuesPage } from "./queues.js";
+import { recordCounter } from "./rates.js";
+import { TopicPage, TopicsPage } from "./topics.js";
 
-/** How often the cluster is looked at: a death is to be seen within a second. */
-const LOOK_EVERY_MS = 400;
-/** This page's own node is taken for dead after this much silence. */
-const LOOK_MAX_MS = 900;
+/** Short enough to show a failed node within a second. */
+const POLL_INTERVAL_MS = 400;
+const POLL_TIMEOUT_MS = 900;
+const THEME_KEY = "tercet-theme";
 
-const main = /** @type {HTMLElement} */ (document.getElementById("main"));
-const verdict = /** @type {HTMLElement} */ (document.getElementById("verdict"));
-const lost = /** @type {HTMLElement} */ (document.getElementById("lost"));
-const spoken = /** @type {HTMLElement} */ (document.getElementById("spoken"));
-const asked = /** @type {HTMLElement} */ (document.getElementById("asked"));
+/** Pages by the first segment of their route. Those without a `tab` are tabs themselves. */
+const PAGES = new Map([
+  ["", { title: "Cluster", component: ClusterPage }],
+  ["queues", { title: "Queues", component: QueuesPage }],
+  ["queue", { title: "Queue", component: QueuePage, tab: "queues" }],
+  ["message", { title: "Message", component: MessagePage, tab: "queues" }],
+  ["topics", { title: "Topics", component: TopicsPage }],
+  ["topic", { title: "Topic", component: TopicPage, tab: "topics" }],
+  ["keys", { title: "Keys", component: KeysPage }],
+  ["audit", { title: "Audit", component: AuditPage }],
+]);
 
-/** The last look, and which node this page comes from. @type {{look: any, node: string}} */
-const shared = { look: null, node: "" };
-/** @type {{look?: (look: any) => void, close?: () => void} | undefined} */
-let view;
-
-const VIEWS = {
-  "": ["cluster", clusterView, "Cluster"],
-  queues: ["queues", queuesView, "Queues"],
-  queue: ["queues", queueView, "Queue"],
-  message: ["queues", messageView, "Message"],
-  topics: ["topics", topicsView, "Topics"],
-  topic: ["topics", topicView, "Topic"],
-  audit: ["audit", auditView, "Audit"],
-};
-
-/** Opens the view that the address names. @param {boolean} isFirst */
-function open(isFirst) {
-  const [name, ...words] = location.hash.replace(/^#\/?/, "").split("/").map(decodeURIComponent);
-  const [tab, make, title] = VIEWS[name] ?? VIEWS[""];
-  view?.close?.();
-  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
-  main.replaceChildren();
-  view = make(main, words, shared) ?? undefined;
-  if (shared.look) view?.look?.(shared.look);
-  document.title = `${[words.join(" / "), title].filter(Boolean).join(" · ")} · Tercet console`;
-  for (const link of document.querySelectorAll("[data-tab]")) {
-    put(link, "aria-current", link.getAttribute("data-tab") === tab ? "page" : null);
-  }
-  // Who moves by the keyboard goes on reading at the new view, not at the end of the old one.
-  if (!isFirst) { main.focus({ preventScroll: true }); scrollTo(0, 0); }
-}
-
-/** Shows the verdict; tells screen readers only when it changes. @param {string} word @param {string} detail */
-function judge(word, detail) {
-  if (verdict.dataset.verdict !== word) say(spoken, `The cluster is ${word}. ${detail}`);
-  put(verdict, "data-verdict", word);
-  say(verdict, word);
-}
-
-async function look() {
+/** The page's name and its parameters. An invalid route opens the first page. @param {string} hash */
+function parseRoute(hash) {
   try {
-    const look = await ask("cluster", {}, LOOK_MAX_MS);
-    Object.assign(shared, { look, node: look.asked });
-    put(lost, "hidden", "");
-    judge(look.verdict, look.reasons.join("; "));
-    say(asked, `asked at node ${look.asked}`);
-    view?.look?.(look);
-  } catch (fault) {
-    // What was seen before may be wrong by now: the page's own node is drawn as dead, and the rest is marked as old.
-    const own = shared.node ? `node ${shared.node}, which serves this page,` : "the node that serves this page";
-    say(lost, `${own[0].toUpperCase()}${own.slice(1)} does not answer (${fault.message}). What is shown is old; open another node's console, or wait.`);
-    put(lost, "hidden", null);
-    judge("lost", "");
-    if (shared.look) {
-      const nodes = shared.look.nodes.map((node) => node.node === shared.node ? { ...node, is_up: false, why: "does not answer" } : node);
-      view?.look?.({ ...shared.look, nodes, verdict: "lost", reasons: ["the node that serves this page does not answer"] });
-    }
+    const segments = hash.replace(/^#\/?/, "").split("/").map(decodeURIComponent);
+    return PAGES.has(segments[0]) ? segments : [""];
+  } catch {
+    return [""];
   }
 }
 
-const scheme = /** @type {HTMLSelectElement} */ (document.getElementById("scheme"));
-
-/** Light, dark, or as the system has it. @param {string} wanted */
-function colour(wanted) {
-  put(document.documentElement, "data-scheme", wanted || null);
-  scheme.value = wanted;
+async function loadCluster() {
+  const cluster = await get("cluster", {}, POLL_TIMEOUT_MS);
+  for (const { group, committed } of cluster.groups) {
+    if (committed) recordCounter(`entries ${group}`, committed);
+  }
+  return cluster;
 }
-try {
-  colour(localStorage.getItem("tercet-scheme") ?? "");
-} catch {
-  colour("");
-}
-scheme.addEventListener("change", () => {
-  colour(scheme.value);
-  try { localStorage.setItem("tercet-scheme", scheme.value); } catch { /* a browser that keeps nothing */ }
-});
 
-// The address names the view: the way to the content must not change it.
-document.querySelector(".skip")?.addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
-addEventListener("hashchange", () => open(false));
-open(true);
-every(LOOK_EVERY_MS, look);
+/** The last known state, with the node that serves this page marked as down. */
+function withOwnNodeDown(cluster) {
+  const mark = (node) => (node.node === cluster.served_by ? { ...node, is_up: false } : node);
+  const reasons = [`node ${cluster.served_by}, which serves this page, does not respond`];
+  return { ...cluster, nodes: cluster.nodes.map(mark), health: "disconnected", reasons };
+}
+
+function ThemeSelect() {
+  // Browsers that block storage throw on every access.
+  const [theme, setTheme] = useState(() => {
+    try {
+      return localStorage.getItem(THEME_KEY) ?? "";
+    } catch {
+      return "";
+    }
+  });
+  useLayoutEffect(() => {
+    document.documentElement.dataset.theme = theme;
+    try {
+      localStorage.setItem(THEME_KEY, theme);
+    } catch {
+      // The choice lasts until the page is closed.
+    }
+  }, [theme]);
+  return html`<label
+    >Theme
+    <select value=${theme} onChange=${(event) => setTheme(event.target.value)}>
+      <option value="">System</option>
+      <option value="light">Light</option>
+      <option value="dark">Dark</option>
+    </select>
+  </label>`;
+}
+
+function App() {
+  const [hash, setHash] = useState(location.hash);
+  const main = useRef(/** @type {HTMLElement | null} */ (null));
+  useEffect(() => {
+    addEventListener("hashchange", () => {
+      setHash(location.hash);
+      // Keyboard users continue at the top of the new page.
+      main.current?.focus({ preventScroll: true });
+      scrollTo(0, 0);
+    });
+  }, []);
+  const [name, ...params] = parseRoute(hash);
+  const page = PAGES.get(name);
+  useEffect(() => {
+    document.title = [params.join(" / "), page?.title, "Tercet console"]
+      .filter(Boolean)
+      .join(" · ");
+  }, [hash]);
+
+  const { data, error } = usePolling(loadCluster, POLL_INTERVAL_MS);
+  const cluster = data && error ? withOwnNodeDown(data) : data;
+  const health = error ? "disconnected" : (cluster?.health ?? "loading");
+  const tabs = [...PAGES]
+    .filter(([, { tab }]) => !tab)
+    .map(([tab, { title }]) => {
+      const isCurrent = tab === (page?.tab ?? name);
+      return html`<a href=${route(tab)} aria-current=${isCurrent ? "page" : undefined}
+        >${title}</a
+      >`;
+    });
+  // The fragment is the route, so the link must not change it.
+  const skip = (event) => {
+    event.preventDefault();
+    main.current?.focus();
+  };
+  return html`
+    <header>
+      <a class="skip" href="#main" onClick=${skip}>Skip to the content</a>
+      <a class="brand" href="#/"
+        ><img src="/console/icon.svg" alt="" width="26" height="26" />Tercet</a
+      >
+      <nav aria-label="Console">${tabs}</nav>
+      <span class="health ${health}" role="status" aria-label="Health of the cluster"
+        >${health}</span
+      >
+    </header>
+    <main id="main" tabindex="-1" ref=${main}>
+      ${error && html`<p class="note bad" role="alert">The node that serves this page does not respond, so the data may be out of date. Wait, or open the console of another node.</p>`}
+      <${page?.component} key=${hash} params=${params} cluster=${cluster} />
+    </main>
+    <footer>
+      <span>${cluster && `Served by node ${cluster.served_by}`}</span>
+      <${ThemeSelect} />
+    </footer>
+  `;
+}
+
+render(html`<${App} />`, /** @type {HTMLElement} */ (document.getElementById("app")));

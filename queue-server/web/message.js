@@ -1,100 +1,143 @@
-/**
- * One message: where it is, what it carries, and what has become of it so far.
- */
+// One message: its state, content and timeline.
 
-import { ask, every } from "./api.js";
-import { facts, h, say, sheet } from "./dom.js";
-import { ago, clock, instant, size, span } from "./words.js";
+import { html } from "../../vendor/preact.js";
+import { get, usePolling } from "./api.js";
+import { Card, ErrorNote, MessageBody, PageHeader, Properties, QueueLink } from "./components.js";
+import {
+  formatBody,
+  formatBytes,
+  formatDateTime,
+  formatDuration,
+  formatTime,
+  route,
+} from "./format.js";
 
-const LOOK_EVERY_MS = 1000;
-const GOOD = new Set(["acked", "committed", "redriven"]);
-const BAD = new Set(["failed", "lease-ended", "dead-lettered", "expired", "purged", "half-expired", "rolled-back", "stalled"]);
+const GOOD_EVENTS = new Set(["acked", "committed", "redriven"]);
+const BAD_EVENTS = new Set([
+  "failed",
+  "lease-ended",
+  "dead-lettered",
+  "expired",
+  "purged",
+  "half-expired",
+  "rolled-back",
+  "stalled",
+]);
 
-/** Where it is, in a sentence. @param {any} story */
-function place(story) {
-  const { message, now_ms: now } = story;
-  const until = (ms) => (ms > now ? `for another ${span(ms - now)}` : "until any moment now");
-  if (!message) return story.is_complete ? "The queue does not hold it: it was acknowledged, dropped, moved, or never here." : "It was not found among the messages looked through; it may be one of many delayed ones.";
+function describeState({ message, now_ms: now, is_complete: isComplete }) {
+  if (!message) {
+    return isComplete
+      ? "The message is not in the queue: it was acknowledged, deleted or moved, or it never existed."
+      : "The search ended before the message was found. It may be one of many delayed messages.";
+  }
+  const remaining = formatDuration(message.due_ms - now);
   switch (message.state) {
-    case "visible": return "It can be received now.";
-    case "leased": return `A consumer has it on lease, ${until(message.due_ms)}. If it is not acknowledged by then, it comes back.`;
-    case "delayed": return `It is delayed, ${until(message.due_ms)}.`;
-    case "half": return `It is a half message: invisible until its producer commits it. The next question is asked ${message.due_ms > now ? `in ${span(message.due_ms - now)}` : "now"}.`;
-    default: return "It was acknowledged, and is kept: a rewind can bring it back.";
+    case "visible":
+      return "The message can be received.";
+    case "leased":
+      return `A consumer has received the message. It becomes visible again in ${remaining} unless it is acknowledged.`;
+    case "delayed":
+      return `The message becomes visible in ${remaining}.`;
+    case "half":
+      return `The producer has not committed the message. The next check is in ${remaining}.`;
+    default:
+      return "The message was acknowledged. A rewind can make it visible again.";
   }
 }
 
-/** What an event's number means, in words. @param {any} event */
-function detail(event) {
-  const value = Number(event.detail);
-  const other = event.other_queue;
-  switch (event.kind) {
-    case "received": return `under receipt ${event.detail}`;
-    case "lease-ended": return `receipt ${event.detail} was not acknowledged in time`;
-    case "delayed": case "half-sent": return `until ${clock(value)}`;
-    case "extended": return `the lease until ${clock(value)}`;
-    case "released": case "failed": return value ? `back after ${span(value)}` : "back at once";
-    case "queried": return `question ${event.detail}`;
-    case "dead-lettered": case "redriven": return other ? `to ${other}` : "";
-    case "arrived": return other ? `from ${other}` : "";
-    default: return "";
+function describeEvent({ kind, detail, other_queue: otherQueue }) {
+  const value = Number(detail);
+  switch (kind) {
+    case "received":
+      return `with receipt ${detail}`;
+    case "lease-ended":
+      return `receipt ${detail} was not acknowledged in time`;
+    case "delayed":
+    case "half-sent":
+    case "extended":
+      return `until ${formatTime(value)}`;
+    case "released":
+    case "failed":
+      return value ? `visible again after ${formatDuration(value)}` : "visible again at once";
+    case "queried":
+      return `check ${detail}`;
+    case "dead-lettered":
+    case "redriven":
+      return otherQueue && `to ${otherQueue}`;
+    case "arrived":
+      return otherQueue && `from ${otherQueue}`;
+    default:
+      return "";
   }
 }
 
-/** @param {any} events */
-function timeline(events) {
-  return h("ol", { class: "timeline" }, ...events.map((event, at) => {
-    const before = events[at - 1];
-    const gap = before ? ` · ${span(event.at_ms - before.at_ms)} later` : "";
-    const kind = GOOD.has(event.kind) ? "good" : BAD.has(event.kind) ? "bad" : null;
-    const what = detail(event);
-    return h("li", { class: kind }, h("b", {}, event.kind), what && ` ${what}`, h("div", { class: "soft" }, `${clock(event.at_ms)}${gap} · ${event.queue}`));
-  }));
-}
-
-/** @param {any} message @param {number} now */
-function carried(message, now) {
-  const { origin, published } = message;
-  return facts([
-    ["Sent", `${instant(message.enqueued_ms)} (${ago(now, message.enqueued_ms)})`],
-    ["First received", instant(message.first_received_ms)],
-    ["Received", `${message.times_received} times`],
-    ["Failed", `${message.times_failed} times`],
-    ["Priority", String(message.priority)],
-    ...(message.tenant ? [["Tenant", message.tenant]] : []),
-    ...(message.ordered_group ? [["Ordered group", message.ordered_group]] : []),
-    ...(origin ? [["Dead letter of", [h("a", { href: `#/queue/${encodeURIComponent(origin.queue)}` }, origin.queue), `: ${origin.reason}, received ${origin.times_received}, failed ${origin.times_failed}, redriven ${origin.times_redriven}`]]] : []),
-    ...(published ? [["Published to", `${published.topic}${published.tags.length ? `, tags ${published.tags.join(", ")}` : ""}`]] : []),
-    ...Object.entries(message.headers).map(([name, value]) => [`Header ${name}`, h("code", {}, value)]),
-  ]);
-}
-
-/** @param {HTMLElement} root @param {string[]} words */
-export function messageView(root, [queue = "", id = ""]) {
-  const sentence = h("p", { class: "note", role: "status" }, "looking …");
-  const left = h("div", { class: "stack" });
-  const right = h("div", { class: "stack" });
-  root.append(
-    h("a", { class: "crumb", href: `#/queue/${encodeURIComponent(queue)}` }, `← ${queue}`),
-    h("div", { class: "head" }, h("h1", { class: "grow" }, "Message ", h("code", {}, id))),
-    sentence, h("div", { class: "columns" }, left, right));
-  let shown = "";
-  const turn = async () => {
-    try {
-      const story = await ask("message", { queue, id });
-      say(sentence, place(story));
-      const { message } = story;
-      const text = JSON.stringify([message, story.events]);
-      if (text === shown) return;
-      shown = text;
-      const body = message?.body;
-      left.replaceChildren(...(message ? [
-        sheet(`Body, ${size(body.bytes)}${body.is_cut ? ", its beginning" : ""}`, h("pre", { class: "body", tabindex: "0" }, body.text ?? body.hex)),
-        sheet("What it carries", carried(message, story.now_ms))] : [sheet("Body", h("p", { class: "empty" }, "Nothing of it is held here."))]));
-      right.replaceChildren(sheet("Timeline", story.events.length ? timeline(story.events) : h("p", { class: "soft" }, "No timeline is kept. A queue keeps one for messages that come while its trace is on.")));
-    } catch (fault) {
-      say(sentence, fault.sentence ?? fault.message);
-    }
+function Timeline({ events }) {
+  if (events.length === 0)
+    return html`<p class="muted">
+      No timeline was recorded. Turn timelines on with
+      <code>tercet queue update QUEUE --trace</code>.
+    </p>`;
+  const item = (event, index) => {
+    const kind = GOOD_EVENTS.has(event.kind) ? "good" : BAD_EVENTS.has(event.kind) ? "bad" : "";
+    const gap = index > 0 && `${formatDuration(event.at_ms - events[index - 1].at_ms)} later`;
+    const context = [formatTime(event.at_ms), gap, event.queue].filter(Boolean).join(" · ");
+    return html`<li class=${kind}>
+      <b>${event.kind}</b> ${describeEvent(event)}
+      <div class="muted">${context}</div>
+    </li>`;
   };
-  return { close: every(LOOK_EVERY_MS, turn) };
+  return html`<ol class="timeline">
+    ${events.map(item)}
+  </ol>`;
+}
+
+function Content({ message }) {
+  const { body, origin, published } = message;
+  const history =
+    origin &&
+    `${origin.reason}; receives: ${origin.times_received}, failures: ${origin.times_failed}, redrives: ${origin.times_redriven}`;
+  const pairs = [
+    ["Sent", formatDateTime(message.enqueued_ms)],
+    ["First received", formatDateTime(message.first_received_ms)],
+    ["Receives", String(message.times_received)],
+    ["Failures", String(message.times_failed)],
+    ["Priority", String(message.priority)],
+    ["Tenant", message.tenant],
+    ["Message group", message.message_group],
+    ["Source queue", origin && html`<${QueueLink} name=${origin.queue} />, ${history}`],
+    ["Topic", published?.topic],
+    ["Tags", published?.tags.join(", ")],
+    ...Object.entries(message.headers).map(([name, value]) => [
+      `Header ${name}`,
+      html`<code>${value}</code>`,
+    ]),
+    ...(message.attributes ?? []).map(({ name, value }) => [
+      `Attribute ${name}`,
+      html`<code>${formatBody(value)}</code>`,
+    ]),
+  ];
+  return html`
+    <div class="stack">
+      <${Card} title="Body, ${formatBytes(body.bytes)}"><${MessageBody} body=${body} /><//>
+      <${Card} title="Properties"><${Properties} pairs=${pairs} /><//>
+    </div>
+  `;
+}
+
+export function MessagePage({ params: [queue = "", id = ""] }) {
+  const { data, error } = usePolling(() => get("message", { queue, id }), 1000);
+  return html`
+    <${PageHeader} title="Message ${id}" parent=${{ title: queue, href: route("queue", queue) }} />
+    <${ErrorNote} error=${error} />
+    ${
+      data &&
+      html`
+        <p class="note">${describeState(data)}</p>
+        <div class="columns">
+          ${data.message && html`<${Content} message=${data.message} />`}
+          <${Card} title="Timeline"><${Timeline} events=${data.events} /><//>
+        </div>
+      `
+    }
+  `;
 }

@@ -1,122 +1,194 @@
-/**
- * The acts on a queue: a redrive, counted first, and a purge, confirmed by typing the queue's name.
- */
+// The dialogs that change a queue.
 
-import { act, ask, every } from "./api.js";
-import { h, say } from "./dom.js";
-import { some } from "./words.js";
+import { html, useState } from "../../vendor/preact.js";
+import { get, post, usePolling } from "./api.js";
+import { MessageBody } from "./components.js";
+import { plural, route } from "./format.js";
+import { BodyField, Checkbox, Field, FormDialog } from "./forms.js";
 
-/**
- * Opens a dialog, and takes it away when it is closed.
- * @param {string} title @param {import("./dom.js").Child[]} children @param {() => void} [closed]
- */
-function dialog(title, children, closed) {
-  const element = /** @type {HTMLDialogElement} */ (h("dialog", { "aria-labelledby": "dialog-title" }, h("h2", { id: "dialog-title" }, title), ...children));
-  element.addEventListener("close", () => { element.remove(); closed?.(); });
-  document.body.append(element);
-  element.showModal();
-  return element;
+export function CreateQueueDialog({ onClose }) {
+  async function create(values) {
+    await post("queue/create", values);
+    location.hash = route("queue", values.queue);
+  }
+  return html`
+    <${FormDialog} title="Create a queue" actions=${[["Create", create]]} onClose=${onClose}>
+      <p class="muted">
+        A name that ends in .fifo makes a FIFO queue. The dead-letter queue must exist.
+      </p>
+      <div class="fields">
+        <${Field} label="Name" name="queue" required />
+        <${Field}
+          label="Lease (visibility timeout) in seconds"
+          name="lease_s"
+          type="number"
+          min="0"
+          placeholder="30"
+        />
+        <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="none" />
+        <${Field}
+          label="Receives before dead-lettering"
+          name="receives_max"
+          type="number"
+          min="1"
+          defaultValue="3"
+        />
+        <${Checkbox} label="Record message timelines" name="trace" />
+      </div>
+    <//>
+  `;
 }
 
-/** What became of a call, below the buttons. */
-function outcome() {
-  const element = h("p", { class: "note", role: "status", hidden: true });
-  const tell = (text, kind = "") => { element.hidden = false; element.className = `note ${kind}`; say(element, text); };
-  return { element, tell };
+export function SendDialog({ queue, onClose }) {
+  const send = async (values) =>
+    `Message ${(await post("message/send", { queue, ...values })).id} was sent.`;
+  return html`
+    <${FormDialog}
+      title="Send a message to ${queue}"
+      actions=${[["Send", send]]}
+      onClose=${onClose}
+    >
+      <div class="fields">
+        <${BodyField} />
+        <${Field} label="Message group" name="group" required=${queue.endsWith(".fifo")} />
+        <${Field} label="Delay in seconds" name="delay_s" type="number" min="0" />
+      </div>
+    <//>
+  `;
 }
 
-/** A redrive in words. @param {any} job */
-function jobWords(job) {
-  const verb = job.is_dry ? "counted" : "moved";
-  const done = job.is_dry ? job.matched : job.moved;
-  const state = job.is_ended ? "ended" : "runs";
-  const blocked = job.blocked ? `; held up: ${job.blocked}` : "";
-  return `${job.is_dry ? "The count" : "The redrive"} ${state}: ${some(job.scanned, "message")} looked at, ${done} ${verb}${blocked}`;
+export function ReceiveDialog({ queue, onClose }) {
+  const [lease, setLease] = useState(/** @type {any} */ (null));
+  async function receive() {
+    const received = await post("message/receive", { queue });
+    if (!received.message) return "The queue has no visible message.";
+    setLease(received);
+    return `Message ${received.message.id} was received, ${plural(received.message.times_received, "time")} in all.`;
+  }
+  /** The lease is over after a refusal too. After other errors it ends by itself. */
+  const settle =
+    (path, result, failed = false) =>
+    async () => {
+      await post(path, { queue, receipt: lease.receipt, failed }).finally(() => setLease(null));
+      return `Message ${lease.message.id} ${result}.`;
+    };
+  const actions = lease
+    ? [
+        ["Release", settle("message/release", "was released")],
+        ["Fail", settle("message/release", "was released as failed", true)],
+        ["Acknowledge", settle("message/ack", "was acknowledged")],
+      ]
+    : [["Receive", receive]];
+  return html`
+    <${FormDialog} title="Receive a message from ${queue}" actions=${actions} onClose=${onClose}>
+      <p class="muted">
+        This is a real receive: consumers do not get the message until you release it or its lease
+        ends, and it counts toward the dead-letter limit.
+      </p>
+      ${lease && html`<${MessageBody} body=${lease.message.body} />`}
+    <//>
+  `;
 }
 
-/** The line about a queue's redrive while one runs. @param {string} queue */
-export function redriveLine(queue) {
-  const text = h("span", { class: "grow" });
-  const stop = h("button", { type: "button", onclick: async () => { try { await act("redrive/stop", { queue }); } catch (fault) { say(text, fault.sentence); } } }, "Stop it");
-  const element = h("div", { class: "note head", hidden: true }, text, stop);
-  const update = (found) => {
-    const runs = found.redrive && !found.redrive.is_ended;
-    element.hidden = !runs;
-    if (runs) say(text, jobWords(found.redrive));
-  };
-  return { element, update };
+/** The progress or the result of a redrive, as a sentence. */
+export function describeRedrive({
+  is_ended: isEnded,
+  is_dry_run: isDryRun,
+  scanned,
+  matched,
+  moved,
+  blocked,
+}) {
+  const result = isDryRun
+    ? `${plural(matched, "message")} matched, none moved`
+    : `${plural(moved, "message")} moved`;
+  const state = isEnded ? "Finished" : `Running, ${scanned} scanned`;
+  return `${state}: ${result}.${blocked ? ` Blocked: ${blocked}` : ""}`;
 }
 
-const field = (title, input) => h("label", { class: "field" }, title, input);
-const input = (name, attributes) => h("input", { name, autocomplete: "off", ...attributes });
-
-/** What the form asks for. @param {HTMLFormElement} form @param {string} queue @param {boolean} isDry */
-function order(form, queue, isDry) {
-  const given = new FormData(form);
-  const text = (name) => String(given.get(name) ?? "").trim();
-  const count = (name) => Math.max(0, Math.floor(Number(text(name)) || 0));
-  const filter = { origin: text("origin"), header_name: text("header_name"), header_value: text("header_value"), failed_min: count("failed_min"), received_min: count("received_min") };
-  return { queue, target: text("target"), filter, messages_max: count("messages_max"), rate: count("rate"), is_dry: isDry };
+/** A failed poll, as during an election, does not end the redrive. */
+function RedriveProgress({ queue }) {
+  const { data, error } = usePolling(() => get("queue", { queue }), 500);
+  const text = error ?? (data?.redrive ? describeRedrive(data.redrive) : "Starting …");
+  return html`<span class=${error ? "text-bad" : ""}>${text}</span>`;
 }
 
-/** @param {string} queue @param {() => void} changed */
-export function redriveDialog(queue, changed) {
-  const said = outcome();
-  let end = () => {};
-  const start = async (isDry) => {
-    end();
-    try {
-      await act("redrive", order(form, queue, isDry));
-      if (!box.open) return;
-      said.tell(isDry ? "Counting …" : "Moving …");
-      end = every(250, async () => {
-        // A look that is lost, in an election say, is not the end of the job.
-        const found = await ask("queue", { name: queue }).catch((fault) => said.tell(fault.sentence ?? fault.message, "bad"));
-        const job = found?.redrive;
-        if (!job || job.is_dry !== isDry) return;
-        if (job.is_ended) end();
-        const done = isDry ? `${some(job.matched, "message")} match${job.matched === 1 ? "es" : ""}. Nothing was moved.` : `${some(job.moved, "message")} moved.`;
-        said.tell(job.is_ended ? done + (job.blocked ? ` Held up: ${job.blocked}` : "") : jobWords(job), job.is_ended ? "good" : "");
-        changed();
+export function RedriveDialog({ queue, onClose }) {
+  const start =
+    (isDryRun) =>
+    async ({ target, messages_max, rate, ...filter }) => {
+      await post("redrive/start", {
+        queue,
+        target,
+        messages_max,
+        rate,
+        filter,
+        is_dry_run: isDryRun,
       });
-    } catch (fault) {
-      said.tell(fault.sentence ?? fault.message, "bad");
-    }
-  };
-  const form = /** @type {HTMLFormElement} */ (h("form", { onsubmit: (event) => { event.preventDefault(); start(false); } },
-    h("p", { class: "soft" }, "Visible messages that match leave this queue: to the queue that you name, or else each to the one that it came from."),
-    h("div", { class: "fields" },
-      field("To the queue (empty: back home)", input("target", {})),
-      field("Only dead letters of", input("origin", {})),
-      field("Header", input("header_name", {})), field("with the value", input("header_value", {})),
-      field("Failed at least", input("failed_min", { type: "number", min: 0 })), field("Received at least", input("received_min", { type: "number", min: 0 })),
-      field("At most (0: all)", input("messages_max", { type: "number", min: 0 })), field("A second (0: no limit)", input("rate", { type: "number", min: 0 }))),
-    said.element,
-    h("div", { class: "end" },
-      h("button", { type: "button", onclick: () => box.close() }, "Close"),
-      h("button", { type: "button", onclick: () => start(true) }, "Only count"),
-      h("button", { type: "submit", class: "main" }, "Redrive"))));
-  const box = dialog(`Redrive messages of ${queue}`, [form], () => end());
+      return html`<${RedriveProgress} key=${performance.now()} queue=${queue} />`;
+    };
+  const actions = [
+    ["Count only", start(true)],
+    ["Redrive", start(false)],
+  ];
+  return html`
+    <${FormDialog} title="Redrive messages of ${queue}" actions=${actions} onClose=${onClose}>
+      <p class="muted">
+        Moves the visible messages that match. Without a target, each dead letter returns to its
+        source queue.
+      </p>
+      <div class="fields">
+        <${Field} label="Target queue" name="target" />
+        <${Field} label="Only dead letters of queue" name="origin" />
+        <${Field} label="Header name" name="header_name" />
+        <${Field} label="Header value" name="header_value" />
+        <${Field} label="Minimum failures" name="failed_min" type="number" min="0" />
+        <${Field} label="Minimum receives" name="received_min" type="number" min="0" />
+        <${Field}
+          label="Maximum number of messages"
+          name="messages_max"
+          type="number"
+          min="1"
+          placeholder="all"
+        />
+        <${Field}
+          label="Messages per second"
+          name="rate"
+          type="number"
+          min="1"
+          placeholder="no limit"
+        />
+      </div>
+    <//>
+  `;
 }
 
-/** @param {string} queue @param {() => void} changed */
-export function purgeDialog(queue, changed) {
-  const said = outcome();
-  const typed = /** @type {HTMLInputElement} */ (input("typed", { "aria-label": "The queue's name" }));
-  const go = /** @type {HTMLButtonElement} */ (h("button", { type: "submit", class: "main", disabled: true }, "Purge"));
-  typed.addEventListener("input", () => { go.disabled = typed.value !== queue; });
-  const purge = async () => {
-    try {
-      const done = await act("purge", { queue, typed: typed.value });
-      said.tell(`${some(done.purged, "message")} gone.`, "good");
-      go.disabled = true;
-      changed();
-    } catch (fault) {
-      said.tell(fault.sentence ?? fault.message, "bad");
-    }
-  };
-  const box = dialog(`Purge ${queue}`, [h("form", { onsubmit: (event) => { event.preventDefault(); purge(); } },
-    h("p", {}, "Every message of the queue is dropped, for good. Type the queue's name to confirm."),
-    field("The queue's name", typed), said.element,
-    h("div", { class: "end" }, h("button", { type: "button", onclick: () => box.close() }, "Close"), go))]);
+function ConfirmationField() {
+  return html`<${Field} label="Type the queue's name to confirm" name="confirmation" required />`;
+}
+
+export function PurgeDialog({ queue, onClose }) {
+  async function purge(values) {
+    const { purged } = await post("queue/purge", { queue, ...values });
+    return `${plural(purged, "message")} deleted.`;
+  }
+  return html`
+    <${FormDialog} title="Purge ${queue}" actions=${[["Purge", purge]]} isFinal onClose=${onClose}>
+      <p>The messages of this queue will be deleted. This cannot be undone.</p>
+      <${ConfirmationField} />
+    <//>
+  `;
+}
+
+export function DeleteQueueDialog({ queue, onClose }) {
+  async function remove(values) {
+    await post("queue/delete", { queue, ...values });
+    location.hash = route("queues");
+  }
+  return html`
+    <${FormDialog} title="Delete ${queue}" actions=${[["Delete", remove]]} onClose=${onClose}>
+      <p>The queue and all its messages will be deleted. This cannot be undone.</p>
+      <${ConfirmationField} />
+    <//>
+  `;
 }

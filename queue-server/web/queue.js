@@ -1,91 +1,117 @@
-/**
- * One queue: its numbers, its messages, its dead letters, and the acts on it.
- */
+// One queue: its counters, messages and settings.
 
-import { purgeDialog, redriveDialog, redriveLine } from "./acts.js";
-import { ask, every } from "./api.js";
-import { facts, h, say, sheet } from "./dom.js";
-import { note } from "./history.js";
-import { messagesSheet } from "./messages.js";
-import { ackedOf, curves, sentOf } from "./queues.js";
-import { instant, number, size, span } from "./words.js";
+import { html, useState } from "../../vendor/preact.js";
+import { get, post, usePolling } from "./api.js";
+import { Card, ErrorNote, PageHeader, Properties, QueueLink } from "./components.js";
+import { NONE, formatBytes, formatCount, formatDateTime, formatDuration, route } from "./format.js";
+import { DialogButton } from "./forms.js";
+import { MessageList } from "./messages.js";
+import {
+  DeleteQueueDialog,
+  PurgeDialog,
+  ReceiveDialog,
+  RedriveDialog,
+  SendDialog,
+  describeRedrive,
+} from "./queue-dialogs.js";
+import { recordQueueCounters } from "./queues.js";
+import { RateChart } from "./rates.js";
 
-const LOOK_EVERY_MS = 1000;
-
-/** @type {[string, (found: any) => string][]} */
-const NUMBERS = [
-  ["Visible", (found) => number(found.counters.visible)],
-  ["Leased", (found) => number(found.counters.leased)],
-  ["Delayed", (found) => number(found.counters.delayed)],
-  ["Oldest", (found) => (found.oldest_visible_ms ? span(found.now_ms - found.oldest_visible_ms) : "–")],
-  ["Sent", (found) => number(found.counters.sent)],
-  ["Acked", (found) => number(found.counters.acked)],
-  ["Redelivered", (found) => number(found.counters.redelivered)],
-  ["Dead letters", (found) => number(found.counters.dead_lettered)],
-  ["Arrived", (found) => number(found.counters.arrived)],
-];
-
-const queueLink = (name) => h("a", { href: `#/queue/${encodeURIComponent(name)}` }, name);
-
-/** What the queue is. @param {any} found */
-function described(found) {
-  const has = found.attributes;
-  const policy = has.dead_letter;
-  const sources = found.dead_letter_sources;
-  return facts([
-    found.parts.length
-      ? ["Parts", found.parts.map((part) => `group ${part.group}: ${number(part.counters.visible)} visible`).join(", ")]
-      : ["Group", String(found.group)],
-    ["Created", instant(found.created_ms)],
-    ["Lease", `${has.lease_s} s`],
-    ["Kept for", span(has.retention_s * 1000)],
-    ["Rewind", has.rewind_s ? span(has.rewind_s * 1000) : "off"],
-    ["Body at most", size(has.message_bytes_max)],
-    ["Sent so far", size(found.counters.sent_bytes)],
-    ["Timeline", has.trace ? "kept" : "not kept"],
-    ["Dead letters go to", policy ? [queueLink(policy.queue), ` at ${policy.times_max} ${policy.counts}`] : "no policy"],
-    ["Dead letters come from", sources.length ? sources.flatMap((name, at) => [at ? ", " : "", queueLink(name)]) : "no queue"],
-    ...(found.dead_letter_blocked ? [["Dead letters that wait", `${found.dead_letters_waiting}: ${found.dead_letter_blocked}`]] : []),
-  ]);
+function Counters({ details: { counters, now_ms: now, oldest_visible_ms: oldest } }) {
+  const pairs = [
+    ["Visible", formatCount(counters.visible)],
+    ["Leased", formatCount(counters.leased)],
+    ["Delayed", formatCount(counters.delayed)],
+    ["Oldest", oldest ? formatDuration(now - oldest) : NONE],
+    ["Sent", formatCount(counters.sent)],
+    ["Acknowledged", formatCount(counters.acked)],
+    ["Redelivered", formatCount(counters.redelivered)],
+    ["Dead letters", formatCount(counters.dead_lettered)],
+    ["Moved in", formatCount(counters.arrived)],
+  ];
+  return html`<${Properties} class="counters" pairs=${pairs} />`;
 }
 
-/** @param {HTMLElement} root @param {string[]} words */
-export function queueView(root, [name = ""]) {
-  const numbers = NUMBERS.map(([title]) => [title, h("span", {}, "…")]);
-  const about = h("div");
-  const moving = curves(name);
-  const trouble = h("p", { class: "note bad", role: "alert", hidden: true });
-  const messages = messagesSheet(name);
-  const job = redriveLine(name);
-  let aboutText = "";
-  const redrive = h("button", { type: "button", onclick: () => redriveDialog(name, turn) }, "Redrive …");
-  const purge = h("button", { type: "button", class: "danger", onclick: () => purgeDialog(name, turn) }, "Purge …");
-  root.append(
-    h("a", { class: "crumb", href: "#/queues" }, "← all queues"),
-    h("div", { class: "head" }, h("h1", { class: "grow" }, name), redrive, purge),
-    trouble,
-    job.element,
-    h("dl", { class: "numbers" }, ...numbers.map(([title, value]) => h("div", {}, h("dt", {}, title), h("dd", {}, value)))),
-    messages.element,
-    h("div", { class: "columns" }, sheet("About it", about), moving.element),
-  );
-  async function turn() {
-    try {
-      const found = await ask("queue", { name });
-      note(sentOf(found), found.counters.sent);
-      note(ackedOf(found), found.counters.acked);
-      NUMBERS.forEach(([, show], at) => say(numbers[at][1], show(found)));
-      moving.update();
-      job.update(found);
-      const text = JSON.stringify([found.attributes, found.dead_letter_sources, found.dead_letter_blocked, found.counters.sent_bytes]);
-      if (text !== aboutText) { aboutText = text; about.replaceChildren(described(found)); }
-      trouble.hidden = true;
-    } catch (fault) {
-      trouble.hidden = false;
-      say(trouble, fault.sentence ?? fault.message);
-    }
+function Settings({ details }) {
+  const {
+    attributes,
+    partitions,
+    dead_letter_sources: sources,
+    dead_letter_blocked: blocked,
+  } = details;
+  const policy = attributes.dead_letter;
+  const partition = ({ group, counters }) =>
+    `group ${group}: ${formatCount(counters.visible)} visible`;
+  const pairs = [
+    partitions.length
+      ? ["Partitions", partitions.map(partition).join(", ")]
+      : ["Group", String(details.group)],
+    ["Created", formatDateTime(details.created_ms)],
+    ["Lease", `${attributes.lease_s} s`],
+    ["Retention", formatDuration(attributes.retention_s * 1000)],
+    ["Rewind", attributes.rewind_s ? formatDuration(attributes.rewind_s * 1000) : "off"],
+    ["Maximum message size", formatBytes(attributes.message_bytes_max)],
+    ["Bytes sent", formatBytes(details.counters.sent_bytes)],
+    ["Timelines", attributes.trace ? "on" : "off"],
+    [
+      "Dead-letter queue",
+      policy
+        ? html`<${QueueLink} name=${policy.queue} /> after ${policy.times_max} ${policy.unit}`
+        : "none",
+    ],
+    [
+      "Dead letters from",
+      sources.length &&
+        sources.map((name, index) => html`${index ? ", " : ""}<${QueueLink} name=${name} />`),
+    ],
+    ["Blocked dead letters", blocked && `${details.dead_letters_waiting}: ${blocked}`],
+  ];
+  return html`<${Properties} pairs=${pairs} />`;
+}
+
+function RunningRedrive({ queue, redrive }) {
+  const [error, setError] = useState("");
+  const stop = () => post("redrive/stop", { queue }).catch((error) => setError(error.message));
+  return html`
+    <div class="note toolbar">
+      <span class="grow">${describeRedrive(redrive)}</span>
+      <button type="button" onClick=${stop}>Stop</button>
+    </div>
+    <${ErrorNote} error=${error} />
+  `;
+}
+
+export function QueuePage({ params: [queue = ""] }) {
+  async function load() {
+    const details = await get("queue", { queue });
+    recordQueueCounters(queue, details.counters);
+    return details;
   }
-  const ends = [every(LOOK_EVERY_MS, turn), messages.close];
-  return { close: () => ends.forEach((end) => end()) };
+  const { data, error } = usePolling(load, 1000);
+  const redrive = data?.redrive;
+  return html`
+    <${PageHeader} title=${queue} parent=${{ title: "Queues", href: route("queues") }}>
+      <${DialogButton} label="Send" dialog=${SendDialog} queue=${queue} />
+      <${DialogButton} label="Receive" dialog=${ReceiveDialog} queue=${queue} />
+      <${DialogButton} label="Redrive" dialog=${RedriveDialog} queue=${queue} />
+      <${DialogButton} label="Purge" class="danger" dialog=${PurgeDialog} queue=${queue} />
+      <${DialogButton} label="Delete" class="danger" dialog=${DeleteQueueDialog} queue=${queue} />
+    <//>
+    <${ErrorNote} error=${error} />
+    ${redrive && !redrive.is_ended && html`<${RunningRedrive} queue=${queue} redrive=${redrive} />`}
+    ${
+      data &&
+      html`
+        <${Counters} details=${data} />
+        <${MessageList} queue=${queue} />
+        <div class="columns">
+          <${Card} title="Settings"><${Settings} details=${data} /><//>
+          <${Card} title="Last two minutes">
+            <${RateChart} title="Sent" counter="sent ${queue}" />
+            <${RateChart} title="Acknowledged" counter="acked ${queue}" color="color-2" />
+          <//>
+        </div>
+      `
+    }
+  `;
 }
-

@@ -1,59 +1,75 @@
-/**
- * What counters did lately: rates from their growth, and the small curves of them. It begins when the page is opened.
- */
+// Rates of counters, computed from the values that the page has polled since it was opened.
 
-import { put, s } from "./dom.js";
+import { html } from "../../vendor/preact.js";
+import { formatRate } from "./format.js";
 
-/** Looks that are kept: two minutes at one a second. */
-const KEPT = 120;
-/** A rate is taken over this much of the past. */
+const SAMPLES_MAX = 120;
+/** The current rate is the mean over this time. */
 const WINDOW_MS = 3000;
 
-/** @type {Map<string, {at: number, count: number}[]>} */
-const tracks = new Map();
+/** @typedef {{timeMs: number, count: number}} Sample */
+/** @type {Map<string, Sample[]>} */
+const series = new Map();
 
-/** Notes a counter. One that fell was begun anew, on another leader or by a new queue of that name. @param {string} name @param {number} count */
-export function note(name, count) {
-  const track = tracks.get(name) ?? [];
-  const last = track.at(-1);
-  if (last && count < last.count) track.length = 0;
-  track.push({ at: performance.now(), count });
-  if (track.length > KEPT) track.shift();
-  tracks.set(name, track);
+/** Records the value of a counter. @param {string} name @param {number} count */
+export function recordCounter(name, count) {
+  const samples = series.get(name) ?? [];
+  // A counter decreases when its queue was deleted and created again.
+  const kept = count < (samples.at(-1)?.count ?? 0) ? [] : samples.slice(1 - SAMPLES_MAX);
+  series.set(name, [...kept, { timeMs: performance.now(), count }]);
 }
 
-/** Its growth a second, lately. @param {string} name */
-export function rate(name) {
-  const track = tracks.get(name) ?? [];
-  const last = track.at(-1);
+/** @param {Sample} from @param {Sample} to */
+const rateBetween = (from, to) =>
+  ((to.count - from.count) * 1000) / Math.max(1, to.timeMs - from.timeMs);
+
+/** The current increase of a counter per second. @param {string} name */
+export function currentRate(name) {
+  const samples = series.get(name) ?? [];
+  const last = samples.at(-1);
   if (!last) return 0;
-  const first = track.find((point) => last.at - point.at <= WINDOW_MS) ?? last;
-  return last.at > first.at ? ((last.count - first.count) * 1000) / (last.at - first.at) : 0;
+  return rateBetween(
+    samples.find((sample) => last.timeMs - sample.timeMs <= WINDOW_MS) ?? last,
+    last,
+  );
 }
 
-/** Its growth a second from look to look. @param {string} name */
-function rates(name) {
-  const track = tracks.get(name) ?? [];
-  return track.slice(1).map((point, at) => {
-    const before = track[at];
-    return ((point.count - before.count) * 1000) / Math.max(1, point.at - before.at);
-  });
+/** The history of a counter's rate. It is decoration: the current rate is beside it as text. */
+function Sparkline({ counter, color }) {
+  const samples = series.get(counter) ?? [];
+  const rates = samples.slice(1).map((sample, index) => rateBetween(samples[index], sample));
+  const highest = Math.max(1, ...rates);
+  const step = 100 / (SAMPLES_MAX - 2);
+  const left = 100 - step * Math.max(0, rates.length - 1);
+  const points = rates.map(
+    (rate, index) => `${left + index * step},${22.5 - (21 * rate) / highest}`,
+  );
+  return html`
+    <svg
+      class="sparkline ${color}"
+      viewBox="0 0 100 24"
+      preserveAspectRatio="none"
+      aria-hidden="true"
+    >
+      <polygon points="${left},24 ${points.join(" ")} 100,24" />
+      <polyline points=${points.join(" ")} vector-effect="non-scaling-stroke" />
+    </svg>
+  `;
 }
 
-/** An empty curve. @param {string} label @param {string} [kind] */
-export function spark(label, kind = "") {
-  return s("svg", { class: `spark ${kind}`, viewBox: "0 0 100 24", preserveAspectRatio: "none", role: "img", "aria-label": label },
-    s("path", { class: "area" }), s("path", { class: "line", "vector-effect": "non-scaling-stroke" }));
+/** A rate in a table. */
+export function InlineRate({ counter, color = "color-1" }) {
+  return html`<span class="inline-rate"
+    ><${Sparkline} counter=${counter} color=${color} />${formatRate(currentRate(counter))}</span
+  >`;
 }
 
-/** Draws a counter's rates into a curve. @param {Element} curve @param {string} name */
-export function draw(curve, name) {
-  const values = rates(name);
-  const most = Math.max(1, ...values);
-  const step = 100 / (KEPT - 2);
-  const begin = 100 - step * Math.max(0, values.length - 1);
-  const points = values.map((value, at) => `${(begin + at * step).toFixed(1)},${(22.5 - (21 * Math.max(0, value)) / most).toFixed(1)}`);
-  const line = points.length > 1 ? `M${points.join("L")}` : "M0,22.5L100,22.5";
-  put(curve.children[1], "d", line);
-  put(curve.children[0], "d", points.length > 1 ? `${line}L100,24L${begin.toFixed(1)},24Z` : "M0,24");
+/** A rate with a title and a wide chart. */
+export function RateChart({ title, counter, color = "color-1" }) {
+  return html`
+    <div class="rate-chart">
+      <p>${title} <span class="muted">${formatRate(currentRate(counter))}</span></p>
+      <${Sparkline} counter=${counter} color=${color} />
+    </div>
+  `;
 }

@@ -1,70 +1,206 @@
-/**
- * The topics, and one of them with its subscriptions.
- */
+// The list of topics, and one topic with its subscriptions.
 
-import { ask, every } from "./api.js";
-import { h, link, put, say, sheet, table } from "./dom.js";
-import { draw, note, rate, spark } from "./history.js";
-import { number, perSecond, some } from "./words.js";
+import { html, useState } from "../../vendor/preact.js";
+import { get, post, usePolling } from "./api.js";
+import {
+  Card,
+  ErrorNote,
+  FailureCount,
+  PageHeader,
+  Properties,
+  QueueLink,
+  Table,
+  countColumn,
+} from "./components.js";
+import { NONE, formatCount, formatTotal, route } from "./format.js";
+import { BodyField, DialogButton, Field, FormDialog, splitList } from "./forms.js";
+import { InlineRate, recordCounter } from "./rates.js";
 
-const LOOK_EVERY_MS = 1500;
-const publishedOf = (topic) => `published ${topic.topic}`;
+const TOPIC_COLUMNS = [
+  {
+    title: "Topic",
+    cell: ({ topic }) => html`<a class="name" href=${route("topic", topic)}>${topic}</a>`,
+  },
+  countColumn("Published", "published"),
+  { title: "Rate", cell: ({ topic }) => html`<${InlineRate} counter="published ${topic}" />` },
+  countColumn("Undelivered", "waiting"),
+  countColumn("Subscriptions", "subscriptions"),
+  countColumn("Group", "group"),
+];
 
-/** @param {HTMLElement} root */
-export function topicsView(root) {
-  const shown = h("p", { class: "soft" });
-  const list = table("Topics", [
-    { title: "Topic", show: (topic, cell) => link(cell, `#/topic/${encodeURIComponent(topic.topic)}`, topic.topic) },
-    { title: "Published", isNumber: true, show: (topic) => number(topic.published) },
-    { title: "Lately", show: (topic, cell) => {
-      if (!cell.firstElementChild) cell.append(h("span", { class: "moving" }, spark(`Published to ${topic.topic}, lately`), h("span")));
-      const [curve, text] = /** @type {HTMLElement} */ (cell.firstElementChild).children;
-      draw(curve, publishedOf(topic));
-      say(text, `${perSecond(rate(publishedOf(topic)))}/s`);
-    } },
-    { title: "Waiting copies", isNumber: true, show: (topic) => number(topic.waiting) },
-    { title: "Subscriptions", isNumber: true, show: (topic) => number(topic.subscriptions) },
-    { title: "Group", isNumber: true, show: (topic) => topic.group },
-  ], (topic) => topic.topic);
-  const empty = h("p", { class: "empty", hidden: true }, "There is no topic yet.");
-  root.append(h("div", { class: "head" }, h("h1", { class: "grow" }, "Topics"), shown), h("section", { class: "sheet", "aria-label": "Topics" }, list.element, empty));
-  return { close: every(LOOK_EVERY_MS, async () => {
-    try {
-      const found = await ask("queues");
-      for (const topic of found.topics) note(publishedOf(topic), topic.published);
-      list.update(found.topics);
-      say(shown, some(found.topics_total, "topic"));
-      put(empty, "hidden", found.topics.length ? "" : null);
-    } catch (fault) {
-      say(shown, fault.sentence ?? fault.message);
-    }
-  }) };
+function CreateTopicDialog({ onClose }) {
+  async function create({ topic }) {
+    await post("topic/create", { topic });
+    location.hash = route("topic", topic);
+  }
+  return html`<${FormDialog}
+    title="Create a topic"
+    actions=${[["Create", create]]}
+    onClose=${onClose}
+  >
+    <${Field} label="Name" name="topic" required />
+  <//>`;
 }
 
-/** @param {HTMLElement} root @param {string[]} words */
-export function topicView(root, [name = ""]) {
-  const said = h("p", { class: "soft" });
-  const list = table(`Subscriptions of ${name}`, [
-    { title: "Subscription", show: (one) => one.name },
-    { title: "To", kind: "wide", show: (one, cell) => {
-      if (one.kind !== "queue") return one.endpoint;
-      link(cell, `#/queue/${encodeURIComponent(one.endpoint)}`, one.endpoint);
-      return undefined;
-    } },
-    { title: "Takes", show: (one) => one.filters.join(", ") || "everything" },
-    { title: "Waiting", isNumber: true, show: (one) => number(one.waiting) },
-    { title: "Given up", isNumber: true, show: (one, cell) => { cell.classList.toggle("dead", one.given_up > 0); return number(one.given_up); } },
-    { title: "What is given up goes to", show: (one) => one.dead_letter_queue || "nowhere" },
-    { title: "Held up by", kind: "wide", show: (one) => one.blocked || "–" },
-  ], (one) => one.name);
-  root.append(h("a", { class: "crumb", href: "#/topics" }, "← all topics"), h("div", { class: "head" }, h("h1", { class: "grow" }, name), said), sheet("Subscriptions", list.element));
-  return { close: every(LOOK_EVERY_MS, async () => {
-    try {
-      const found = await ask("topic", { name });
-      list.update(found.subscriptions);
-      say(said, `${number(found.published)} published, ${some(found.waiting, "copy waits", "copies wait")}, group ${found.group}`);
-    } catch (fault) {
-      say(said, fault.sentence ?? fault.message);
-    }
-  }) };
+export function TopicsPage() {
+  const [search, setSearch] = useState("");
+  async function load() {
+    const list = await get("topics", { search });
+    for (const { topic, published } of list.topics) recordCounter(`published ${topic}`, published);
+    return list;
+  }
+  const { data, error } = usePolling(load, 1000, [search]);
+  return html`
+    <${PageHeader}
+      title="Topics"
+      summary=${data && formatTotal(data.topics.length, data.total, "topic")}
+    >
+      <${Field} label="Search" type="search" onInput=${(event) => setSearch(event.target.value)} />
+      <${DialogButton} label="Create topic" class="primary" dialog=${CreateTopicDialog} />
+    <//>
+    <${ErrorNote} error=${error} />
+    <${Card}>
+      <${Table}
+        label="Topics"
+        columns=${TOPIC_COLUMNS}
+        rows=${data?.topics}
+        rowKey=${(row) => row.topic}
+        empty=${search ? "No topic matches the search." : "There are no topics yet."}
+      />
+    <//>
+  `;
+}
+
+function PublishDialog({ topic, onClose }) {
+  async function publish(values) {
+    const { id } = await post("topic/publish", { ...values, topic, tags: splitList(values.tags) });
+    return `Message ${id} was published.`;
+  }
+  return html`<${FormDialog}
+    title="Publish to ${topic}"
+    actions=${[["Publish", publish]]}
+    onClose=${onClose}
+  >
+    <div class="fields">
+      <${BodyField} />
+      <${Field} label="Tags, separated by commas" name="tags" />
+      <${Field} label="Routing key" name="routing_key" />
+    </div>
+  <//>`;
+}
+
+function SubscribeDialog({ topic, onClose }) {
+  async function subscribe(values) {
+    const { secret } = await post("subscription/create", {
+      ...values,
+      topic,
+      filters: splitList(values.filters),
+    });
+    if (!secret) return undefined;
+    return html`
+      <p>Webhooks are signed with this secret. Copy it now; it is not shown again.</p>
+      <${Properties} pairs=${[["Secret", html`<code>${secret}</code>`]]} />
+    `;
+  }
+  return html`<${FormDialog}
+    title="Subscribe to ${topic}"
+    actions=${[["Subscribe", subscribe]]}
+    isFinal
+    onClose=${onClose}
+  >
+    <div class="fields">
+      <${Field} label="Name" name="name" required />
+      <${Field} label="Queue or URL" name="endpoint" required />
+      <${Field} label="Filters, separated by commas" name="filters" placeholder="all messages" />
+      <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="none" />
+    </div>
+  <//>`;
+}
+
+function UnsubscribeDialog({ topic, name, onClose }) {
+  const remove = async () => void (await post("subscription/delete", { topic, name }));
+  return html`<${FormDialog}
+    title="Delete subscription ${name}"
+    actions=${[["Delete", remove]]}
+    onClose=${onClose}
+  >
+    <p>The messages that it has not delivered yet will be deleted.</p>
+  <//>`;
+}
+
+function DeleteTopicDialog({ topic, onClose }) {
+  async function remove() {
+    await post("topic/delete", { topic });
+    location.hash = route("topics");
+  }
+  return html`<${FormDialog}
+    title="Delete ${topic}"
+    actions=${[["Delete", remove]]}
+    onClose=${onClose}
+  >
+    <p>A topic can be deleted when it has no subscriptions.</p>
+  <//>`;
+}
+
+/** @param {string} topic */
+const subscriptionColumns = (topic) => [
+  { title: "Subscription", cell: (row) => row.name },
+  {
+    title: "Delivers to",
+    class: "wrap",
+    cell: ({ kind, endpoint }) =>
+      kind === "queue" ? html`<${QueueLink} name=${endpoint} />` : endpoint,
+  },
+  { title: "Filters", cell: (row) => row.filters.join(", ") || "all messages" },
+  countColumn("Undelivered", "waiting"),
+  {
+    title: "Failed",
+    class: "number",
+    cell: (row) => html`<${FailureCount} count=${row.given_up} />`,
+  },
+  {
+    title: "Dead-letter queue",
+    cell: ({ dead_letter_queue: name }) => (name ? html`<${QueueLink} name=${name} />` : NONE),
+  },
+  { title: "Problem", class: "wrap", cell: (row) => row.blocked || NONE },
+  {
+    title: "Actions",
+    cell: ({ name }) =>
+      html`<${DialogButton}
+        label="Delete"
+        description="Delete subscription ${name}"
+        class="danger"
+        dialog=${UnsubscribeDialog}
+        topic=${topic}
+        name=${name}
+      />`,
+  },
+];
+
+export function TopicPage({ params: [topic = ""] }) {
+  const { data, error } = usePolling(() => get("topic", { topic }), 1000);
+  const summary =
+    data &&
+    `${formatCount(data.published)} published, ${formatTotal(data.subscriptions.length, data.subscriptions_total, "subscription")}, group ${data.group}`;
+  return html`
+    <${PageHeader}
+      title=${topic}
+      parent=${{ title: "Topics", href: route("topics") }}
+      summary=${summary}
+    >
+      <${DialogButton} label="Publish" dialog=${PublishDialog} topic=${topic} />
+      <${DialogButton} label="Add subscription" dialog=${SubscribeDialog} topic=${topic} />
+      <${DialogButton} label="Delete" class="danger" dialog=${DeleteTopicDialog} topic=${topic} />
+    <//>
+    <${ErrorNote} error=${error} />
+    <${Card} title="Subscriptions">
+      <${Table}
+        label="Subscriptions"
+        columns=${subscriptionColumns(topic)}
+        rows=${data?.subscriptions}
+        rowKey=${(row) => row.name}
+        empty="There are no subscriptions yet."
+      />
+    <//>
+  `;
 }

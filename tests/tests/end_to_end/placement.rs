@@ -211,7 +211,7 @@ async fn check_console(http: &str) {
         let is_complete = groups(&cluster)
             .iter()
             .all(|group| replicas(group) == if is_directory(group) { 5 } else { 3 });
-        let is_equal = groups(&audit).iter().all(|group| group["finding"] == "agree");
+        let is_equal = groups(&audit).iter().all(|group| group["result"] == "equal");
         if is_complete && is_equal && groups(&audit).len() > 1 {
             return;
         }

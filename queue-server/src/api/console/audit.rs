@@ -2,7 +2,6 @@
 //! up.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::{Extension, Json};
 use futures::future::join;
@@ -12,74 +11,76 @@ use proto::replica_check::{self, GroupHashes, ReplicaHash};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::console_call::ConsoleCall;
 use super::convert::hex;
 use super::error::ConsoleError;
-use super::limits::{HASH_MAX, MONEY_MAX};
+use super::limits::AUDIT_TIMEOUT;
+use super::request::{Authenticated, ConsoleRequest, JsonResult};
 
-/// The result of the comparison, as the page knows it.
-fn finding(told: &GroupHashes) -> &'static str {
-    if told.difference().is_some() {
-        "differ"
-    } else if told.missing().is_none() && told.replicas.len() > 1 {
-        "agree"
+/// The result of the comparison.
+fn comparison_result(hashes: &GroupHashes) -> &'static str {
+    if hashes.difference().is_some() {
+        "different"
+    } else if hashes.missing().is_none() && hashes.answers.len() > 1 {
+        "equal"
     } else {
-        "unsure"
+        "incomplete"
     }
 }
 
-pub(super) async fn show(
-    Extension(console): Extension<Arc<ConsoleCall>>,
-) -> Result<Json<Value>, ConsoleError> {
-    let _one = console
+pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
+    let _running = console
         .audit
         .try_lock()
-        .map_err(|_| ConsoleError::unavailable("an audit is under way; ask again"))?;
+        .map_err(|_| ConsoleError::unavailable("an audit is running; try again later"))?;
     let (groups, money) = join(replicas(&console), money(&console)).await;
     Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "groups": groups, "money": money})))
 }
 
 /// The replicas of every group, compared; empty if this node may not read them.
-async fn replicas(console: &ConsoleCall) -> Vec<Value> {
+async fn replicas(console: &ConsoleRequest) -> Vec<Value> {
     let members = console.connections.members(console.service.node()).into_iter();
     // A node without a valid address is missing in the comparison.
-    let nodes = members
-        .filter_map(|(node, address)| Some((node.to_string(), console.peers.at(&address).ok()?)));
+    let nodes = members.filter_map(|(node, address)| {
+        Some((node.to_string(), console.peers.connect(&address).ok()?))
+    });
     let nodes: replica_check::Nodes = nodes.collect();
-    let found = replica_check::compare(&nodes, HASH_MAX).await.unwrap_or_else(|why| {
-        tracing::warn!(why, "the replicas are not compared");
+    let found = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
+        tracing::warn!(error, "cannot compare the replicas");
         BTreeMap::new()
     });
-    found.iter().map(|(group, told)| shown(*group, told)).collect()
+    found.iter().map(|(group, hashes)| group_json(*group, hashes)).collect()
 }
 
-fn shown(group: u32, told: &GroupHashes) -> Value {
+fn group_json(group: u32, hashes: &GroupHashes) -> Value {
     let replica = |(node, answer): (&String, &ReplicaHash)| match answer {
-        ReplicaHash::Hash(hash) => json!({"node": node, "index": told.index, "hash": hex(hash)}),
+        ReplicaHash::Hash(hash) => json!({"node": node, "index": hashes.index, "hash": hex(hash)}),
         ReplicaHash::NotCompared(_) | ReplicaHash::Unreachable(_) => {
             json!({"node": node, "index": 0, "hash": ""})
         }
     };
-    let replicas: Vec<Value> = told.replicas.iter().map(replica).collect();
-    json!({"group": group, "finding": finding(told), "replicas": replicas})
+    let replicas: Vec<Value> = hashes.answers.iter().map(replica).collect();
+    json!({"group": group, "result": comparison_result(hashes), "replicas": replicas})
 }
 
 /// The audit of the first app node that responds; null where no app node is known.
-async fn money(console: &ConsoleCall) -> Value {
+async fn money(console: &ConsoleRequest) -> Value {
     let mut last = Value::Null;
     for address in &console.apps {
-        let ask =
-            async { AdminClient::new(console.peers.at(address)?).audit(AuditRequest {}).await };
-        match timeout(MONEY_MAX, ask).await {
-            Ok(Ok(reply)) => return money_shown(&reply.into_inner()),
-            Ok(Err(status)) => last = json!({"why": status.message()}),
-            Err(_) => last = json!({"why": format!("no answer within {} s", MONEY_MAX.as_secs())}),
+        let call = async {
+            AdminClient::new(console.peers.connect(address)?).audit(AuditRequest {}).await
+        };
+        match timeout(AUDIT_TIMEOUT, call).await {
+            Ok(Ok(reply)) => return money_json(&reply.into_inner()),
+            Ok(Err(status)) => last = json!({"error": status.message()}),
+            Err(_) => {
+                last = json!({"error": format!("no response within {} s", AUDIT_TIMEOUT.as_secs())})
+            }
         }
     }
     last
 }
 
-fn money_shown(reply: &AuditReply) -> Value {
+fn money_json(reply: &AuditReply) -> Value {
     let items = reply
         .items
         .iter()
@@ -105,26 +106,26 @@ mod tests {
         let hash = |byte: u8| ReplicaHash::Hash(vec![byte].into());
         let silent = || ReplicaHash::Unreachable("down".to_owned());
         let table = [
-            (vec![hash(1), hash(1), hash(1)], "agree"),
-            (vec![hash(1), hash(1), hash(2)], "differ"),
-            (vec![hash(1), hash(1), silent()], "unsure"),
-            (vec![hash(1), silent(), hash(2)], "differ"),
-            (vec![hash(1)], "unsure"),
-            (vec![], "unsure"),
+            (vec![hash(1), hash(1), hash(1)], "equal"),
+            (vec![hash(1), hash(1), hash(2)], "different"),
+            (vec![hash(1), hash(1), silent()], "incomplete"),
+            (vec![hash(1), silent(), hash(2)], "different"),
+            (vec![hash(1)], "incomplete"),
+            (vec![], "incomplete"),
         ];
         for (answers, expected) in table {
             let answers = (1..).map(|node: u32| node.to_string()).zip(answers).collect();
-            let shown = shown(3, &GroupHashes { index: 7, replicas: answers });
+            let group_json = group_json(3, &GroupHashes { index: 7, answers });
             assert_eq!(
-                (&shown["group"], &shown["finding"]),
+                (&group_json["group"], &group_json["result"]),
                 (&json!(3), &json!(expected)),
-                "{shown}"
+                "{group_json}"
             );
         }
     }
 
     #[test]
-    fn money_that_nobody_looked_at_is_not_right() {
-        assert_eq!(money_shown(&AuditReply { ok: true, ..AuditReply::default() })["is_ok"], false);
+    fn an_audit_without_items_does_not_pass() {
+        assert_eq!(money_json(&AuditReply { ok: true, ..AuditReply::default() })["is_ok"], false);
     }
 }

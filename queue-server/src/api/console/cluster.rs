@@ -10,65 +10,65 @@ use proto::partitions::sum_partitions;
 use replica::Leader;
 use serde_json::{Value, json};
 
-use super::console_call::ConsoleCall;
-use super::convert::{kind_word, role_word};
-use super::limits::{LOOK_FRESH, PEER_MAX};
+use super::convert::{kind_name, role_name};
+use super::limits::{PEER_TIMEOUT, SNAPSHOT_TTL};
 use super::node_view::{self, NodeView};
+use super::request::{Authenticated, ConsoleRequest};
 
-pub(super) async fn show(Extension(console): Extension<Arc<ConsoleCall>>) -> Json<Value> {
-    Json(Value::clone(&*look(&console).await))
+pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
+    Json(Value::clone(&*snapshot(&console).await))
 }
 
 /// A recent snapshot, or a new one. Requests wait for one that is being made.
-async fn look(console: &ConsoleCall) -> Arc<Value> {
-    let mut last = console.look.lock().await;
-    if let Some((at, look)) = &*last
-        && at.elapsed() < LOOK_FRESH
+async fn snapshot(console: &ConsoleRequest) -> Arc<Value> {
+    let mut last = console.snapshot.lock().await;
+    if let Some((at, snapshot)) = &*last
+        && at.elapsed() < SNAPSHOT_TTL
     {
-        return Arc::clone(look);
+        return Arc::clone(snapshot);
     }
     let views = views(console).await;
-    let verdict = node_view::judge(&views);
+    let health = node_view::health_report(&views);
     let groups = node_view::groups(&views);
-    let (_, outbox) = console.service.overview(PEER_MAX).await;
-    let look = Arc::new(json!({
-        "asked": console.service.node().name(),
+    let (_, outbox) = console.service.overview(PEER_TIMEOUT).await;
+    let snapshot = Arc::new(json!({
+        "served_by": console.service.node().name(),
         "now_ms": now_ms(console),
-        "verdict": verdict.summary(),
-        "reasons": verdict.reasons,
+        "health": health.summary(),
+        "reasons": health.reasons,
         "nodes": views.iter().map(node).collect::<Vec<_>>(),
         "groups": groups.into_iter().map(|id| group(&views, id)).collect::<Vec<_>>(),
-        "courier": outbox.iter().filter(|pair| pair.waiting > 0).map(waiting).collect::<Vec<_>>(),
+        "outbox": outbox.iter().filter(|pair| pair.waiting > 0).map(backlog).collect::<Vec<_>>(),
     }));
-    *last = Some((Instant::now(), Arc::clone(&look)));
-    look
+    *last = Some((Instant::now(), Arc::clone(&snapshot)));
+    snapshot
 }
 
-/// The time of the state machine; 0 while this node does not know it.
-pub(super) fn now_ms(console: &ConsoleCall) -> u64 {
+/// The time of the state machine; 0 until the directory is open.
+pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     directory.and_then(|directory| directory.read_stale(|view| view.now.0).ok()).unwrap_or_default()
 }
 
 /// The status of every node.
-async fn views(console: &ConsoleCall) -> Vec<NodeView> {
+async fn views(console: &ConsoleRequest) -> Vec<NodeView> {
     let members = console.connections.members(console.service.node());
     join_all(members.into_iter().map(|(node, address)| async move {
         let leader = Leader { node, address: address.clone() };
-        let answer = console.service.status_of(&leader, PEER_MAX).await.map_err(|error| {
-            tracing::debug!(node, %error, "a node does not answer the console");
+        let status = console.service.status_of(&leader, PEER_TIMEOUT).await.map_err(|error| {
+            tracing::debug!(node, %error, "a node does not respond to the console");
             "cannot be reached".to_owned()
         });
-        NodeView { node, grpc: address, answer }
+        NodeView { node, grpc: address, status }
     }))
     .await
 }
 
 fn node(view: &NodeView) -> Value {
     let mut node =
-        json!({"node": view.node.to_string(), "grpc": view.grpc, "is_up": view.answer.is_ok()});
-    let said = match &view.answer {
-        Err(why) => json!({"why": why}),
+        json!({"node": view.node.to_string(), "grpc": view.grpc, "is_up": view.status.is_ok()});
+    let details = match &view.status {
+        Err(error) => json!({"error": error}),
         Ok(status) => {
             let fsync = status.fsync.unwrap_or_default();
             json!({
@@ -81,8 +81,8 @@ fn node(view: &NodeView) -> Value {
             })
         }
     };
-    if let (Value::Object(node), Value::Object(said)) = (&mut node, said) {
-        node.extend(said);
+    if let (Value::Object(node), Value::Object(details)) = (&mut node, details) {
+        node.extend(details);
     }
     node
 }
@@ -95,18 +95,18 @@ fn group(views: &[NodeView], id: u32) -> Value {
         let replica = view.replica(id)?;
         Some(json!({
             "node": view.node.to_string(),
-            "role": role_word(replica.role()),
+            "role": role_name(replica.role()),
             "term": replica.term,
             "last": replica.last_index,
             "applied": replica.applied_index,
             "lag": leader.map(|_| committed.saturating_sub(replica.applied_index)),
-            "parked": replica.halted,
+            "halted": replica.parked,
             "repairing": replica.repairing,
         }))
     };
     json!({
         "group": id,
-        "kind": known.map_or("", |replica| kind_word(replica.kind())),
+        "kind": known.map_or("", |replica| kind_name(replica.kind())),
         "leader": leader.map(|(node, _)| node.to_string()),
         "term": leader.map_or(0, |(_, replica)| replica.term),
         "committed": committed,
@@ -115,7 +115,7 @@ fn group(views: &[NodeView], id: u32) -> Value {
     })
 }
 
-fn waiting(pair: &OutboxBacklog) -> Value {
+fn backlog(pair: &OutboxBacklog) -> Value {
     json!({
         "source": pair.source,
         "target": pair.target,
@@ -125,8 +125,8 @@ fn waiting(pair: &OutboxBacklog) -> Value {
 }
 
 /// All queues, with the sum over their partitions.
-pub(super) async fn queues(console: &ConsoleCall) -> Vec<QueueOverview> {
-    let (mut queues, _) = console.service.overview(PEER_MAX).await;
+pub(super) async fn queues(console: &ConsoleRequest) -> Vec<QueueOverview> {
+    let (mut queues, _) = console.service.overview(PEER_TIMEOUT).await;
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());
     sum_partitions(queues)
 }

@@ -1,6 +1,6 @@
 //! Conversion between the messages of the service and the page's JSON.
 //!
-//! Ids are strings, because a browser's numbers have 53 bits. Receipts are never sent.
+//! Ids are strings, because a browser's numbers have 53 bits. These functions omit receipts.
 
 use std::fmt::Write as _;
 
@@ -13,7 +13,7 @@ use proto::queue::v1::{
 };
 use serde_json::{Value, json};
 
-pub(super) const fn role_word(role: Role) -> &'static str {
+pub(super) const fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "leader",
         Role::Follower => "follower",
@@ -23,7 +23,7 @@ pub(super) const fn role_word(role: Role) -> &'static str {
     }
 }
 
-pub(super) const fn kind_word(kind: GroupKind) -> &'static str {
+pub(super) const fn kind_name(kind: GroupKind) -> &'static str {
     match kind {
         GroupKind::Meta => "directory",
         GroupKind::Queue => "queues",
@@ -42,12 +42,12 @@ const STATES: [(&str, MessageState); 5] = [
     ("rewindable", MessageState::Rewindable),
 ];
 
-pub(super) fn state(word: &str) -> Option<MessageState> {
-    STATES.iter().find(|(known, _)| *known == word).map(|(_, state)| *state)
+pub(super) fn state(name: &str) -> Option<MessageState> {
+    STATES.iter().find(|(known, _)| *known == name).map(|(_, state)| *state)
 }
 
-fn state_word(state: MessageState) -> &'static str {
-    STATES.iter().find(|(_, known)| *known == state).map_or("", |(word, _)| word)
+fn state_name(state: MessageState) -> &'static str {
+    STATES.iter().find(|(_, known)| *known == state).map_or("", |(name, _)| name)
 }
 
 pub(super) fn hex(bytes: &[u8]) -> String {
@@ -60,27 +60,30 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 pub(super) fn from_hex(text: &str) -> Option<Bytes> {
-    if !text.len().is_multiple_of(2) || !text.bytes().all(|letter| letter.is_ascii_hexdigit()) {
+    if !text.len().is_multiple_of(2) || !text.bytes().all(|character| character.is_ascii_hexdigit())
+    {
         return None;
     }
     let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
     (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
 }
 
-/// A body as text, or as hex if it is none; and whether there is more.
-fn body(body: &[u8], most: usize) -> Value {
+/// The beginning of a body as text, or as hex if it is not printable.
+fn body(body: &[u8], bytes_max: usize) -> Value {
     let text = std::str::from_utf8(body).ok();
     let is_plain = |text: &&str| {
-        !text.chars().any(|letter| letter.is_control() && !matches!(letter, '\n' | '\r' | '\t'))
+        !text
+            .chars()
+            .any(|character| character.is_control() && !matches!(character, '\n' | '\r' | '\t'))
     };
     match text.filter(is_plain) {
         Some(text) => {
-            let end = text.floor_char_boundary(most);
-            json!({"text": text.get(..end), "bytes": body.len(), "is_cut": end < body.len()})
+            let end = text.floor_char_boundary(bytes_max);
+            json!({"text": text.get(..end), "bytes": body.len(), "is_truncated": end < body.len()})
         }
         None => {
-            let end = body.len().min(most / 2);
-            json!({"hex": hex(body.get(..end).unwrap_or_default()), "bytes": body.len(), "is_cut": end < body.len()})
+            let end = body.len().min(bytes_max / 2);
+            json!({"hex": hex(body.get(..end).unwrap_or_default()), "bytes": body.len(), "is_truncated": end < body.len()})
         }
     }
 }
@@ -107,7 +110,7 @@ pub(super) fn message(peeked: &PeekedMessage, body_bytes: usize) -> Value {
     let message = peeked.message.clone().unwrap_or_default();
     json!({
         "id": message.id.to_string(),
-        "state": state_word(peeked.state()),
+        "state": state_name(peeked.state()),
         "due_ms": peeked.due_ms,
         "body": body(&message.body, body_bytes),
         "headers": message.headers,
@@ -117,7 +120,7 @@ pub(super) fn message(peeked: &PeekedMessage, body_bytes: usize) -> Value {
         "times_failed": message.times_failed,
         "priority": message.priority,
         "tenant": message.tenant,
-        "ordered_group": message.group,
+        "message_group": message.group,
         "origin": message.origin.as_ref().map(origin),
         "published": message.published.as_ref().map(|published| json!({
             "topic": published.topic, "id": published.id.to_string(), "tags": published.tags,
@@ -156,7 +159,7 @@ pub(super) fn overview(queue: &QueueOverview) -> Value {
         "acked": queue.acked,
         "redelivered": queue.redelivered,
         "dead_lettered": queue.dead_lettered,
-        "parts": queue.partitions.max(1),
+        "partitions": queue.partitions.max(1),
     })
 }
 
@@ -182,16 +185,16 @@ fn attributes(attributes: &QueueAttributes) -> Value {
         "dedup_window_s": attributes.dedup_window_s,
         "trace": attributes.trace,
         "dead_letter": dead_letter.map(|policy| json!({
-            "queue": policy.queue, "times_max": policy.times_max, "counts": count_word(policy.count()),
+            "queue": policy.queue, "times_max": policy.times_max, "unit": count_name(policy.count()),
         })),
     })
 }
 
-const fn count_word(count: DeadLetterCount) -> &'static str {
+const fn count_name(count: DeadLetterCount) -> &'static str {
     match count {
-        DeadLetterCount::Received => "times received",
-        DeadLetterCount::Failed => "times failed",
-        DeadLetterCount::Age => "seconds of age",
+        DeadLetterCount::Received => "receives",
+        DeadLetterCount::Failed => "failures",
+        DeadLetterCount::Age => "seconds",
         DeadLetterCount::Unspecified => "",
     }
 }
@@ -227,7 +230,7 @@ pub(super) fn queue(found: &GetQueueReply) -> Value {
         "oldest_visible_ms": found.oldest_visible_ms,
         "dead_letter_blocked": found.dead_letter_blocked,
         "dead_letters_waiting": found.dead_letters_waiting,
-        "parts": found.partitions.iter().map(|part| json!({
+        "partitions": found.partitions.iter().map(|part| json!({
             "group": part.group, "counters": part.counters.as_ref().map(counters),
         })).collect::<Vec<_>>(),
     })
@@ -239,7 +242,7 @@ pub(super) fn redrive(job: &GetRedriveReply) -> Value {
     }
     json!({
         "is_ended": job.ended,
-        "is_dry": job.dry_run,
+        "is_dry_run": job.dry_run,
         "scanned": job.scanned,
         "matched": job.matched,
         "moved": job.moved,
@@ -283,15 +286,15 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_shown_as_text_or_as_hex_and_never_cut_within_a_letter() {
+    fn a_body_is_shown_as_text_or_as_hex_and_never_cut_within_a_character() {
         let table = [
-            (&b"hello"[..], 10, json!({"text": "hello", "bytes": 5, "is_cut": false})),
-            ("红包".as_bytes(), 4, json!({"text": "红", "bytes": 6, "is_cut": true})),
-            (b"\xff\x00", 10, json!({"hex": "ff00", "bytes": 2, "is_cut": false})),
-            (b"a\x1b[31m", 4, json!({"hex": "611b", "bytes": 6, "is_cut": true})),
+            (&b"hello"[..], 10, json!({"text": "hello", "bytes": 5, "is_truncated": false})),
+            ("红包".as_bytes(), 4, json!({"text": "红", "bytes": 6, "is_truncated": true})),
+            (b"\xff\x00", 10, json!({"hex": "ff00", "bytes": 2, "is_truncated": false})),
+            (b"a\x1b[31m", 4, json!({"hex": "611b", "bytes": 6, "is_truncated": true})),
         ];
-        for (bytes, most, expected) in table {
-            assert_eq!(body(bytes, most), expected);
+        for (bytes, bytes_max, expected) in table {
+            assert_eq!(body(bytes, bytes_max), expected);
         }
     }
 

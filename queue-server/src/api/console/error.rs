@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use crate::service::ServiceError;
 
-/// An error as the page gets it.
+/// An error response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConsoleError {
     status: StatusCode,
@@ -20,7 +20,7 @@ pub(super) struct ConsoleError {
 
 impl ConsoleError {
     /// The request is invalid.
-    pub(super) fn form(text: &str) -> Self {
+    pub(super) fn invalid(text: &str) -> Self {
         Self {
             status: StatusCode::BAD_REQUEST,
             outcome: "refused",
@@ -29,7 +29,7 @@ impl ConsoleError {
         }
     }
 
-    /// There is no response now; nothing was changed.
+    /// The request cannot be served now. Nothing was changed.
     pub(super) fn unavailable(text: &str) -> Self {
         Self {
             status: StatusCode::SERVICE_UNAVAILABLE,
@@ -86,7 +86,7 @@ mod tests {
     use proto::outcome::{Hint, not_applied, refused, unknown};
 
     #[test]
-    fn a_failure_says_whether_it_may_have_happened() {
+    fn an_error_has_the_outcome_of_the_call() {
         let table = [
             (refused(Code::NotFound, 7, "x"), (StatusCode::NOT_FOUND, "refused", 7)),
             (refused(Code::FailedPrecondition, 8, "x"), (StatusCode::CONFLICT, "refused", 8)),

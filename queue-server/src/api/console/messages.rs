@@ -1,19 +1,24 @@
-//! Shows messages without receiving them: a page of a queue, and the history of one message.
-
-use std::sync::Arc;
+//! Messages: search and hihistory, which receive nothing, and test messages sent and received by hand.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
 use bytes::Bytes;
-use proto::queue::v1::{ExplainRequest, MessageFilter, MessageState, SearchRequest};
+use proto::queue::v1::{
+    AckRequest, ExplainRequest, MessageFilter, MessageState, NewMessage, PeekedMessage,
+    ReceiptResult, ReceiveRequest, ReleaseRequest, SearchRequest, SendRequest,
+};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::cluster::now_ms;
-use super::console_call::ConsoleCall;
 use super::convert;
 use super::error::ConsoleError;
 use super::limits::{BODY_BYTES_MAX, EXCERPT_BYTES_MAX};
+use super::queues::QueueForm;
+use super::request::{Authenticated, JsonResult};
+
+/// A receive waits briefly, so that it finds a message in any partition.
+const RECEIVE_WAIT_MS: u32 = 1000;
 
 /// Conditions that messages must meet, all of them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
@@ -64,25 +69,26 @@ fn visible() -> String {
 }
 
 pub(super) async fn search(
-    Extension(console): Extension<Arc<ConsoleCall>>,
+    Extension(console): Authenticated,
     Query(page): Query<MessagePage>,
-    Query(wanted): Query<FilterForm>,
-) -> Result<Json<Value>, ConsoleError> {
+    Query(filter): Query<FilterForm>,
+) -> JsonResult {
     let state = convert::state(&page.state)
-        .ok_or_else(|| ConsoleError::form("there is no such state of messages"))?;
+        .ok_or_else(|| ConsoleError::invalid(&format!("unknown state {:?}", page.state)))?;
     let after = convert::from_hex(&page.after)
-        .ok_or_else(|| ConsoleError::form("the cursor is not one of ours"))?;
+        .ok_or_else(|| ConsoleError::invalid("invalid cursor; reload the page"))?;
     let call = SearchRequest {
         queue: page.queue,
         state: MessageState::into(state),
-        filter: Some(wanted.filter()),
+        filter: Some(filter.filter()),
         after,
         limit: page.limit,
     };
     let found = console.call(call).await?;
+    let messages = found.messages.iter().map(|found| convert::message(found, EXCERPT_BYTES_MAX));
     Ok(Json(json!({
         "now_ms": now_ms(&console),
-        "messages": found.messages.iter().map(|one| convert::message(one, EXCERPT_BYTES_MAX)).collect::<Vec<_>>(),
+        "messages": messages.collect::<Vec<_>>(),
         "next": convert::hex(&found.next),
     })))
 }
@@ -93,17 +99,99 @@ pub(super) struct MessageQuery {
     id: u64,
 }
 
-pub(super) async fn explain(
-    Extension(console): Extension<Arc<ConsoleCall>>,
+pub(super) async fn show(
+    Extension(console): Authenticated,
     Query(MessageQuery { queue, id }): Query<MessageQuery>,
-) -> Result<Json<Value>, ConsoleError> {
-    let story = console.call(ExplainRequest { queue: queue.clone(), id }).await?;
+) -> JsonResult {
+    let history = console.call(ExplainRequest { queue: queue.clone(), id }).await?;
+    let message = history.message.as_ref().map(|found| convert::message(found, BODY_BYTES_MAX));
     Ok(Json(json!({
         "queue": queue,
         "id": id.to_string(),
         "now_ms": now_ms(&console),
-        "message": story.message.as_ref().map(|message| convert::message(message, BODY_BYTES_MAX)),
-        "events": story.events.iter().map(convert::event).collect::<Vec<_>>(),
-        "is_complete": story.complete,
+        "message": message,
+        "events": history.events.iter().map(convert::event).collect::<Vec<_>>(),
+        "is_complete": history.complete,
     })))
+}
+
+#[derive(Deserialize)]
+pub(super) struct SendForm {
+    queue: String,
+    body: String,
+    /// Absent: the queue's default.
+    delay_s: Option<u32>,
+    #[serde(default)]
+    group: String,
+}
+
+pub(super) async fn send(
+    Extension(console): Authenticated,
+    Json(form): Json<SendForm>,
+) -> JsonResult {
+    let message = NewMessage {
+        body: form.body.into(),
+        delay_ms: form.delay_s.map(|seconds| u64::from(seconds) * 1000).unwrap_or_default(),
+        group: form.group,
+        ..NewMessage::default()
+    };
+    let call = SendRequest { queue: form.queue, messages: vec![message], ..SendRequest::default() };
+    let sent = console.call(call).await?;
+    Ok(Json(json!({"id": sent.ids.first().map(u64::to_string)})))
+}
+
+/// Leases one message for the queue's default time. This is the only response with a receipt.
+pub(super) async fn receive(
+    Extension(console): Authenticated,
+    Json(QueueForm { queue }): Json<QueueForm>,
+) -> JsonResult {
+    let wait_ms = Some(RECEIVE_WAIT_MS);
+    let call = ReceiveRequest { queue, messages_max: 1, wait_ms, ..ReceiveRequest::default() };
+    let message = console.call(call).await?.messages.pop();
+    let receipt = message.as_ref().map(|message| message.receipt.to_string());
+    let message = message.map(|message| {
+        let leased = PeekedMessage { message: Some(message), ..PeekedMessage::default() };
+        convert::message(&leased, BODY_BYTES_MAX)
+    });
+    Ok(Json(json!({"message": message, "receipt": receipt})))
+}
+
+#[derive(Deserialize)]
+pub(super) struct ReceiptForm {
+    queue: String,
+    receipt: String,
+    /// Whether a release counts as a failure of the message.
+    #[serde(default)]
+    failed: bool,
+}
+
+impl ReceiptForm {
+    fn receipts(&self) -> Result<Vec<u64>, ConsoleError> {
+        let invalid = |_| ConsoleError::invalid("the receipt is not a number");
+        Ok(vec![self.receipt.parse().map_err(invalid)?])
+    }
+}
+
+pub(super) async fn ack(
+    Extension(console): Authenticated,
+    Json(form): Json<ReceiptForm>,
+) -> JsonResult {
+    let call = AckRequest { request: None, receipts: form.receipts()?, queue: form.queue };
+    check_results(&console.call(call).await?.results)
+}
+
+pub(super) async fn release(
+    Extension(console): Authenticated,
+    Json(form): Json<ReceiptForm>,
+) -> JsonResult {
+    let (receipts, failed) = (form.receipts()?, form.failed);
+    let call = ReleaseRequest { receipts, failed, queue: form.queue, ..ReleaseRequest::default() };
+    check_results(&console.call(call).await?.results)
+}
+
+fn check_results(results: &[ReceiptResult]) -> JsonResult {
+    match results.iter().find(|result| result.refusal != 0) {
+        Some(refused) => Err(ConsoleError::invalid(&refused.text)),
+        None => Ok(Json(json!({}))),
+    }
 }

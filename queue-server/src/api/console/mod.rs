@@ -1,28 +1,27 @@
-//! The console: a page at `/console` that shows the state of the cluster, with the most urgent
-//! changes that an operator may need.
+//! The console: a web page at `/console` that shows the cluster and manages queues, topics and keys.
 //!
 //! ```text
-//!  browser ─> guard ─┬─> assets                 the page: files inside the binary
-//!                    ├─> cluster ──┐
-//!                    ├─> queues    │
-//!                    ├─> messages  ├─> QueueService, with the permissions of the caller
-//!                    ├─> audit     │
-//!                    └─> changes ──┘            POST, from the page itself
+//!  browser ─> access ─┬─> assets                      the page's files, compiled into the binary
+//!                     └─> cluster, queues, messages,  JSON under /console/api/; each handler calls
+//!                         redrives, topics, keys,     the queue service with the permissions of
+//!                         audit                       the signed-in key pair
 //! ```
 
+mod access;
 mod assets;
 mod audit;
-mod changes;
 mod cluster;
-mod console_call;
 mod convert;
 mod error;
-mod guard;
+mod keys;
 mod limits;
 mod messages;
 mod node_view;
 mod peers;
 mod queues;
+mod redrives;
+mod request;
+mod topics;
 
 use std::sync::Arc;
 
@@ -33,46 +32,66 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 
-pub(crate) use self::console_call::Console;
-use self::console_call::ConsoleCall;
+pub(crate) use self::request::Console;
+use self::request::ConsoleRequest;
 
 impl Console {
-    /// The routes of the console.
+    /// The routes of the console. Every change is a POST.
     pub(crate) fn router(self) -> Router {
-        let console = Arc::new(self);
+        let api = Router::new()
+            .route("/cluster", get(cluster::show))
+            .route("/audit", get(audit::run))
+            .route("/queues", get(queues::list))
+            .route("/queue", get(queues::show))
+            .route("/queue/create", post(queues::create))
+            .route("/queue/purge", post(queues::purge))
+            .route("/queue/delete", post(queues::delete))
+            .route("/messages", get(messages::search))
+            .route("/message", get(messages::show))
+            .route("/message/send", post(messages::send))
+            .route("/message/receive", post(messages::receive))
+            .route("/message/ack", post(messages::ack))
+            .route("/message/release", post(messages::release))
+            .route("/redrive/start", post(redrives::start))
+            .route("/redrive/stop", post(redrives::stop))
+            .route("/topics", get(topics::list))
+            .route("/topic", get(topics::show))
+            .route("/topic/create", post(topics::create))
+            .route("/topic/delete", post(topics::delete))
+            .route("/topic/publish", post(topics::publish))
+            .route("/subscription/create", post(topics::subscribe))
+            .route("/subscription/delete", post(topics::unsubscribe))
+            .route("/keys", get(keys::list))
+            .route("/key/create", post(keys::create))
+            .route("/key/grant", post(keys::grant))
+            .route("/key/rotate", post(keys::rotate))
+            .route("/key/revoke", post(keys::revoke));
         Router::new()
             .route("/console", get(async || assets::page()))
-            .route("/console/{file}", get(async |Path(file): Path<String>| assets::asset(&file)))
-            .route("/console/api/cluster", get(cluster::show))
-            .route("/console/api/queues", get(queues::list))
-            .route("/console/api/queue", get(queues::show))
-            .route("/console/api/topic", get(queues::topic))
-            .route("/console/api/messages", get(messages::search))
-            .route("/console/api/message", get(messages::explain))
-            .route("/console/api/audit", get(audit::show))
-            .route("/console/api/redrive", post(changes::redrive))
-            .route("/console/api/redrive/stop", post(changes::stop_redrive))
-            .route("/console/api/purge", post(changes::purge))
-            .layer(DefaultBodyLimit::max(limits::CHANGE_BYTES_MAX))
-            .layer(from_fn_with_state(console, admitted))
+            .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
+            .route("/vendor/preact.js", get(async || assets::preact()))
+            .nest("/console/api", api)
+            .route_layer(DefaultBodyLimit::max(limits::REQUEST_BYTES_MAX))
+            .route_layer(from_fn_with_state(Arc::new(self), authenticate))
     }
 }
 
 /// The page may load and run files of this address, and nothing else.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; \
+                      frame-ancestors 'none'";
 
 /// Authenticates a request, and sets the security headers of its response.
-async fn admitted(
+async fn authenticate(
     State(console): State<Arc<Console>>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let shown = console.guard.admit(request.method(), request.headers());
-    let mut response = match shown {
-        Ok(credentials) => match ConsoleCall::new(console, credentials) {
-            Ok(console_call) => {
-                request.extensions_mut().insert(Arc::new(console_call));
+    let credentials = console.access.check(request.method(), request.headers());
+    let mut response = match credentials {
+        Ok(credentials) => match ConsoleRequest::new(console, credentials) {
+            Ok(console_request) => {
+                request.extensions_mut().insert(Arc::new(console_request));
                 next.run(request).await
             }
             Err(error) => error.into_response(),
@@ -80,7 +99,7 @@ async fn admitted(
         Err(denied) => denied.into_response(),
     };
     if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
-        response = error::ConsoleError::form("the request is too large").into_response();
+        response = error::ConsoleError::invalid("the request is too large").into_response();
     }
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));

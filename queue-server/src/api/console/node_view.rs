@@ -1,4 +1,4 @@
-//! The status of all nodes, and the health of the cluster by the same rules as `tercet cluster status`.
+//! The status of all nodes, and the cluster's health by the rules of `tercet cluster status`.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +9,20 @@ use proto::health::{self, HealthReport};
 pub(super) struct NodeView {
     pub(super) node: u64,
     pub(super) grpc: String,
-    pub(super) answer: Result<StatusReply, String>,
+    pub(super) status: Result<StatusReply, String>,
 }
 
 impl NodeView {
     /// The node's replica of a group.
     pub(super) fn replica(&self, group: u32) -> Option<&GroupStatus> {
-        self.answer.as_ref().ok()?.groups.iter().find(|replica| replica.group == group)
+        self.status.as_ref().ok()?.groups.iter().find(|replica| replica.group == group)
     }
 }
 
 /// The groups that any node has.
 pub(super) fn groups(views: &[NodeView]) -> BTreeSet<u32> {
-    let answers = views.iter().filter_map(|view| view.answer.as_ref().ok());
-    answers.flat_map(|status| &status.groups).map(|replica| replica.group).collect()
+    let statuses = views.iter().filter_map(|view| view.status.as_ref().ok());
+    statuses.flat_map(|status| &status.groups).map(|replica| replica.group).collect()
 }
 
 /// The leader of a group.
@@ -31,7 +31,7 @@ pub(super) fn leader(views: &[NodeView], group: u32) -> Option<(u64, &GroupStatu
 }
 
 /// The node whose status of a group counts: its leader, or else any with a replica.
-pub(super) fn speaker(views: &[NodeView], group: u32) -> Option<&NodeView> {
+fn authoritative_node(views: &[NodeView], group: u32) -> Option<&NodeView> {
     let leader = leader(views, group).map(|(node, _)| node);
     let any = || views.iter().find(|view| view.replica(group).is_some());
     views.iter().find(|view| Some(view.node) == leader).or_else(any)
@@ -39,19 +39,19 @@ pub(super) fn speaker(views: &[NodeView], group: u32) -> Option<&NodeView> {
 
 /// The members of a group, whether they respond or not.
 pub(super) fn members(views: &[NodeView], group: u32) -> BTreeSet<u64> {
-    let replica = speaker(views, group).and_then(|view| view.replica(group));
+    let replica = authoritative_node(views, group).and_then(|view| view.replica(group));
     let members = replica.into_iter().flat_map(|replica| &replica.members);
     members.filter_map(|member| member.node.parse().ok()).collect()
 }
 
 /// The health of the cluster.
-pub(super) fn judge(views: &[NodeView]) -> HealthReport {
+pub(super) fn health_report(views: &[NodeView]) -> HealthReport {
     let names: Vec<String> = views.iter().map(|view| view.node.to_string()).collect();
-    let seen: Vec<_> =
-        names.iter().map(String::as_str).zip(views.iter().map(|view| &view.answer)).collect();
-    let mut verdict = HealthReport::default();
-    verdict.add_nodes("", &seen);
-    verdict
+    let states: Vec<_> =
+        names.iter().map(String::as_str).zip(views.iter().map(|view| &view.status)).collect();
+    let mut report = HealthReport::default();
+    report.add_nodes("", &states);
+    report
 }
 
 #[cfg(test)]
@@ -74,14 +74,14 @@ mod tests {
         }
     }
 
-    fn view(node: u64, answer: Result<GroupStatus, &str>) -> NodeView {
+    fn view(node: u64, status: Result<GroupStatus, &str>) -> NodeView {
         let status = |replica| StatusReply { groups: vec![replica], ..StatusReply::default() };
-        NodeView { node, grpc: String::new(), answer: answer.map(status).map_err(str::to_owned) }
+        NodeView { node, grpc: String::new(), status: status.map(status).map_err(str::to_owned) }
     }
 
     fn check(views: &[NodeView], word: &str, reasons: &[&str]) {
-        let verdict = judge(views);
-        assert_eq!((verdict.summary(), &verdict.reasons[..]), (word, &owned(reasons)[..]));
+        let report = health_report(views);
+        assert_eq!((report.summary(), &report.reasons[..]), (word, &owned(reasons)[..]));
     }
 
     fn owned(texts: &[&str]) -> Vec<String> {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_of_a_cluster_is_a_reason() {
+    fn every_problem_of_a_cluster_is_reported() {
         let lead = || view(1, Ok(replica(Role::Leader, 3, "1", 1000)));
         let follow = |node| view(node, Ok(replica(Role::Follower, 3, "1", 1000)));
         check(&[lead(), follow(2), follow(3)], "healthy", &[]);
@@ -121,14 +121,14 @@ mod tests {
             &["group 1: node 2 has halted: entry 7", "group 1: node 2 has stopped"],
         );
         let mut quarantined = follow(2);
-        quarantined.answer = quarantined.answer.map(|mut status| {
+        quarantined.status = quarantined.status.map(|mut status| {
             status.quarantined = "lost its log".to_owned();
             status
         });
         check(&[lead(), quarantined], "degraded", &["node 2 is quarantined: lost its log"]);
-        let empty = NodeView { node: 2, grpc: String::new(), answer: Ok(StatusReply::default()) };
+        let empty = NodeView { node: 2, grpc: String::new(), status: Ok(StatusReply::default()) };
         check(&[lead(), empty], "degraded", &["group 1: node 2 has no replica of it"]);
-        let spare = NodeView { node: 4, grpc: String::new(), answer: Ok(StatusReply::default()) };
+        let spare = NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
         check(&[lead(), follow(2), spare], "healthy", &[]);
     }
 
@@ -147,10 +147,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_hold_a_group_is_told_by_its_leader_or_else_by_whoever_holds_it() {
+    fn the_members_of_a_group_come_from_its_leader_or_any_replica() {
         let lead = || view(1, Ok(replica(Role::Leader, 3, "1", 10)));
         let elsewhere =
-            || NodeView { node: 4, grpc: String::new(), answer: Ok(StatusReply::default()) };
+            || NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
         let silent = |node| view(node, Err("refused"));
         for views in [
             vec![lead(), silent(2), silent(3), elsewhere()],

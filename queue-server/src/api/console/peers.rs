@@ -13,13 +13,13 @@ use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use super::limits::PEER_MAX;
+use super::limits::PEER_TIMEOUT;
 use crate::node::Node;
 
 /// Connections to nodes, which all callers share.
 pub(super) struct NodeConnections {
     /// The members at the start of this node.
-    first: BTreeMap<u64, String>,
+    initial_members: BTreeMap<u64, String>,
     connector: Connector,
     channels: Mutex<BTreeMap<String, Channel>>,
 }
@@ -31,30 +31,31 @@ pub(super) struct NodeClients {
 }
 
 impl NodeConnections {
-    pub(super) fn new(first: BTreeMap<u64, String>, connector: Connector) -> Self {
-        Self { first, connector, channels: Mutex::default() }
+    pub(super) fn new(initial_members: BTreeMap<u64, String>, connector: Connector) -> Self {
+        Self { initial_members, connector, channels: Mutex::default() }
     }
 
     /// Errors: the address is invalid.
-    fn to(&self, address: &str) -> Result<Channel, Status> {
+    fn channel(&self, address: &str) -> Result<Channel, Status> {
         let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
-        let channel = self.connector.channel(&endpoint.tcp_nodelay(true).connect_timeout(PEER_MAX));
+        let channel =
+            self.connector.channel(&endpoint.tcp_nodelay(true).connect_timeout(PEER_TIMEOUT));
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
 
-    /// The members of the directory's group; before they are known, those of the start.
+    /// The members of the directory's group; until they are known, the initial ones.
     pub(super) fn members(&self, node: &Node) -> BTreeMap<u64, String> {
         let directory =
             node.replica().status().into_iter().find(|status| status.group == GroupId::META);
         let members = directory.map(|status| status.members).unwrap_or_default();
         if members.is_empty() {
-            return self.first.clone();
+            return self.initial_members.clone();
         }
         members.into_iter().map(|(node, address, _)| (node, address)).collect()
     }
@@ -66,9 +67,9 @@ impl NodeClients {
     }
 
     /// Errors: the address is invalid.
-    pub(super) fn at(&self, address: &str) -> Result<Authorized, Status> {
+    pub(super) fn connect(&self, address: &str) -> Result<Authorized, Status> {
         let is_encrypted = !self.connections.connector.is_plain();
         let credentials = CallCredentials::new(self.credentials.as_ref(), address, is_encrypted);
-        Ok(InterceptedService::new(self.connections.to(address)?, credentials))
+        Ok(InterceptedService::new(self.connections.channel(address)?, credentials))
     }
 }

@@ -1,104 +1,123 @@
-//! Queues and topics: lists, details, and the ways of dead letters.
-
-use std::sync::Arc;
+//! Queues: list, show, create, purge, delete.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
-use futures::future::join_all;
-use proto::queue::v1::*;
+use proto::queue::v1::{
+    CreateQueueRequest, DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest,
+    GetRedriveRequest, ListDeadLetterSourcesRequest, PurgeQueueRequest,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::cluster::{self, now_ms};
-use super::console_call::ConsoleCall;
 use super::convert;
 use super::error::ConsoleError;
-use super::limits::{PEER_MAX, ROWS_MAX};
+use super::limits::ROWS_MAX;
+use super::request::{Authenticated, JsonResult};
 
 #[derive(Deserialize)]
-pub(super) struct NameSearch {
+pub(super) struct SearchForm {
     #[serde(default)]
-    search: String,
+    pub(super) search: String,
 }
 
 #[derive(Deserialize)]
-pub(super) struct NameQuery {
-    name: String,
-}
-
-fn rows_max() -> u32 {
-    u32::try_from(ROWS_MAX).unwrap_or(u32::MAX)
+pub(super) struct QueueForm {
+    pub(super) queue: String,
 }
 
 pub(super) async fn list(
-    Extension(console): Extension<Arc<ConsoleCall>>,
-    Query(NameSearch { search }): Query<NameSearch>,
+    Extension(console): Authenticated,
+    Query(SearchForm { search }): Query<SearchForm>,
 ) -> Json<Value> {
-    let folded = search.to_ascii_lowercase();
+    let search = search.to_ascii_lowercase();
     let mut queues = cluster::queues(&console).await;
-    queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&folded));
-    let call = ListTopicsRequest { search, after: String::new(), limit: rows_max() };
-    // Queues are shown although the topics of a group cannot be listed now.
-    let topics = timeout(PEER_MAX, console.call(call)).await.ok().and_then(Result::ok);
-    let topics = topics.unwrap_or_default();
-    Json(json!({
-        "now_ms": now_ms(&console),
-        "queues_total": queues.len(),
-        "queues": queues.iter().take(ROWS_MAX).map(convert::overview).collect::<Vec<_>>(),
-        "topics_total": topics.total,
-        "topics": topics.topics.iter().map(convert::topic).collect::<Vec<_>>(),
-    }))
+    queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
+    let rows = queues.iter().take(ROWS_MAX as usize).map(convert::overview);
+    Json(json!({"total": queues.len(), "queues": rows.collect::<Vec<_>>()}))
 }
 
 pub(super) async fn show(
-    Extension(console): Extension<Arc<ConsoleCall>>,
-    Query(NameQuery { name }): Query<NameQuery>,
-) -> Result<Json<Value>, ConsoleError> {
-    let found = console.call(GetQueueRequest { queue: name.clone() }).await?;
-    let (queue, after) = (name.clone(), String::new());
-    let sources =
-        console.call(ListDeadLetterSourcesRequest { queue, after, limit: 1_000 }).await?.queues;
-    let redrive = console.call(GetRedriveRequest { queue: name }).await?;
-    let mut shown = convert::queue(&found);
-    if let Value::Object(fields) = &mut shown {
+    Extension(console): Authenticated,
+    Query(QueueForm { queue }): Query<QueueForm>,
+) -> JsonResult {
+    let found = console.call(GetQueueRequest { queue: queue.clone() }).await?;
+    let call = ListDeadLetterSourcesRequest {
+        queue: queue.clone(),
+        after: String::new(),
+        limit: ROWS_MAX,
+    };
+    let sources = console.call(call).await?.queues;
+    let redrive = console.call(GetRedriveRequest { queue }).await?;
+    let mut details = convert::queue(&found);
+    if let Value::Object(fields) = &mut details {
         let sources: Vec<String> = sources.into_iter().map(|source| source.queue).collect();
         fields.insert("now_ms".to_owned(), json!(now_ms(&console)));
         fields.insert("dead_letter_sources".to_owned(), json!(sources));
         fields.insert("redrive".to_owned(), convert::redrive(&redrive));
     }
-    Ok(Json(shown))
+    Ok(Json(details))
 }
 
-pub(super) async fn topic(
-    Extension(console): Extension<Arc<ConsoleCall>>,
-    Query(NameQuery { name }): Query<NameQuery>,
-) -> Result<Json<Value>, ConsoleError> {
-    let found = console.call(GetTopicRequest { topic: name.clone() }).await?;
-    let call = ListSubscriptionsRequest {
-        topic: name.clone(),
-        limit: rows_max(),
-        ..ListSubscriptionsRequest::default()
-    };
-    let names = console.call(call).await?;
-    let one = |subscription: SubscriptionName| {
-        let (topic, name) = (name.clone(), subscription.name);
-        let console = &console;
-        async move {
-            let found = console.call(GetSubscriptionRequest { topic, name: name.clone() }).await;
-            found.map(|found| convert::subscription(&name, &found))
+#[derive(Deserialize)]
+pub(super) struct NewQueueForm {
+    queue: String,
+    lease_s: Option<u32>,
+    trace: Option<bool>,
+    dead_letter_queue: Option<String>,
+    /// Receives after which a message moves to the dead-letter queue.
+    #[serde(default)]
+    receives_max: u32,
+}
+
+pub(super) async fn create(
+    Extension(console): Authenticated,
+    Json(form): Json<NewQueueForm>,
+) -> JsonResult {
+    let mut call =
+        CreateQueueRequest { queue: form.queue.clone(), ..CreateQueueRequest::default() };
+    let attributes = call.attributes.get_or_insert_default();
+    attributes.lease_s = form.lease_s.or(attributes.lease_s);
+    attributes.trace = form.trace;
+    attributes.dead_letter = form.dead_letter_queue.map(|queue| DeadLetterPolicy {
+        queue,
+        count: DeadLetterCount::Received.into(),
+        times_max: form.receives_max,
+    });
+    console.call(call).await?;
+    Ok(Json(json!({})))
+}
+
+/// A change that destroys messages.
+#[derive(Deserialize)]
+pub(super) struct ConfirmedForm {
+    queue: String,
+    /// The queue's name as the operator typed it.
+    confirmation: String,
+}
+
+impl ConfirmedForm {
+    fn confirmed_queue(self) -> Result<String, ConsoleError> {
+        if self.confirmation == self.queue {
+            Ok(self.queue)
+        } else {
+            Err(ConsoleError::invalid(&format!("type {:?} to confirm", self.queue)))
         }
-    };
-    let subscriptions = join_all(names.subscriptions.into_iter().map(one)).await;
-    Ok(Json(json!({
-        "topic": found.topic,
-        "group": found.group,
-        "published": found.published,
-        "waiting": found.waiting,
-        "created_ms": found.created_ms,
-        "now_ms": now_ms(&console),
-        "subscriptions_total": names.total,
-        // A subscription that was removed meanwhile is left out.
-        "subscriptions": subscriptions.into_iter().filter_map(Result::ok).collect::<Vec<_>>(),
-    })))
+    }
+}
+
+pub(super) async fn purge(
+    Extension(console): Authenticated,
+    Json(form): Json<ConfirmedForm>,
+) -> JsonResult {
+    let call = PurgeQueueRequest { request: None, queue: form.confirmed_queue()? };
+    Ok(Json(json!({"purged": console.call(call).await?.purged})))
+}
+
+pub(super) async fn delete(
+    Extension(console): Authenticated,
+    Json(form): Json<ConfirmedForm>,
+) -> JsonResult {
+    console.call(DeleteQueueRequest { request: None, queue: form.confirmed_queue()? }).await?;
+    Ok(Json(json!({})))
 }

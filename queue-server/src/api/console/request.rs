@@ -4,40 +4,46 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
+use axum::{Extension, Json};
 use proto::credentials::Credentials;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use super::access::AccessControl;
 use super::error::ConsoleError;
-use super::guard::Guard;
-use super::limits::CALL_MAX;
+use super::limits::CALL_TIMEOUT;
 use super::peers::{NodeClients, NodeConnections};
 use crate::config::Config;
 use crate::service::{Caller, KeyRing, QueueService, ServiceError, ServiceOperation};
 
-/// What all requests share.
+/// The argument by which a handler gets its request.
+pub(super) type Authenticated = Extension<Arc<ConsoleRequest>>;
+/// The result of a handler.
+pub(super) type JsonResult = Result<Json<Value>, ConsoleError>;
+
+/// The state that all requests share.
 pub(crate) struct Console {
     pub(super) service: QueueService,
-    pub(super) guard: Guard,
+    pub(super) access: AccessControl,
     keys: Arc<KeyRing>,
     pub(super) connections: Arc<NodeConnections>,
     /// Nodes of the payment app, which audit the money.
     pub(super) apps: Vec<String>,
     /// The last snapshot of the cluster.
-    pub(super) look: Mutex<Option<(Instant, Arc<Value>)>>,
+    pub(super) snapshot: Mutex<Option<(Instant, Arc<Value>)>>,
     /// One audit at a time: it reads every row.
     pub(super) audit: Mutex<()>,
 }
 
-/// A request.
-pub(super) struct ConsoleCall {
+/// An authenticated request.
+pub(super) struct ConsoleRequest {
     console: Arc<Console>,
     caller: Caller,
     pub(super) peers: NodeClients,
 }
 
-impl Deref for ConsoleCall {
+impl Deref for ConsoleRequest {
     type Target = Console;
 
     fn deref(&self) -> &Console {
@@ -50,21 +56,21 @@ impl Console {
         let is_loopback = config.http.ip().is_loopback();
         let is_local = is_loopback && config.keyless && config.operator_key.is_none();
         let listeners = service.node().tls_listeners();
-        let is_encrypted = is_loopback || !listeners.http.is_plain();
+        let is_encrypted = is_loopback || config.is_dev || !listeners.http.is_plain();
         let connections = NodeConnections::new(config.members(), listeners.identity.connector());
         Self {
-            guard: Guard::new(is_local, is_encrypted, Arc::clone(&keys)),
+            access: AccessControl::new(is_local, is_encrypted, Arc::clone(&keys)),
             service,
             keys,
             connections: Arc::new(connections),
             apps: config.apps.clone(),
-            look: Mutex::default(),
+            snapshot: Mutex::default(),
             audit: Mutex::default(),
         }
     }
 }
 
-impl ConsoleCall {
+impl ConsoleRequest {
     /// Errors: the key pair was revoked just now.
     pub(super) fn new(
         console: Arc<Console>,
@@ -82,7 +88,7 @@ impl ConsoleCall {
         &self,
         operation: O,
     ) -> Result<O::Reply, ConsoleError> {
-        let reply = timeout(CALL_MAX, self.service.call(&self.caller, operation)).await;
-        Ok(reply.map_err(|_| ServiceError::unknown("no answer in time"))??)
+        let reply = timeout(CALL_TIMEOUT, self.service.call(&self.caller, operation)).await;
+        Ok(reply.map_err(|_| ServiceError::unknown("the call timed out"))??)
     }
 }

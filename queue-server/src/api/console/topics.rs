@@ -1,0 +1,141 @@
+//! Topics and their subscriptions.
+
+use axum::extract::Query;
+use axum::{Extension, Json};
+use futures::future::join_all;
+use proto::queue::v1::subscription::Endpoint;
+use proto::queue::v1::{
+    CreateTopicRequest, DeleteTopicRequest, GetSubscriptionRequest, GetTopicRequest,
+    ListSubscriptionsRequest, ListTopicsRequest, NewPublication, PublishRequest, SubscribeRequest,
+    Subscription, UnsubscribeRequest,
+};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::convert;
+use super::limits::ROWS_MAX;
+use super::queues::SearchForm;
+use super::request::{Authenticated, JsonResult};
+
+#[derive(Deserialize)]
+pub(super) struct TopicForm {
+    topic: String,
+}
+
+pub(super) async fn list(
+    Extension(console): Authenticated,
+    Query(SearchForm { search }): Query<SearchForm>,
+) -> JsonResult {
+    let call = ListTopicsRequest { search, limit: ROWS_MAX, ..ListTopicsRequest::default() };
+    let page = console.call(call).await?;
+    let topics: Vec<_> = page.topics.iter().map(convert::topic).collect();
+    Ok(Json(json!({"total": page.total, "topics": topics})))
+}
+
+pub(super) async fn show(
+    Extension(console): Authenticated,
+    Query(TopicForm { topic }): Query<TopicForm>,
+) -> JsonResult {
+    let found = console.call(GetTopicRequest { topic: topic.clone() }).await?;
+    let call = ListSubscriptionsRequest {
+        topic: topic.clone(),
+        limit: ROWS_MAX,
+        ..ListSubscriptionsRequest::default()
+    };
+    let page = console.call(call).await?;
+    let calls = page.subscriptions.iter().map(|subscription| {
+        let name = subscription.name.clone();
+        console.call(GetSubscriptionRequest { topic: topic.clone(), name })
+    });
+    let replies = join_all(calls).await.into_iter().zip(&page.subscriptions);
+    // A subscription that was deleted after it was listed is left out.
+    let subscriptions = replies.filter_map(|(reply, subscription)| {
+        Some(convert::subscription(&subscription.name, &reply.ok()?))
+    });
+    Ok(Json(json!({
+        "group": found.group,
+        "published": found.published,
+        "waiting": found.waiting,
+        "subscriptions_total": page.total,
+        "subscriptions": subscriptions.collect::<Vec<_>>(),
+    })))
+}
+
+pub(super) async fn create(
+    Extension(console): Authenticated,
+    Json(TopicForm { topic }): Json<TopicForm>,
+) -> JsonResult {
+    console.call(CreateTopicRequest { topic, ..CreateTopicRequest::default() }).await?;
+    Ok(Json(json!({})))
+}
+
+pub(super) async fn delete(
+    Extension(console): Authenticated,
+    Json(TopicForm { topic }): Json<TopicForm>,
+) -> JsonResult {
+    console.call(DeleteTopicRequest { request: None, topic }).await?;
+    Ok(Json(json!({})))
+}
+
+#[derive(Deserialize)]
+pub(super) struct PublishForm {
+    topic: String,
+    body: String,
+    tags: Vec<String>,
+    #[serde(default)]
+    routing_key: String,
+}
+
+pub(super) async fn publish(
+    Extension(console): Authenticated,
+    Json(PublishForm { topic, body, tags, routing_key }): Json<PublishForm>,
+) -> JsonResult {
+    let message =
+        NewPublication { body: body.into(), tags, routing_key, ..NewPublication::default() };
+    let call = PublishRequest { topic, messages: vec![message], ..PublishRequest::default() };
+    let published = console.call(call).await?;
+    Ok(Json(json!({"id": published.ids.first().map(u64::to_string)})))
+}
+
+#[derive(Deserialize)]
+pub(super) struct NewSubscriptionForm {
+    topic: String,
+    name: String,
+    /// The name of a queue, or a URL.
+    endpoint: String,
+    filters: Vec<String>,
+    #[serde(default)]
+    dead_letter_queue: String,
+}
+
+pub(super) async fn subscribe(
+    Extension(console): Authenticated,
+    Json(form): Json<NewSubscriptionForm>,
+) -> JsonResult {
+    let is_url = form.endpoint.contains("://");
+    let endpoint =
+        if is_url { Endpoint::Url(form.endpoint) } else { Endpoint::Queue(form.endpoint) };
+    let subscription = Some(Subscription {
+        endpoint: Some(endpoint),
+        filters: form.filters,
+        dead_letter_queue: form.dead_letter_queue,
+        ..Subscription::default()
+    });
+    let call = SubscribeRequest { request: None, topic: form.topic, name: form.name, subscription };
+    let secret = console.call(call).await?.secret;
+    Ok(Json(json!({"secret": is_url.then_some(secret)})))
+}
+
+#[derive(Deserialize)]
+pub(super) struct SubscriptionForm {
+    topic: String,
+    name: String,
+}
+
+pub(super) async fn unsubscribe(
+    Extension(console): Authenticated,
+    Json(SubscriptionForm { topic, name }): Json<SubscriptionForm>,
+) -> JsonResult {
+    console.call(UnsubscribeRequest { request: None, topic, name }).await?;
+    Ok(Json(json!({})))
+}

@@ -1,0 +1,145 @@
+// Key pairs and their permissions.
+
+import { html, useState } from "../../vendor/preact.js";
+import { get, post, usePolling } from "./api.js";
+import { Card, ErrorNote, PageHeader, Pager, Properties, Table } from "./components.js";
+import { formatDateTime } from "./format.js";
+import { Checkbox, DialogButton, Field, FormDialog } from "./forms.js";
+
+const PERMISSIONS = ["send", "receive", "manage"];
+
+/** A grant as `tercet key` writes it. */
+const formatGrant = (grant) =>
+  `${grant.pattern}=${PERMISSIONS.filter((name) => grant[name]).join(",")}`;
+
+function GrantFields() {
+  return html`
+    <div class="fields">
+      <${Field} label="Queues and topics: a name, a prefix with *, or *" name="pattern" required />
+      <fieldset>
+        <legend>Permissions</legend>
+        ${PERMISSIONS.map((name) => html`<${Checkbox} label=${name} name=${name} />`)}
+      </fieldset>
+    </div>
+  `;
+}
+
+function NewSecret({ id, secret }) {
+  const pairs = [
+    ["Key id", html`<code>${id}</code>`],
+    ["Secret", html`<code>${secret}</code>`],
+  ];
+  return html`<p>Copy the secret now; it is not shown again.</p>
+    <${Properties} pairs=${pairs} />`;
+}
+
+function CreateKeyDialog({ onClose }) {
+  const create = async (grant) => html`<${NewSecret} ...${await post("key/create", { grant })} />`;
+  return html`<${FormDialog}
+    title="Create a key pair"
+    actions=${[["Create", create]]}
+    isFinal
+    onClose=${onClose}
+  >
+    <${GrantFields} />
+  <//>`;
+}
+
+function GrantDialog({ id, onClose }) {
+  const save = async (grant) => void (await post("key/grant", { id, grant }));
+  return html`<${FormDialog}
+    title="Change permissions"
+    actions=${[["Save", save]]}
+    onClose=${onClose}
+  >
+    <p>
+      Sets the permissions of <code>${id}</code> for one pattern. Without any permission the pattern
+      is removed. Other patterns stay.
+    </p>
+    <${GrantFields} />
+  <//>`;
+}
+
+function RotateDialog({ id, onClose }) {
+  const rotate = async (values) =>
+    html`<${NewSecret} ...${await post("key/rotate", { id, ...values })} />`;
+  return html`<${FormDialog}
+    title="Rotate the secret"
+    actions=${[["Rotate", rotate]]}
+    isFinal
+    onClose=${onClose}
+  >
+    <p>Creates a new secret for <code>${id}</code>.</p>
+    <${Field}
+      label="Minutes for which the old secret stays valid"
+      name="overlap_minutes"
+      type="number"
+      min="0"
+      defaultValue="60"
+      required
+    />
+  <//>`;
+}
+
+function RevokeDialog({ id, onClose }) {
+  const revoke = async () => void (await post("key/revoke", { id }));
+  return html`<${FormDialog}
+    title="Revoke the key pair"
+    actions=${[["Revoke", revoke]]}
+    onClose=${onClose}
+  >
+    <p>Programs that use <code>${id}</code> lose access at once. This cannot be undone.</p>
+  <//>`;
+}
+
+function Actions({ id }) {
+  return html`<div class="toolbar">
+    <${DialogButton}
+      label="Permissions"
+      description="Permissions of ${id}"
+      dialog=${GrantDialog}
+      id=${id}
+    />
+    <${DialogButton} label="Rotate" description="Rotate ${id}" dialog=${RotateDialog} id=${id} />
+    <${DialogButton}
+      label="Revoke"
+      description="Revoke ${id}"
+      class="danger"
+      dialog=${RevokeDialog}
+      id=${id}
+    />
+  </div>`;
+}
+
+const COLUMNS = [
+  { title: "Key id", cell: ({ id }) => html`<code>${id}</code>` },
+  {
+    title: "Permissions",
+    class: "wrap",
+    cell: ({ grants }) => grants.map(formatGrant).join(" ") || "none",
+  },
+  { title: "Secret created", cell: (key) => formatDateTime(key.rotated_ms || key.created_ms) },
+  { title: "Actions", cell: ({ id }) => html`<${Actions} id=${id} />` },
+];
+
+export function KeysPage() {
+  const [after, setAfter] = useState("");
+  const { data, error } = usePolling(() => get("keys", { after }), 1000, [after]);
+  return html`
+    <${PageHeader} title="Keys">
+      <${DialogButton} label="Create key pair" class="primary" dialog=${CreateKeyDialog} />
+    <//>
+    <${ErrorNote} error=${error} />
+    <${Card}>
+      <${Table}
+        label="Key pairs"
+        columns=${COLUMNS}
+        rows=${data?.keys}
+        rowKey=${(key) => key.id}
+        empty="There are no key pairs yet."
+      />
+      <${Pager} after=${after} next=${data?.next} onChange=${setAfter} />
+    <//>
+    <p class="muted">The operator's key pair is a file on each node and is not listed here.</p>
+  `;
+}

@@ -1,0 +1,335 @@
+// Drives the console in Chromium: node tests/console/console.js TERCET CLUSTER_DIR [SCREENSHOT_DIR]
+//
+// The cluster has three nodes and no queues. Every change made in the page is checked with the
+// `tercet` command.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { promisify } from "node:util";
+
+import { assertAccessible, collectErrors, launchBrowser } from "../web/browser.js";
+
+const [program, clusterDir, screenshotDir] = process.argv.slice(2);
+const DESKTOP = { width: 1180, height: 900 };
+const PHONE = { width: 390, height: 844 };
+/**
+ * A failed node must be shown within a second, which is by the third poll: the first may have begun
+ * before the failure, and the second may get the same snapshot. Polls are counted instead of time,
+ * because they take longer on a loaded machine.
+ */
+const POLLS_MAX = 3;
+
+/** Runs `tercet` on the cluster, and returns its JSON output. @param {...string} args */
+async function tercet(...args) {
+  const { stdout } = await promisify(execFile)(program, [
+    ...args,
+    "--dir",
+    clusterDir,
+    "-o",
+    "json",
+  ]);
+  return JSON.parse(stdout);
+}
+
+const address = JSON.parse(readFileSync(join(clusterDir, "cluster.json"), "utf8")).queue[0].http;
+const browser = await launchBrowser();
+const page = await browser.newPage({ viewport: DESKTOP, reducedMotion: "reduce" });
+page.setDefaultTimeout(60_000);
+const errors = collectErrors(page);
+const dialog = page.getByRole("dialog");
+
+const expectText = (text) => page.getByText(text).first().waitFor();
+const expectHeading = (name) =>
+  page.getByRole("heading", { name, exact: true, level: 1 }).waitFor();
+const expectHealth = (text) =>
+  page.getByRole("status", { name: "Health" }).getByText(text).waitFor();
+const press = (name) => page.getByRole("button", { name, exact: true }).first().click();
+const follow = (name) => page.getByRole("link", { name, exact: true }).first().click();
+const open = (...segments) =>
+  page.evaluate((hash) => (location.hash = hash), `#/${segments.join("/")}`);
+
+/** Fills fields of the open dialog by their labels, and presses one of its buttons. */
+async function submit(button, fields = {}) {
+  for (const [label, value] of Object.entries(fields)) {
+    const field = dialog.getByLabel(new RegExp(`^\\s*${label}`));
+    await (value === true ? field.check() : field.fill(value));
+  }
+  await dialog.getByRole("button", { name: button, exact: true }).click();
+}
+
+async function closeDialog() {
+  await page.keyboard.press("Escape");
+  await dialog.waitFor({ state: "detached" });
+}
+
+/** Checks the page with axe. @param {string} name */
+async function check(name) {
+  await assertAccessible(page);
+  if (screenshotDir) await page.screenshot({ path: join(screenshotDir, `${name}.png`) });
+}
+
+async function createQueue(fields) {
+  await follow("Queues");
+  await press("Create queue");
+  await submit("Create", fields);
+  await expectHeading(fields.Name);
+}
+
+async function createsAQueueWithTheKeyboardAlone() {
+  await page.goto(`http://${address}/console#/queues`);
+  await expectText("There are no queues yet.");
+  for (const key of ["Tab", "Enter"]) await page.keyboard.press(key);
+  assert.equal(await page.evaluate(() => document.activeElement?.id), "main");
+  assert.ok(page.url().endsWith("#/queues"), "the skip link keeps the route");
+  for (const key of ["Tab", "Tab", "Enter"]) await page.keyboard.press(key);
+  await dialog.waitFor();
+  await check("create-queue");
+  await closeDialog();
+  assert.equal(await page.locator(":focus").textContent(), "Create queue");
+  await page.keyboard.press("Enter");
+  await dialog.waitFor();
+  await page.keyboard.type("not valid\n");
+  await dialog.getByRole("alert").getByText("Refused").waitFor();
+  await page.keyboard.press("Control+a");
+  await page.keyboard.type("dead\n");
+  await expectHeading("dead");
+}
+
+async function sendsReceivesAndAcknowledges() {
+  await createQueue({
+    Name: "work",
+    Lease: "600",
+    "Dead-letter queue": "dead",
+    "Receives before": "1",
+    "Record message": true,
+  });
+  const body = "<script>document.title = 'injected'</script>";
+  await press("Send");
+  await submit("Send", { Body: body });
+  await dialog.getByText("was sent").waitFor();
+  await closeDialog();
+  await page.getByRole("cell", { name: body }).waitFor();
+  await check("queue");
+  const work = await tercet("queue", "describe", "work");
+  assert.deepEqual(
+    [work.visible, work.leased, work.lease_s],
+    [1, 0, 600],
+    "the list leases nothing",
+  );
+  const messageLink = await page.getByRole("table").getByRole("link").getAttribute("href");
+  await press("Leased");
+  await expectText("No messages.");
+  await press("Receive");
+  await submit("Receive");
+  await dialog.getByText(body).waitFor();
+  await check("receive");
+  assert.equal((await tercet("queue", "describe", "work")).leased, 1);
+  await submit("Acknowledge");
+  await expectText("was acknowledged");
+  await submit("Receive");
+  await expectText("The queue has no visible message.");
+  await closeDialog();
+  assert.equal((await tercet("queue", "describe", "work")).acked, 1);
+  await open(messageLink?.slice(2));
+  await expectText("The message is not in the queue");
+  assert.deepEqual(await page.locator(".timeline b").allTextContents(), [
+    "sent",
+    "received",
+    "acked",
+  ]);
+  assert.doesNotMatch(await page.title(), /injected/);
+}
+
+async function showsAMessageOnAPhoneInTheDarkTheme() {
+  await page.setViewportSize(PHONE);
+  await page.getByLabel("Theme").selectOption("dark");
+  await tercet("queue", "send", "work", "poison", "--header", "colour=red");
+  await open("queue", "work");
+  await page.getByLabel("Body contains").fill("absent");
+  await press("Search");
+  await expectText("No messages.");
+  await page.getByLabel("Body contains").fill("poi");
+  await press("Search");
+  await page.getByRole("table").getByRole("link").click({ trial: true });
+  await check("queue-phone");
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
+  await page.getByRole("table").getByRole("link").click();
+  await expectText("The message can be received.");
+  await expectText("Header colour");
+  await check("message-phone");
+  await page.getByLabel("Theme").selectOption("light");
+  await page.setViewportSize(DESKTOP);
+}
+
+async function redrivesADeadLetter() {
+  await open("queue", "work");
+  await press("Receive");
+  await submit("Receive");
+  await submit("Fail");
+  await expectText("was released as failed");
+  await closeDialog();
+  await follow("dead");
+  await expectText("work, received too often");
+  await press("Redrive");
+  await submit("Count only");
+  await dialog.getByText("Finished: 1 message matched, none moved.").waitFor();
+  assert.equal((await tercet("queue", "describe", "dead")).visible, 1);
+  // The dialog survives polls that fail.
+  await page.route("**/api/queue?*", (route) => route.abort());
+  await submit("Redrive");
+  await dialog.getByText("The node does not respond").waitFor();
+  await page.unrouteAll();
+  await dialog.getByText("Finished: 1 message moved.").waitFor();
+  await closeDialog();
+  await expectText("No messages.");
+  await follow("work");
+  await page.getByRole("cell", { name: "poison" }).waitFor();
+}
+
+async function purgesOnlyAfterTheNameIsTyped() {
+  await press("Purge");
+  await submit("Purge", { Type: "wrok" });
+  await expectText('type "work" to confirm');
+  assert.equal((await tercet("queue", "describe", "work")).visible, 1);
+  await submit("Purge", { Type: "work" });
+  await expectText("1 message deleted.");
+  await closeDialog();
+}
+
+async function managesTopicsAndSubscriptions() {
+  await follow("Topics");
+  await press("Create topic");
+  await submit("Create", { Name: "news" });
+  await expectHeading("news");
+  await press("Add subscription");
+  await submit("Subscribe", { Name: "to-work", "Queue or URL": "work", Filters: "a, b" });
+  await page.getByRole("cell", { name: "a, b" }).waitFor();
+  await press("Add subscription");
+  await submit("Subscribe", { Name: "hook", "Queue or URL": "http://127.0.0.1:9/", Filters: "c" });
+  await dialog.getByText("whsec_").waitFor();
+  await closeDialog();
+  await press("Publish");
+  await submit("Publish", { Body: "headline", Tags: "b" });
+  await expectText("was published");
+  await closeDialog();
+  await check("topic");
+  assert.match(
+    JSON.stringify(await tercet("queue", "receive", "work", "--wait", "30s", "--ack")),
+    /headline/,
+  );
+  for (const name of ["hook", "to-work"]) {
+    await press(`Delete subscription ${name}`);
+    await submit("Delete");
+    await page.getByRole("cell", { name, exact: true }).waitFor({ state: "detached" });
+  }
+  await press("Delete");
+  await submit("Delete");
+  await expectText("There are no topics yet.");
+  assert.deepEqual(await tercet("topic", "list"), []);
+}
+
+async function managesKeys() {
+  await follow("Keys");
+  await press("Create key pair");
+  await submit("Create", { "Queues and topics": "work*", send: true });
+  await expectText("Copy the secret now");
+  const [id, secret] = await dialog.locator("code").allTextContents();
+  await check("new-key");
+  await closeDialog();
+  await press(`Permissions of ${id}`);
+  await submit("Save", { "Queues and topics": "dead", receive: true, manage: true });
+  await expectText("dead=receive,manage");
+  assert.deepEqual((await tercet("key", "list"))[0].grants.sort(), [
+    "dead=receive,manage",
+    "work*=send",
+  ]);
+  await check("keys");
+  assert.ok(!(await page.content()).includes(secret), "the secret is shown only once");
+  await press(`Rotate ${id}`);
+  await submit("Rotate");
+  await expectText("Copy the secret now");
+  assert.notEqual(await dialog.locator("code").last().textContent(), secret);
+  await closeDialog();
+  await press(`Revoke ${id}`);
+  await submit("Revoke");
+  await expectText("There are no key pairs yet.");
+  assert.deepEqual(await tercet("key", "list"), []);
+}
+
+async function deletesAQueue() {
+  await open("queue", "work");
+  await expectHeading("work");
+  await press("Delete");
+  await submit("Delete", { Type: "work" });
+  await expectText(/^1 queue$/);
+  await check("queues");
+}
+
+async function comparesTheReplicas() {
+  await follow("Audit");
+  await press("Run audit");
+  await page.getByText("equal", { exact: true }).nth(2).waitFor();
+  await check("audit");
+}
+
+async function showsFailedNodes() {
+  const node = (name, state) => page.locator(`.diagram .${state}[data-node="${name}"]`);
+  await follow("Cluster");
+  await expectHealth("healthy");
+  await page.locator(".arc.leader").nth(2).waitFor({ state: "attached" });
+  await check("cluster");
+  await tercet("dev", "kill", "3");
+  // Counted in the page, which may have shown the failure long before this process notices it.
+  const polls = await page.evaluate(
+    () =>
+      new Promise((resolve) => {
+        const original = window.fetch;
+        let count = 0;
+        window.fetch = async (url, init) => {
+          if (document.querySelector('.down[data-node="3"]')) resolve(count);
+          const response = await original(url, init);
+          count += 1;
+          return response;
+        };
+      }),
+  );
+  assert.ok(Number(polls) <= POLLS_MAX, `the failure was shown after ${polls} polls`);
+  await expectText("node 3 is down");
+  await expectHealth(/degraded|unavailable/);
+  await check("cluster-degraded");
+  await tercet("dev", "start", "3");
+  await node(3, "up").waitFor();
+  await expectHealth("healthy");
+  await tercet("dev", "kill", "1");
+  await node(1, "down").waitFor();
+  await expectHealth("disconnected");
+  await tercet("dev", "start", "1");
+  await expectHealth("healthy");
+  await page.getByRole("alert").waitFor({ state: "detached" });
+}
+
+try {
+  for (const step of [
+    createsAQueueWithTheKeyboardAlone,
+    sendsReceivesAndAcknowledges,
+    showsAMessageOnAPhoneInTheDarkTheme,
+    redrivesADeadLetter,
+    purgesOnlyAfterTheNameIsTyped,
+    managesTopicsAndSubscriptions,
+    managesKeys,
+    deletesAQueue,
+    comparesTheReplicas,
+    showsFailedNodes,
+  ]) {
+    console.log(step.name);
+    await step();
+    assert.deepEqual(errors, []);
+  }
+} catch (error) {
+  console.error(errors.join("\n"), await page.locator("body").innerText());
+  throw error;
+} finally {
+  await browser.close();
+}

@@ -1,0 +1,188 @@
+//! `tercet dev`: the test server of one process.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tests::local::{binary, signal};
+
+/// `tercet` without the settings of the user that runs the tests.
+fn tercet(args: &[&str]) -> Command {
+    let mut command = Command::new(binary("tercet"));
+    command.args(args).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+/// A running test server on free ports.
+struct DevServer {
+    process: Child,
+    banner: Value,
+}
+
+impl DevServer {
+    fn start(args: &[&str]) -> Self {
+        let mut command = tercet(&["dev", "--port", "0", "-o", "json"]);
+        let process = command.args(args).stdout(Stdio::piped()).spawn().expect("tercet starts");
+        let mut server = Self { process, banner: Value::Null };
+        let stdout = server.process.stdout.take().expect("stdout is a pipe");
+        let line = BufReader::new(stdout).lines().next().expect("the server becomes ready");
+        server.banner = serde_json::from_str(&line.expect("a line")).expect("the banner is JSON");
+        server
+    }
+
+    fn field(&self, name: &str) -> &str {
+        self.banner[name].as_str().expect("the banner has the field")
+    }
+
+    fn run(&self, args: &[&str]) -> Output {
+        tercet(args).args(["--server", self.field("grpc")]).output().expect("tercet runs")
+    }
+
+    /// Makes an HTTP request with curl, and returns the body and the status code.
+    fn curl(&self, path: &str, args: &[&str]) -> String {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--noproxy", "*", "--write-out", " %{http_code}"]).args(args);
+        text(&curl.arg(format!("{}{path}", self.field("http"))).output().expect("curl runs"))
+    }
+
+    /// Calls an action of SQS, signed with `key`, which is `ID:SECRET`.
+    fn sqs(&self, key: &str, action: &str, body: &str) -> String {
+        let target = format!("X-Amz-Target: AmazonSQS.{action}");
+        let headers = ["-H", "Content-Type: application/x-amz-json-1.0", "-H", &target];
+        let signed = ["--aws-sigv4", "aws:amz:us-east-1:sqs", "--user", key, "--data", body];
+        self.curl("/", &[&headers[..], &signed[..]].concat())
+    }
+
+    /// Sends a signal, and returns the exit code.
+    fn stop(&mut self, with: Signal) -> Option<i32> {
+        signal(self.process.id(), with);
+        self.process.wait().expect("the server ends").code()
+    }
+}
+
+impl Drop for DevServer {
+    fn drop(&mut self) {
+        if matches!(self.process.try_wait(), Ok(None)) {
+            self.stop(Signal::TERM);
+        }
+    }
+}
+
+const CMQ_SEND: &str = "/v2/index.php?Action=SendMessage&queueName=orders&msgBody=by-cmq\
+                        &SecretId=AKIDany&Signature=wrong&Timestamp=1";
+
+#[test]
+fn any_key_is_accepted_and_nothing_is_left_behind() {
+    let mut killed = DevServer::start(&[]);
+    killed.stop(Signal::KILL);
+    let mut server = DevServer::start(&["--queue", "orders", "--queue", "jobs.fifo"]);
+    assert!(server.field("about").contains("for tests"));
+    assert!(!Path::new(killed.field("data")).exists(), "the next server deletes abandoned data");
+    let program = std::fs::read_link(format!("/proc/{}/exe", server.process.id()));
+    assert!(program.expect("it runs").ends_with("queue-server"), "there is only one process");
+
+    let url = |queue: &str| format!("{}/000000000000/{queue}", server.field("http"));
+    let body = format!(r#"{{"QueueUrl": "{}", "MessageBody": "by-sqs"}}"#, url("orders"));
+    let sent = server.sqs("any:thing", "SendMessage", &body);
+    assert!(sent.ends_with(" 200"), "{sent}");
+    let sent = server.curl(CMQ_SEND, &["-H", "Host: some-container:9324"]);
+    assert!(sent.contains(r#""code":0"#), "{sent}");
+    let received = server.run(&["queue", "receive", "orders", "-n", "2", "--ack", "--raw"]);
+    assert_eq!(text(&received), "by-sqs\nby-cmq\n");
+    let body = format!(r#"{{"QueueUrl": "{}", "AttributeNames": ["All"]}}"#, url("jobs.fifo"));
+    let attributes = server.sqs("any:thing", "GetQueueAttributes", &body);
+    assert!(attributes.contains(r#""FifoQueue":"true""#), "{attributes}");
+    let console = server.curl("/console/api/queues", &["-H", "Host: some-container:9324"]);
+    assert!(console.contains("jobs.fifo") && console.ends_with(" 200"), "{console}");
+
+    assert!(Path::new(server.field("data")).exists());
+    assert_eq!(server.stop(Signal::INT), Some(0));
+    assert!(!Path::new(server.field("data")).exists());
+}
+
+#[test]
+fn with_keys_every_protocol_checks_them() {
+    let server = DevServer::start(&["--keys", "--queue", "orders"]);
+    for (key, status) in [("AKIDlocal:local", " 200"), ("AKIDlocal:x", " 403"), ("a:b", " 403")] {
+        let listed = server.sqs(key, "ListQueues", "{}");
+        assert!(listed.ends_with(status), "{key}: {listed}");
+    }
+    assert!(!server.curl(CMQ_SEND, &[]).contains(r#""code":0"#));
+    assert_eq!(server.run(&["queue", "list"]).status.code(), Some(3));
+    assert!(server.curl("/console", &[]).ends_with(" 401"));
+    assert!(server.curl("/console", &["--user", "AKIDlocal:local"]).ends_with(" 200"));
+}
+
+#[test]
+fn a_data_directory_keeps_messages_across_a_kill() {
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
+    let args = ["--queue", "orders", "--data", directory.path().to_str().expect("UTF-8")];
+    let mut first = DevServer::start(&args);
+    assert!(first.run(&["queue", "send", "orders", "kept"]).status.success());
+    first.stop(Signal::KILL);
+    let mut second = DevServer::start(&args);
+    assert_eq!(text(&second.run(&["queue", "receive", "orders", "--raw"])), "kept\n");
+    assert_eq!(second.stop(Signal::TERM), Some(0));
+    let moved = tercet(&["dev", "--port", "0", "--advertise", "other"]).args(args).output();
+    let moved = text(&moved.expect("tercet runs"));
+    assert!(moved.contains(&format!("belongs to the gRPC address {}", first.field("grpc"))));
+}
+
+#[test]
+fn a_port_in_use_and_an_invalid_queue_name_are_errors() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("its address").port().to_string();
+    for (args, expected) in [
+        (["--tcp-port", &port], [&format!("port {port} is in use"), "with --tcp-port"]),
+        (["--queue", "a b"], [r#"cannot create queue "a b""#, "name"]),
+    ] {
+        let output = tercet(&["dev", "--port", "0"]).args(args).output().expect("tercet runs");
+        let error = text(&output);
+        assert_eq!(output.status.code(), Some(3), "{error}");
+        assert!(expected.iter().all(|part| error.contains(part)), "{error}");
+    }
+}
+
+/// Runs in a network namespace, where the default ports are free.
+const DEFAULT_PORTS: &str = r#"
+    set -eu
+    ip link set lo up
+    ip address add 192.0.2.1/32 dev lo
+    if "$0" queue list; then exit 1; fi
+    mkfifo banner
+    "$0" dev --host 0.0.0.0 --queue orders >banner &
+    trap "kill $!; wait" EXIT
+    sed /^Ready/q banner
+    curl -fsS -d 'Action=SendMessage&MessageBody=by-sqs' http://192.0.2.1:9324/000000000000/orders
+    "$0" queue send orders by-command
+    "$0" queue receive orders -n 2 --ack --raw
+"#;
+
+#[test]
+fn the_command_finds_the_server_on_its_default_ports() {
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
+    let run = |script: &str| {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "--map-root-user", "sh", "-c", script]).arg(binary("tercet"));
+        unshare.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        unshare.current_dir(directory.path()).output()
+    };
+    if !run("ip link set lo up").is_ok_and(|output| output.status.success()) {
+        eprintln!("skipped: this machine allows no network namespace");
+        return;
+    }
+    let output = run(DEFAULT_PORTS).expect("unshare runs");
+    let all = text(&output);
+    assert!(output.status.success(), "{all}");
+    assert!(all.starts_with("Tercet for tests"), "{all}");
+    for part in ["127.0.0.1:9324/000000000000/orders", "by-sqs\nby-command\n", "`tercet dev`"] {
+        assert!(all.contains(part), "{part} is missing in: {all}");
+    }
+}

@@ -1,0 +1,23 @@
+//! The commands of docs/install.md, run on hosts that are namespaces of this machine.
+
+use std::process::Command;
+
+use tests::local::binary;
+use tests::repository::root;
+
+/// Exit code of the script on a machine that allows no such namespaces.
+const SKIPPED: i32 = 77;
+
+#[test]
+fn the_install_guide_works_as_written() {
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
+    let binaries = binary("tercet").parent().expect("a directory").to_owned();
+    let mut release = Command::new(root().join("deploy/release"));
+    release.args(["--only", "deb", "--binaries"]).arg(binaries).arg(directory.path());
+    let built = release.env("DPKG_DEB_COMPRESSOR_TYPE", "none").output().expect("it runs");
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    let mut guide = Command::new(root().join("tests/deploy/install-guide"));
+    guide.arg(String::from_utf8_lossy(&built.stdout).trim()).arg(directory.path());
+    let status = guide.status().expect("the script runs");
+    assert!(status.success() || status.code() == Some(SKIPPED), "the guide failed: {status}");
+}
