@@ -1,7 +1,6 @@
 //! Helpers for tests of the whole system: local clusters, single nodes, raw gRPC calls, and checks
 //! of the repository's structure. No shipped crate depends on this one.
 
-pub mod chromium;
 pub mod local;
 pub mod raw_grpc;
 pub mod repository;

@@ -17,7 +17,7 @@ fn release(kind: &str, out: &Path) -> PathBuf {
     let binaries = binary("tercet").parent().expect("a directory").to_owned();
     let mut release = Command::new(root().join("deploy/release"));
     release.args(["--only", kind, "--binaries"]).arg(binaries).arg(out);
-    must(release.env("DPKG_DEB_COMPRESSOR_TYPE", "none")).trim().into()
+    run_ok(release.env("DPKG_DEB_COMPRESSOR_TYPE", "none")).trim().into()
 }
 
 #[test]
@@ -25,11 +25,11 @@ fn the_programs_of_the_tarball_need_only_the_c_library() {
     let folder = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
     let tarball = release("tar", folder.path());
     let mut tar = Command::new("tar");
-    must(tar.args(["--strip-components=1", "-xzf"]).arg(tarball).arg("-C").arg(folder.path()));
+    run_ok(tar.args(["--strip-components=1", "-xzf"]).arg(tarball).arg("-C").arg(folder.path()));
     for name in ["tercet", "queue-server", "redpacket-app", "tercet-bench"] {
         let program = folder.path().join("bin").join(name);
-        assert!(must(Command::new(&program).env_clear().arg("--help")).contains("Usage"));
-        let libraries = must(Command::new("ldd").env_remove("LD_LIBRARY_PATH").arg(&program));
+        assert!(run_ok(Command::new(&program).env_clear().arg("--help")).contains("Usage"));
+        let libraries = run_ok(Command::new("ldd").env_remove("LD_LIBRARY_PATH").arg(&program));
         for (name, path) in libraries.lines().filter_map(|line| line.trim().split_once(" => ")) {
             let is_glibc = ["libc.", "libm.", "libdl.", "librt.", "libpthread."]
                 .iter()
@@ -41,7 +41,7 @@ fn the_programs_of_the_tarball_need_only_the_c_library() {
 
 #[test]
 fn the_debian_package_is_complete_and_its_app_can_start() {
-    if !is_there("dpkg-deb") {
+    if !is_installed("dpkg-deb") {
         eprintln!("skipped: dpkg-deb is missing");
         return;
     }
@@ -49,8 +49,8 @@ fn the_debian_package_is_complete_and_its_app_can_start() {
     let (installed, scripts) = (folder.path().join("root"), folder.path().join("scripts"));
     let package = release("deb", folder.path());
     check_contents(&package);
-    must(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&installed));
-    must(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
+    run_ok(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&installed));
+    run_ok(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
     check_session_key(&installed, &scripts);
 
     for script in ["postinst", "postrm", "prerm"] {
@@ -62,7 +62,7 @@ fn the_debian_package_is_complete_and_its_app_can_start() {
 }
 
 fn check_contents(package: &Path) {
-    let listed = must(Command::new("dpkg-deb").arg("--contents").arg(package));
+    let listed = run_ok(Command::new("dpkg-deb").arg("--contents").arg(package));
     for path in [
         "./usr/bin/queue-server",
         "./usr/bin/redpacket-app",
@@ -79,7 +79,7 @@ fn check_contents(package: &Path) {
         assert!(listed.contains(path), "{path} is not in the package:\n{listed}");
     }
     // Pushes to https subscribers need the public certificate authorities, in the image too.
-    let needs = must(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
+    let needs = run_ok(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
     let image = read("deploy/container/Containerfile");
     let image = image.rsplit("\nFROM ").next().expect("the last stage");
     assert!(
@@ -101,7 +101,7 @@ fn check_session_key(installed: &Path, scripts: &Path) {
     let path = format!("{}:{}", stubs.display(), std::env::var("PATH").expect("there is a path"));
     let run = |script: &str, action: &str| {
         let mut command = Command::new("sh");
-        must(
+        run_ok(
             command
                 .arg(scripts.join(script))
                 .arg(action)

@@ -7,17 +7,13 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::local::{binary, signal};
+use tests::local::{binary, output_text, signal, temp_dir};
 
 /// `tercet` without the settings of the user that runs the tests.
 fn tercet(args: &[&str]) -> Command {
     let mut command = Command::new(binary("tercet"));
     command.args(args).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command
-}
-
-fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
 /// A running test server on free ports.
@@ -49,7 +45,7 @@ impl DevServer {
     fn curl(&self, path: &str, args: &[&str]) -> String {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--noproxy", "*", "--write-out", " %{http_code}"]).args(args);
-        text(&curl.arg(format!("{}{path}", self.field("http"))).output().expect("curl runs"))
+        output_text(&curl.arg(format!("{}{path}", self.field("http"))).output().expect("curl runs"))
     }
 
     /// Calls an action of SQS, signed with `key`, which is `ID:SECRET`.
@@ -95,7 +91,7 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
     let sent = server.curl(CMQ_SEND, &["-H", "Host: some-container:9324"]);
     assert!(sent.contains(r#""code":0"#), "{sent}");
     let received = server.run(&["queue", "receive", "orders", "-n", "2", "--ack", "--raw"]);
-    assert_eq!(text(&received), "by-sqs\nby-cmq\n");
+    assert_eq!(output_text(&received), "by-sqs\nby-cmq\n");
     let body = format!(r#"{{"QueueUrl": "{}", "AttributeNames": ["All"]}}"#, url("jobs.fifo"));
     let attributes = server.sqs("any:thing", "GetQueueAttributes", &body);
     assert!(attributes.contains(r#""FifoQueue":"true""#), "{attributes}");
@@ -122,16 +118,16 @@ fn with_keys_every_protocol_checks_them() {
 
 #[test]
 fn a_data_directory_keeps_messages_across_a_kill() {
-    let directory = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
+    let directory = temp_dir();
     let args = ["--queue", "orders", "--data", directory.path().to_str().expect("UTF-8")];
     let mut first = DevServer::start(&args);
     assert!(first.run(&["queue", "send", "orders", "kept"]).status.success());
     first.stop(Signal::KILL);
     let mut second = DevServer::start(&args);
-    assert_eq!(text(&second.run(&["queue", "receive", "orders", "--raw"])), "kept\n");
+    assert_eq!(output_text(&second.run(&["queue", "receive", "orders", "--raw"])), "kept\n");
     assert_eq!(second.stop(Signal::TERM), Some(0));
     let moved = tercet(&["dev", "--port", "0", "--advertise", "other"]).args(args).output();
-    let moved = text(&moved.expect("tercet runs"));
+    let moved = output_text(&moved.expect("tercet runs"));
     assert!(moved.contains(&format!("belongs to the gRPC address {}", first.field("grpc"))));
 }
 
@@ -144,7 +140,7 @@ fn a_port_in_use_and_an_invalid_queue_name_are_errors() {
         (["--queue", "a b"], [r#"cannot create queue "a b""#, "name"]),
     ] {
         let output = tercet(&["dev", "--port", "0"]).args(args).output().expect("tercet runs");
-        let error = text(&output);
+        let error = output_text(&output);
         assert_eq!(output.status.code(), Some(3), "{error}");
         assert!(expected.iter().all(|part| error.contains(part)), "{error}");
     }
@@ -167,7 +163,7 @@ const DEFAULT_PORTS: &str = r#"
 
 #[test]
 fn the_command_finds_the_server_on_its_default_ports() {
-    let directory = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
+    let directory = temp_dir();
     let run = |script: &str| {
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "--map-root-user", "sh", "-c", script]).arg(binary("tercet"));
@@ -179,7 +175,7 @@ fn the_command_finds_the_server_on_its_default_ports() {
         return;
     }
     let output = run(DEFAULT_PORTS).expect("unshare runs");
-    let all = text(&output);
+    let all = output_text(&output);
     assert!(output.status.success(), "{all}");
     assert!(all.starts_with("Tercet for tests"), "{all}");
     for part in ["127.0.0.1:9324/000000000000/orders", "by-sqs\nby-command\n", "`tercet dev`"] {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use tests::local::binary;
+use tests::local::{binary, temp_dir};
 use tests::repository::root;
 
 /// Exit code of the script on a machine that allows no such namespaces.
@@ -10,7 +10,7 @@ const SKIPPED: i32 = 77;
 
 #[test]
 fn the_install_guide_works_as_written() {
-    let directory = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");
+    let directory = temp_dir();
     let binaries = binary("tercet").parent().expect("a directory").to_owned();
     let mut release = Command::new(root().join("deploy/release"));
     release.args(["--only", "deb", "--binaries"]).arg(binaries).arg(directory.path());
