@@ -135,8 +135,9 @@ fn a_data_directory_keeps_messages_across_a_kill() {
 fn a_port_in_use_and_an_invalid_queue_name_are_errors() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("its address").port().to_string();
+    let in_use = format!("port {port} is in use");
     for (args, expected) in [
-        (["--tcp-port", &port], [&format!("port {port} is in use"), "with --tcp-port"]),
+        (["--tcp-port", &port], [in_use.as_str(), "with --tcp-port"]),
         (["--queue", "a b"], [r#"cannot create queue "a b""#, "name"]),
     ] {
         let output = tercet(&["dev", "--port", "0"]).args(args).output().expect("tercet runs");

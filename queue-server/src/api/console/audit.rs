@@ -73,7 +73,8 @@ async fn money(console: &ConsoleRequest) -> Value {
             Ok(Ok(reply)) => return money_json(&reply.into_inner()),
             Ok(Err(status)) => last = json!({"error": status.message()}),
             Err(_) => {
-                last = json!({"error": format!("no response within {} s", AUDIT_TIMEOUT.as_secs())})
+                last =
+                    json!({"error": format!("no response within {} s", AUDIT_TIMEOUT.as_secs())});
             }
         }
     }
@@ -81,10 +82,9 @@ async fn money(console: &ConsoleRequest) -> Value {
 }
 
 fn money_json(reply: &AuditReply) -> Value {
-    let items = reply
-        .items
-        .iter()
-        .map(|item| json!({"number": item.number, "name": item.name, "is_ok": item.ok, "detail": item.detail}));
+    let items = reply.items.iter();
+    let items =
+        items.map(|item| json!({"name": item.name, "is_ok": item.ok, "detail": item.detail}));
     json!({
         "is_ok": proto::health::audit_passed(reply),
         "items": items.collect::<Vec<_>>(),
@@ -115,12 +115,8 @@ mod tests {
         ];
         for (answers, expected) in table {
             let answers = (1..).map(|node: u32| node.to_string()).zip(answers).collect();
-            let group_json = group_json(3, &GroupHashes { index: 7, answers });
-            assert_eq!(
-                (&group_json["group"], &group_json["result"]),
-                (&json!(3), &json!(expected)),
-                "{group_json}"
-            );
+            let json = group_json(3, &GroupHashes { index: 7, answers });
+            assert_eq!((&json["group"], &json["result"]), (&json!(3), &json!(expected)), "{json}");
         }
     }
 

@@ -83,7 +83,8 @@ fn body(body: &[u8], bytes_max: usize) -> Value {
         }
         None => {
             let end = body.len().min(bytes_max / 2);
-            json!({"hex": hex(body.get(..end).unwrap_or_default()), "bytes": body.len(), "is_truncated": end < body.len()})
+            let digits = hex(body.get(..end).unwrap_or_default());
+            json!({"hex": digits, "bytes": body.len(), "is_truncated": end < body.len()})
         }
     }
 }
@@ -185,7 +186,9 @@ fn attributes(attributes: &QueueAttributes) -> Value {
         "dedup_window_s": attributes.dedup_window_s,
         "trace": attributes.trace,
         "dead_letter": dead_letter.map(|policy| json!({
-            "queue": policy.queue, "times_max": policy.times_max, "unit": count_name(policy.count()),
+            "queue": policy.queue,
+            "times_max": policy.times_max,
+            "unit": count_name(policy.count()),
         })),
     })
 }

@@ -1,4 +1,4 @@
-//! Messages: search and hihistory, which receive nothing, and test messages sent and received by hand.
+//! Messages: searches and timelines, which lease nothing, and test messages.
 
 use axum::extract::Query;
 use axum::{Extension, Json};

@@ -1,4 +1,4 @@
-//! The console: a web page at `/console` that shows the cluster and manages queues, topics and keys.
+//! The console: a page at `/console` that shows the cluster and manages queues, topics and keys.
 //!
 //! ```text
 //!  browser ─> access ─┬─> assets                      the page's files, compiled into the binary

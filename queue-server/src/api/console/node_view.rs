@@ -30,7 +30,7 @@ pub(super) fn leader(views: &[NodeView], group: u32) -> Option<(u64, &GroupStatu
     health::leader(views.iter().filter_map(|view| Some((view.node, view.replica(group)?))))
 }
 
-/// The node whose status of a group counts: its leader, or else any with a replica.
+/// The best source for a group's status: its leader, or else any node with a replica.
 fn authoritative_node(views: &[NodeView], group: u32) -> Option<&NodeView> {
     let leader = leader(views, group).map(|(node, _)| node);
     let any = || views.iter().find(|view| view.replica(group).is_some());
@@ -75,8 +75,8 @@ mod tests {
     }
 
     fn view(node: u64, status: Result<GroupStatus, &str>) -> NodeView {
-        let status = |replica| StatusReply { groups: vec![replica], ..StatusReply::default() };
-        NodeView { node, grpc: String::new(), status: status.map(status).map_err(str::to_owned) }
+        let reply = |replica| StatusReply { groups: vec![replica], ..StatusReply::default() };
+        NodeView { node, grpc: String::new(), status: status.map(reply).map_err(str::to_owned) }
     }
 
     fn check(views: &[NodeView], word: &str, reasons: &[&str]) {
@@ -142,7 +142,7 @@ mod tests {
         check(
             &[view(1, Err("refused"))],
             "unavailable",
-            &["node 1 is down: refused", "no node knows of a group"],
+            &["node 1 is down: refused", "no node has a group"],
         );
     }
 
