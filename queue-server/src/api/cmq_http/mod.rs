@@ -99,7 +99,8 @@ impl CmqHttp {
         let params = Params::new(&pairs);
         let action = Action::named(params.text("Action").ok_or(codes::NO_ACTION)?)?;
         if self.keys.accepts_any_key() {
-            return Ok(SignedCall { action, pairs, caller: Caller::keyless("dev"), name: None });
+            let caller = Caller::keyless("dev").with_protocol("cmq-http");
+            return Ok(SignedCall { action, pairs, caller, name: None });
         }
         let id = params.required("SecretId")?;
         params.required("Signature")?;

@@ -17,7 +17,7 @@ const CLIENT_ID_BYTES_MAX: usize = 256;
 /// Errors: there is no such key pair, or the signature was made with another secret.
 pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
     if keys.accepts_any_key() {
-        return Ok(Caller::keyless("dev"));
+        return Ok(Caller::keyless("dev").with_protocol("cmq-tcp"));
     }
     let Auth { secret_id, client_id, signature, signature_method } = auth;
     CmqError::unless(secret_id.starts_with("AKID"), codes::SECRET_ID)?;

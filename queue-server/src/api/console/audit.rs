@@ -20,7 +20,7 @@ use super::request::{Authenticated, ConsoleRequest, JsonResult};
 fn comparison_result(hashes: &GroupHashes) -> &'static str {
     if hashes.difference().is_some() {
         "different"
-    } else if hashes.missing().is_none() && hashes.answers.len() > 1 {
+    } else if hashes.missing().is_none() && hashes.replicas.len() > 1 {
         "equal"
     } else {
         "incomplete"
@@ -58,7 +58,7 @@ fn group_json(group: u32, hashes: &GroupHashes) -> Value {
             json!({"node": node, "index": 0, "hash": ""})
         }
     };
-    let replicas: Vec<Value> = hashes.answers.iter().map(replica).collect();
+    let replicas: Vec<Value> = hashes.replicas.iter().map(replica).collect();
     json!({"group": group, "result": comparison_result(hashes), "replicas": replicas})
 }
 
@@ -115,7 +115,7 @@ mod tests {
         ];
         for (answers, expected) in table {
             let answers = (1..).map(|node: u32| node.to_string()).zip(answers).collect();
-            let json = group_json(3, &GroupHashes { index: 7, answers });
+            let json = group_json(3, &GroupHashes { index: 7, replicas: answers });
             assert_eq!((&json["group"], &json["result"]), (&json!(3), &json!(expected)), "{json}");
         }
     }

@@ -100,7 +100,7 @@ fn group(views: &[NodeView], id: u32) -> Value {
             "last": replica.last_index,
             "applied": replica.applied_index,
             "lag": leader.map(|_| committed.saturating_sub(replica.applied_index)),
-            "halted": replica.parked,
+            "halted": replica.halted,
             "repairing": replica.repairing,
         }))
     };

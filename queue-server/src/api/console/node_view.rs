@@ -113,10 +113,10 @@ mod tests {
             "degraded",
             &["group 1: two leaders in term 3: nodes 1, 2"],
         );
-        let parked =
+        let halted =
             GroupStatus { halted: "entry 7".to_owned(), ..replica(Role::Stopped, 3, "1", 1000) };
         check(
-            &[lead(), view(2, Ok(parked))],
+            &[lead(), view(2, Ok(halted))],
             "degraded",
             &["group 1: node 2 has halted: entry 7", "group 1: node 2 has stopped"],
         );
