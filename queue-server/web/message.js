@@ -111,7 +111,7 @@ function Content({ message }) {
       `Header ${name}`,
       html`<code>${value}</code>`,
     ]),
-    ...(message.attributes ?? []).map(({ name, value }) => [
+    ...message.attributes.map(({ name, value }) => [
       `Attribute ${name}`,
       html`<code>${formatBody(value)}</code>`,
     ]),

@@ -91,6 +91,7 @@ fn body(body: &[u8], bytes_max: usize) -> Value {
 
 fn origin(origin: &Origin) -> Value {
     let reason = match origin.reason() {
+        _ if origin.redriven => "redriven",
         DeadLetterCount::Received => "received too often",
         DeadLetterCount::Failed => "failed too often",
         DeadLetterCount::Age => "too old",
@@ -109,12 +110,16 @@ fn origin(origin: &Origin) -> Value {
 /// A message with the first bytes of its body.
 pub(super) fn message(peeked: &PeekedMessage, body_bytes: usize) -> Value {
     let message = peeked.message.clone().unwrap_or_default();
+    let attributes = message.attributes.iter().map(
+        |attribute| json!({"name": attribute.name, "value": body(&attribute.value, body_bytes)}),
+    );
     json!({
         "id": message.id.to_string(),
         "state": state_name(peeked.state()),
         "due_ms": peeked.due_ms,
         "body": body(&message.body, body_bytes),
         "headers": message.headers,
+        "attributes": attributes.collect::<Vec<_>>(),
         "enqueued_ms": message.enqueued_ms,
         "first_received_ms": message.first_received_ms,
         "times_received": message.times_received,

@@ -131,7 +131,7 @@ pub(super) async fn send(
 ) -> JsonResult {
     let message = NewMessage {
         body: form.body.into(),
-        delay_ms: form.delay_s.map(|seconds| u64::from(seconds) * 1000).unwrap_or_default(),
+        delay_ms: form.delay_s.map(|seconds| u64::from(seconds) * 1000),
         group: form.group,
         ..NewMessage::default()
     };

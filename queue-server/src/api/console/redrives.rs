@@ -37,6 +37,7 @@ pub(super) async fn start(
         messages_max: form.messages_max,
         rate: form.rate,
         dry_run: form.is_dry_run,
+        ..StartRedriveRequest::default()
     };
     console.call(call).await?;
     Ok(Json(json!({})))
@@ -46,6 +47,6 @@ pub(super) async fn stop(
     Extension(console): Authenticated,
     Json(QueueForm { queue }): Json<QueueForm>,
 ) -> JsonResult {
-    console.call(StopRedriveRequest { request: None, queue }).await?;
+    console.call(StopRedriveRequest { queue, ..StopRedriveRequest::default() }).await?;
     Ok(Json(json!({})))
 }
