@@ -10,12 +10,12 @@ use std::time::Duration;
 use clap::Parser;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use proto::queue::v1::CreateQueueRequest;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use crate::api::sqs_queue_request;
 use crate::config::Config;
 use crate::serve::{Listeners, RunError, io, serve};
 use crate::service::{Caller, LOCAL_KEY, QueueService};
@@ -201,8 +201,7 @@ async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), R
         if service.check_queue_exists(name).await.is_ok() {
             continue;
         }
-        let request = CreateQueueRequest { queue: name.clone(), ..CreateQueueRequest::default() };
-        service.call(&Caller::keyless("dev"), request).await.map_err(|error| {
+        service.call(&Caller::keyless("dev"), sqs_queue_request(name)).await.map_err(|error| {
             let reason = tonic::Status::from(error);
             RunError::Config(format!("cannot create queue {name:?}: {}", reason.message()))
         })?;

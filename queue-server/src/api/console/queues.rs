@@ -3,8 +3,8 @@
 use axum::extract::Query;
 use axum::{Extension, Json};
 use proto::queue::v1::{
-    CreateQueueRequest, DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest,
-    GetRedriveRequest, ListDeadLetterSourcesRequest, PurgeQueueRequest,
+    DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
+    ListDeadLetterSourcesRequest, PurgeQueueRequest,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use super::convert;
 use super::error::ConsoleError;
 use super::limits::ROWS_MAX;
 use super::request::{Authenticated, JsonResult};
+use crate::api::sqs_queue_request;
 
 #[derive(Deserialize)]
 pub(super) struct SearchForm {
@@ -74,8 +75,7 @@ pub(super) async fn create(
     Extension(console): Authenticated,
     Json(form): Json<NewQueueForm>,
 ) -> JsonResult {
-    let mut call =
-        CreateQueueRequest { queue: form.queue.clone(), ..CreateQueueRequest::default() };
+    let mut call = sqs_queue_request(&form.queue);
     let attributes = call.attributes.get_or_insert_default();
     attributes.lease_s = form.lease_s.or(attributes.lease_s);
     attributes.trace = form.trace;
