@@ -10,7 +10,7 @@ use std::process::Command;
 use tests::local::binary;
 use tests::repository::{read, root};
 
-use super::look::{SECOND_MEMBER, is_there, judge, must, must_be_understood, variables};
+use super::support::{SECOND_MEMBER, assert_accepts_flags, is_installed, lint, run_ok, variables};
 
 /// Builds one kind of package from the binaries under test, and returns its path.
 fn release(kind: &str, out: &Path) -> PathBuf {
@@ -54,11 +54,11 @@ fn the_debian_package_is_complete_and_its_app_can_start() {
     check_session_key(&installed, &scripts);
 
     for script in ["postinst", "postrm", "prerm"] {
-        judge("shellcheck", &[scripts.join(script).to_str().expect("UTF-8")]);
+        lint("shellcheck", &[scripts.join(script).to_str().expect("UTF-8")]);
     }
     // Its maintainers have no address yet.
     let known = "bogus-mail-host,bogus-mail-host-in-debian-changelog";
-    judge("lintian", &["--suppress-tags", known, package.to_str().expect("UTF-8")]);
+    lint("lintian", &["--suppress-tags", known, package.to_str().expect("UTF-8")]);
 }
 
 fn check_contents(package: &Path) {
@@ -120,7 +120,7 @@ fn check_session_key(installed: &Path, scripts: &Path) {
 
     let variables = unit_environment(installed);
     let flags = variables["TERCET_APP_FLAGS"].split_whitespace().chain(SECOND_MEMBER);
-    must_be_understood(Command::new(binary("redpacket-app")).args(flags).envs(&variables));
+    assert_accepts_flags(Command::new(binary("redpacket-app")).args(flags).envs(&variables));
     run("postrm", "purge");
     assert!(!file.exists(), "a purge deletes the key");
 }
