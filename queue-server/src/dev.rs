@@ -194,7 +194,7 @@ fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
 
 /// Waits until the node is ready, and creates those of the queues that do not exist.
 async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), RunError> {
-    while !service.node().not_ready().is_empty() {
+    while !service.node().not_ready_reasons().is_empty() {
         sleep(READY_POLL_INTERVAL).await;
     }
     for name in names {
