@@ -40,7 +40,7 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         account: AccountArgument,
     },
-    /// Let a frozen account spend money again.
+    /// Allow a frozen account to spend money again.
     #[command(after_help = "Example: tercet account unfreeze 0000000000000000000000000000000a")]
     Unfreeze {
         #[command(flatten)]
@@ -57,7 +57,7 @@ pub(crate) enum AccountCommand {
         #[arg(value_parser = units::yuan)]
         limit: i64,
     },
-    /// Close an account for ever. Refused while it holds or expects money.
+    /// Close an account permanently. Refused while it holds or expects money.
     #[command(after_help = "Example: tercet account close 0000000000000000000000000000000a")]
     Close {
         #[command(flatten)]
@@ -125,7 +125,7 @@ async fn attempt(options: &CommonOptions, command: AccountCommand) -> Result<(),
         }
         AccountCommand::Close { account, confirmation } => {
             let name = hex(&id_bytes(account.number));
-            confirmation.ask(&format!("Close account {name}? It cannot be opened again."))?;
+            confirmation.confirm(&format!("Close account {name}? It cannot be opened again."))?;
             let request = CloseAccountRequest { account: id_bytes(account.number) };
             let reply = ledger.call("account close", &request, |mut client, request| async move {
                 client.close_account(request).await

@@ -8,26 +8,26 @@ use proto::health;
 use proto::replica_check::Nodes;
 use tokio::time::timeout;
 
+use crate::cluster_dir::NodeEntry;
 use crate::connection;
 use crate::error::Error;
-use crate::file::NodeEntry;
-use crate::limits::STATUS_MAX;
+use crate::limits::STATUS_TIMEOUT;
 
-/// A node and its answer.
+/// A node and its status.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct NodeView {
     /// Its name.
     pub node: String,
     /// Its status, or why there is none.
-    pub answer: Result<StatusReply, String>,
+    pub reply: Result<StatusReply, String>,
 }
 
-/// Asks every node for its status.
-pub async fn look(nodes: &[NodeEntry]) -> Vec<View> {
+/// Fetches the status of every node.
+pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     join_all(nodes.iter().map(|entry| async {
-        let answer = timeout(STATUS_MAX, status(&entry.grpc)).await;
-        let late = || Err(format!("no answer within {} ms", STATUS_MAX.as_millis()));
-        View { node: entry.node.clone(), answer: answer.unwrap_or_else(|_| late()) }
+        let reply = timeout(STATUS_TIMEOUT, status(&entry.grpc)).await;
+        let late = || Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis()));
+        NodeView { node: entry.node.clone(), reply: reply.unwrap_or_else(|_| late()) }
     }))
     .await
 }
@@ -54,11 +54,11 @@ pub(crate) fn connections(nodes: &[NodeEntry]) -> Result<Nodes, Error> {
     nodes.iter().map(connect).collect()
 }
 
-/// The leader of a group, if one answers.
-pub fn leader_of(views: &[View], group: u32) -> Option<String> {
-    let answers = views.iter().filter_map(|view| Some((&view.node, view.answer.as_ref().ok()?)));
+/// The leader of a group, if one responds.
+pub fn leader_of(views: &[NodeView], group: u32) -> Option<String> {
+    let replies = views.iter().filter_map(|view| Some((&view.node, view.reply.as_ref().ok()?)));
     let replicas =
-        answers.flat_map(|(node, status)| status.groups.iter().map(move |replica| (node, replica)));
+        replies.flat_map(|(node, status)| status.groups.iter().map(move |replica| (node, replica)));
     let leader = health::leader(replicas.filter(|(_, replica)| replica.group == group));
     leader.map(|(node, _)| node.clone())
 }
@@ -69,7 +69,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A node that accepts connections and never answers, as long as its listener exists.
+    /// A node that accepts connections and never responds, as long as its listener exists.
     pub(crate) fn silent() -> (TcpListener, NodeEntry) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let grpc = listener.local_addr().expect("its address").to_string();
@@ -79,7 +79,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_node_that_does_not_answer_is_down() {
         let (_listener, node) = silent();
-        let views = look(&[node]).await;
-        assert!(views.len() == 1 && views[0].answer.is_err(), "{views:?}");
+        let views = fetch_statuses(&[node]).await;
+        assert!(views.len() == 1 && views[0].reply.is_err(), "{views:?}");
     }
 }

@@ -72,7 +72,7 @@ pub(crate) enum TercetCommand {
     /// Nodes: add, remove, replace, drain.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Replicated groups and their leaders.
+    /// Raft groups and their leaders.
     #[command(subcommand)]
     Group(GroupCommand),
     /// Key pairs of programs, and their permissions.
@@ -108,7 +108,7 @@ pub(crate) enum TercetCommand {
     /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands run
     /// a replicated cluster on this machine.
     Dev(DevArgs),
-    /// Write a file for the analysis of a problem. It contains no keys and no messages.
+    /// Collect diagnostics into one file, without keys or messages.
     #[command(after_help = "Example: tercet support-bundle problem.json")]
     SupportBundle {
         /// The file.

@@ -10,9 +10,9 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::admin;
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind, NodeEntry};
-use crate::limits::AUDIT_MAX;
+use crate::limits::AUDIT_TIMEOUT;
 use crate::output::{BAD, GOOD, Output, Record, out};
 use crate::target::CommonOptions;
 
@@ -21,25 +21,28 @@ const REPLICAS: u32 = 12;
 
 /// Prints an audit; `true` if every invariant holds.
 pub(crate) async fn run(options: &CommonOptions) -> Result<bool, Error> {
-    let reply = ask(&options.cluster.nodes().await?).await?;
+    let reply = fetch(&options.cluster.nodes().await?).await?;
     print(options.output, &reply);
     Ok(audit_passed(&reply))
 }
 
 /// The audit of the first app node that gives one. Errors: no node does.
-pub async fn ask(cluster: &ClusterFile) -> Result<AuditReply, Error> {
+pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
     let mut last = Error::NoApp;
-    for address in cluster.addresses(Kind::App) {
+    for address in cluster.addresses(NodeKind::App) {
         let mut client = admin::client(&address)?;
-        match timeout(AUDIT_MAX, client.audit(AuditRequest {})).await {
+        match timeout(AUDIT_TIMEOUT, client.audit(AuditRequest {})).await {
             Ok(Ok(reply)) => {
                 let mut reply = reply.into_inner();
-                add(&mut reply, compare_replicas(cluster.of(Kind::App)).await);
+                add(&mut reply, compare_replicas(cluster.of(NodeKind::App)).await);
                 return Ok(reply);
             }
             Ok(Err(status)) => last = Error::call("audit")(status.message()),
             Err(_) => {
-                last = Error::call("audit")(format!("no answer within {} s", AUDIT_MAX.as_secs()));
+                last = Error::call("audit")(format!(
+                    "no response within {} s",
+                    AUDIT_TIMEOUT.as_secs()
+                ));
             }
         }
     }
@@ -62,12 +65,12 @@ fn add(reply: &mut AuditReply, replicas: AuditItem) {
 
 async fn compare_replicas(nodes: &[NodeEntry]) -> AuditItem {
     let found = match admin::connections(nodes) {
-        Ok(connections) => replica_check::compare(&connections, AUDIT_MAX).await,
+        Ok(connections) => replica_check::compare(&connections, AUDIT_TIMEOUT).await,
         Err(error) => Err(error.to_string()),
     };
     let (ok, detail) = match found {
-        Ok(found) => judge(nodes.len(), &found),
-        Err(reason) => (false, format!("no replica answers: {reason}")),
+        Ok(found) => evaluate(nodes.len(), &found),
+        Err(reason) => (false, format!("no replica responds: {reason}")),
     };
     AuditItem {
         number: REPLICAS,
@@ -77,8 +80,8 @@ async fn compare_replicas(nodes: &[NodeEntry]) -> AuditItem {
     }
 }
 
-/// Whether the replicas that answer are equal, and are a majority of each group.
-fn judge(nodes: usize, found: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
+/// Whether the replicas that respond are equal, and are a majority of each group.
+fn evaluate(nodes: usize, found: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
     let majority = nodes / 2 + 1;
     let (mut broken, mut silent): (Vec<String>, BTreeSet<&str>) = (Vec::new(), BTreeSet::new());
     for (group, replicas) in found {
@@ -91,12 +94,12 @@ fn judge(nodes: usize, found: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
         let missing: Vec<&str> = missing.map(|(node, _)| node.as_str()).collect();
         let count = replicas.replicas.len() - missing.len();
         if count < majority {
-            broken.push(format!("group {group}: only {count} replicas answer"));
+            broken.push(format!("group {group}: only {count} replicas respond"));
         }
         silent.extend(missing);
     }
     if found.is_empty() {
-        broken.push("no replica answers".to_owned());
+        broken.push("no replica responds".to_owned());
     }
     if !broken.is_empty() {
         return (false, broken.join("; "));
@@ -105,7 +108,7 @@ fn judge(nodes: usize, found: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
     let mut text = format!("{equal} of {} groups are equal on all replicas", found.len());
     if !silent.is_empty() {
         let silent: Vec<&str> = silent.into_iter().collect();
-        text += &format!("; no answer from {}", silent.join(", "));
+        text += &format!("; no response from {}", silent.join(", "));
     }
     (true, text)
 }
@@ -156,17 +159,17 @@ mod tests {
         let table = [
             (vec![hash(1), hash(1), hash(1)], true, "1 of 1 groups are equal"),
             (vec![hash(1), late(), hash(1)], true, "0 of 1 groups are equal"),
-            (vec![hash(1), hash(1), down()], true, "on all replicas; no answer from a3"),
+            (vec![hash(1), hash(1), down()], true, "on all replicas; no response from a3"),
             (vec![hash(1), hash(2), hash(1)], false, "group 1: a1 and a2 differ at index 5"),
-            (vec![hash(1), down(), down()], false, "group 1: only 1 replicas answer"),
+            (vec![hash(1), down(), down()], false, "group 1: only 1 replicas respond"),
         ];
         for (answers, ok, text) in table {
             let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
             let (is_ok, detail) =
-                judge(3, &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]));
+                evaluate(3, &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]));
             assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
         }
-        assert!(!judge(3, &BTreeMap::new()).0);
+        assert!(!evaluate(3, &BTreeMap::new()).0);
     }
 
     #[test]

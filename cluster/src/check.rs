@@ -7,10 +7,10 @@ use clap::Subcommand;
 use proto::replica_check::{self, GroupHashes};
 
 use crate::admin;
+use crate::cluster_dir::NodeKind;
 use crate::error::Error;
-use crate::file::Kind;
 use crate::ledger::hex;
-use crate::limits::VERIFY_MAX;
+use crate::limits::VERIFY_TIMEOUT;
 use crate::output::Record;
 use crate::target::CommonOptions;
 
@@ -27,24 +27,24 @@ pub(crate) enum CheckCommand {
 pub(crate) async fn run(options: &CommonOptions, command: CheckCommand) -> Result<bool, Error> {
     let CheckCommand::Replicas = command;
     let cluster = options.cluster.nodes().await?;
-    let nodes = admin::connections(cluster.of(Kind::Queue))?;
-    let found = replica_check::compare(&nodes, VERIFY_MAX).await.map_err(Error::Impossible)?;
-    let records: Vec<Record> = found.iter().map(|(group, told)| record(*group, told)).collect();
+    let nodes = admin::connections(cluster.of(NodeKind::Queue))?;
+    let found = replica_check::compare(&nodes, VERIFY_TIMEOUT).await.map_err(Error::Other)?;
+    let records: Vec<Record> = found.iter().map(|(group, hashes)| record(*group, hashes)).collect();
     options.output.list(&records);
-    judge(&found)
+    evaluate(&found)
 }
 
 /// Whether all replicas are equal. Errors: some were not compared, and none of the others differ.
-fn judge(found: &BTreeMap<u32, GroupHashes>) -> Result<bool, Error> {
+fn evaluate(found: &BTreeMap<u32, GroupHashes>) -> Result<bool, Error> {
     if found.values().any(|replicas| replicas.difference().is_some()) {
         return Ok(false);
     }
     let missing = |(group, replicas): (&u32, &GroupHashes)| Some((*group, replicas.missing()?));
     match found.iter().find_map(missing) {
         Some((group, missing)) => {
-            Err(Error::Impossible(format!("group {group} not compared: {missing}")))
+            Err(Error::Other(format!("group {group} not compared: {missing}")))
         }
-        None if found.is_empty() => Err(Error::Impossible("the nodes hold no group".to_owned())),
+        None if found.is_empty() => Err(Error::Other("the nodes hold no group".to_owned())),
         None => Ok(true),
     }
 }
@@ -84,8 +84,8 @@ mod tests {
         let check = |groups: &[&[u8]], expected: Option<bool>, text: &str| {
             let found: BTreeMap<u32, GroupHashes> =
                 (1..).zip(groups.iter().map(|hashes| replicas(hashes))).collect();
-            assert_eq!(judge(&found).ok(), expected, "{groups:?}");
-            let first = found.first_key_value().map(|(group, told)| record(*group, told));
+            assert_eq!(evaluate(&found).ok(), expected, "{groups:?}");
+            let first = found.first_key_value().map(|(group, hashes)| record(*group, hashes));
             let shown = first.as_ref().map(|record| record.text("result")).unwrap_or_default();
             assert!(shown.contains(text), "{shown}");
         };

@@ -17,7 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::error::Error;
-use crate::limits::STATUS_MAX;
+use crate::limits::STATUS_TIMEOUT;
 
 /// Files with which the caller proves its identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
@@ -42,7 +42,7 @@ impl CredentialFiles {
         })
     }
 
-    /// Those of the two files that exist.
+    /// The given files, each only if it exists.
     pub(crate) fn existing(key: &Path, certs: &Path) -> Self {
         let existing = |path: &Path| path.exists().then(|| path.to_owned());
         Self { key: existing(key), certs: existing(certs) }
@@ -85,12 +85,12 @@ fn configure_with(own: &CredentialFiles, default_key: Option<Credentials>) -> Re
         credentials: key
             .map(|key| Credentials::read(key))
             .transpose()
-            .map_err(|error| Error::Impossible(error.to_string()))?
+            .map_err(|error| Error::Other(error.to_string()))?
             .or(default_key),
         certificates: certs
             .map(|certs| CertReloader::open(certs, None))
             .transpose()
-            .map_err(|error| Error::Impossible(error.to_string()))?,
+            .map_err(|error| Error::Other(error.to_string()))?,
     };
     // A command that looks at several clusters talks to the first one.
     let _ = IDENTITY.set(identity);
@@ -108,7 +108,7 @@ fn connector() -> Connector {
 fn endpoint(address: &str) -> Result<Endpoint, Error> {
     let endpoint =
         Endpoint::from_shared(format!("http://{address}")).map_err(Error::call(address))?;
-    Ok(endpoint.tcp_nodelay(true).connect_timeout(STATUS_MAX))
+    Ok(endpoint.tcp_nodelay(true).connect_timeout(STATUS_TIMEOUT))
 }
 
 fn with_credentials(channel: Channel, address: &str) -> Authorized {
@@ -150,7 +150,7 @@ pub async fn http(address: &str) -> std::io::Result<PeerStream> {
     connector().stream(address, Protocol::Http).await
 }
 
-/// The root cause of a failed connection. The errors above it only say that something failed.
+/// The root cause of a failed connection. The errors that wrap it add no information.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut last = error;
     while let Some(cause) = last.source() {

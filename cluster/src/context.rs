@@ -62,8 +62,8 @@ impl Contexts {
         if let Some(path) = std::env::var_os("TERCET_CONTEXTS") {
             return Ok(path.into());
         }
-        let home = std::env::var_os("HOME")
-            .ok_or_else(|| Error::Impossible("HOME is not set".to_owned()))?;
+        let home =
+            std::env::var_os("HOME").ok_or_else(|| Error::Other("HOME is not set".to_owned()))?;
         Ok(PathBuf::from(home).join(".config/tercet/contexts.json"))
     }
 
@@ -93,9 +93,7 @@ impl Contexts {
     pub(crate) fn find(&self, name: &str) -> Result<&SavedContext, Error> {
         self.contexts.get(name).ok_or_else(|| {
             let next = "save it with: tercet context set";
-            Error::Impossible(format!(
-                "context {name:?} not found; {next} {name} --server HOST:PORT"
-            ))
+            Error::Other(format!("context {name:?} not found; {next} {name} --server HOST:PORT"))
         })
     }
 }
@@ -108,7 +106,7 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
             let servers = options.cluster.server.clone();
             if servers.is_empty() {
                 let what = "name a node of the cluster with --server HOST:PORT";
-                return Err(Error::Impossible(what.to_owned()));
+                return Err(Error::Other(what.to_owned()));
             }
             let credentials = options.cluster.credentials.absolute()?;
             contexts.contexts.insert(name.clone(), SavedContext { servers, credentials });

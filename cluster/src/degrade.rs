@@ -1,4 +1,4 @@
-//! `tercet degrade`: turns features of the app off, so that the rest of it holds under overload.
+//! `tercet degrade`: turns features of the app off, to protect the rest of it under overload.
 //! Opening packets and payments cannot be turned off.
 //!
 //! The settings are a file in the data directory of each app node. Nodes read it every second, and
@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
+use crate::cluster_dir::NodeKind;
 use crate::error::Error;
-use crate::file::Kind;
 use crate::output::Record;
 use crate::target::CommonOptions;
 
@@ -77,13 +77,13 @@ impl AppNodes {
             // Only queue nodes have group 0.
             if !data.join("group-1").exists() || data.join("group-0").exists() {
                 let what = format!("{} is not the data directory of an app node", data.display());
-                return Err(Error::Impossible(what));
+                return Err(Error::Other(what));
             }
             return Ok(vec![(data.display().to_string(), data.clone())]);
         }
         let directory = options.cluster.local()?;
         let cluster = directory.cluster()?;
-        let nodes = cluster.of(Kind::App).iter();
+        let nodes = cluster.of(NodeKind::App).iter();
         Ok(nodes.map(|node| (node.node.clone(), directory.data(&node.node))).collect())
     }
 }

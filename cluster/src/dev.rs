@@ -9,11 +9,11 @@ use clap::Subcommand;
 use rustix::process::Signal;
 
 use crate::cert;
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Folder, Kind};
 use crate::key;
 use crate::limits::{DEV_GRPC_PORT, DEV_HTTP_PORT, DEV_TCP_PORT};
-use crate::nodes::{self, Shape, Target};
+use crate::local::{self, LocalClusterOptions, NodeSelector};
 use crate::output::{Output, Record};
 use crate::target::CommonOptions;
 
@@ -61,12 +61,12 @@ impl DevArgs {
     fn exec_server(self, options: &CommonOptions) -> Result<bool, Error> {
         if options.cluster.dir.is_some() {
             let text = "--dir is for `tercet dev up`; keep the test server's data with --data DIR";
-            return Err(Error::Impossible(text.to_owned()));
+            return Err(Error::Other(text.to_owned()));
         }
         let port =
             |given: Option<u16>, known| given.unwrap_or(if self.port == 0 { 0 } else { known });
         let own = if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
-        let binary = nodes::binary(Kind::Queue)?;
+        let binary = local::binary(NodeKind::Queue)?;
         let mut server = Command::new(&binary);
         server.args([
             "dev".to_owned(),
@@ -99,7 +99,7 @@ pub(crate) enum DevCommand {
   tercet dev up --dir /var/tmp/secure --tls --keys")]
     Up {
         #[command(flatten)]
-        shape: Shape,
+        layout: LocalClusterOptions,
         /// Use TLS with a new certificate authority, and require client certificates.
         #[arg(long)]
         tls: bool,
@@ -114,9 +114,9 @@ pub(crate) enum DevCommand {
     Kill {
         /// Name of a node, or `leader` or `ledger-leader` for the leader of the first group of
         /// queues or accounts.
-        target: Target,
+        target: NodeSelector,
         /// Name or number of the signal.
-        #[arg(long, default_value = "KILL", value_parser = nodes::parse_signal)]
+        #[arg(long, default_value = "KILL", value_parser = local::parse_signal)]
         signal: Signal,
     },
     /// Start a stopped node with its data and addresses. Returns when it is ready.
@@ -135,29 +135,29 @@ pub(crate) async fn run(options: &CommonOptions, mut args: DevArgs) -> Result<bo
     let Some(command) = args.command.take() else { return args.exec_server(options) };
     let (path, output) = (options.cluster.directory(), options.output);
     match command {
-        DevCommand::Up { shape, tls, keys } => {
-            let directory = Folder::create(&path)?;
+        DevCommand::Up { layout, tls, keys } => {
+            let directory = ClusterDir::create(&path)?;
             if tls {
                 cert::init_local(&directory)?;
             }
             if keys {
                 key::create_operator(&directory.operator_key())?;
             }
-            let cluster = nodes::up(&directory, &shape).await?;
+            let cluster = local::up(&directory, &layout).await?;
             output.list(&node_records(&directory, &cluster));
         }
         DevCommand::Kill { target, signal } => {
-            let node = nodes::kill(&Folder::open(&path)?, &target, signal).await?;
+            let node = local::kill(&ClusterDir::open(&path)?, &target, signal).await?;
             let text = format!("signal {} sent to node {node}", signal.as_raw());
             output.result(&text, &Record::default().with("node", node));
         }
         DevCommand::Start { node } => {
-            let entry = nodes::start(&Folder::open(&path)?, &node).await?;
+            let entry = local::start(&ClusterDir::open(&path)?, &node).await?;
             let text = format!("node {node} is ready (pid {})", entry.pid);
             output.result(&text, &Record::default().with("node", node).with("pid", entry.pid));
         }
         DevCommand::Down => {
-            let stopped = nodes::end_all(&Folder::open(&path)?).await?;
+            let stopped = local::stop_all(&ClusterDir::open(&path)?).await?;
             let text = format!("{stopped} nodes stopped");
             output.result(&text, &Record::default().with("stopped", stopped));
         }
@@ -165,10 +165,10 @@ pub(crate) async fn run(options: &CommonOptions, mut args: DevArgs) -> Result<bo
     Ok(true)
 }
 
-fn node_records(directory: &Folder, cluster: &ClusterFile) -> Vec<Record> {
+fn node_records(directory: &ClusterDir, cluster: &ClusterFile) -> Vec<Record> {
     let scheme = if directory.authority().exists() { "https" } else { "http" };
-    let record = |(kind, entry): (Kind, &crate::file::NodeEntry)| {
-        let page = if kind == Kind::Queue { "/console" } else { "/" };
+    let record = |(kind, entry): (NodeKind, &crate::cluster_dir::NodeEntry)| {
+        let page = if kind == NodeKind::Queue { "/console" } else { "/" };
         Record::default()
             .with("node", entry.node.as_str())
             .with("pid", entry.pid)

@@ -10,14 +10,14 @@ use proto::outcome::NAME_UNKNOWN;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The directory has no cluster.json.
-    #[error("no cluster in {}; start one with: tercet dev up --dir {}", dir.display(), dir.display())]
+    #[error("no cluster in {0}; start one with: tercet dev up --dir {0}", dir.display())]
     NoCluster {
         /// The directory.
         dir: PathBuf,
     },
-    /// `dev up` in a directory whose cluster is running.
+    /// `dev up` while the cluster is running.
     #[error("the cluster in {} is already running (node {node}, pid {pid})", dir.display())]
-    Running {
+    ClusterRunning {
         /// The directory.
         dir: PathBuf,
         /// A running node.
@@ -27,7 +27,7 @@ pub enum Error {
     },
     /// The cluster has no node of that name.
     #[error("node {node:?} not found; the nodes are: {known}")]
-    NoNode {
+    NodeNotFound {
         /// The given name.
         node: String,
         /// The names of all nodes.
@@ -35,13 +35,13 @@ pub enum Error {
     },
     /// The node is not running.
     #[error("node {node} is not running; start it with: tercet dev start {node}")]
-    Dead {
+    NodeNotRunning {
         /// The node.
         node: String,
     },
     /// The node is running.
     #[error("node {node} is already running (pid {pid})")]
-    Alive {
+    NodeRunning {
         /// The node.
         node: String,
         /// Its process.
@@ -49,7 +49,7 @@ pub enum Error {
     },
     /// The process of a killed node still holds its files.
     #[error("node {node} was killed, and its process has not ended yet (pid {pid})")]
-    Leaving {
+    NodeStillExiting {
         /// The node.
         node: String,
         /// Its process.
@@ -79,7 +79,7 @@ pub enum Error {
     Call {
         /// The call.
         what: String,
-        /// The answer.
+        /// The reason.
         reason: String,
     },
     /// An operation of the operating system failed.
@@ -95,7 +95,7 @@ pub enum Error {
     Interrupted,
     /// Any other reason.
     #[error("{0}")]
-    Impossible(String),
+    Other(String),
 }
 
 impl Error {
@@ -124,7 +124,7 @@ impl Error {
     fn named(kind: &'static str, name: &str) -> impl FnOnce(queue_client::Error) -> Self + use<> {
         let name = name.to_owned();
         move |error| {
-            Self::Impossible(match error {
+            Self::Other(match error {
                 queue_client::Error::Refused { number: NAME_UNKNOWN, .. } => format!(
                     "{kind} {name:?} not found; create it with: tercet {kind} create {name}"
                 ),

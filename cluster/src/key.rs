@@ -15,9 +15,9 @@ use proto::admin::v1::{
 use proto::credentials::Authorized;
 use tonic::Status;
 
+use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
-use crate::file::Kind;
 use crate::limits::LIST_PAGE;
 use crate::output::{Confirmation, Record};
 use crate::target::{CommonOptions, all_pages};
@@ -94,7 +94,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
         KeyCommand::Init { file } => {
             let name = file.display().to_string();
             if !create_operator(&file)? {
-                return Err(Error::Impossible(format!("{name} exists; choose a new file")));
+                return Err(Error::Other(format!("{name} exists; choose a new file")));
             }
             let text = format!("operator's key pair written to {name}");
             output.result(&text, &Record::default().with("file", name));
@@ -128,7 +128,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
         KeyCommand::Revoke { id, confirmation } => {
             let mut client = client(options).await?;
             confirmation
-                .ask(&format!("Delete key pair {id}? Its programs lose access at once."))?;
+                .confirm(&format!("Delete key pair {id}? Its programs lose access at once."))?;
             client.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(failed)?;
             output.result(&format!("key pair {id} deleted"), &Record::default().with("id", id));
         }
@@ -151,8 +151,8 @@ async fn list(client: &KeysClient<Authorized>) -> Result<Vec<Key>, Status> {
 /// A connection to the first queue node that can be reached.
 async fn client(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error> {
     let cluster = options.cluster.nodes().await?;
-    let mut last = Err(Error::Impossible("the cluster has no queue nodes".to_owned()));
-    for node in cluster.of(Kind::Queue) {
+    let mut last = Err(Error::Other("the cluster has no queue nodes".to_owned()));
+    for node in cluster.of(NodeKind::Queue) {
         match connection::connected(&node.grpc).await {
             Ok(channel) => return Ok(KeysClient::new(channel)),
             Err(error) => last = Err(error),

@@ -7,31 +7,31 @@
 //!      ├──> ledger, account, audit           money
 //!      ├──> backup, recover, check, degrade  operation
 //!      ├──> key, cert                        access
-//!      └──> dev                              clusters on this machine (nodes, file)
+//!      └──> dev                              test server, local clusters (local, cluster_dir)
 //!  target       the cluster that is meant ──> connection
 //!  output       tables, JSON, progress, questions
 //! ```
 
 mod account;
 pub mod admin;
+pub mod app;
 mod args;
 pub mod audit;
 mod backup;
 mod cert;
 mod check;
+pub mod cluster_dir;
 pub mod connection;
 mod context;
 mod degrade;
 mod dev;
-pub mod doors;
 pub mod error;
-pub mod file;
 pub mod interrupt;
 mod key;
 mod ledger;
 pub mod limits;
+pub mod local;
 mod node;
-pub mod nodes;
 pub mod output;
 mod queue;
 mod recover;

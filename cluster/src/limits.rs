@@ -11,7 +11,7 @@ pub const GROUPS: u32 = 2;
 /// First group of queues, and of accounts.
 pub const FIRST_GROUP: u32 = 1;
 
-/// HTTP port of `tercet dev`. Users of ElasticMQ know it as the port of SQS.
+/// HTTP port of `tercet dev`. ElasticMQ serves SQS on the same port.
 pub(crate) const DEV_HTTP_PORT: u16 = 9324;
 /// gRPC port of `tercet dev`.
 pub(crate) const DEV_GRPC_PORT: u16 = 7101;
@@ -20,43 +20,43 @@ pub(crate) const DEV_TCP_PORT: u16 = 7301;
 
 /// Lowest port of local clusters.
 pub(crate) const PORT_MIN: u16 = 10_000;
-/// Highest port, if the system does not tell the range of outgoing connections.
+/// Highest port, if the system does not report the range of outgoing connections.
 pub(crate) const PORT_MAX: u16 = 32_000;
 
 /// Maximum time until a cluster or a node is ready.
-pub const READY_MAX: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two polls.
-pub const POLL_PAUSE: Duration = Duration::from_millis(25);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A node that has not ended this long after SIGTERM gets SIGKILL.
-pub(crate) const END_MAX: Duration = Duration::from_secs(10);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time until a killed process has ended.
-pub(crate) const KILLED_MAX: Duration = Duration::from_secs(5);
+pub(crate) const KILLED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lines of a log in an error.
 pub(crate) const LOG_TAIL_LINES: usize = 15;
 /// Bytes at the end of a log that are searched for these lines.
 pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
-/// A node that does not answer within this time is down.
-pub const STATUS_MAX: Duration = Duration::from_millis(800);
+/// A node that does not respond within this time is down.
+pub const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum time of one attempt to change the members of a group.
-pub(crate) const CHANGE_ATTEMPT_MAX: Duration = Duration::from_secs(12);
+pub(crate) const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum time of such a change with all attempts.
-pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time until a new member has copied a group.
-pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Time between two pages of `cluster status --watch`.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two searches of `queue tail --follow`.
 pub(crate) const TAIL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to hash all replicas.
-pub(crate) const VERIFY_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Maximum time for which a backup pauses the writes at first. It doubles with each attempt.
-pub(crate) const PAUSE_FIRST_MAX: Duration = Duration::from_secs(1);
+pub(crate) const FIRST_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to begin a backup.
 pub(crate) const PAUSE_ATTEMPTS: u32 = 4;
 /// Checksums in a request for a backup, which must fit into one message.
-pub(crate) const PIECES_KNOWN_MAX: usize = 400_000;
+pub(crate) const KNOWN_CHUNKS_MAX: usize = 400_000;
 /// Items per page of a list.
 pub(crate) const LIST_PAGE: u32 = 50;
 /// Messages per call.
@@ -65,10 +65,10 @@ pub(crate) const CALL_MESSAGES_MAX: usize = 128;
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;
 
 /// Maximum time of an audit, which reads all data.
-pub(crate) const AUDIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time of a call with all attempts.
-pub const CALL_MAX: Duration = Duration::from_secs(30);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = assert!(PORT_MIN < PORT_MAX);
-const _: () = assert!(PIECES_KNOWN_MAX * 40 < proto::limits::WIRE_BYTES_MAX);
-const _: () = assert!(app_client::ATTEMPT_MAX.as_millis() < CALL_MAX.as_millis());
+const _: () = assert!(KNOWN_CHUNKS_MAX * 40 < proto::limits::WIRE_BYTES_MAX);
+const _: () = assert!(app_client::ATTEMPT_MAX.as_millis() < CALL_TIMEOUT.as_millis());

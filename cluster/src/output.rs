@@ -171,7 +171,7 @@ impl Output {
         out(&if self == Self::Json { record.json().to_string() } else { text.to_owned() });
     }
 
-    /// Aligned columns below a header. Numbers stand on the right.
+    /// Aligned columns below a header. Numbers are aligned to the right.
     pub(crate) fn table(self, records: &[Record]) -> String {
         let is_shown = |field: &&Field| self != Self::Text || !field.is_wide;
         let Some(first) = records.first() else { return String::new() };
@@ -265,18 +265,18 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Whether somebody can answer.
+    /// Whether there is a terminal for the prompt.
     pub(crate) fn is_possible() -> bool {
         stdin().is_terminal()
     }
 
-    /// Asks on a terminal. Errors: the answer is no, or nobody can answer.
-    pub(crate) fn ask(self, question: &str) -> Result<(), Error> {
+    /// Prompts on a terminal. Errors: the answer is no, or there is no terminal.
+    pub(crate) fn confirm(self, question: &str) -> Result<(), Error> {
         if self.yes {
             return Ok(());
         }
         if !Self::is_possible() {
-            return Err(Error::Impossible(format!("{question} Confirm it with --yes")));
+            return Err(Error::Other(format!("{question} Confirm it with --yes")));
         }
         let _ = write!(stderr().lock(), "{question} [y/N] ");
         let mut answer = String::new();
@@ -284,7 +284,7 @@ impl Confirmation {
         if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
             Ok(())
         } else {
-            Err(Error::Impossible("nothing was changed".to_owned()))
+            Err(Error::Other("nothing was changed".to_owned()))
         }
     }
 }
@@ -372,10 +372,10 @@ orders            7   1m 1s
 
     #[test]
     fn nothing_is_destroyed_without_a_confirmation() {
-        assert!(Confirmation { yes: true }.ask("Delete it?").is_ok());
+        assert!(Confirmation { yes: true }.confirm("Delete it?").is_ok());
         if !Confirmation::is_possible() {
             let refused =
-                Confirmation { yes: false }.ask("Delete it?").expect_err("nobody answers");
+                Confirmation { yes: false }.confirm("Delete it?").expect_err("nobody answers");
             assert!(refused.to_string().contains("--yes"), "{refused}");
         }
     }

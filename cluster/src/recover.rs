@@ -17,11 +17,11 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::audit;
+use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
-use crate::file::Kind;
-use crate::limits::AUDIT_MAX;
-use crate::nodes;
+use crate::limits::AUDIT_TIMEOUT;
+use crate::local;
 use crate::output::{Confirmation, Record, note, out};
 use crate::target::CommonOptions;
 
@@ -31,8 +31,8 @@ const DIRECTORY: &str = "group-0";
 /// Commands of `tercet recover`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RecoverCommand {
-    /// Turn a stopped node into a cluster of its own. Shows what is lost, and asks before it
-    /// changes anything.
+    /// Turn a stopped node into a cluster of its own. Shows what is lost, and changes nothing
+    /// without a confirmation.
     #[command(after_help = "Examples:
   tercet recover run --data /var/lib/tercet/queue
   tercet recover run 3 --dir /var/tmp/test")]
@@ -46,7 +46,7 @@ pub(crate) enum RecoverCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Let the app of a recovered cluster accept payments again, if an audit holds. Exits with 1 if
+    /// Audit the app of a recovered cluster, and make it writable if that passes. Exits with 1 if
     /// not.
     #[command(after_help = "Example: tercet recover unlock")]
     Unlock,
@@ -56,7 +56,7 @@ pub(crate) enum RecoverCommand {
 pub(crate) async fn run(options: &CommonOptions, command: RecoverCommand) -> Result<bool, Error> {
     match command {
         RecoverCommand::Run { data: Some(data), confirmation, .. } => {
-            let kind = if data.join(DIRECTORY).exists() { Kind::Queue } else { Kind::App };
+            let kind = if data.join(DIRECTORY).exists() { NodeKind::Queue } else { NodeKind::App };
             recover(kind, &data, confirmation).await.map(|outcome| outcome != Outcome::Impossible)
         }
         RecoverCommand::Run { node, confirmation, .. } => {
@@ -87,10 +87,10 @@ async fn recover_local(
     let _lock = directory.lock()?;
     let mut cluster = directory.cluster()?;
     let kind = cluster.find(node)?.0;
-    let running = nodes::running_of(&directory, &cluster, kind);
+    let running = local::running_nodes(&directory, &cluster, kind);
     if let Some(other) = running.iter().find(|other| *other != node).filter(|_| confirmation.yes) {
         let what = "recover only after the other nodes are lost for good";
-        return Err(Error::Impossible(format!("node {other} is running; {what}")));
+        return Err(Error::Other(format!("node {other} is running; {what}")));
     }
     let outcome = recover(kind, &directory.data(node), confirmation).await?;
     if outcome == Outcome::Recovered {
@@ -100,7 +100,11 @@ async fn recover_local(
     Ok(outcome != Outcome::Impossible)
 }
 
-async fn recover(kind: Kind, data: &Path, confirmation: Confirmation) -> Result<Outcome, Error> {
+async fn recover(
+    kind: NodeKind,
+    data: &Path,
+    confirmation: Confirmation,
+) -> Result<Outcome, Error> {
     if !confirmation.yes {
         if !run_server(kind, data, false).await? {
             return Ok(Outcome::Impossible);
@@ -109,7 +113,7 @@ async fn recover(kind: Kind, data: &Path, confirmation: Confirmation) -> Result<
             note("confirm it with --yes");
             return Ok(Outcome::Shown);
         }
-        confirmation.ask("Recover this node? All other nodes of its kind are lost.")?;
+        confirmation.confirm("Recover this node? All other nodes of its kind are lost.")?;
     }
     let is_recovered = run_server(kind, data, true).await?;
     Ok(if is_recovered { Outcome::Recovered } else { Outcome::Impossible })
@@ -117,8 +121,8 @@ async fn recover(kind: Kind, data: &Path, confirmation: Confirmation) -> Result<
 
 /// Runs the `recover` command of the server, which alone can read its data. Its exit codes are
 /// those of this command.
-async fn run_server(kind: Kind, data: &Path, is_confirmed: bool) -> Result<bool, Error> {
-    let binary = nodes::binary(kind)?;
+async fn run_server(kind: NodeKind, data: &Path, is_confirmed: bool) -> Result<bool, Error> {
+    let binary = local::binary(kind)?;
     let mut command = Command::new(&binary);
     command.arg("recover").arg("--data").arg(data).args(is_confirmed.then_some("--yes"));
     let output = command.output().await.map_err(Error::on(&binary))?;
@@ -126,26 +130,26 @@ async fn run_server(kind: Kind, data: &Path, is_confirmed: bool) -> Result<bool,
     match output.status.code() {
         Some(0) => out(&text(&output.stdout)),
         Some(1) => note(&text(&output.stderr)),
-        _ => return Err(Error::Impossible(text(&output.stderr))),
+        _ => return Err(Error::Other(text(&output.stderr))),
     }
     Ok(output.status.success())
 }
 
-/// Lets every app node audit the money and accept commands again; `true` if all audits hold.
+/// Makes every app node audit the money and accept commands again; `true` if all audits hold.
 async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let (mut last, mut holds) = (Error::NoApp, None);
-    for node in cluster.of(Kind::App) {
+    for node in cluster.of(NodeKind::App) {
         let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
         let failed = Error::call::<&str>(&format!("node {}", node.node));
-        let reply = match timeout(AUDIT_MAX, client.unlock(UnlockRequest {})).await {
+        let reply = match timeout(AUDIT_TIMEOUT, client.unlock(UnlockRequest {})).await {
             Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) => {
                 last = failed(status.message());
                 continue;
             }
             Err(_) => {
-                last = failed("no answer in time");
+                last = failed("the call timed out");
                 continue;
             }
         };

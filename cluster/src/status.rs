@@ -1,4 +1,4 @@
-//! State of a cluster at one moment, from the answers of all its nodes. `tercet cluster status`,
+//! State of a cluster at one moment, from the statuses of all its nodes. `tercet cluster status`,
 //! `health` and `top`, `node list` and `group list` print parts of it.
 
 use std::collections::BTreeMap;
@@ -12,11 +12,11 @@ use proto::placement::{GroupMembers, Placement};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use crate::admin::{self, View};
+use crate::admin::{self, NodeView};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind, NodeEntry};
 use crate::interrupt::interrupts;
-use crate::limits::{POLL_PAUSE, STATUS_MAX, WATCH_INTERVAL};
+use crate::limits::{POLL_INTERVAL, STATUS_TIMEOUT, WATCH_INTERVAL};
 use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
 use crate::target::{CommonOptions, PolledCluster};
 use crate::warnings::warnings;
@@ -24,31 +24,38 @@ use crate::warnings::warnings;
 const BYTES_PER_GB: u64 = 1_000_000_000;
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// The answers of all nodes.
+/// The statuses of all nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
     health: HealthReport,
     /// Queue nodes first.
-    pub(crate) nodes: Vec<View>,
+    pub(crate) nodes: Vec<NodeView>,
     /// By name. The partitions of a queue are added up.
     queues: BTreeMap<String, QueueOverview>,
     taken: Instant,
 }
 
 impl ClusterView {
-    /// Asks every node.
+    /// Fetches the status of every node.
     pub(crate) async fn fetch(cluster: &ClusterFile) -> Self {
-        let (queue, app) =
-            join(admin::look(cluster.of(Kind::Queue)), admin::look(cluster.of(Kind::App))).await;
-        let queues = queues(cluster.of(Kind::Queue), &queue).await;
+        let (queue, app) = join(
+            admin::fetch_statuses(cluster.of(NodeKind::Queue)),
+            admin::fetch_statuses(cluster.of(NodeKind::App)),
+        )
+        .await;
+        let queues = queues(cluster.of(NodeKind::Queue), &queue).await;
         Self::new(queue, app, queues)
     }
 
-    pub(crate) fn new(queue: Vec<View>, app: Vec<View>, queues: Vec<QueueOverview>) -> Self {
+    pub(crate) fn new(
+        queue: Vec<NodeView>,
+        app: Vec<NodeView>,
+        queues: Vec<QueueOverview>,
+    ) -> Self {
         let mut health = HealthReport::default();
         for (kind, views) in [("queue ", &queue), ("app ", &app)] {
             let answers: Vec<_> =
-                views.iter().map(|view| (view.node.as_str(), &view.answer)).collect();
+                views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
             health.add_nodes(kind, &answers);
         }
         let queues = sum_partitions(queues).into_iter().map(|queue| (queue.queue.clone(), queue));
@@ -77,20 +84,20 @@ impl ClusterView {
     /// One record for each node; with rates since `before`.
     pub(crate) fn node_records(&self, before: Option<&Self>) -> Vec<Record> {
         let committed = self.committed();
-        let record = |view: &View| {
-            let status = view.answer.clone().unwrap_or_default();
+        let record = |view: &NodeView| {
+            let status = view.reply.clone().unwrap_or_default();
             let groups = &status.groups;
             let leads = groups.iter().filter(|group| group.role() == Role::Leader).count();
             let behind = groups.iter().map(|group| behind(&committed, group)).max();
-            let applied = |view: &View| {
-                let status = view.answer.as_ref().ok()?;
+            let applied = |view: &NodeView| {
+                let status = view.reply.as_ref().ok()?;
                 Some(status.groups.iter().map(|group| group.applied_index).sum::<u64>())
             };
             let rate = before.and_then(|before| {
                 let then = before.nodes.iter().find(|then| then.node == view.node)?;
                 Some(rate(applied(view)?, applied(then)?, self.taken - before.taken))
             });
-            let is_up = view.answer.is_ok();
+            let is_up = view.reply.is_ok();
             let fsync = status.fsync.unwrap_or_default();
             let microseconds = |value: u64| format!("{value} us");
             let record = Record::default()
@@ -114,10 +121,9 @@ impl ClusterView {
     }
 
     /// One record for each replica.
-    fn replica_records(&self, node: &View) -> Vec<Record> {
+    fn replica_records(&self, node: &NodeView) -> Vec<Record> {
         let committed = self.committed();
-        let groups =
-            node.answer.as_ref().map(|status| status.groups.as_slice()).unwrap_or_default();
+        let groups = node.reply.as_ref().map(|status| status.groups.as_slice()).unwrap_or_default();
         let record = |group: &GroupStatus| {
             Record::default()
                 .with("node", node.node.as_str())
@@ -141,7 +147,7 @@ impl ClusterView {
 
     /// One record for each group, as its leader describes it.
     pub(crate) fn group_records(&self) -> Vec<Record> {
-        let groups = self.nodes.iter().filter_map(|view| view.answer.as_ref().ok());
+        let groups = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
         let mut leaders: BTreeMap<(&str, u32), Option<&GroupStatus>> = BTreeMap::new();
         for group in groups.flat_map(|status| &status.groups) {
             let leader = leaders.entry((machine(group), group.group)).or_default();
@@ -216,15 +222,15 @@ impl ClusterView {
     /// The nodes that hold each queue group.
     fn placement(&self) -> Placement {
         let answers: Vec<_> =
-            self.nodes.iter().map(|view| (view.node.as_str(), &view.answer)).collect();
+            self.nodes.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
         Placement::from_nodes(&answers)
     }
 
-    /// The highest committed index that any node knows of each group. Queue and app number their
+    /// The highest committed index that any node reports for each group. Queue and app number their
     /// groups separately.
     fn committed(&self) -> BTreeMap<(&'static str, u32), u64> {
         let mut committed = BTreeMap::new();
-        let statuses = self.nodes.iter().filter_map(|view| view.answer.as_ref().ok());
+        let statuses = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
         for group in statuses.flat_map(|status| &status.groups) {
             let known: &mut u64 = committed.entry((machine(group), group.group)).or_default();
             *known = (*known).max(group.committed_index);
@@ -286,9 +292,9 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
         .wide()
 }
 
-/// Why a node does not do its full part.
-fn problems(view: &View) -> Vec<String> {
-    let status = match &view.answer {
+/// The problems of a node.
+fn problems(view: &NodeView) -> Vec<String> {
+    let status = match &view.reply {
         Ok(status) => status,
         Err(reason) => return vec![reason.clone()],
     };
@@ -300,12 +306,12 @@ fn problems(view: &View) -> Vec<String> {
     problems.chain(of_groups.cloned()).filter(|problem| !problem.is_empty()).collect()
 }
 
-/// Queues as the leaders of their groups know them.
-async fn queues(nodes: &[NodeEntry], views: &[View]) -> Vec<QueueOverview> {
+/// Queues according to the leaders of their groups.
+async fn queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverview> {
     let replies = join_all(nodes.iter().map(|entry| async move {
         let client = admin::client(&entry.grpc).ok();
         let call = async { client?.queues(QueuesRequest {}).await.ok() };
-        let reply = timeout(STATUS_MAX, call).await.ok().flatten();
+        let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
         (entry.node.as_str(), reply.map(tonic::Response::into_inner).unwrap_or_default().queues)
     }));
     // With the term in which the node leads the group, or 0 if it follows.
@@ -323,9 +329,9 @@ async fn queues(nodes: &[NodeEntry], views: &[View]) -> Vec<QueueOverview> {
 }
 
 /// The term in which a node leads a group; 0 if it does not.
-fn led_term(views: &[View], node: &str, group: u32) -> u64 {
+fn led_term(views: &[NodeView], node: &str, group: u32) -> u64 {
     let view = views.iter().find(|view| view.node == node);
-    let groups = view.and_then(|view| view.answer.as_ref().ok()).into_iter();
+    let groups = view.and_then(|view| view.reply.as_ref().ok()).into_iter();
     let replica = groups.flat_map(|status| &status.groups).find(|replica| replica.group == group);
     replica.filter(|replica| replica.role() == Role::Leader).map_or(0, |replica| replica.term)
 }
@@ -410,7 +416,7 @@ pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bo
             // The nodes may still be starting.
             Err(_) => {}
         }
-        tokio::time::sleep(POLL_PAUSE * 10).await;
+        tokio::time::sleep(POLL_INTERVAL * 10).await;
     };
     let record = Record::default()
         .with("health", view.health.summary())
@@ -425,7 +431,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// A node with one replica of group 1.
-    pub(crate) fn view(node: &str, role: Role, applied: u64) -> View {
+    pub(crate) fn view(node: &str, role: Role, applied: u64) -> NodeView {
         let group = GroupStatus {
             group: 1,
             role: role.into(),
@@ -437,11 +443,11 @@ pub(crate) mod tests {
         };
         let groups = vec![group];
         let status = StatusReply { node: node.to_owned(), groups, ..StatusReply::default() };
-        View { node: node.to_owned(), answer: Ok(status) }
+        NodeView { node: node.to_owned(), reply: Ok(status) }
     }
 
     pub(crate) fn cluster(applied: u64, sent: u64) -> ClusterView {
-        let down = View { node: "3".to_owned(), answer: Err("cannot be reached".to_owned()) };
+        let down = NodeView { node: "3".to_owned(), reply: Err("cannot be reached".to_owned()) };
         let nodes =
             vec![view("1", Role::Leader, applied), view("2", Role::Follower, applied - 10), down];
         let queue =

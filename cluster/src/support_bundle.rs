@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::admin;
+use crate::cluster_dir::{NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{Kind, NodeEntry};
-use crate::limits::STATUS_MAX;
-use crate::nodes;
+use crate::limits::STATUS_TIMEOUT;
+use crate::local;
 use crate::output::Record;
 use crate::status::ClusterView;
 use crate::target::CommonOptions;
@@ -21,10 +21,10 @@ use crate::target::CommonOptions;
 pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let outbox_backlog =
-        join_all(cluster.of(Kind::Queue).iter().map(outbox_backlog)).await.concat();
+        join_all(cluster.of(NodeKind::Queue).iter().map(outbox_backlog)).await.concat();
     let directory = options.cluster.local().ok();
     let nodes = cluster.nodes().map(|(_, entry)| {
-        let log = directory.as_ref().map(|directory| nodes::log_tail(&directory.log(&entry.node)));
+        let log = directory.as_ref().map(|directory| local::log_tail(&directory.log(&entry.node)));
         json!({"node": entry.node, "grpc": entry.grpc, "log": log})
     });
     let text = json!({
@@ -40,12 +40,12 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
     Ok(true)
 }
 
-/// Records of a node that wait for another group. Empty if the node does not answer: the status
-/// says so.
+/// Records of a node that wait for another group. Empty if the node does not reply, which the
+/// status shows.
 async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =
         async { admin::client(&entry.grpc).ok()?.outbox_status(OutboxStatusRequest {}).await.ok() };
-    let reply = timeout(STATUS_MAX, call).await.ok().flatten();
+    let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
     let pair = |pair: OutboxBacklog| {
         let (source, target) = (pair.source, pair.target);
         json!({"node": entry.node, "source": source, "target": target, "waiting": pair.waiting, "refused": pair.refused})
@@ -61,7 +61,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_hangs_does_not_delay_the_bundle() {
         let (_listener, node) = silent();
-        let waiting = timeout(STATUS_MAX * 4, outbox_backlog(&node)).await;
+        let waiting = timeout(STATUS_TIMEOUT * 4, outbox_backlog(&node)).await;
         assert_eq!(waiting.ok(), Some(Vec::new()));
     }
 }

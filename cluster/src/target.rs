@@ -15,11 +15,11 @@ use proto::admin::v1::{GroupKind, StatusReply};
 use queue_client::Client;
 
 use crate::admin;
+use crate::cluster_dir::{ClusterDir, ClusterFile, DIR_DEFAULT, NodeEntry, NodeKind};
 use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
-use crate::file::{ClusterFile, DIR_DEFAULT, Folder, Kind, NodeEntry};
-use crate::limits::{CALL_MAX, DEV_GRPC_PORT};
+use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT};
 use crate::output::Output;
 
 /// Options of every command.
@@ -79,14 +79,14 @@ impl ClusterOptions {
         given.extend(self.dir.clone().map(Location::Directory));
         if given.len() > 1 {
             let what = "--server, --context and --dir each name a cluster: use only one of them";
-            return Err(Error::Impossible(what.to_owned()));
+            return Err(Error::Other(what.to_owned()));
         }
         if let Some(location) = given.pop().or(context.map(Location::Context)) {
             return Ok(location);
         }
         let directory = self.directory();
         Ok(match current {
-            _ if Folder::holds_cluster(&directory) => Location::Directory(directory),
+            _ if ClusterDir::holds_cluster(&directory) => Location::Directory(directory),
             Some(current) => Location::Context(current),
             None if directory.as_os_str() == DIR_DEFAULT => Location::Dev,
             None => Location::Directory(directory),
@@ -100,19 +100,19 @@ impl ClusterOptions {
 
     /// The directory of the local cluster that is meant. Errors: the cluster is remote, or not
     /// there.
-    pub(crate) fn local(&self) -> Result<Folder, Error> {
+    pub(crate) fn local(&self) -> Result<ClusterDir, Error> {
         match self.resolve()? {
-            Location::Directory(directory) => Folder::open(&directory),
-            Location::Servers(_) | Location::Context(_) | Location::Dev => Err(Error::Impossible(
+            Location::Directory(directory) => ClusterDir::open(&directory),
+            Location::Servers(_) | Location::Context(_) | Location::Dev => Err(Error::Other(
                 "this command needs a local cluster: name its directory with --dir".to_owned(),
             )),
         }
     }
 
-    /// The nodes of the cluster. Errors: there is no such cluster, or no node answers.
+    /// The nodes of the cluster. Errors: there is no such cluster, or no node responds.
     pub(crate) async fn nodes(&self) -> Result<ClusterFile, Error> {
         match self.resolve()? {
-            Location::Directory(directory) => Folder::open(&directory)?.cluster(),
+            Location::Directory(directory) => ClusterDir::open(&directory)?.cluster(),
             Location::Servers(servers) => {
                 connection::configure(&CredentialFiles::default())?;
                 discover(&servers).await
@@ -126,7 +126,7 @@ impl ClusterOptions {
             Location::Dev => {
                 connection::configure_for_dev()?;
                 discover(&[format!("127.0.0.1:{DEV_GRPC_PORT}")]).await.map_err(|error| {
-                    Error::Impossible(format!(
+                    Error::Other(format!(
                         "{error}; start a test server with `tercet dev`, or name a cluster with \
                          --server, --context or --dir"
                     ))
@@ -137,8 +137,8 @@ impl ClusterOptions {
 
     /// A client of the cluster's queues.
     pub(crate) async fn queue_client(&self) -> Result<Client, Error> {
-        let mut config = connection::client_config(self.nodes().await?.addresses(Kind::Queue));
-        config.call_timeout = CALL_MAX;
+        let mut config = connection::client_config(self.nodes().await?.addresses(NodeKind::Queue));
+        config.call_timeout = CALL_TIMEOUT;
         Client::new(config).map_err(Error::call("connect"))
     }
 }
@@ -186,21 +186,21 @@ impl<'a> PolledCluster<'a> {
     }
 }
 
-/// The nodes of a kind as they are now, or as they were if none answers: then only their addresses
+/// The nodes of a kind as they are now, or as they were if none responds: then only their addresses
 /// are known.
 fn merged(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeEntry> {
     let is_silent = !now.is_empty() && now.iter().all(|entry| entry.node == entry.grpc);
     if is_silent && !before.is_empty() { before } else { now }
 }
 
-/// All nodes that the nodes at these addresses know. Errors: none of them answers.
+/// All nodes that the nodes at these addresses report. Errors: none of them responds.
 async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
-    let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::look)).await;
+    let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;
     let mut cluster = ClusterFile::default();
     let (mut reason, mut silent) = (String::new(), Vec::new());
     for (view, server) in views.into_iter().flatten().zip(servers) {
-        match view.answer {
+        match view.reply {
             Ok(status) => add(&mut cluster, &status, server),
             Err(why) => {
                 reason = format!("{server}: {why}");
@@ -209,7 +209,7 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
         }
     }
     if cluster.nodes().next().is_none() {
-        return Err(Error::Impossible(format!("no node answers: {reason}")));
+        return Err(Error::Other(format!("no node responds: {reason}")));
     }
     // Nodes only name those of their own kind. A silent server is counted to the kind of which none
     // answers.
@@ -227,7 +227,7 @@ fn entry(name: &str, grpc: &str) -> NodeEntry {
     NodeEntry { node: name.to_owned(), grpc: grpc.to_owned(), ..NodeEntry::default() }
 }
 
-/// Adds a node that answered at `server`, and the members of its groups.
+/// Adds a node that responded at `server`, and the members of its groups.
 fn add(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
     let is_queue = status
         .groups

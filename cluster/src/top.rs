@@ -37,7 +37,7 @@ pub(crate) struct TopOptions {
     /// Order of the queues.
     #[arg(long, value_enum, default_value_t)]
     sort: Sort,
-    /// Only queues whose names contain this text.
+    /// Only queues with this text in their names.
     #[arg(long, default_value = "", hide_default_value = true)]
     filter: String,
     /// Print one page with the rates of a second, and exit.

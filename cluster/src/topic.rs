@@ -31,7 +31,7 @@ pub(crate) enum TopicCommand {
     /// List topics.
     #[command(after_help = "Example: tercet topic list new")]
     List {
-        /// Only topics whose names contain this text.
+        /// Only topics with this text in their names.
         #[arg(default_value = "", hide_default_value = true)]
         search: String,
     },
@@ -131,7 +131,7 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             output.details(&describe(&client, &topic).await?);
         }
         TopicCommand::Delete { topic, confirmation } => {
-            confirmation.ask(&format!("Delete topic {topic}?"))?;
+            confirmation.confirm(&format!("Delete topic {topic}?"))?;
             client.delete_topic(&topic).await.map_err(Error::topic(&topic))?;
             let text = format!("topic {topic} deleted");
             output.result(&text, &Record::default().with("topic", topic));
@@ -193,7 +193,7 @@ pub(crate) enum SubscriptionCommand {
     List {
         /// Name of the topic.
         topic: String,
-        /// Only subscriptions whose names contain this text.
+        /// Only subscriptions with this text in their names.
         #[arg(default_value = "", hide_default_value = true)]
         search: String,
     },
@@ -305,7 +305,8 @@ pub(crate) async fn run_subscription(
         }
         SubscriptionCommand::Delete { topic, name, confirmation } => {
             let what = "with all messages that it has not delivered";
-            confirmation.ask(&format!("Delete subscription {name} of topic {topic} {what}?"))?;
+            confirmation
+                .confirm(&format!("Delete subscription {name} of topic {topic} {what}?"))?;
             client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
             result(format!("subscription {name} of topic {topic} deleted"), name);
         }

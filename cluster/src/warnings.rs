@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::admin::v1::StatusReply;
 
-use crate::admin::View;
+use crate::admin::NodeView;
 
 /// Maximum distance of a clock from the median. Signed requests, certificates and logs depend on
 /// each clock.
@@ -14,11 +14,11 @@ const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// Per cent of a disk that should be free.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
-/// The warnings about all nodes that answer.
-pub(crate) fn warnings(views: &[View]) -> Vec<String> {
+/// The warnings about all nodes that respond.
+pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
     let up: Vec<(&str, &StatusReply)> = views
         .iter()
-        .filter_map(|view| Some((view.node.as_str(), view.answer.as_ref().ok()?)))
+        .filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
         .collect();
     let mut found = Vec::new();
     found.extend(clocks(&up));
@@ -53,7 +53,7 @@ pub(crate) fn warnings(views: &[View]) -> Vec<String> {
     found
 }
 
-/// Nodes whose clocks are far from the median.
+/// Nodes with clocks that are far from the median.
 fn clocks(up: &[(&str, &StatusReply)]) -> Vec<String> {
     let mut clocks: Vec<(u64, &str)> = up
         .iter()
@@ -94,7 +94,7 @@ mod tests {
 
     const NOW_MS: u64 = 1_767_225_600_000;
 
-    fn view(node: &str, change: impl FnOnce(&mut StatusReply)) -> View {
+    fn view(node: &str, change: impl FnOnce(&mut StatusReply)) -> NodeView {
         let mut status = StatusReply {
             node: node.to_owned(),
             version: "1".to_owned(),
@@ -109,11 +109,11 @@ mod tests {
             ..StatusReply::default()
         };
         change(&mut status);
-        View { node: node.to_owned(), answer: Ok(status) }
+        NodeView { node: node.to_owned(), reply: Ok(status) }
     }
 
     fn check(change: impl FnOnce(&mut StatusReply), expected: &[&str]) {
-        let down = View { node: "4".to_owned(), answer: Err("down".to_owned()) };
+        let down = NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) };
         let views = [view("1", |_| {}), view("2", |_| {}), view("3", change), down];
         assert_eq!(warnings(&views), expected);
     }

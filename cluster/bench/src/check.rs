@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use serde_json::json;
+use tercet::cluster_dir::{ClusterDir, DirOption, NodeKind};
 use tercet::error::Error;
-use tercet::file::{Dir, Folder, Kind};
 use tercet::interrupt::interrupts;
 use tercet::output::{self, Output, Progress};
 use tercet_bench::load::LoadShape;
@@ -40,7 +40,7 @@ pub(crate) enum Check {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct MessageCheck {
     #[command(flatten)]
-    dir: Dir,
+    dir: DirOption,
     /// Duration of the load; SIGINT ends it earlier. Units: seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
@@ -71,7 +71,7 @@ pub(crate) struct MessageCheck {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PaymentCheck {
     #[command(flatten)]
-    dir: Dir,
+    dir: DirOption,
     /// Duration of the load; SIGINT ends it earlier. Units: seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
@@ -97,7 +97,7 @@ impl MessageCheck {
     async fn run(&self) -> Result<bool, Error> {
         // Time in which the queue cannot be created counts as an outage.
         let (mut interrupts, start) = (interrupts()?, Instant::now());
-        let cluster = Folder::open(&self.dir)?.cluster()?;
+        let cluster = ClusterDir::open(&self.dir)?.cluster()?;
         let (client, queue) = create_queue(&cluster, "check", 1).await?;
         let (clients, batch) = (usize::from(self.clients), usize::from(self.batch));
         // The rate of a load counts calls.
@@ -111,7 +111,7 @@ impl MessageCheck {
             // expire.
             waits_for_consumers: false,
         };
-        let servers = cluster.of(Kind::Queue).iter().map(|node| node.pid).collect();
+        let servers = cluster.of(NodeKind::Queue).iter().map(|node| node.pid).collect();
         let connections = connect(&cluster, &queue, clients, Duration::ZERO)?;
         let load = QueueLoad::new(connections, shape, servers);
         load.messages().lock().restart_gap(start);
@@ -184,7 +184,7 @@ fn describe(counts: &MessageSummary) -> String {
 impl PaymentCheck {
     async fn run(&self) -> Result<bool, Error> {
         let (mut interrupts, stop) = (interrupts()?, Notify::new());
-        let cluster = Folder::open(&self.dir)?.cluster()?;
+        let cluster = ClusterDir::open(&self.dir)?.cluster()?;
         let account = TestAccount::open(&cluster).await?;
         let load = users::run_small_load(&cluster, self.seed.unwrap_or_else(rand::random), async {
             let end = timeout(Duration::from_secs(self.secs), stop.notified());

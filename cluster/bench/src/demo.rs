@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeEntry};
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Dir, Folder, NodeEntry};
 use tercet::interrupt::interruption;
-use tercet::nodes::{self, Shape};
+use tercet::local::{self, LocalClusterOptions};
 use tercet::output;
 use tokio::time::{Instant, sleep_until};
 
@@ -65,14 +65,14 @@ impl Demo {
     pub(crate) async fn run(self) -> Result<bool, Error> {
         let seed = self.seed.unwrap_or_else(rand::random);
         let path = self.dir.clone().unwrap_or_else(|| temporary(seed));
-        let folder = Folder::create(&Dir { path })?;
+        let folder = ClusterDir::create(&DirOption { path })?;
         let result = tokio::select! {
             result = Box::pin(run_on(&folder, self.secs, seed)) => result,
             interrupted = interruption() => Err(interrupted),
         };
         let is_kept = self.keep && result.is_ok();
         // A cluster that was running before is not stopped.
-        if !is_kept && !matches!(result, Err(Error::Running { .. })) {
+        if !is_kept && !matches!(result, Err(Error::ClusterRunning { .. })) {
             clean_up(&folder, self.dir.is_none()).await;
         }
         let (report, cluster) = result?;
@@ -98,8 +98,8 @@ fn temporary(seed: u64) -> PathBuf {
 }
 
 /// Stops every server, and deletes the directory if the demo created it.
-async fn clean_up(folder: &Folder, is_temporary: bool) {
-    match nodes::end_all(folder).await {
+async fn clean_up(folder: &ClusterDir, is_temporary: bool) {
+    match local::stop_all(folder).await {
         Ok(_) | Err(Error::NoCluster { .. }) => {}
         Err(error) => output::note(&format!("error: {error}")),
     }
@@ -120,9 +120,15 @@ fn pages(cluster: &ClusterFile) -> String {
     format!("Phone's page: http://{phone}/\nQueue console: http://{console}/console")
 }
 
-async fn run_on(folder: &Folder, secs: u64, seed: u64) -> Result<(DemoReport, ClusterFile), Error> {
+async fn run_on(
+    folder: &ClusterDir,
+    secs: u64,
+    seed: u64,
+) -> Result<(DemoReport, ClusterFile), Error> {
     output::note("Starting three queue servers and three payment servers on this machine");
-    let cluster = nodes::up(folder, &Shape { app: true, ..Shape::default() }).await?;
+    let cluster =
+        local::up(folder, &LocalClusterOptions { app: true, ..LocalClusterOptions::default() })
+            .await?;
     output::out(&pages(&cluster));
     let faults = async {
         let start = Instant::now();

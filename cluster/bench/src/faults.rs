@@ -10,14 +10,14 @@ use proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use queue_client::{Client, NewMessage, QueueAttributes};
 use rustix::process::Signal;
 use tercet::admin;
+use tercet::app::{Endpoints, app_endpoints};
+use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet::connection;
-use tercet::doors::{Endpoints, doors};
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Folder, Kind};
-use tercet::nodes::{self, Target};
+use tercet::local::{self, NodeSelector};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{CALL_MAX, FIRST_GROUP, GROUPS, POLL_PAUSE};
+use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL};
 use crate::packet_client::{Id, bytes};
 
 /// A killed server is restarted after this.
@@ -85,13 +85,13 @@ pub(crate) struct FaultResult {
 /// Errors: the group has no leader, or a killed server does not start again.
 pub(crate) async fn inject(
     fault: LocalFault,
-    folder: &Folder,
+    folder: &ClusterDir,
     cluster: &ClusterFile,
 ) -> Result<FaultResult, Error> {
     match fault {
         LocalFault::KillQueue => {
             let queue = TestQueue::create(cluster).await?;
-            let node = nodes::when_led(folder, &Target::Leader).await?;
+            let node = local::wait_for_leader(folder, &NodeSelector::Leader).await?;
             let (restarted, outage) =
                 longest_outage(async || queue.write().await, restart(folder, &node)).await;
             restarted?;
@@ -100,7 +100,7 @@ pub(crate) async fn inject(
         }
         LocalFault::KillLedger => {
             let account = TestAccount::open(cluster).await?;
-            let node = nodes::when_led(folder, &Target::LedgerLeader).await?;
+            let node = local::wait_for_leader(folder, &NodeSelector::LedgerLeader).await?;
             let (restarted, outage) =
                 longest_outage(async || account.write().await, restart(folder, &node)).await;
             restarted?;
@@ -113,21 +113,21 @@ pub(crate) async fn inject(
     }
 }
 
-async fn restart(folder: &Folder, node: &str) -> Result<(), Error> {
-    match nodes::kill_node(folder, node, Signal::KILL).await {
+async fn restart(folder: &ClusterDir, node: &str) -> Result<(), Error> {
+    match local::kill_node(folder, node, Signal::KILL).await {
         // The disk may delay the end of the process. The restart waits for it.
-        Ok(()) | Err(Error::Leaving { .. }) => {}
+        Ok(()) | Err(Error::NodeStillExiting { .. }) => {}
         Err(error) => return Err(error),
     }
     sleep(DOWN).await;
-    nodes::start_killed(folder, node).await.map(drop)
+    local::start_killed(folder, node).await.map(drop)
 }
 
 /// Pauses the writes of a ledger group, as a backup does. Returns how long that was.
 async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
     for _ in 1..PAUSES_MAX {
         match pause_once(cluster).await {
-            Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_PAUSE * 20).await,
+            Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_INTERVAL * 20).await,
             ended => return ended,
         }
     }
@@ -136,7 +136,7 @@ async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
 
 async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
     let (group, length) = (PAUSED_GROUP, WRITE_PAUSE_LENGTH);
-    let leader = admin::leader_of(&admin::look(cluster.of(Kind::App)).await, group)
+    let leader = admin::leader_of(&admin::fetch_statuses(cluster.of(NodeKind::App)).await, group)
         .ok_or(Error::NoLeader { group: "the ledger group to be paused" })?;
     let (_, leader) = cluster.find(&leader)?;
     let mut client = BackupsClient::new(connection::connected(&leader.grpc).await?);
@@ -181,7 +181,7 @@ struct TestQueue {
 
 impl TestQueue {
     async fn create(cluster: &ClusterFile) -> Result<Self, Error> {
-        let config = connection::client_config(cluster.addresses(Kind::Queue));
+        let config = connection::client_config(cluster.addresses(NodeKind::Queue));
         let client = Client::new(config).map_err(Error::call("queue"))?;
         for number in 0..PLACEMENTS_MAX {
             let name = format!("demo-{number}");
@@ -191,7 +191,7 @@ impl TestQueue {
             }
             client.delete_queue(&name).await.map_err(Error::call("delete queue"))?;
         }
-        Err(Error::Impossible(format!("no queue was placed in group {FIRST_GROUP}")))
+        Err(Error::Other(format!("no queue was placed in group {FIRST_GROUP}")))
     }
 
     async fn write(&self) -> bool {
@@ -213,10 +213,10 @@ pub(crate) struct TestAccount {
 impl TestAccount {
     /// Opens an account. Errors: none was placed in the first group.
     pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
-        let endpoints = doors(cluster.addresses(Kind::App), 0)?;
+        let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
         for _ in 0..PLACEMENTS_MAX {
             let account: Id = rand::random();
-            let opened = endpoints.call(CALL_MAX, |channel| async move {
+            let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
                 let kind = AccountKind::User.into();
                 let request = OpenAccountRequest { account: bytes(account), kind, currency: 0 };
                 LedgerClient::new(channel).open_account(request).await
@@ -225,13 +225,13 @@ impl TestAccount {
                 return Ok(Self { endpoints, account });
             }
         }
-        Err(Error::Impossible(format!("no account was placed in group {FIRST_GROUP}")))
+        Err(Error::Other(format!("no account was placed in group {FIRST_GROUP}")))
     }
 
     /// Credits one fen. Returns whether that succeeded.
     pub(crate) async fn write(&self) -> bool {
         let (id, account): (Id, Id) = (rand::random(), self.account);
-        let funded = self.endpoints.call(CALL_MAX, |channel| async move {
+        let funded = self.endpoints.call(CALL_TIMEOUT, |channel| async move {
             let request =
                 FundRequest { id: bytes(id), account: bytes(account), amount_fen: 1, currency: 0 };
             LedgerClient::new(channel).fund(request).await

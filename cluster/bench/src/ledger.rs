@@ -12,15 +12,15 @@ use proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use tercet::admin;
-use tercet::doors::{CallError, Endpoints, doors};
+use tercet::app::{CallError, Endpoints, app_endpoints};
+use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Folder, Kind};
 use tercet::output;
 use tercet_bench::process::CostMeasurement;
 use tercet_bench::recorder::{PhaseResult, Recorder};
 use tokio::time::sleep;
 
-use crate::limits::{CALL_MAX, FIRST_GROUP, POLL_PAUSE};
+use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, POLL_INTERVAL};
 use crate::settings::LoadSettings;
 
 /// BenchmarkAccounts that are opened at the same time.
@@ -86,12 +86,13 @@ enum TransferClient {
 impl LedgerBenchmark {
     /// Returns `false` if a phase had no success.
     pub(crate) async fn run(self) -> Result<bool, Error> {
-        let cluster = Folder::open(&self.load.dir)?.cluster()?;
-        let views = admin::look(cluster.of(Kind::App)).await;
+        let cluster = ClusterDir::open(&self.load.dir)?.cluster()?;
+        let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
         let leader = admin::leader_of(&views, FIRST_GROUP);
         let first = cluster.app.iter().position(|node| Some(&node.node) == leader.as_ref());
-        let connect =
-            |_| doors(cluster.addresses(Kind::App), first.unwrap_or_default()).map(Arc::new);
+        let connect = |_| {
+            app_endpoints(cluster.addresses(NodeKind::App), first.unwrap_or_default()).map(Arc::new)
+        };
         let endpoints = (0..self.load.producers).map(connect).collect::<Result<Vec<_>, _>>()?;
         let accounts = self.open_accounts(&endpoints[0]).await;
         let accounts = Arc::new(accounts.map_err(Error::call("open accounts"))?);
@@ -107,7 +108,7 @@ impl LedgerBenchmark {
                 let result =
                     self.phase("transfer", &cluster, (&clients, &accounts, false), async |done| {
                         while done.operations() < transfers / GROWTH_PHASES {
-                            sleep(POLL_PAUSE).await;
+                            sleep(POLL_INTERVAL).await;
                         }
                     });
                 is_ok &= self.load.print(&result.await?);
@@ -134,7 +135,7 @@ impl LedgerBenchmark {
         ),
         until: impl AsyncFn(&Recorder),
     ) -> Result<PhaseResult, Error> {
-        let servers: Vec<u32> = cluster.of(Kind::App).iter().map(|node| node.pid).collect();
+        let servers: Vec<u32> = cluster.of(NodeKind::App).iter().map(|node| node.pid).collect();
         let (recorder, costs) = (Arc::new(Recorder::default()), CostMeasurement::start(&servers));
         let (stop, batch) = (Arc::new(AtomicBool::new(false)), self.load.batch());
         let (clients, accounts, done) =
@@ -206,7 +207,7 @@ impl LedgerBenchmark {
 async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
     let deadline = Instant::now() + ARRIVAL_MAX;
     while Instant::now() < deadline {
-        let views = admin::look(cluster.of(Kind::App)).await;
+        let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
         // The leader of the paying group has the newest state of its outbox.
         let leader = admin::leader_of(&views, FIRST_GROUP);
         if let Some(node) = cluster.app.iter().find(|node| Some(&node.node) == leader.as_ref()) {
@@ -218,14 +219,14 @@ async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
                 return Ok(());
             }
         }
-        sleep(POLL_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
-    Err(Error::Impossible("payments between groups do not arrive".to_owned()))
+    Err(Error::Other("payments between groups do not arrive".to_owned()))
 }
 
 /// Opens an account. Returns its group.
 async fn open_account(endpoints: &Endpoints, account: Id) -> Result<u32, CallError> {
-    let opened = endpoints.call(CALL_MAX, |channel| async move {
+    let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
         let request = OpenAccountRequest {
             account: account.to_vec().into(),
             kind: AccountKind::User.into(),
@@ -238,7 +239,7 @@ async fn open_account(endpoints: &Endpoints, account: Id) -> Result<u32, CallErr
 
 async fn fund(endpoints: &Endpoints, account: Id) -> Result<(), CallError> {
     let id: Id = rand::random();
-    let funded = endpoints.call(CALL_MAX, |channel| async move {
+    let funded = endpoints.call(CALL_TIMEOUT, |channel| async move {
         let (id, account) = (id.to_vec().into(), account.to_vec().into());
         let request = FundRequest { id, account, amount_fen: FUND_FEN, currency: 0 };
         LedgerClient::new(channel).fund(request).await

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(crate) use tercet::limits::{CALL_MAX, FIRST_GROUP, GROUPS, POLL_PAUSE, READY_MAX};
+pub(crate) use tercet::limits::{CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL, READY_TIMEOUT};
 
 /// After a load, all payments arrive within this time. If a server died before it booked or queued
 /// a credit, the app queues it after a minute.
@@ -12,4 +12,4 @@ pub(crate) const USER_CALLS: usize = 48;
 /// Errors that a summary lists; the others are counted.
 pub(crate) const ERRORS_SHOWN: usize = 10;
 
-const _: () = assert!(CALL_MAX.as_millis() < SETTLE_MAX.as_millis());
+const _: () = assert!(CALL_TIMEOUT.as_millis() < SETTLE_MAX.as_millis());

@@ -16,7 +16,7 @@ use proto::packet::v1::{
     JoinChatRequest, ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest,
     SendPacketRequest,
 };
-use tercet::doors::{CallError, Endpoints, again, doors};
+use tercet::app::{CallError, Endpoints, app_endpoints, reconnect};
 use tercet::error::Error;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -55,12 +55,12 @@ impl PacketClient {
     /// A client of these app nodes. `timeout` limits a call with its retries. Errors: `NoApp`, an
     /// address is invalid.
     pub(crate) fn new(addresses: Vec<String>, timeout: Duration) -> Result<Self, Error> {
-        Ok(Self { endpoints: doors(addresses, 0)?, timeout, tokens: Arc::default() })
+        Ok(Self { endpoints: app_endpoints(addresses, 0)?, timeout, tokens: Arc::default() })
     }
 
     /// Another client for the same users, with connections of its own.
     pub(crate) fn with_timeout(&self, first: usize, timeout: Duration) -> Result<Self, Error> {
-        let endpoints = again(&self.endpoints, first)?;
+        let endpoints = reconnect(&self.endpoints, first)?;
         Ok(Self { endpoints, timeout, tokens: Arc::clone(&self.tokens) })
     }
 

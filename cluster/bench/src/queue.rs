@@ -27,7 +27,7 @@ const PREFETCH_MIN: usize = 256;
 /// Pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// Pause between checks of a condition.
-const POLL_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Consumers that receive nothing for so long have drained the queue, or never will.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
@@ -145,7 +145,7 @@ impl<C: QueueClient> QueueLoad<C> {
         let target = self.messages.lock().confirmed() + count;
         let is_filled = async {
             while self.messages.lock().confirmed() < target {
-                sleep(POLL_PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         self.send("fill", is_filled).await
@@ -244,7 +244,7 @@ impl<C: QueueClient> QueueLoad<C> {
             if self.messages.lock().outstanding() == 0 && client.is_empty().await {
                 return true;
             }
-            sleep(POLL_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         false
     }
@@ -387,7 +387,7 @@ mod tests {
     async fn progress(load: &QueueLoad<MemoryQueue>) {
         let target = load.messages().lock().confirmed() + 100;
         while load.messages().lock().confirmed() < target {
-            sleep(POLL_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

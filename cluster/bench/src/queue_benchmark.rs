@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use proto::limits::MESSAGES_PER_CALL_MAX;
 use queue_client::{Client, QueueAttributes};
+use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet::connection;
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Folder, Kind};
 use tercet::interrupt::interruption;
 use tercet_bench::queue::{QueueLoad, QueueLoadShape};
 use tercet_bench::tercet_queue::TercetQueue;
@@ -53,9 +53,9 @@ impl QueueBenchmark {
     pub(crate) async fn run(self) -> Result<bool, Error> {
         if self.load.batch() > MESSAGES_PER_CALL_MAX {
             let text = format!("a call has at most {MESSAGES_PER_CALL_MAX} messages");
-            return Err(Error::Impossible(text));
+            return Err(Error::Other(text));
         }
-        let cluster = Folder::open(&self.load.dir)?.cluster()?;
+        let cluster = ClusterDir::open(&self.load.dir)?.cluster()?;
         let (client, queue) = create_queue(&cluster, "bench", self.partitions).await?;
         let result = tokio::select! {
             result = Box::pin(self.measure(&cluster, &queue)) => result,
@@ -82,7 +82,7 @@ impl QueueBenchmark {
         };
         let delay = if self.delayed { DELAY_MAX } else { Duration::ZERO };
         let clients = connect(cluster, queue, producers.clients.max(consumers), delay)?;
-        let servers = cluster.of(Kind::Queue).iter().map(|node| node.pid).collect();
+        let servers = cluster.of(NodeKind::Queue).iter().map(|node| node.pid).collect();
         let load = QueueLoad::new(clients, shape, servers);
         if let Some(backlog) = self.backlog {
             let is_filled = self.load.print(&load.fill(backlog).await);
@@ -106,7 +106,7 @@ pub(crate) async fn create_queue(
     prefix: &str,
     partitions: u32,
 ) -> Result<(Client, String), Error> {
-    let config = connection::client_config(cluster.addresses(Kind::Queue));
+    let config = connection::client_config(cluster.addresses(NodeKind::Queue));
     let client = Client::new(config).map_err(Error::call("queue"))?;
     let queue = format!("{prefix}-{:08x}", rand::random::<u32>());
     let created = client.create_partitioned_queue(&queue, partitions, QueueAttributes::default());
@@ -122,7 +122,7 @@ pub(crate) fn connect(
     delay_max: Duration,
 ) -> Result<Vec<TercetQueue>, Error> {
     let connect = |_| {
-        let config = connection::client_config(cluster.addresses(Kind::Queue));
+        let config = connection::client_config(cluster.addresses(NodeKind::Queue));
         let client = TercetQueue::new(config, queue).map_err(Error::call("queue"))?;
         Ok(client.with_delays(delay_max))
     };

@@ -19,8 +19,8 @@ use proto::packet::v1::{GetPacketReply, PacketKind};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
+use tercet::cluster_dir::{ClusterDir, ClusterFile, DirOption};
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Dir, Folder};
 use tercet::interrupt::interruption;
 use tercet::output::{self, Output};
 use tercet_bench::load::open_loop;
@@ -63,7 +63,7 @@ const POPULAR_IN_FLIGHT: usize = 1024;
   tercet-bench scenario --users 10000 --secs 120 --fault kill-ledger --hot-requests 50000 -o json")]
 pub(crate) struct Scenario {
     #[command(flatten)]
-    dir: Dir,
+    dir: DirOption,
     /// Users.
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     users: u32,
@@ -138,7 +138,7 @@ impl Scenario {
     /// Runs the scenario. A server that was killed runs again when this returns, also after an
     /// error.
     pub(crate) async fn run(self) -> Result<bool, Error> {
-        let folder = Folder::open(&self.dir)?;
+        let folder = ClusterDir::open(&self.dir)?;
         let cluster = folder.cluster()?;
         let mut rng = StdRng::seed_from_u64(self.seed.unwrap_or_else(rand::random));
         let count = usize::try_from(self.users).unwrap_or(usize::MAX);
@@ -174,7 +174,7 @@ impl Scenario {
     /// works again.
     async fn inject_fault(
         &self,
-        folder: &Folder,
+        folder: &ClusterDir,
         cluster: &ClusterFile,
         mut stopped: watch::Receiver<bool>,
     ) -> Result<Option<FaultResult>, Error> {

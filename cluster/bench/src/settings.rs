@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet::file::Dir;
+use tercet::cluster_dir::DirOption;
 use tercet::output::{self, Output};
 use tercet_bench::load::LoadShape;
 use tercet_bench::recorder::PhaseResult;
@@ -11,7 +11,7 @@ use tercet_bench::recorder::PhaseResult;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LoadSettings {
     #[command(flatten)]
-    pub(crate) dir: Dir,
+    pub(crate) dir: DirOption,
     /// Clients that send, each with its own connections.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) producers: u16,

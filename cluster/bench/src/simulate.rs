@@ -43,7 +43,7 @@ impl Simulate {
         let folder = own.with_file_name("deps");
         let program = newest(&folder).ok_or_else(|| {
             let build = "build it with cargo test --release --workspace --test simulation --no-run";
-            Error::Impossible(format!("no simulation in {}: {build}", folder.display()))
+            Error::Other(format!("no simulation in {}: {build}", folder.display()))
         })?;
         output::note(&format!("running {}", program.display()));
         let mut is_ok = true;

@@ -12,16 +12,16 @@ use proto::packet::v1::{Claim, CreditState, PacketKind};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
+use tercet::app::CallError;
 use tercet::audit;
-use tercet::doors::CallError;
+use tercet::cluster_dir::{ClusterFile, NodeKind};
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Kind};
 use tercet::output;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{CALL_MAX, READY_MAX, SETTLE_MAX, USER_CALLS};
+use crate::limits::{CALL_TIMEOUT, READY_TIMEOUT, SETTLE_MAX, USER_CALLS};
 use crate::packet_client::{Id, PacketClient, PacketOffer, hex};
 use crate::payments::PaymentResults;
 use crate::reference_model::{ReferenceModel, StatementDifferences};
@@ -89,7 +89,7 @@ impl SimulatedUsers {
         (connections, call_timeout): (usize, Duration),
         rng: &mut StdRng,
     ) -> Result<Arc<Self>, Error> {
-        let client = PacketClient::new(cluster.addresses(Kind::App), CALL_MAX)?;
+        let client = PacketClient::new(cluster.addresses(NodeKind::App), CALL_TIMEOUT)?;
         let chats: Vec<Arc<SimulatedChat>> = (0..chats)
             .map(|_| {
                 let members = (0..users_per_chat).map(|_| rng.random()).collect();
@@ -252,7 +252,7 @@ impl SimulatedUsers {
     /// Compares all account statements with the reference model, and runs the servers' audit. Waits
     /// a limited time for missing credits.
     pub(crate) async fn check(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
-        let client = self.clients[0].with_timeout(0, CALL_MAX)?;
+        let client = self.clients[0].with_timeout(0, CALL_TIMEOUT)?;
         let mut differences = StatementDifferences::default();
         let unanswered = std::mem::take(&mut *self.unanswered.lock());
         let opened = stream::iter(unanswered).map(|(user, packet)| {
@@ -340,9 +340,9 @@ async fn check_user(
 
 /// The servers' audit. While leaders are changing it is requested again.
 async fn audit_of(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    let deadline = Instant::now() + READY_MAX;
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        match audit::ask(cluster).await {
+        match audit::fetch(cluster).await {
             Err(Error::Call { .. }) if Instant::now() < deadline => sleep(CHECK_PAUSE).await,
             result => return result,
         }
@@ -359,7 +359,7 @@ pub(crate) async fn run_small_load<T>(
 ) -> Result<(PaymentResults, T), Error> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (chats, count) = ((CHATS, USERS_PER_CHAT), CHATS * USERS_PER_CHAT);
-    let users = SimulatedUsers::register(cluster, chats, (count, CALL_MAX), &mut rng).await?;
+    let users = SimulatedUsers::register(cluster, chats, (count, CALL_TIMEOUT), &mut rng).await?;
     output::note(&format!(
         "{count} simulated users send red packets to {CHATS} chats; code to join the first: {}",
         hex(&users.chats[0].id)

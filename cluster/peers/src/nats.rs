@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{IDLE_CHECK, PeerConnection};
-use crate::processes::{POLL_PAUSE, Processes, READY_MAX, wait_for_port};
+use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
 use crate::servers::{QUEUE, SERVERS, log};
 
 /// A request without a reply has failed after this time.
@@ -98,10 +98,10 @@ async fn jetstream(address: &str) -> Result<Context, String> {
 
 /// Creates the stream. A cluster that has just started refuses for a while.
 pub(crate) async fn create_queue(address: &str, has_batches: bool) -> Result<(), String> {
-    let deadline = Instant::now() + READY_MAX;
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         match try_create(address, has_batches).await {
-            Err(_) if Instant::now() < deadline => sleep(POLL_PAUSE * 10).await,
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL * 10).await,
             result => return result,
         }
     }

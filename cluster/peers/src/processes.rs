@@ -12,11 +12,11 @@ use tercet::error::Error;
 use tokio::time::sleep;
 
 /// Servers are ready within this time.
-pub(crate) const READY_MAX: Duration = Duration::from_secs(90);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Servers end within this time, or are killed.
 const END_MAX: Duration = Duration::from_secs(15);
 /// Pause between checks of a condition.
-pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Free ports are looked for in this range. It is below the ports of outgoing connections.
 const PORTS: std::ops::Range<u16> = 21_000..32_000;
 
@@ -60,7 +60,7 @@ impl Processes {
             if Instant::now() > deadline {
                 self.signal(Signal::KILL);
             }
-            sleep(POLL_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.0.clear();
     }
@@ -82,18 +82,18 @@ pub(crate) fn free_ports(count: u16) -> Result<u16, Error> {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let mut blocks = PORTS.step_by(usize::from(count));
     let block = blocks.find(|first| (*first..first + count).all(is_free));
-    block.ok_or_else(|| Error::Impossible(format!("no {count} consecutive ports are free")))
+    block.ok_or_else(|| Error::Other(format!("no {count} consecutive ports are free")))
 }
 
 /// Waits until a server listens at a port.
 pub(crate) async fn wait_for_port(port: u16, log: &Path) -> Result<(), Error> {
-    let deadline = Instant::now() + READY_MAX;
+    let deadline = Instant::now() + READY_TIMEOUT;
     while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
         if Instant::now() > deadline {
             let text = format!("nothing listens at port {port}; see {}", log.display());
-            return Err(Error::Impossible(text));
+            return Err(Error::Other(text));
         }
-        sleep(POLL_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use tercet_bench::queue::DeliveryRecorder;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{IDLE_CHECK, PeerConnection};
-use crate::processes::{POLL_PAUSE, Processes, READY_MAX, wait_for_port};
+use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
 use crate::servers::{QUEUE, SERVERS, log};
 
 /// AMQP's delivery mode of a message that survives a restart.
@@ -133,29 +133,29 @@ impl RabbitServers<'_> {
 
     /// The broker's process. It is a child of the script that was started.
     async fn pid(&self, server: usize) -> Result<u32, Error> {
-        let deadline = Instant::now() + READY_MAX;
+        let deadline = Instant::now() + READY_TIMEOUT;
         while Instant::now() < deadline {
             let text = fs::read_to_string(self.home(server).join("pid")).unwrap_or_default();
             if let Ok(pid) = text.trim().parse() {
                 return Ok(pid);
             }
-            sleep(POLL_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         let log = log(self.folder, server);
-        Err(Error::Impossible(format!("{} does not start; see {}", name(server), log.display())))
+        Err(Error::Other(format!("{} does not start; see {}", name(server), log.display())))
     }
 
     /// Waits until all brokers are members: a queue that is declared earlier has fewer replicas.
     async fn wait_for_cluster(&self) -> Result<(), Error> {
         let mut wait = self.script("rabbitmqctl");
-        let (servers, secs) = (SERVERS.to_string(), READY_MAX.as_secs().to_string());
+        let (servers, secs) = (SERVERS.to_string(), READY_TIMEOUT.as_secs().to_string());
         wait.args(["-n", &name(0), "await_online_nodes", &servers, "-t", &secs]);
         wait.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let status = tokio::process::Command::from(wait).status().await;
         if status.map_err(Error::on(&self.scripts.join("rabbitmqctl")))?.success() {
             return Ok(());
         }
-        Err(Error::Impossible(format!(
+        Err(Error::Other(format!(
             "the brokers form no cluster; see {}",
             self.folder.display()
         )))

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use rustix::process::{Signal, kill_process};
 use tercet::admin;
 use tercet::error::Error;
-use tercet::file::{ClusterFile, Dir, Folder, Kind};
+use tercet::cluster_dir::{ClusterFile, DirOption, ClusterDir, NodeKind};
 use tercet::connection;
-use tercet::nodes::{self, Shape};
+use tercet::local::{self, LocalClusterOptions};
 use tercet_bench::tercet_queue::TercetQueue;
 use tokio::time::sleep;
 
-use crate::processes::{POLL_PAUSE, Processes, READY_MAX, to_pid};
+use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, to_pid};
 use crate::{Args, nats, rabbit};
 
 /// The name of the queue under test.
@@ -122,10 +122,10 @@ impl Servers {
                 servers.start(&mut self.processes).await?
             }
             System::Tercet => {
-                let directory = Folder::create(&Dir { path: self.folder.clone() })?;
-                let cluster = nodes::up(&directory, &Shape::default()).await?;
+                let directory = ClusterDir::create(&DirOption { path: self.folder.clone() })?;
+                let cluster = local::up(&directory, &LocalClusterOptions::default()).await?;
                 let pids = cluster.queue.iter().map(|node| node.pid).collect();
-                (pids, cluster.addresses(Kind::Queue))
+                (pids, cluster.addresses(NodeKind::Queue))
             }
         };
         self.port = Some(port);
@@ -134,9 +134,9 @@ impl Servers {
 
     /// Stops the servers; their data stays.
     pub(crate) async fn stop(&mut self) {
-        if let Ok(directory) = Folder::open(&Dir { path: self.folder.clone() }) {
+        if let Ok(directory) = ClusterDir::open(&DirOption { path: self.folder.clone() }) {
             // They may have been stopped already.
-            let _ = nodes::end_all(&directory).await;
+            let _ = local::stop_all(&directory).await;
         }
         self.processes.end().await;
     }
@@ -171,7 +171,7 @@ impl Servers {
 
     /// The server that leads the queue.
     pub(crate) async fn leader(&self) -> Result<usize, Error> {
-        let deadline = Instant::now() + READY_MAX;
+        let deadline = Instant::now() + READY_TIMEOUT;
         while Instant::now() < deadline {
             let leader = match self.system {
                 // The server at which the queue was declared.
@@ -182,7 +182,7 @@ impl Servers {
             if let Some(leader) = leader {
                 return Ok(leader);
             }
-            sleep(POLL_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Err(Error::NoLeader { group: "the queue" })
     }
@@ -194,8 +194,8 @@ impl Servers {
 
     async fn tercet_leader(&self) -> Result<Option<usize>, Error> {
         let queue = self.tercet_client()?.get_queue(QUEUE).await.map_err(Error::call("queue"))?;
-        let cluster: ClusterFile = Folder::open(&Dir { path: self.folder.clone() })?.cluster()?;
-        let leader = admin::leader_of(&admin::look(&cluster.queue).await, queue.group);
+        let cluster: ClusterFile = ClusterDir::open(&DirOption { path: self.folder.clone() })?.cluster()?;
+        let leader = admin::leader_of(&admin::fetch_statuses(&cluster.queue).await, queue.group);
         Ok(cluster.queue.iter().position(|node| Some(&node.node) == leader.as_ref()))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  snapshot  pause the writes of all groups ─> begin a copy of each ─> resume
-//!  store     write the copies as files named by their checksums; files that an older backup has are linked
+//!  store     write files named by their checksums; link those that an older backup has
 //! ```
 //! The manifest is written last: a directory without it is not a backup.
 
@@ -58,7 +58,7 @@ pub(crate) async fn run(options: &CommonOptions, command: BackupCommand) -> Resu
         }
         BackupCommand::Verify { directory } => verify(options.output, &directory),
         BackupCommand::Restore { directory } => {
-            out(&restore_steps(&directory, &open(&directory)?.manifest));
+            out(&restore_steps(&directory, &Backup::open(&directory)?.manifest));
             Ok(true)
         }
     }
@@ -71,7 +71,7 @@ async fn create(
 ) -> Result<(), Error> {
     let name = directory.display().to_string();
     if directory.exists() {
-        return Err(Error::Impossible(format!("{name} exists; choose a new directory")));
+        return Err(Error::Other(format!("{name} exists; choose a new directory")));
     }
     let cluster = options.cluster.nodes().await?;
     let mut progress = Progress::default();
@@ -113,37 +113,31 @@ async fn fill(
     Ok((store, counts))
 }
 
-/// Opens a backup with checksums.
-fn open(directory: &Path) -> Result<Backup, Error> {
-    let backup = Backup::open(directory)?;
-    Ok(backup)
-}
-
 fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
-    let backup = match open(directory) {
+    let backup = match Backup::open(directory) {
         Ok(backup) => backup,
-        Err(fault) => {
-            let text = fault.to_string();
+        Err(error) => {
+            let text = error.to_string();
             output
                 .result(&text, &Record::default().with("ok", false).with("problem", text.as_str()));
             return Ok(false);
         }
     };
-    let (pieces, mut progress) = (backup.chunks(), Progress::default());
+    let (chunks, mut progress) = (backup.chunks(), Progress::default());
     let (mut bytes, mut damaged) = (0, 0);
-    for piece in pieces.values() {
-        if let Err(fault) = backup.check(piece) {
-            progress.note(&fault.to_string());
+    for chunk in chunks.values() {
+        if let Err(error) = backup.check(chunk) {
+            progress.note(&error.to_string());
             damaged += 1;
         }
-        bytes += piece.bytes;
+        bytes += chunk.bytes;
         progress.show(&format!("{bytes} bytes checked"));
     }
     drop(progress);
     let record = Record::default()
         .with("ok", damaged == 0)
         .with("groups", backup.all().count())
-        .with("files", pieces.len())
+        .with("files", chunks.len())
         .with("damaged_files", damaged)
         .with("bytes", bytes);
     output.details(&record);
@@ -165,7 +159,7 @@ On this machine:           TERCET_RESTORE={directory} tercet dev up --dir NEW",
 }
 
 impl From<BackupError> for Error {
-    fn from(fault: BackupError) -> Self {
-        Self::Impossible(fault.to_string())
+    fn from(error: BackupError) -> Self {
+        Self::Other(error.to_string())
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  each leader: PauseWrites ─> index     the writes are paused
-//!  each source: Backup at that index    the first part confirms that the copy is at this index
-//!  each leader: ResumeWrites ─> index           the same index: the pause lasted until all copies had begun
+//!  each source: Backup at that index   the first part confirms that the copy is at this index
+//!  each leader: ResumeWrites ─> index  the same index: the pause lasted until all copies began
 //! ```
 //! Messages and payments between groups are then as after a power failure of the whole cluster,
 //! from which every part recovers.
@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::store::{GroupCopy, OlderBackup};
-use crate::admin::{self, View};
+use crate::admin::{self, NodeView};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind, NodeEntry};
-use crate::limits::{PAUSE_ATTEMPTS, PAUSE_FIRST_MAX};
+use crate::limits::{FIRST_PAUSE_TIMEOUT, PAUSE_ATTEMPTS};
 use crate::output::Progress;
 use crate::units::millis;
 
@@ -36,7 +36,7 @@ struct GroupSource<'a> {
     kind: BackupKind,
     group: u32,
     leader: &'a NodeEntry,
-    /// The node whose replica is copied.
+    /// The node from which the replica is copied.
     source: &'a NodeEntry,
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn begin_copies(
     older: Option<&OlderBackup>,
     progress: &Progress,
 ) -> Result<(Vec<GroupCopy>, Duration), Error> {
-    let mut pause_max = PAUSE_FIRST_MAX;
+    let mut pause_max = FIRST_PAUSE_TIMEOUT;
     for _ in 1..PAUSE_ATTEMPTS {
         match attempt(cluster, older, pause_max).await {
             Ok(begun) => return Ok(begun),
@@ -60,7 +60,7 @@ pub(super) async fn begin_copies(
             Err(error @ Error::Call { .. }) => progress.note(&format!("{error}; trying again")),
             Err(error) => return Err(error),
         }
-        sleep(PAUSE_FIRST_MAX).await;
+        sleep(FIRST_PAUSE_TIMEOUT).await;
         pause_max *= 2;
     }
     attempt(cluster, older, pause_max).await
@@ -71,7 +71,8 @@ async fn attempt(
     older: Option<&OlderBackup>,
     pause_max: Duration,
 ) -> Result<(Vec<GroupCopy>, Duration), Error> {
-    let (queue, app) = futures::join!(admin::look(&cluster.queue), admin::look(&cluster.app));
+    let (queue, app) =
+        futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
     let mut groups = group_sources(BackupKind::Queue, cluster, &queue, older)?;
     groups.extend(group_sources(BackupKind::App, cluster, &app, older)?);
     // Connecting takes longer than the pause. Each copy has its own connection, because the copies
@@ -123,9 +124,7 @@ fn too_late() -> Error {
 
 fn failed(group: String) -> impl FnOnce(Status) -> Error {
     move |status| match status.code() {
-        Code::PermissionDenied | Code::Unauthenticated => {
-            Error::Impossible(status.message().to_owned())
-        }
+        Code::PermissionDenied | Code::Unauthenticated => Error::Other(status.message().to_owned()),
         _ => Error::call::<&str>(&group)(status.message()),
     }
 }
@@ -148,23 +147,23 @@ async fn begin(
     Ok(GroupCopy { kind: group.kind, group: group.group, node: group.source.node.clone(), parts })
 }
 
-/// Every group of a kind. Errors: no node answers, or a group has no leader.
+/// Every group of a kind. Errors: no node responds, or a group has no leader.
 fn group_sources<'a>(
     kind: BackupKind,
     cluster: &'a ClusterFile,
-    views: &[View],
+    views: &[NodeView],
     older: Option<&OlderBackup>,
 ) -> Result<Vec<GroupSource<'a>>, Error> {
-    let nodes = cluster.of(if kind == BackupKind::Queue { Kind::Queue } else { Kind::App });
-    // Other nodes know a group whose nodes are all down.
-    let statuses = views.iter().filter_map(|view| view.answer.as_ref().ok());
+    let nodes = cluster.of(if kind == BackupKind::Queue { NodeKind::Queue } else { NodeKind::App });
+    // Other nodes report a group even if all its nodes are down.
+    let statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
     let elsewhere = statuses.flat_map(|status| &status.remote_groups).copied();
     let groups: BTreeSet<u32> =
         replicas(views).map(|(_, group, _)| group).chain(elsewhere).collect();
     if groups.is_empty() && !nodes.is_empty() {
         let addresses: Vec<&str> = nodes.iter().map(|entry| entry.grpc.as_str()).collect();
-        let what = format!("no {kind} node answers at {}", addresses.join(", "));
-        return Err(Error::Impossible(what));
+        let what = format!("no {kind} node responds at {}", addresses.join(", "));
+        return Err(Error::Other(what));
     }
     let entry = |name: &str| nodes.iter().find(|entry| entry.node == name);
     let source = |group| {
@@ -179,16 +178,16 @@ fn group_sources<'a>(
 }
 
 /// Node, group and role of every replica.
-fn replicas(views: &[View]) -> impl Iterator<Item = (&str, u32, Role)> {
-    let up = views.iter().filter_map(|view| Some((view.node.as_str(), view.answer.as_ref().ok()?)));
+fn replicas(views: &[NodeView]) -> impl Iterator<Item = (&str, u32, Role)> {
+    let up = views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)));
     up.flat_map(|(node, status)| {
         status.groups.iter().map(move |group| (node, group.group, group.role()))
     })
 }
 
-/// The node whose replica is copied: that of the older backup, because most files are the same,
+/// The node to copy from: that of the older backup, because most files are the same,
 /// else a follower, because a replica applies nothing while it is copied.
-fn source_node<'a>(views: &'a [View], group: u32, before: Option<&str>) -> Option<&'a str> {
+fn source_node<'a>(views: &'a [NodeView], group: u32, before: Option<&str>) -> Option<&'a str> {
     let find = |is_right: &dyn Fn(&str, Role) -> bool| {
         let found = replicas(views).find(|(node, id, role)| *id == group && is_right(node, *role));
         found.map(|(node, _, _)| node)
@@ -211,7 +210,7 @@ mod tests {
             view("3", Role::Follower, 9),
             view("5", Role::Learner, 9),
         ];
-        views.push(View { node: "4".to_owned(), answer: Err("down".to_owned()) });
+        views.push(NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) });
         for (group, before, expected) in [
             (1, None, Some("2")),
             (1, Some("3"), Some("3")),

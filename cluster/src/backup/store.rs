@@ -14,10 +14,10 @@ use proto::backup::{
 use tonic::Streaming;
 
 use crate::error::Error;
-use crate::limits::PIECES_KNOWN_MAX;
+use crate::limits::KNOWN_CHUNKS_MAX;
 use crate::output::{Progress, note};
 
-/// An older backup, and the names of its undamaged pieces.
+/// An older backup, and the names of its undamaged chunks.
 pub(super) struct OlderBackup {
     directory: PathBuf,
     backup: Backup,
@@ -27,14 +27,14 @@ pub(super) struct OlderBackup {
 impl OlderBackup {
     /// Reads an older backup. Errors: the directory is not a backup.
     pub(super) fn read(directory: &Path, progress: &mut Progress) -> Result<Self, Error> {
-        let backup = super::open(directory)?;
+        let backup = Backup::open(directory)?;
         let (mut valid, mut bytes) = (BTreeSet::new(), 0);
-        for (name, piece) in backup.chunks() {
-            match backup.check(piece) {
+        for (name, chunk) in backup.chunks() {
+            match backup.check(chunk) {
                 Ok(()) => drop(valid.insert(name.to_owned())),
-                Err(fault) => progress.note(&format!("{fault}; it is copied again")),
+                Err(error) => progress.note(&format!("{error}; it is copied again")),
             }
-            bytes += piece.bytes;
+            bytes += chunk.bytes;
             progress.show(&format!("older backup: {bytes} bytes checked"));
         }
         Ok(Self { directory: directory.to_owned(), backup, valid })
@@ -46,18 +46,18 @@ impl OlderBackup {
         groups.iter().find(|before| before.group == group)
     }
 
-    /// The node whose replica of a group was copied.
+    /// The node from which a group was copied.
     pub(super) fn node(&self, kind: BackupKind, group: u32) -> Option<&str> {
         self.group(kind, group).map(|before| before.node.as_str())
     }
 
-    /// Checksums of the pieces of a group, up to a limit. The others are copied again.
+    /// Checksums of the chunks of a group, up to a limit. The others are copied again.
     pub(super) fn known(&self, kind: BackupKind, group: u32) -> Vec<Bytes> {
         let files = self.group(kind, group).into_iter().flat_map(|before| &before.files);
         let names: BTreeSet<&str> =
-            files.flat_map(|file| &file.chunks).map(|piece| piece.sha256.as_str()).collect();
+            files.flat_map(|file| &file.chunks).map(|chunk| chunk.sha256.as_str()).collect();
         let valid = names.into_iter().filter(|name| self.valid.contains(*name));
-        valid.filter_map(from_hex).map(Bytes::from).take(PIECES_KNOWN_MAX).collect()
+        valid.filter_map(from_hex).map(Bytes::from).take(KNOWN_CHUNKS_MAX).collect()
     }
 }
 
@@ -65,7 +65,7 @@ impl OlderBackup {
 pub(super) struct GroupCopy {
     pub(super) kind: BackupKind,
     pub(super) group: u32,
-    /// The node whose replica is copied.
+    /// The node from which the replica is copied.
     pub(super) node: String,
     pub(super) parts: Streaming<BackupPart>,
 }
@@ -91,8 +91,8 @@ impl Store {
         fs::create_dir(directory).map_err(Error::on(directory))?;
         let directory = directory.to_owned();
         let store = Self { directory, older, is_finished: false, copied: 0, linked: 0 };
-        let pieces = chunk_path(&store.directory, "");
-        fs::create_dir(&pieces).map_err(Error::on(&pieces))?;
+        let chunks = chunk_path(&store.directory, "");
+        fs::create_dir(&chunks).map_err(Error::on(&chunks))?;
         Ok(store)
     }
 
@@ -117,7 +117,7 @@ impl Store {
             let part = parts.message().await;
             let part = part.map_err(|status| Error::call::<&str>(&name)(status.message()))?;
             let part = part.ok_or_else(|| {
-                Error::Impossible(format!("{name}: node {node} did not send all files"))
+                Error::Other(format!("{name}: node {node} did not send all files"))
             })?;
             if part.file.is_empty() || !part.chunk.is_empty() {
                 writer.take().map_or(Ok(()), ChunkWriter::finish)?;
@@ -131,15 +131,15 @@ impl Store {
                 return Ok(BackupGroup { group, index, hash: to_hex(&part.hash), node, files });
             }
             if !part.chunk.is_empty() {
-                let piece = Chunk { sha256: to_hex(&part.chunk), bytes: part.chunk_bytes };
-                if part.data.is_empty() && piece.bytes > 0 {
-                    self.link(&piece)?;
+                let chunk = Chunk { sha256: to_hex(&part.chunk), bytes: part.chunk_bytes };
+                if part.data.is_empty() && chunk.bytes > 0 {
+                    self.link(&chunk)?;
                 } else {
-                    writer = Some(ChunkWriter::begin(&self.directory, piece.clone())?);
+                    writer = Some(ChunkWriter::begin(&self.directory, chunk.clone())?);
                 }
                 match files.last_mut().filter(|file| file.name == part.file) {
-                    Some(file) => file.chunks.push(piece),
-                    None => files.push(BackupFile { name: part.file, chunks: vec![piece] }),
+                    Some(file) => file.chunks.push(chunk),
+                    None => files.push(BackupFile { name: part.file, chunks: vec![chunk] }),
                 }
             }
             if let Some(writer) = &mut writer {
@@ -150,19 +150,19 @@ impl Store {
         }
     }
 
-    /// Links a piece of the older backup, or copies it from another file system.
-    fn link(&mut self, piece: &Chunk) -> Result<(), Error> {
-        let target = chunk_path(&self.directory, &piece.sha256);
-        let older = self.older.as_ref().filter(|older| older.valid.contains(&piece.sha256));
+    /// Links a chunk of the older backup, or copies it from another file system.
+    fn link(&mut self, chunk: &Chunk) -> Result<(), Error> {
+        let target = chunk_path(&self.directory, &chunk.sha256);
+        let older = self.older.as_ref().filter(|older| older.valid.contains(&chunk.sha256));
         let older = older.ok_or_else(|| {
-            Error::Impossible(format!("a node did not send the piece {}", piece.sha256))
+            Error::Other(format!("a node did not send the chunk {}", chunk.sha256))
         })?;
-        let source = chunk_path(&older.directory, &piece.sha256);
+        let source = chunk_path(&older.directory, &chunk.sha256);
         if !target.exists() && fs::hard_link(&source, &target).is_err() {
             fs::copy(&source, &target).map_err(Error::on(&target))?;
             fs::File::open(&target).and_then(|file| file.sync_all()).map_err(Error::on(&target))?;
         }
-        self.linked += piece.bytes;
+        self.linked += chunk.bytes;
         Ok(())
     }
 }

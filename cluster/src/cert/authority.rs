@@ -14,8 +14,8 @@ use rcgen::{
 use tls::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, KEY_FILE};
 
 use super::SECONDS_PER_DAY;
+use crate::cluster_dir::NodeKind;
 use crate::error::Error;
-use crate::file::Kind;
 
 /// Default validity of a certificate.
 pub(super) const CERTIFICATE_DAYS: u32 = 365;
@@ -33,8 +33,8 @@ pub(super) fn is_complete(directory: &Path) -> bool {
 }
 
 /// The name of a node in its certificate.
-pub(super) fn node_name(kind: Kind, number: u64) -> CertName {
-    CertName::node(if kind == Kind::Queue { "queue" } else { "app" }, number)
+pub(super) fn node_name(kind: NodeKind, number: u64) -> CertName {
+    CertName::node(if kind == NodeKind::Queue { "queue" } else { "app" }, number)
 }
 
 /// A certificate authority.
@@ -58,7 +58,7 @@ impl Authority {
         if is_complete(directory) {
             let name = directory.display();
             let what = format!("{name} has a certificate authority; choose another directory");
-            return Err(Error::Impossible(what));
+            return Err(Error::Other(what));
         }
         let key = KeyPair::generate().map_err(|error| failed(&error))?;
         let mut params = authority_params(&key);
@@ -90,13 +90,13 @@ impl Authority {
         let CertificateRequest { subject, hosts, days } = request;
         if !subject.is_sound() {
             let what = "the name of a client can have lower-case letters, digits and hyphens";
-            return Err(Error::Impossible(what.to_owned()));
+            return Err(Error::Other(what.to_owned()));
         }
         let is_reserved =
             |host: &&String| host.trim_end_matches('.').to_ascii_lowercase().ends_with(".tercet");
         if let Some(host) = hosts.iter().find(is_reserved) {
             let what = "names in .tercet are reserved; use --node, --app or --client";
-            return Err(Error::Impossible(format!("{host}: {what}")));
+            return Err(Error::Other(format!("{host}: {what}")));
         }
         let key = KeyPair::generate().map_err(|error| failed(&error))?;
         let names: Vec<String> =
@@ -141,7 +141,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) {
 }
 
 fn failed(error: &rcgen::Error) -> Error {
-    Error::Impossible(error.to_string())
+    Error::Other(error.to_string())
 }
 
 fn create_directory(directory: &Path) -> Result<(), Error> {

@@ -13,8 +13,8 @@ use clap::Subcommand;
 use tls::{CertName, CertReloader};
 
 use self::authority::{Authority, CertificateRequest, node_name};
+use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{Folder, Kind, NodeEntry};
 use crate::output::Record;
 use crate::target::CommonOptions;
 use crate::units;
@@ -117,8 +117,8 @@ pub(crate) struct SubjectOptions {
 impl SubjectOptions {
     fn name(self) -> CertName {
         match (self.node, self.app, self.client) {
-            (Some(number), _, _) => node_name(Kind::Queue, number),
-            (_, Some(number), _) => node_name(Kind::App, number),
+            (Some(number), _, _) => node_name(NodeKind::Queue, number),
+            (_, Some(number), _) => node_name(NodeKind::App, number),
             (_, _, client) => CertName::Client(client.unwrap_or_default()),
         }
     }
@@ -159,7 +159,7 @@ pub(crate) async fn run(options: &CommonOptions, command: CertCommand) -> Result
         CertCommand::Status { within } => return renewal::status(options, within).await,
         CertCommand::Describe { directory } => {
             let certificate = CertReloader::open(&directory, None)
-                .map_err(|error| Error::Impossible(error.to_string()))?;
+                .map_err(|error| Error::Other(error.to_string()))?;
             let validity = certificate.status();
             let record = Record::default()
                 .with("directory", directory.display().to_string())
@@ -172,7 +172,7 @@ pub(crate) async fn run(options: &CommonOptions, command: CertCommand) -> Result
 }
 
 /// Creates the authority and the operator's certificate of a local cluster, unless they exist.
-pub(crate) fn init_local(directory: &Folder) -> Result<(), Error> {
+pub(crate) fn init_local(directory: &ClusterDir) -> Result<(), Error> {
     let authority = directory.authority();
     if !authority::is_complete(&authority) {
         Authority::init(&authority, AUTHORITY_DAYS)?;
@@ -183,9 +183,9 @@ pub(crate) fn init_local(directory: &Folder) -> Result<(), Error> {
 
 /// The certificates of a node of a local cluster, issued now if it has none. `None` if the cluster
 /// does not use TLS.
-pub(crate) fn of_node(
-    directory: &Folder,
-    kind: Kind,
+pub(crate) fn node_certificates(
+    directory: &ClusterDir,
+    kind: NodeKind,
     entry: &NodeEntry,
 ) -> Result<Option<PathBuf>, Error> {
     if !directory.authority().exists() {
@@ -194,7 +194,7 @@ pub(crate) fn of_node(
     let certificates = directory.certs(&entry.node);
     let number = entry.number().parse();
     let number =
-        number.map_err(|_| Error::Impossible(format!("node {:?} has no number", entry.node)))?;
+        number.map_err(|_| Error::Other(format!("node {:?} has no number", entry.node)))?;
     renewal::issue_local(directory, &certificates, &node_name(kind, number))?;
     Ok(Some(certificates))
 }

@@ -9,8 +9,8 @@ use tls::{CERTIFICATE_FILE, CertName, CertReloader};
 use super::SECONDS_PER_DAY;
 use super::authority::{Authority, CERTIFICATE_DAYS, CertificateRequest, NAMES_FILE};
 use crate::admin;
+use crate::cluster_dir::ClusterDir;
 use crate::error::Error;
-use crate::file::Folder;
 use crate::output::{Output, Record, note};
 use crate::target::CommonOptions;
 
@@ -38,7 +38,7 @@ fn renew_one(authority: &Authority, directory: &Path, within_days: u32) -> Resul
     let text = fs::read_to_string(&path).map_err(Error::on(&path))?;
     let mut names = text.lines();
     let subject = names.next().and_then(CertName::read).ok_or_else(|| {
-        Error::Impossible(format!("{}: the first line is not a valid name", path.display()))
+        Error::Other(format!("{}: the first line is not a valid name", path.display()))
     })?;
     let hosts: Vec<String> = names.map(str::to_owned).collect();
     let days = CERTIFICATE_DAYS;
@@ -69,13 +69,13 @@ pub(super) fn renew(
     let failed = directories.len() - records.len();
     if failed > 0 {
         let all = directories.len();
-        return Err(Error::Impossible(format!("{failed} of {all} certificates were not renewed")));
+        return Err(Error::Other(format!("{failed} of {all} certificates were not renewed")));
     }
     Ok(true)
 }
 
 /// The directories of all certificates of a local cluster.
-pub(super) fn local_directories(local: &Folder) -> Result<Vec<PathBuf>, Error> {
+pub(super) fn local_directories(local: &ClusterDir) -> Result<Vec<PathBuf>, Error> {
     let cluster = local.cluster()?;
     let nodes = cluster.nodes().map(|(_, node)| local.certs(&node.node));
     Ok(nodes.chain([local.operator_certs()]).filter(|directory| directory.exists()).collect())
@@ -86,12 +86,12 @@ pub(super) async fn status(options: &CommonOptions, within_days: u32) -> Result<
     let cluster = options.cluster.nodes().await?;
     let entries: Vec<_> = cluster.nodes().map(|(_, entry)| entry.clone()).collect();
     let (mut records, mut is_good) = (Vec::new(), true);
-    for view in admin::look(&entries).await {
-        let certificate = view.answer.as_ref().ok().and_then(|status| status.certificate.as_ref());
+    for view in admin::fetch_statuses(&entries).await {
+        let certificate = view.reply.as_ref().ok().and_then(|status| status.certificate.as_ref());
         let days = |seconds: u64| seconds / SECONDS_PER_DAY;
         let own = certificate.map(|certificate| days(certificate.seconds_left));
         let authority = certificate.map(|certificate| days(certificate.authority_seconds_left));
-        let problem = match (&view.answer, certificate) {
+        let problem = match (&view.reply, certificate) {
             (Err(reason), _) => reason.as_str(),
             (Ok(_), Some(certificate)) => certificate.reload_error.as_str(),
             (Ok(_), None) => "",
@@ -107,7 +107,7 @@ pub(super) async fn status(options: &CommonOptions, within_days: u32) -> Result<
 
 /// Issues a certificate in a local cluster if there is none, or if it expires soon.
 pub(super) fn issue_local(
-    local: &Folder,
+    local: &ClusterDir,
     directory: &Path,
     subject: &CertName,
 ) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! Calls to the ledger.
 //!
 //! ```text
-//!  call ──> app node ──"no credential"──> the same call with the credential in TERCET_PROGRAM_KEY
+//!  call ──> app node ──"no credential"──> the same call with TERCET_PROGRAM_KEY
 //! ```
 //! The credential gives access to every account. It is sent only where the ledger demands it, and
 //! read from the environment because every user of a machine can read command lines.
@@ -14,10 +14,10 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::doors::{CallError, Endpoints, doors};
+use crate::app::{CallError, Endpoints, app_endpoints};
+use crate::cluster_dir::{ClusterFile, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind};
-use crate::limits::CALL_MAX;
+use crate::limits::CALL_TIMEOUT;
 
 /// Environment variable with the credential of a program.
 const CREDENTIAL_VARIABLE: &str = "TERCET_PROGRAM_KEY";
@@ -45,7 +45,7 @@ impl From<Error> for LedgerError {
 impl From<LedgerError> for Error {
     fn from(error: LedgerError) -> Self {
         match error {
-            LedgerError::Refused(reason) => Self::Impossible(format!("refused: {reason}")),
+            LedgerError::Refused(reason) => Self::Other(format!("refused: {reason}")),
             LedgerError::Failed(error) => error,
         }
     }
@@ -64,7 +64,7 @@ impl LedgerCalls {
     pub(crate) fn new(cluster: &ClusterFile) -> Result<Self, Error> {
         let credential = std::env::var(CREDENTIAL_VARIABLE).ok().filter(|key| !key.is_empty());
         let credential = credential.map(|credential| bearer(&credential)).transpose()?;
-        Ok(Self { nodes: doors(cluster.addresses(Kind::App), 0)?, credential })
+        Ok(Self { nodes: app_endpoints(cluster.addresses(NodeKind::App), 0)?, credential })
     }
 
     /// Makes a call, and repeats it with the same ids until its outcome is known.
@@ -84,7 +84,7 @@ impl LedgerCalls {
                 let request = with_credential(request.clone(), credential.as_ref());
                 call(LedgerClient::new(channel), request)
             };
-            Box::pin(nodes.call(CALL_MAX, attempt))
+            Box::pin(nodes.call(CALL_TIMEOUT, attempt))
         };
         match with_credential_if_required(self.credential.clone(), attempt).await {
             Ok(reply) => Ok(reply),
@@ -113,9 +113,10 @@ where
 }
 
 fn credential_required(was_sent: bool) -> Error {
-    Error::Impossible(if was_sent {
+    Error::Other(if was_sent {
         format!(
-            "the app nodes do not know the credential in {CREDENTIAL_VARIABLE}; start each of them with --program-key FILE"
+            "the app nodes do not know the credential in {CREDENTIAL_VARIABLE}; start \
+             each of them with --program-key FILE"
         )
     } else {
         format!("the cluster requires a credential; set {CREDENTIAL_VARIABLE} to that of a program")
@@ -125,7 +126,7 @@ fn credential_required(was_sent: bool) -> Error {
 fn bearer(credential: &str) -> Result<BearerToken, Error> {
     let invalid = |_| {
         let what = "has characters that cannot be sent in a header";
-        Error::Impossible(format!("the credential in {CREDENTIAL_VARIABLE} {what}"))
+        Error::Other(format!("the credential in {CREDENTIAL_VARIABLE} {what}"))
     };
     let mut token = BearerToken::try_from(format!("Bearer {credential}")).map_err(invalid)?;
     // Keeps it out of logs.

@@ -12,8 +12,8 @@ use proto::ledger::v1::{ListSuspenseItemsRequest, RetrySuspenseItemRequest, Susp
 pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, hex, id_bytes};
 use crate::admin;
 use crate::audit;
+use crate::cluster_dir::{ClusterFile, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind};
 use crate::output::Record;
 use crate::target::CommonOptions;
 
@@ -116,15 +116,15 @@ async fn suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     Ok(records)
 }
 
-/// The groups of the ledger. Errors: no app node answers.
+/// The groups of the ledger. Errors: no app node responds.
 async fn ledger_groups(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
-    let views = admin::look(cluster.of(Kind::App)).await;
+    let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
     let replicas =
-        views.iter().filter_map(|view| view.answer.as_ref().ok()).flat_map(|status| &status.groups);
+        views.iter().filter_map(|view| view.reply.as_ref().ok()).flat_map(|status| &status.groups);
     let ledgers = replicas.filter(|replica| replica.kind() == GroupKind::Ledger);
     let groups: BTreeSet<u32> = ledgers.map(|replica| replica.group).collect();
     if groups.is_empty() {
-        return Err(Error::Impossible("no app node with accounts answers".to_owned()));
+        return Err(Error::Other("no app node with accounts responds".to_owned()));
     }
     Ok(groups)
 }

@@ -10,14 +10,15 @@ use tokio::time::{Instant, sleep};
 use super::members::{GroupChange, Members, client, led_by};
 use super::new_node::NewNode;
 use super::placement::{
-    carry_out, complete_placement, join_directory, leave_directory, placement, succession, up,
+    apply_moves, complete_placement, join_directory, leave_directory, placement, replacement_moves,
+    up,
 };
 use super::plan;
-use crate::admin::View;
+use crate::admin::NodeView;
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind, NodeEntry};
-use crate::limits::{CHANGE_MAX, POLL_PAUSE};
-use crate::nodes;
+use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL};
+use crate::local;
 use crate::output::{Output, Progress, Record, note};
 use crate::target::CommonOptions;
 
@@ -33,43 +34,43 @@ pub(super) async fn add(
 ) -> Result<bool, Error> {
     let (cluster, entry) = new.start(options, new.kind()).await?;
     let node = entry.node.as_str();
-    let text = if new.kind() == Kind::App {
+    let text = if new.kind() == NodeKind::App {
         join_all_groups(&cluster, &entry, is_standby).await?;
         format!("node {node} {} all groups", if is_standby { "copies" } else { "votes in" })
     } else {
-        let members = Members::beside(&cluster, node)?;
+        let members = Members::of_node(&cluster, node)?;
         join_directory(&members, &entry, &mut Progress::default()).await?;
         if !is_standby {
-            take_share(&members, node).await?;
+            rebalance_onto(&members, node).await?;
         }
-        held_groups(&members.look().await, node)
+        describe_groups(&members.statuses().await, node)
     };
     print(options.output, node, &text);
     Ok(true)
 }
 
-/// Spreads copies and leaders over `node` and all nodes that hold queue groups.
-async fn take_share(members: &Members<'_>, node: &str) -> Result<(), Error> {
-    let views = members.look().await;
+/// Spreads replicas and leaders over `node` and all nodes that hold queue groups.
+async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> {
+    let views = members.statuses().await;
     let placement = placement(&views);
     let mut nodes: BTreeSet<String> =
         placement.voters().intersection(&up(&views)).cloned().collect();
     nodes.insert(node.to_owned());
-    carry_out(members, &placement.rebalance(&nodes, None), &mut Progress::default()).await?;
+    apply_moves(members, &placement.rebalance(&nodes, None), &mut Progress::default()).await?;
     spread_leaders(members).await.map(drop)
 }
 
-/// The placement of the queue groups. Errors: no node knows it.
-fn known_placement(views: &[View]) -> Result<Placement, Error> {
+/// The placement of the queue groups. Errors: no node reports it.
+fn known_placement(views: &[NodeView]) -> Result<Placement, Error> {
     let placement = placement(views);
     if placement.0.is_empty() {
-        return Err(Error::Impossible("no leader of a queue group answers".to_owned()));
+        return Err(Error::Other("no leader of a queue group responds".to_owned()));
     }
     Ok(placement)
 }
 
 /// The queue groups of a node as a sentence.
-fn held_groups(views: &[View], node: &str) -> String {
+fn describe_groups(views: &[NodeView], node: &str) -> String {
     let placement = placement(views);
     let groups = placement.0.iter().filter(|(_, of)| of.voters.contains(node));
     let groups: Vec<String> = groups.map(|(group, _)| group.to_string()).collect();
@@ -87,7 +88,7 @@ async fn join_all_groups(
     is_standby: bool,
 ) -> Result<(), Error> {
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
-    let members = Members::beside(cluster, node)?;
+    let members = Members::of_node(cluster, node)?;
     let mut progress = Progress::default();
     let groups = members.groups().await?;
     for (done, group) in groups.iter().enumerate() {
@@ -107,11 +108,11 @@ async fn join_all_groups(
 
 pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::beside(&cluster, node)?;
-    let text = if NodeEntry::kind_of(node) == Kind::Queue {
-        known_placement(&members.look().await)?;
-        take_share(&members, node).await?;
-        held_groups(&members.look().await, node)
+    let members = Members::of_node(&cluster, node)?;
+    let text = if NodeEntry::kind_of(node) == NodeKind::Queue {
+        known_placement(&members.statuses().await)?;
+        rebalance_onto(&members, node).await?;
+        describe_groups(&members.statuses().await, node)
     } else {
         let mut progress = Progress::default();
         for group in members.groups().await? {
@@ -134,21 +135,21 @@ pub(super) async fn remove(options: &CommonOptions, node: &str) -> Result<bool, 
 /// Stops a removed node of a local cluster.
 async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     match options.cluster.local() {
-        Ok(directory) => nodes::forget(&directory, node).await,
+        Ok(directory) => local::remove_node(&directory, node).await,
         Err(_) => Ok(()),
     }
 }
 
 /// Removes a node from every group. Its copies go to `successor`, or to the nodes with the fewest.
 async fn leave(cluster: &ClusterFile, node: &str, successor: Option<&str>) -> Result<(), Error> {
-    let members = Members::beside(cluster, node)?;
-    if NodeEntry::kind_of(node) == Kind::Queue {
+    let members = Members::of_node(cluster, node)?;
+    if NodeEntry::kind_of(node) == NodeKind::Queue {
         let (views, placement) = complete_placement(&members).await?;
         let steps = match successor {
-            Some(successor) => succession(&placement, node, successor),
+            Some(successor) => replacement_moves(&placement, node, successor),
             None => placement.evacuate(node, &up(&views)),
         };
-        carry_out(&members, &steps, &mut Progress::default()).await?;
+        apply_moves(&members, &steps, &mut Progress::default()).await?;
         return leave_directory(&members, node, successor).await;
     }
     let groups = members.groups().await?;
@@ -164,11 +165,11 @@ pub(super) async fn replace(
     node: &str,
     new: &NewNode,
 ) -> Result<bool, Error> {
-    Members::beside(&options.cluster.nodes().await?, node)?;
+    Members::of_node(&options.cluster.nodes().await?, node)?;
     let kind = NodeEntry::kind_of(node);
     let (cluster, entry) = new.start(options, kind).await?;
-    if kind == Kind::Queue {
-        let members = Members::beside(&cluster, node)?;
+    if kind == NodeKind::Queue {
+        let members = Members::of_node(&cluster, node)?;
         join_directory(&members, &entry, &mut Progress::default()).await?;
     } else {
         join_all_groups(&cluster, &entry, false).await?;
@@ -184,13 +185,13 @@ pub(super) async fn transfer_leader(
     options: &CommonOptions,
     group: u32,
     to: Option<&str>,
-    is_of_app: bool,
+    is_app: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let is_of_app = is_of_app || cluster.queue.is_empty();
+    let is_app = is_app || cluster.queue.is_empty();
     let members = match to {
-        Some(to) => Members::beside(&cluster, to)?,
-        None => Members::of_kind(&cluster, if is_of_app { Kind::App } else { Kind::Queue }),
+        Some(to) => Members::of_node(&cluster, to)?,
+        None => Members::of_kind(&cluster, if is_app { NodeKind::App } else { NodeKind::Queue }),
     };
     let leader = members.transfer(group, to).await?;
     print(options.output, &leader, &format!("node {leader} leads group {group}"));
@@ -201,44 +202,44 @@ pub(super) async fn skip_entry(
     options: &CommonOptions,
     group: u32,
     index: u64,
-    is_of_app: bool,
+    is_app: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::of_kind(&cluster, if is_of_app { Kind::App } else { Kind::Queue });
+    let members = Members::of_kind(&cluster, if is_app { NodeKind::App } else { NodeKind::Queue });
     members.change(group, GroupChange::Skip { index }).await?;
     let record = Record::default().with("group", group).with("skipped", index);
     options.output.result(&format!("group {group}: entry {index} skipped"), &record);
     Ok(true)
 }
 
-/// Spreads copies and leaders over the queue nodes that hold groups. App nodes spread their leaders
-/// themselves.
+/// Spreads replicas and leaders over the queue nodes that hold groups. App nodes do that
+/// automatically.
 pub(super) async fn rebalance(
     options: &CommonOptions,
     copies: Option<usize>,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::of_kind(&cluster, Kind::Queue);
-    let views = members.look().await;
+    let members = Members::of_kind(&cluster, NodeKind::Queue);
+    let views = members.statuses().await;
     let placement = known_placement(&views)?;
     let (mut nodes, up) = (placement.voters(), up(&views));
     if let Some(copies) = copies {
         if copies > nodes.len() {
             let what = "promote a standby with: tercet node promote NODE";
             let held = nodes.len();
-            return Err(Error::Impossible(format!(
+            return Err(Error::Other(format!(
                 "{copies} copies need {copies} nodes, and {held} hold groups; {what}"
             )));
         }
         if let Some(down) = nodes.iter().find(|node| !up.contains(*node)) {
             let what = format!("start it, or run: tercet node replace {down}");
-            return Err(Error::Impossible(format!("node {down} is down; {what}")));
+            return Err(Error::Other(format!("node {down} is down; {what}")));
         }
     }
     // The copies of a node that is down stay: `node replace` moves them.
     nodes.retain(|node| up.contains(node));
     let steps = placement.rebalance(&nodes, copies);
-    carry_out(&members, &steps, &mut Progress::default()).await?;
+    apply_moves(&members, &steps, &mut Progress::default()).await?;
     let (copies, leaders) = (steps.len(), spread_leaders(&members).await?);
     let record = Record::default().with("copies_moved", copies).with("leaders_moved", leaders);
     options.output.result(&format!("{copies} copies and {leaders} leaders moved"), &record);
@@ -247,7 +248,7 @@ pub(super) async fn rebalance(
 
 /// Spreads the leaders over the nodes. Returns the number of transfers.
 async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
-    let transfers = plan::rebalance(&members.look().await);
+    let transfers = plan::rebalance(&members.statuses().await);
     for (group, from, to) in &transfers {
         members.transfer(*group, Some(to)).await?;
         note(&format!("group {group}: leader moved from node {from} to node {to}"));
@@ -262,10 +263,10 @@ pub(super) async fn check_stop(
     wait: Duration,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::beside(&cluster, node)?;
+    let members = Members::of_node(&cluster, node)?;
     let until = Instant::now() + wait;
     loop {
-        let views = members.look().await;
+        let views = members.statuses().await;
         let reasons = plan::stop_blockers(&views, node);
         let is_safe = reasons.is_empty();
         if is_safe || Instant::now() >= until || plan::is_only_voter(&views, node) {
@@ -278,16 +279,16 @@ pub(super) async fn check_stop(
             options.output.result(&text, &record.with("reasons", reasons));
             return Ok(is_safe);
         }
-        sleep(POLL_PAUSE * 4).await;
+        sleep(POLL_INTERVAL * 4).await;
     }
 }
 
 pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    set_drained(&Members::beside(&cluster, node)?, node, false).await?;
+    set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
     let next = match NodeEntry::kind_of(node) {
-        Kind::Queue => "; give it leaders with: tercet group rebalance",
-        Kind::App => "",
+        NodeKind::Queue => "; give it leaders with: tercet group rebalance",
+        NodeKind::App => "",
     };
     print(options.output, node, &format!("node {node} can lead groups again{next}"));
     Ok(true)
@@ -301,29 +302,29 @@ async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result
 /// Moves all leaders away from a node; `false` if the other nodes could not take them.
 pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::beside(&cluster, node)?;
-    let reasons = plan::drain_blockers(&members.look().await, node);
+    let members = Members::of_node(&cluster, node)?;
+    let reasons = plan::drain_blockers(&members.statuses().await, node);
     if !reasons.is_empty() {
         let text = format!("node {node} must not be drained now\n  {}", reasons.join("\n  "));
         print(options.output, node, &text);
         return Ok(false);
     }
     set_drained(&members, node, true).await?;
-    let until = Instant::now() + CHANGE_MAX;
+    let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
-        let views = members.look().await;
+        let views = members.statuses().await;
         let groups = led_by(&views, node);
         if groups.is_empty() {
             print(options.output, node, &format!("node {node} is drained"));
             return Ok(true);
         }
         if Instant::now() > until {
-            return Err(Error::Impossible(format!("node {node} still leads groups {groups:?}")));
+            return Err(Error::Other(format!("node {node} still leads groups {groups:?}")));
         }
         for group in groups {
-            // The drained node does not know which other nodes are drained.
-            let can_lead = |view: &&View| {
-                let status = view.answer.as_ref().ok().filter(|status| !status.drained);
+            // The drained node cannot see which other nodes are drained.
+            let can_lead = |view: &&NodeView| {
+                let status = view.reply.as_ref().ok().filter(|status| !status.drained);
                 let replica = status.and_then(|status| plan::replica(status, group));
                 view.node != node && replica.is_some_and(|replica| replica.role() == Role::Follower)
             };
@@ -331,6 +332,6 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
                 members.transfer(group, Some(&view.node)).await?;
             }
         }
-        sleep(POLL_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -15,11 +15,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::plan;
-use crate::admin::{self, View};
+use crate::admin::{self, NodeView};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind, NodeEntry};
-use crate::limits::{CATCH_UP_MAX, CHANGE_ATTEMPT_MAX, CHANGE_MAX, POLL_PAUSE};
+use crate::limits::{CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, POLL_INTERVAL};
 use crate::output::Progress;
 
 /// A change of a group.
@@ -27,11 +27,11 @@ use crate::output::Progress;
 pub(super) enum GroupChange<'a> {
     /// Add a node that does not vote yet.
     Add { node: &'a str, grpc: &'a str },
-    /// Let a node vote.
+    /// Make a node a voter.
     Promote { node: &'a str },
     /// Remove a node.
     Remove { node: &'a str },
-    /// Skip the entry at which the group has stopped.
+    /// Skip the entry at which the group has halted.
     Skip { index: u64 },
 }
 
@@ -41,27 +41,27 @@ pub(super) struct Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    pub(super) fn of_kind(cluster: &'a ClusterFile, kind: Kind) -> Self {
+    pub(super) fn of_kind(cluster: &'a ClusterFile, kind: NodeKind) -> Self {
         Self { nodes: cluster.of(kind) }
     }
 
     /// The nodes of the same kind as `node`, which must be one of them.
-    pub(super) fn beside(cluster: &'a ClusterFile, node: &str) -> Result<Self, Error> {
+    pub(super) fn of_node(cluster: &'a ClusterFile, node: &str) -> Result<Self, Error> {
         let members = Self::of_kind(cluster, NodeEntry::kind_of(node));
         members.address(node)?;
         Ok(members)
     }
 
-    /// Asks every node for its status.
-    pub(super) async fn look(&self) -> Vec<View> {
-        admin::look(self.nodes).await
+    /// Fetches the status of every node.
+    pub(super) async fn statuses(&self) -> Vec<NodeView> {
+        admin::fetch_statuses(self.nodes).await
     }
 
-    /// All groups. Errors: no node answers.
+    /// All groups. Errors: no node responds.
     pub(super) async fn groups(&self) -> Result<Vec<u32>, Error> {
-        let groups: Vec<u32> = plan::groups(&self.look().await).into_keys().collect();
+        let groups: Vec<u32> = plan::groups(&self.statuses().await).into_keys().collect();
         if groups.is_empty() {
-            return Err(Error::Impossible("no node answers".to_owned()));
+            return Err(Error::Other("no node responds".to_owned()));
         }
         Ok(groups)
     }
@@ -71,30 +71,30 @@ impl<'a> Members<'a> {
         let entry = self.nodes.iter().find(|entry| entry.node == node);
         entry
             .map(|entry| entry.grpc.as_str())
-            .ok_or_else(|| Error::NoNode { node: node.to_owned(), known: names().join(", ") })
+            .ok_or_else(|| Error::NodeNotFound { node: node.to_owned(), known: names().join(", ") })
     }
 
     /// Makes a change. Errors: it was refused, or its outcome is not known in time.
     pub(super) async fn change(&self, group: u32, change: GroupChange<'_>) -> Result<(), Error> {
-        let until = Instant::now() + CHANGE_MAX;
+        let until = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            let reason = match admin::leader_of(&self.look().await, group) {
+            let reason = match admin::leader_of(&self.statuses().await, group) {
                 None => "it has no leader".to_owned(),
                 Some(leader) => match self.attempt(&leader, group, change).await {
                     Ok(()) => return Ok(()),
                     Err(status) => match outcome_of(&status) {
                         Outcome::Refused { .. } => {
                             let reason = status.message();
-                            return Err(Error::Impossible(format!("group {group}: {reason}")));
+                            return Err(Error::Other(format!("group {group}: {reason}")));
                         }
                         Outcome::NotApplied(_) | Outcome::Unknown(_) => status.message().to_owned(),
                     },
                 },
             };
             if Instant::now() > until {
-                return Err(Error::Impossible(format!("group {group}: {reason}")));
+                return Err(Error::Other(format!("group {group}: {reason}")));
             }
-            sleep(POLL_PAUSE * 4).await;
+            sleep(POLL_INTERVAL * 4).await;
         }
     }
 
@@ -126,27 +126,27 @@ impl<'a> Members<'a> {
                 }
             }
         };
-        let late = || Err(Status::unknown("no answer in time"));
-        timeout(CHANGE_ATTEMPT_MAX, call).await.unwrap_or_else(|_| late())
+        let late = || Err(Status::unknown("the call timed out"));
+        timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| late())
     }
 
-    /// The members of a group, as its leader knows them. Errors: it has no leader for a long time.
-    pub(super) async fn holders(&self, group: u32) -> Result<GroupMembers, Error> {
-        let until = Instant::now() + CHANGE_MAX;
+    /// The members of a group, according to its leader. Errors: it has no leader for a long time.
+    pub(super) async fn group_members(&self, group: u32) -> Result<GroupMembers, Error> {
+        let until = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            if let Some(Some(leader)) = plan::groups(&self.look().await).remove(&group) {
+            if let Some(Some(leader)) = plan::groups(&self.statuses().await).remove(&group) {
                 return Ok(GroupMembers::from_status(leader.status));
             }
             if Instant::now() > until {
-                return Err(Error::Impossible(format!("group {group} has no leader")));
+                return Err(Error::Other(format!("group {group} has no leader")));
             }
-            sleep(POLL_PAUSE * 4).await;
+            sleep(POLL_INTERVAL * 4).await;
         }
     }
 
     /// Removes a node from a group. If it is the leader, another node becomes leader first.
     pub(super) async fn remove(&self, group: u32, node: &str) -> Result<(), Error> {
-        if led_by(&self.look().await, node).contains(&group) {
+        if led_by(&self.statuses().await, node).contains(&group) {
             self.transfer(group, None).await?;
         }
         self.change(group, GroupChange::Remove { node }).await
@@ -159,14 +159,14 @@ impl<'a> Members<'a> {
         node: &str,
         progress: &mut Progress,
     ) -> Result<(), Error> {
-        let until = Instant::now() + CATCH_UP_MAX;
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
-            let views = self.look().await;
+            let views = self.statuses().await;
             let groups = plan::groups(&views);
             let leader = groups.get(&group).copied().flatten();
             let committed = leader.map_or(0, |leader| leader.status.committed_index);
             let own = views.iter().find(|view| view.node == node);
-            let replica = own.and_then(|view| plan::replica(view.answer.as_ref().ok()?, group));
+            let replica = own.and_then(|view| plan::replica(view.reply.as_ref().ok()?, group));
             let applied = replica.map_or(0, |replica| replica.applied_index);
             if committed > 0 && applied > 0 && applied + LAG_ENTRIES_MAX >= committed {
                 return Ok(());
@@ -174,24 +174,24 @@ impl<'a> Members<'a> {
             let text =
                 format!("group {group}: node {node} has applied {applied} of {committed} entries");
             if Instant::now() > until {
-                return Err(Error::Impossible(text));
+                return Err(Error::Other(text));
             }
             progress.show(&text);
-            sleep(POLL_PAUSE * 4).await;
+            sleep(POLL_INTERVAL * 4).await;
         }
     }
 
     /// Moves the leader of a group to `to`, or to the node with the most entries. Returns the new
     /// leader.
     pub(super) async fn transfer(&self, group: u32, to: Option<&str>) -> Result<String, Error> {
-        let until = Instant::now() + CHANGE_MAX;
-        if let Some(reason) = plan::unfit_to_lead(&self.look().await, group, to) {
-            return Err(Error::Impossible(reason));
+        let until = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(reason) = plan::transfer_blocker(&self.statuses().await, group, to) {
+            return Err(Error::Other(reason));
         }
         let mut former: Option<String> = None;
         let mut reason = format!("group {group} has no leader");
         loop {
-            if let Some(leader) = admin::leader_of(&self.look().await, group) {
+            if let Some(leader) = admin::leader_of(&self.statuses().await, group) {
                 let is_done = match to {
                     Some(to) => leader == to,
                     None => former.as_ref().is_some_and(|former| *former != leader),
@@ -208,18 +208,18 @@ impl<'a> Members<'a> {
                 former = former.or(Some(leader));
             }
             if Instant::now() > until {
-                return Err(Error::Impossible(reason));
+                return Err(Error::Other(reason));
             }
             // As long as an election takes, so that the transfer is not requested twice.
-            sleep(POLL_PAUSE * 10).await;
+            sleep(POLL_INTERVAL * 10).await;
         }
     }
 }
 
 /// The groups that a node leads.
-pub(super) fn led_by(views: &[View], node: &str) -> Vec<u32> {
+pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
     let own = views.iter().find(|view| view.node == node);
-    let groups = own.and_then(|view| view.answer.as_ref().ok()).into_iter();
+    let groups = own.and_then(|view| view.reply.as_ref().ok()).into_iter();
     let groups = groups.flat_map(|status| &status.groups);
     groups.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.group).collect()
 }

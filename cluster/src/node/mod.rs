@@ -1,9 +1,9 @@
 //! `tercet node` and `tercet group`: membership of nodes in groups, and the leaders of groups.
 //!
 //! ```text
-//!  command ──> members    one change of one group through its leader, repeated until its outcome is known
-//!         ├──> placement  copies of queue groups move as `proto::placement` plans it
-//!         └──> plan       decisions from the state of the nodes: may a node stop, which leader moves (pure)
+//!  command ──> members    one change of one group, repeated until its outcome is known
+//!         ├──> placement  replicas of queue groups move as `proto::placement` plans it
+//!         └──> plan       pure decisions: whether a node may stop, which leaders move
 //! ```
 //! Every command can be repeated after it was interrupted: finished steps are skipped.
 
@@ -42,7 +42,7 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         standby: bool,
     },
-    /// Give a standby node its share of the queue groups, or let an app node vote.
+    /// Give a standby node its share of the queue groups, or make an app node a voter.
     #[command(after_help = "Example: tercet node promote 4")]
     Promote {
         /// Name of the node.
@@ -75,7 +75,7 @@ pub(crate) enum NodeCommand {
         /// Name of the node.
         node: String,
     },
-    /// Let a drained node lead groups again.
+    /// Allow a drained node to lead groups again.
     #[command(after_help = "Example: tercet node undrain 2")]
     Undrain {
         /// Name of the node.
@@ -104,11 +104,12 @@ pub(crate) async fn run(options: &CommonOptions, command: NodeCommand) -> Result
         NodeCommand::Add { new, standby } => commands::add(options, &new, standby).await,
         NodeCommand::Promote { node } => commands::promote(options, &node).await,
         NodeCommand::Remove { node, confirmation } => {
-            confirmation.ask(&format!("Remove node {node}? Its name cannot be used again."))?;
+            confirmation.confirm(&format!("Remove node {node}? Its name cannot be used again."))?;
             commands::remove(options, &node).await
         }
         NodeCommand::Replace { node, new, confirmation } => {
-            confirmation.ask(&format!("Replace node {node}? Its name cannot be used again."))?;
+            confirmation
+                .confirm(&format!("Replace node {node}? Its name cannot be used again."))?;
             commands::replace(options, &node, &new).await
         }
         NodeCommand::Drain { node } => commands::drain(options, &node).await,
@@ -135,7 +136,7 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         app: bool,
     },
-    /// Spread the copies and leaders of the queue groups evenly over the nodes. Standby nodes get
+    /// Spread the replicas and leaders of the queue groups evenly over the nodes. Standby nodes get
     /// none.
     #[command(after_help = "Example: tercet group rebalance --copies 5")]
     Rebalance {
@@ -143,7 +144,7 @@ pub(crate) enum GroupCommand {
         #[arg(long, value_name = "COPIES", value_parser = copies)]
         copies: Option<usize>,
     },
-    /// Skip the log entry at which a group has stopped. Its commands have no effect. Refused if a
+    /// Skip the log entry at which a group has halted. Its commands have no effect. Refused if a
     /// replica may have applied it.
     #[command(after_help = "Example: tercet group skip-entry 3 20417")]
     SkipEntry {
@@ -181,7 +182,7 @@ pub(crate) async fn run_group(
         GroupCommand::Rebalance { copies } => commands::rebalance(options, copies).await,
         GroupCommand::SkipEntry { group, index, app, confirmation } => {
             let question = format!("Skip entry {index} of group {group}? Its commands are lost.");
-            confirmation.ask(&question)?;
+            confirmation.confirm(&question)?;
             commands::skip_entry(options, group, index, app).await
         }
     }

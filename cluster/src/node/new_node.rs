@@ -1,9 +1,9 @@
 //! A node to be added. A local cluster starts it; elsewhere the operator has started it and names
 //! its address.
 
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Kind, NodeEntry};
-use crate::nodes;
+use crate::local;
 use crate::output::note;
 use crate::target::CommonOptions;
 
@@ -17,17 +17,17 @@ pub(crate) struct NewNode {
     /// gRPC address of the running node.
     #[arg(long, value_name = "HOST:PORT", requires = "name")]
     address: Option<String>,
-    /// Let a local cluster start an app node instead of a queue node.
+    /// In a local cluster, start an app node instead of a queue node.
     #[arg(long, conflicts_with = "name")]
     app: bool,
 }
 
 impl NewNode {
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> NodeKind {
         match &self.name {
             Some(name) => NodeEntry::kind_of(name),
-            None if self.app => Kind::App,
-            None => Kind::Queue,
+            None if self.app => NodeKind::App,
+            None => NodeKind::Queue,
         }
     }
 
@@ -35,18 +35,18 @@ impl NewNode {
     pub(super) async fn start(
         &self,
         options: &CommonOptions,
-        kind: Kind,
+        kind: NodeKind,
     ) -> Result<(ClusterFile, NodeEntry), Error> {
         if let (Some(name), Some(address)) = (&self.name, &self.address) {
             return with_node(options.cluster.nodes().await?, kind, name, address);
         }
         let directory = options.cluster.local().map_err(|error| match error {
-            Error::Impossible(_) => Error::Impossible(
-                "name the new node with --name NODE --address HOST:PORT".to_owned(),
-            ),
+            Error::Other(_) => {
+                Error::Other("name the new node with --name NODE --address HOST:PORT".to_owned())
+            }
             other => other,
         })?;
-        let entry = nodes::start_extra(&directory, kind).await?;
+        let entry = local::start_new_node(&directory, kind).await?;
         note(&format!("node {} started (pid {}, {})", entry.node, entry.pid, entry.grpc));
         Ok((directory.cluster()?, entry))
     }
@@ -54,7 +54,7 @@ impl NewNode {
 
 fn with_node(
     mut cluster: ClusterFile,
-    kind: Kind,
+    kind: NodeKind,
     name: &str,
     address: &str,
 ) -> Result<(ClusterFile, NodeEntry), Error> {
@@ -62,16 +62,16 @@ fn with_node(
         NodeEntry { node: name.to_owned(), grpc: address.to_owned(), ..NodeEntry::default() };
     let nodes = cluster.of_mut(kind);
     if nodes.is_empty() {
-        let kind = if kind == Kind::App { "app" } else { "queue" };
+        let kind = if kind == NodeKind::App { "app" } else { "queue" };
         let what =
             format!("no {kind} node is known that node {name} can join; name one with --server");
-        return Err(Error::Impossible(what));
+        return Err(Error::Other(what));
     }
     match nodes.iter().find(|node| node.node == name) {
         Some(known) if known.grpc != address => {
             let what =
                 format!("the name {name} belongs to the node at {}; use a new one", known.grpc);
-            return Err(Error::Impossible(what));
+            return Err(Error::Other(what));
         }
         Some(_) => {}
         None => nodes.push(entry.clone()),
@@ -82,7 +82,7 @@ fn with_node(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file::tests::sample;
+    use crate::cluster_dir::tests::sample;
 
     #[test]
     fn a_node_joins_nodes_of_its_kind_under_a_new_name() {

@@ -1,7 +1,7 @@
-//! Moves copies of queue groups between nodes.
+//! Moves replicas of queue groups between nodes.
 //!
 //! ```text
-//!  views ─> placement ─> steps ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove     one after another
+//!  views ─> placement ─> steps ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
 //! ```
 //! The directory is separate: every queue node copies it, and as many nodes vote as a group has
 //! copies.
@@ -14,44 +14,44 @@ use proto::placement::{COPIES, GroupMembers, MembershipChange, Placement, Replic
 use tokio::time::{Instant, sleep};
 
 use super::members::{GroupChange, Members};
-use crate::admin::View;
+use crate::admin::NodeView;
+use crate::cluster_dir::NodeEntry;
 use crate::error::Error;
-use crate::file::NodeEntry;
-use crate::limits::{CHANGE_MAX, POLL_PAUSE};
+use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL};
 use crate::output::Progress;
 
 /// The directory's group.
 const DIRECTORY: u32 = 0;
 
 /// The nodes that hold each queue group.
-pub(super) fn placement(views: &[View]) -> Placement {
-    let answers: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.answer)).collect();
+pub(super) fn placement(views: &[NodeView]) -> Placement {
+    let answers: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
     Placement::from_nodes(&answers)
 }
 
 /// As [`placement`], once every queue group has a leader. Errors: a group has none for a long time.
 pub(super) async fn complete_placement(
     members: &Members<'_>,
-) -> Result<(Vec<View>, Placement), Error> {
-    let until = Instant::now() + CHANGE_MAX;
+) -> Result<(Vec<NodeView>, Placement), Error> {
+    let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
-        let views = members.look().await;
+        let views = members.statuses().await;
         let placement = placement(&views);
         let reason = match leaderless(&views, &placement) {
             Some(group) => format!("group {group} has no leader"),
-            None if placement.0.is_empty() => "no node answers".to_owned(),
+            None if placement.0.is_empty() => "no node responds".to_owned(),
             None => return Ok((views, placement)),
         };
         if Instant::now() > until {
-            return Err(Error::Impossible(reason));
+            return Err(Error::Other(reason));
         }
-        sleep(POLL_PAUSE * 4).await;
+        sleep(POLL_INTERVAL * 4).await;
     }
 }
 
 /// A queue group without a leader.
-fn leaderless(views: &[View], placement: &Placement) -> Option<u32> {
-    let statuses = views.iter().filter_map(|view| view.answer.as_ref().ok());
+fn leaderless(views: &[NodeView], placement: &Placement) -> Option<u32> {
+    let statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
     let mut known = statuses.flat_map(|status| {
         let own = status.groups.iter().map(|group| group.group);
         own.chain(status.remote_groups.iter().copied())
@@ -59,20 +59,20 @@ fn leaderless(views: &[View], placement: &Placement) -> Option<u32> {
     known.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
 }
 
-/// The nodes that answer.
-pub(super) fn up(views: &[View]) -> BTreeSet<String> {
-    views.iter().filter(|view| view.answer.is_ok()).map(|view| view.node.clone()).collect()
+/// The nodes that respond.
+pub(super) fn up(views: &[NodeView]) -> BTreeSet<String> {
+    views.iter().filter(|view| view.reply.is_ok()).map(|view| view.node.clone()).collect()
 }
 
 /// Carries out steps. After an error the same command continues from there.
-pub(super) async fn carry_out(
+pub(super) async fn apply_moves(
     members: &Members<'_>,
     steps: &[ReplicaMove],
     progress: &mut Progress,
 ) -> Result<(), Error> {
     for (done, step) in steps.iter().enumerate() {
         let group = step.group;
-        while let Some(change) = step.next_change(&members.holders(group).await?) {
+        while let Some(change) = step.next_change(&members.group_members(group).await?) {
             match change {
                 MembershipChange::Add(node) => {
                     let grpc = members.address(node)?;
@@ -107,7 +107,7 @@ pub(super) async fn join_directory(
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
     members.change(DIRECTORY, GroupChange::Add { node, grpc }).await?;
     members.catch_up(DIRECTORY, node, progress).await?;
-    if members.holders(DIRECTORY).await?.voters.len() < COPIES {
+    if members.group_members(DIRECTORY).await?.voters.len() < COPIES {
         members.change(DIRECTORY, GroupChange::Promote { node }).await?;
     }
     Ok(())
@@ -120,17 +120,21 @@ pub(super) async fn leave_directory(
     node: &str,
     successor: Option<&str>,
 ) -> Result<(), Error> {
-    let directory = Placement([(DIRECTORY, members.holders(DIRECTORY).await?)].into());
+    let directory = Placement([(DIRECTORY, members.group_members(DIRECTORY).await?)].into());
     let candidates = match successor {
         Some(successor) => [successor.to_owned()].into(),
-        None => up(&members.look().await),
+        None => up(&members.statuses().await),
     };
     let steps = directory.evacuate(node, &candidates);
-    carry_out(members, &steps, &mut Progress::default()).await
+    apply_moves(members, &steps, &mut Progress::default()).await
 }
 
 /// The steps that move every copy of `node` to `successor`.
-pub(super) fn succession(placement: &Placement, node: &str, successor: &str) -> Vec<ReplicaMove> {
+pub(super) fn replacement_moves(
+    placement: &Placement,
+    node: &str,
+    successor: &str,
+) -> Vec<ReplicaMove> {
     let groups = placement.0.iter();
     let held = groups.filter(|(_, of)| of.voters.contains(node) || of.learners.contains(node));
     let step = |(group, of): (&u32, &GroupMembers)| {

@@ -1,4 +1,4 @@
-//! Decisions from the answers of all nodes: whether a node may stop or be drained, and which
+//! Decisions from the statuses of all nodes: whether a node may stop or be drained, and which
 //! leaders should move. Pure.
 //!
 //! Invariant: a node may stop only if every group keeps a majority of voters that are up and have
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::admin::v1::{GroupStatus, Role, StatusReply};
 use proto::limits::LAG_ENTRIES_MAX;
 
-use crate::admin::View;
+use crate::admin::NodeView;
 
 /// The leader of a group, and its view of the group.
 #[derive(Clone, Copy, Debug)]
@@ -18,9 +18,9 @@ pub(super) struct GroupLeader<'a> {
     pub(super) status: &'a GroupStatus,
 }
 
-/// The nodes that answered.
-fn up(views: &[View]) -> impl Iterator<Item = (&str, &StatusReply)> {
-    views.iter().filter_map(|view| Some((view.node.as_str(), view.answer.as_ref().ok()?)))
+/// The nodes that responded.
+fn up(views: &[NodeView]) -> impl Iterator<Item = (&str, &StatusReply)> {
+    views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
 }
 
 /// A node's replica of a group.
@@ -29,7 +29,7 @@ pub(super) fn replica(status: &StatusReply, group: u32) -> Option<&GroupStatus> 
 }
 
 /// Every known group with its leader.
-pub(super) fn groups(views: &[View]) -> BTreeMap<u32, Option<GroupLeader<'_>>> {
+pub(super) fn groups(views: &[NodeView]) -> BTreeMap<u32, Option<GroupLeader<'_>>> {
     let mut groups: BTreeMap<u32, Option<GroupLeader<'_>>> = BTreeMap::new();
     for (node, status) in up(views) {
         for replica in &status.groups {
@@ -45,7 +45,7 @@ pub(super) fn groups(views: &[View]) -> BTreeMap<u32, Option<GroupLeader<'_>>> {
 }
 
 /// The voters of a group that are up and have its committed entries.
-fn serving<'a>(views: &'a [View], leader: &GroupLeader<'_>) -> BTreeSet<&'a str> {
+fn serving<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTreeSet<&'a str> {
     let voters = voters(leader.status);
     let serves = |status: &StatusReply| {
         replica(status, leader.status.group).is_some_and(|replica| {
@@ -66,11 +66,11 @@ fn voters(status: &GroupStatus) -> BTreeSet<&str> {
 }
 
 /// Reasons why a node must not stop now.
-pub(super) fn stop_blockers(views: &[View], node: &str) -> Vec<String> {
+pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
     let groups = groups(views);
     let mut reasons = Vec::new();
     if groups.is_empty() {
-        reasons.push("no node answers".to_owned());
+        reasons.push("no node responds".to_owned());
     }
     for (group, leader) in groups {
         let Some(leader) = leader else {
@@ -93,14 +93,14 @@ pub(super) fn stop_blockers(views: &[View], node: &str) -> Vec<String> {
 }
 
 /// Whether a node is the only voter of a group. Then no wait makes it safe to stop.
-pub(super) fn is_only_voter(views: &[View], node: &str) -> bool {
+pub(super) fn is_only_voter(views: &[NodeView], node: &str) -> bool {
     let mut leaders = groups(views).into_values().flatten();
     leaders.any(|leader| voters(leader.status) == BTreeSet::from([node]))
 }
 
 /// Reasons why a node must not be drained now: the other nodes must be able to lead its groups,
 /// also when one of them fails.
-pub(super) fn drain_blockers(views: &[View], node: &str) -> Vec<String> {
+pub(super) fn drain_blockers(views: &[NodeView], node: &str) -> Vec<String> {
     let is_drained = |other: &str| up(views).any(|(name, status)| name == other && status.drained);
     let mut reasons = Vec::new();
     for (group, leader) in groups(views) {
@@ -120,7 +120,11 @@ pub(super) fn drain_blockers(views: &[View], node: &str) -> Vec<String> {
 
 /// Why a node, or any node, cannot become the leader of a group. `None` if it can, or if nothing is
 /// known.
-pub(super) fn unfit_to_lead(views: &[View], group: u32, node: Option<&str>) -> Option<String> {
+pub(super) fn transfer_blocker(
+    views: &[NodeView],
+    group: u32,
+    node: Option<&str>,
+) -> Option<String> {
     let mut known = up(views).flat_map(|(_, status)| {
         let own = status.groups.iter().map(|replica| replica.group);
         own.chain(status.remote_groups.iter().copied())
@@ -142,7 +146,7 @@ pub(super) fn unfit_to_lead(views: &[View], group: u32, node: Option<&str>) -> O
 
 /// Transfers of leaders, as (group, from, to), after which no node leads two groups more than
 /// another one that could lead.
-pub(super) fn rebalance(views: &[View]) -> Vec<(u32, String, String)> {
+pub(super) fn rebalance(views: &[NodeView]) -> Vec<(u32, String, String)> {
     let drained: BTreeSet<&str> =
         up(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect();
     let mut leaders: BTreeMap<u32, (&str, BTreeSet<&str>)> = BTreeMap::new();
@@ -183,7 +187,7 @@ mod tests {
     use super::*;
 
     /// Nodes with groups 0, 1, … that are led by `leaders`; the nodes in `behind` lack entries.
-    fn views(nodes: &[&str], leaders: &[&str], behind: &[&str], drained: &[&str]) -> Vec<View> {
+    fn views(nodes: &[&str], leaders: &[&str], behind: &[&str], drained: &[&str]) -> Vec<NodeView> {
         let member =
             |node: &&str| Member { node: (*node).to_owned(), is_voter: true, ..Member::default() };
         let members: Vec<Member> = nodes.iter().map(member).collect();
@@ -202,14 +206,14 @@ mod tests {
             let groups = groups.map(|(number, leader)| group(node, number, leader)).collect();
             let (name, drained) = ((*node).to_owned(), drained.contains(node));
             let status = StatusReply { node: name, groups, drained, ..StatusReply::default() };
-            View { node: (*node).to_owned(), answer: Ok(status) }
+            NodeView { node: (*node).to_owned(), reply: Ok(status) }
         };
         nodes.iter().map(view).collect()
     }
 
-    fn without(mut views: Vec<View>, dead: &str) -> Vec<View> {
+    fn without(mut views: Vec<NodeView>, dead: &str) -> Vec<NodeView> {
         let view = views.iter_mut().find(|view| view.node == dead).expect("a known node");
-        view.answer = Err("cannot be reached".to_owned());
+        view.reply = Err("cannot be reached".to_owned());
         views
     }
 
@@ -224,12 +228,12 @@ mod tests {
         assert_eq!(stop_blockers(&lagging, "2"), reason);
         assert!(stop_blockers(&lagging, "3").is_empty());
         let mut damaged = three();
-        if let Ok(status) = &mut damaged[2].answer {
+        if let Ok(status) = &mut damaged[2].reply {
             status.groups[0].repairing = "a body".to_owned();
         }
         assert_eq!(stop_blockers(&damaged, "2"), reason);
         assert_eq!(stop_blockers(&without(three(), "1"), "9")[0], "group 0 has no leader");
-        assert_eq!(stop_blockers(&[], "1"), ["no node answers"]);
+        assert_eq!(stop_blockers(&[], "1"), ["no node responds"]);
         let five = views(&["1", "2", "3", "4", "5"], &["1"], &[], &[]);
         assert!(stop_blockers(&without(five, "5"), "4").is_empty());
     }
@@ -256,8 +260,8 @@ mod tests {
     #[test]
     fn a_leader_must_be_up_and_vote_and_not_be_drained() {
         let mut views = without(views(&["1", "2", "3", "4"], &["1"], &[], &["3"]), "4");
-        let check = |views: &[View], group, node, reason: &str| {
-            let unfit = unfit_to_lead(views, group, node).unwrap_or_default();
+        let check = |views: &[NodeView], group, node, reason: &str| {
+            let unfit = transfer_blocker(views, group, node).unwrap_or_default();
             assert_eq!(unfit, reason, "{group} {node:?}");
         };
         check(&views, 0, None, "");
@@ -266,7 +270,7 @@ mod tests {
         check(&views, 0, Some("3"), "node 3 is drained; end it with: tercet node undrain 3");
         check(&views, 0, Some("4"), "node 4 is not up");
         check(&views, 0, Some("9"), "node 9 is not up");
-        if let Ok(leader) = &mut views[0].answer {
+        if let Ok(leader) = &mut views[0].reply {
             leader.groups[0].members.truncate(1);
         }
         check(&views, 0, Some("2"), "node 2 is not a voter of group 0");

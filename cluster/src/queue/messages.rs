@@ -88,7 +88,7 @@ fn after(sent: usize, error: Error) -> Error {
     if sent == 0 {
         return error;
     }
-    Error::Impossible(format!("{error}; {sent} messages were sent before this one"))
+    Error::Other(format!("{error}; {sent} messages were sent before this one"))
 }
 
 /// Parses a header, `NAME=VALUE`.

@@ -36,7 +36,7 @@ pub(crate) enum QueueCommand {
     /// List queues.
     #[command(after_help = "Example: tercet queue list order")]
     List {
-        /// Only queues whose names contain this text.
+        /// Only queues with this text in their names.
         #[arg(default_value = "", hide_default_value = true)]
         search: String,
     },
@@ -144,7 +144,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             output.details(&with_attributes(Record::default().with("queue", queue), &set));
         }
         QueueCommand::Delete { queue, confirmation } => {
-            confirmation.ask(&format!("Delete queue {queue} with all its messages?"))?;
+            confirmation.confirm(&format!("Delete queue {queue} with all its messages?"))?;
             client.delete_queue(&queue).await.map_err(Error::queue(&queue))?;
             let text = format!("queue {queue} deleted");
             output.result(&text, &Record::default().with("queue", queue));
@@ -157,7 +157,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Tail(tail) => messages::tail(&client, output, &tail).await?,
         QueueCommand::Peek(peek) => messages::peek(&client, output, &peek).await?,
         QueueCommand::Purge { queue, confirmation } => {
-            confirmation.ask(&format!("Delete all messages of queue {queue}?"))?;
+            confirmation.confirm(&format!("Delete all messages of queue {queue}?"))?;
             let purged = client.purge_queue(&queue).await.map_err(Error::queue(&queue))?;
             output.result(
                 &format!("{purged} messages deleted"),

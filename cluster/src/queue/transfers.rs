@@ -165,7 +165,7 @@ pub(super) async fn move_queue(
 fn move_record(progress: &GetMoveReply) -> Record {
     let state = match progress.phase() {
         MovePhase::Unspecified => "never moved",
-        MovePhase::Requested => "preparing: the new group is asked for room",
+        MovePhase::Requested => "preparing: the new group reserves room",
         MovePhase::Windows => "preparing: deduplication ids are copied",
         MovePhase::Leases => "switching: leases are copied, calls wait",
         MovePhase::Backlog => "switched: the remaining messages are copied",

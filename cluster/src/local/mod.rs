@@ -21,15 +21,15 @@ pub(crate) use self::launch::{binary, tail as log_tail};
 use self::process::Process;
 pub(crate) use self::process::parse_signal;
 use crate::admin;
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Folder, Kind, NodeEntry};
 use crate::limits::{
-    FIRST_GROUP, GROUPS, KILLED_MAX, NODES_DEFAULT, NODES_MAX, POLL_PAUSE, READY_MAX,
+    FIRST_GROUP, GROUPS, KILLED_TIMEOUT, NODES_DEFAULT, NODES_MAX, POLL_INTERVAL, READY_TIMEOUT,
 };
 
 /// Size and addresses of a local cluster.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub struct Shape {
+pub struct LocalClusterOptions {
     /// Number of queue nodes, and of app nodes with --app [default: 3].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     pub nodes: Option<u64>,
@@ -46,7 +46,7 @@ pub struct Shape {
 
 /// The node that gets a signal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum NodeSelector {
     /// The node of this name.
     Node(String),
     /// The leader of the first queue group.
@@ -55,7 +55,7 @@ pub enum Target {
     LedgerLeader,
 }
 
-impl FromStr for Target {
+impl FromStr for NodeSelector {
     type Err = std::convert::Infallible;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -69,68 +69,72 @@ impl FromStr for Target {
 
 /// Starts a new cluster, or the stopped one in the directory. Returns when every node is ready. If
 /// one does not become ready, all are stopped.
-pub async fn up(directory: &Folder, shape: &Shape) -> Result<ClusterFile, Error> {
+pub async fn up(
+    directory: &ClusterDir,
+    options: &LocalClusterOptions,
+) -> Result<ClusterFile, Error> {
     let _lock = directory.lock()?;
     directory.use_credentials()?;
     let mut cluster = directory.read()?.unwrap_or_default();
     if let Some((_, node)) = running(directory, &cluster, None).next() {
-        return Err(Error::Running {
+        return Err(Error::ClusterRunning {
             dir: directory.path().to_owned(),
             node: node.node.clone(),
             pid: node.pid,
         });
     }
-    add_missing(&mut cluster, shape)?;
+    add_missing(&mut cluster, options)?;
     let started = match launch_all(directory, &mut cluster) {
         Ok(()) => ready::all_ready(directory, &cluster).await,
         Err(error) => Err(error),
     };
     if let Err(error) = started {
-        end(directory, &cluster, Signal::KILL).await;
+        stop_nodes(directory, &cluster, Signal::KILL).await;
         return Err(error);
     }
     Ok(cluster)
 }
 
-/// Adds the nodes that the cluster lacks. Errors: the shape contradicts the nodes that exist.
-fn add_missing(cluster: &mut ClusterFile, shape: &Shape) -> Result<(), Error> {
+/// Adds the nodes that the cluster lacks. Errors: the options contradict the nodes that exist.
+fn add_missing(cluster: &mut ClusterFile, options: &LocalClusterOptions) -> Result<(), Error> {
     let existing = u64::try_from(cluster.queue.len()).unwrap_or(u64::MAX);
     let is_new = existing == 0;
-    let nodes = shape.nodes.unwrap_or(if is_new { NODES_DEFAULT } else { existing });
+    let nodes = options.nodes.unwrap_or(if is_new { NODES_DEFAULT } else { existing });
     let groups = cluster.queue_groups.unwrap_or(GROUPS);
-    let adds_app = shape.app && cluster.app.is_empty();
+    let adds_app = options.app && cluster.app.is_empty();
     let changes = [
         (nodes != existing, "number of nodes"),
-        (shape.queue_groups.is_some_and(|wanted| wanted != groups), "number of groups"),
-        (shape.base_port.is_some() && !adds_app, "ports"),
+        (options.queue_groups.is_some_and(|wanted| wanted != groups), "number of groups"),
+        (options.base_port.is_some() && !adds_app, "ports"),
     ];
     if let Some((_, what)) = changes.iter().find(|(is_changed, _)| *is_changed && !is_new) {
         let next = "use another --dir for a new cluster";
-        return Err(Error::Impossible(format!("the cluster keeps its {what}; {next}")));
+        return Err(Error::Other(format!("the cluster keeps its {what}; {next}")));
     }
     let count = usize::try_from(nodes).unwrap_or(usize::MAX);
     let ports = if is_new { 3 * count } else { 0 } + if adds_app { 2 * count } else { 0 };
-    let mut ports = ports::find(shape.base_port, ports)?.into_iter();
+    let mut ports = ports::find(options.base_port, ports)?.into_iter();
     let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
-    let mut node = |node: String, kind: Kind| NodeEntry {
+    let mut node = |node: String, kind: NodeKind| NodeEntry {
         node,
         pid: 0,
         grpc: address(),
         http: address(),
-        tcp: (kind == Kind::Queue).then(&mut address),
+        tcp: (kind == NodeKind::Queue).then(&mut address),
     };
     if is_new {
-        cluster.queue_groups = shape.queue_groups;
-        cluster.queue = (1..=nodes).map(|number| node(number.to_string(), Kind::Queue)).collect();
+        cluster.queue_groups = options.queue_groups;
+        cluster.queue =
+            (1..=nodes).map(|number| node(number.to_string(), NodeKind::Queue)).collect();
     }
     if adds_app {
-        cluster.app = (1..=nodes).map(|number| node(format!("a{number}"), Kind::App)).collect();
+        cluster.app = (1..=nodes).map(|number| node(format!("a{number}"), NodeKind::App)).collect();
     }
     Ok(())
 }
 
-fn launch_all(directory: &Folder, cluster: &mut ClusterFile) -> Result<(), Error> {
-    let nodes: Vec<(Kind, NodeEntry)> =
+fn launch_all(directory: &ClusterDir, cluster: &mut ClusterFile) -> Result<(), Error> {
+    let nodes: Vec<(NodeKind, NodeEntry)> =
         cluster.nodes().map(|(kind, entry)| (kind, entry.clone())).collect();
     for (kind, entry) in nodes {
         let pid = launch::launch(directory, cluster, kind, &entry)?;
@@ -142,8 +146,8 @@ fn launch_all(directory: &Folder, cluster: &mut ClusterFile) -> Result<(), Error
 /// Sends a signal to a node and returns its name. After SIGKILL it returns when the process has
 /// ended.
 pub(crate) async fn kill(
-    directory: &Folder,
-    target: &Target,
+    directory: &ClusterDir,
+    target: &NodeSelector,
     signal: Signal,
 ) -> Result<String, Error> {
     let node = resolve(directory, target).await?;
@@ -152,56 +156,59 @@ pub(crate) async fn kill(
 }
 
 /// As [`kill`], for the node of a name.
-pub async fn kill_node(directory: &Folder, name: &str, signal: Signal) -> Result<(), Error> {
+pub async fn kill_node(directory: &ClusterDir, name: &str, signal: Signal) -> Result<(), Error> {
     let cluster = directory.cluster()?;
     let (kind, entry) = cluster.find(name)?;
     let process = Process::of(directory, kind, entry);
     process.signal(signal)?;
-    if signal == Signal::KILL && !process.has_ended(KILLED_MAX).await {
-        return Err(Error::Leaving { node: entry.node.clone(), pid: entry.pid });
+    if signal == Signal::KILL && !process.has_ended(KILLED_TIMEOUT).await {
+        return Err(Error::NodeStillExiting { node: entry.node.clone(), pid: entry.pid });
     }
     Ok(())
 }
 
 /// The name of the target now. Errors: its group has no leader.
-async fn resolve(directory: &Folder, target: &Target) -> Result<String, Error> {
+async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String, Error> {
     let (kind, group) = match target {
-        Target::Node(name) => return Ok(name.clone()),
-        Target::Leader => (Kind::Queue, "the first queue group"),
-        Target::LedgerLeader => (Kind::App, "the first ledger group"),
+        NodeSelector::Node(name) => return Ok(name.clone()),
+        NodeSelector::Leader => (NodeKind::Queue, "the first queue group"),
+        NodeSelector::LedgerLeader => (NodeKind::App, "the first ledger group"),
     };
     let cluster = directory.cluster()?;
     if cluster.of(kind).is_empty() {
         return Err(Error::NoApp);
     }
-    let views = admin::look(cluster.of(kind)).await;
+    let views = admin::fetch_statuses(cluster.of(kind)).await;
     admin::leader_of(&views, FIRST_GROUP).ok_or(Error::NoLeader { group })
 }
 
 /// The name of the target, as soon as its group has a leader.
-pub async fn when_led(directory: &Folder, target: &Target) -> Result<String, Error> {
-    let until = Instant::now() + READY_MAX;
+pub async fn wait_for_leader(
+    directory: &ClusterDir,
+    target: &NodeSelector,
+) -> Result<String, Error> {
+    let until = Instant::now() + READY_TIMEOUT;
     loop {
         match resolve(directory, target).await {
-            Err(Error::NoLeader { .. }) if Instant::now() < until => sleep(POLL_PAUSE).await,
+            Err(Error::NoLeader { .. }) if Instant::now() < until => sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
 }
 
 /// Starts a stopped node with its data and addresses. Returns when it is ready.
-pub(crate) async fn start(directory: &Folder, name: &str) -> Result<NodeEntry, Error> {
+pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntry, Error> {
     let (kind, entry) = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
         let (kind, entry) = cluster.find(name).map(|(kind, entry)| (kind, entry.clone()))?;
         let process = Process::of(directory, kind, &entry);
         if process.is_running() {
-            return Err(Error::Alive { node: entry.node, pid: entry.pid });
+            return Err(Error::NodeRunning { node: entry.node, pid: entry.pid });
         }
         // A process that was killed a moment ago can still hold its data and ports.
-        if !process.has_ended(KILLED_MAX).await {
-            return Err(Error::Leaving { node: entry.node, pid: entry.pid });
+        if !process.has_ended(KILLED_TIMEOUT).await {
+            return Err(Error::NodeStillExiting { node: entry.node, pid: entry.pid });
         }
         let pid = launch::launch(directory, &cluster, kind, &entry)?;
         cluster.set_pid(name, pid);
@@ -213,36 +220,40 @@ pub(crate) async fn start(directory: &Folder, name: &str) -> Result<NodeEntry, E
 }
 
 /// As [`start`], for a node that was killed: waits until its process has ended.
-pub async fn start_killed(directory: &Folder, name: &str) -> Result<NodeEntry, Error> {
-    when_ended(|| start(directory, name)).await
+pub async fn start_killed(directory: &ClusterDir, name: &str) -> Result<NodeEntry, Error> {
+    retry_until_exited(|| start(directory, name)).await
 }
 
-async fn when_ended<T, S: Future<Output = Result<T, Error>>>(
+async fn retry_until_exited<T, S: Future<Output = Result<T, Error>>>(
     start: impl Fn() -> S,
 ) -> Result<T, Error> {
-    let until = Instant::now() + READY_MAX;
+    let until = Instant::now() + READY_TIMEOUT;
     loop {
         match start().await {
-            Err(Error::Alive { .. } | Error::Leaving { .. }) if Instant::now() < until => {
-                sleep(POLL_PAUSE).await;
+            Err(Error::NodeRunning { .. } | Error::NodeStillExiting { .. })
+                if Instant::now() < until =>
+            {
+                sleep(POLL_INTERVAL).await;
             }
-            Err(Error::Alive { node, pid }) => return Err(Error::Leaving { node, pid }),
+            Err(Error::NodeRunning { node, pid }) => {
+                return Err(Error::NodeStillExiting { node, pid });
+            }
             result => return result,
         }
     }
 }
 
 /// Stops all nodes. Returns how many were running.
-pub async fn end_all(directory: &Folder) -> Result<usize, Error> {
+pub async fn stop_all(directory: &ClusterDir) -> Result<usize, Error> {
     let _lock = directory.lock()?;
     let cluster = directory.cluster()?;
-    Ok(end(directory, &cluster, Signal::TERM).await)
+    Ok(stop_nodes(directory, &cluster, Signal::TERM).await)
 }
 
 /// Ends all nodes, the app first because it uses the queue. Returns how many were running.
-async fn end(directory: &Folder, cluster: &ClusterFile, signal: Signal) -> usize {
+async fn stop_nodes(directory: &ClusterDir, cluster: &ClusterFile, signal: Signal) -> usize {
     let mut count = 0;
-    for kind in [Kind::App, Kind::Queue] {
+    for kind in [NodeKind::App, NodeKind::Queue] {
         let processes: Vec<Process> =
             running(directory, cluster, Some(kind)).map(|(process, _)| process).collect();
         join_all(processes.iter().map(|process| process.end(signal))).await;
@@ -252,15 +263,19 @@ async fn end(directory: &Folder, cluster: &ClusterFile, signal: Signal) -> usize
 }
 
 /// The names of the running nodes of a kind.
-pub(crate) fn running_of(directory: &Folder, cluster: &ClusterFile, kind: Kind) -> Vec<String> {
+pub(crate) fn running_nodes(
+    directory: &ClusterDir,
+    cluster: &ClusterFile,
+    kind: NodeKind,
+) -> Vec<String> {
     running(directory, cluster, Some(kind)).map(|(_, entry)| entry.node.clone()).collect()
 }
 
 /// The running nodes of a kind, or of both.
 fn running<'a>(
-    directory: &'a Folder,
+    directory: &'a ClusterDir,
     cluster: &'a ClusterFile,
-    kind: Option<Kind>,
+    kind: Option<NodeKind>,
 ) -> impl Iterator<Item = (Process, &'a NodeEntry)> + 'a {
     let nodes = cluster.nodes().filter(move |(of, _)| kind.is_none_or(|kind| kind == *of));
     let processes = nodes.map(|(kind, entry)| (Process::of(directory, kind, entry), entry));
@@ -269,12 +284,15 @@ fn running<'a>(
 
 /// Starts a new, empty node in a running cluster. Returns when it has opened its groups. It is not
 /// a member of them yet.
-pub(crate) async fn start_extra(directory: &Folder, kind: Kind) -> Result<NodeEntry, Error> {
+pub(crate) async fn start_new_node(
+    directory: &ClusterDir,
+    kind: NodeKind,
+) -> Result<NodeEntry, Error> {
     let (entry, groups) = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
         let groups = groups(&cluster, kind);
-        let prefix = if kind == Kind::App { "a" } else { "" };
+        let prefix = if kind == NodeKind::App { "a" } else { "" };
         // The data of a former node may still exist, so its number is not used again.
         let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
         let files = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
@@ -283,7 +301,7 @@ pub(crate) async fn start_extra(directory: &Folder, kind: Kind) -> Result<NodeEn
         let node = format!("{prefix}{}", numbers.max().unwrap_or(0) + 1);
         let mut ports = ports::find(None, 3)?.into_iter().map(|port| format!("127.0.0.1:{port}"));
         let mut address = || ports.next().unwrap_or_default();
-        let (grpc, http, tcp) = (address(), address(), (kind == Kind::Queue).then(address));
+        let (grpc, http, tcp) = (address(), address(), (kind == NodeKind::Queue).then(address));
         let mut entry = NodeEntry { node, pid: 0, grpc, http, tcp };
         cluster.of_mut(kind).push(entry.clone());
         entry.pid = launch::launch(directory, &cluster, kind, &entry)?;
@@ -292,38 +310,38 @@ pub(crate) async fn start_extra(directory: &Folder, kind: Kind) -> Result<NodeEn
         (entry, groups)
     };
     // A node that is not a member has no leader, so it is not ready yet.
-    let until = Instant::now() + READY_MAX;
+    let until = Instant::now() + READY_TIMEOUT;
     loop {
-        let views = admin::look(std::slice::from_ref(&entry)).await;
-        let mut answers = views.iter().filter_map(|view| view.answer.as_ref().ok());
+        let views = admin::fetch_statuses(std::slice::from_ref(&entry)).await;
+        let mut answers = views.iter().filter_map(|view| view.reply.as_ref().ok());
         if answers.any(|status| status.groups.len() + status.remote_groups.len() >= groups) {
             return Ok(entry);
         }
         if Instant::now() >= until {
             return Err(Error::NotReady {
-                what: format!("has not opened its groups within {} s", READY_MAX.as_secs()),
+                what: format!("has not opened its groups within {} s", READY_TIMEOUT.as_secs()),
                 tail: log_tail(&directory.log(&entry.node)),
                 node: entry.node,
             });
         }
-        sleep(POLL_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The number of groups that a node of a kind opens.
-fn groups(cluster: &ClusterFile, kind: Kind) -> usize {
+fn groups(cluster: &ClusterFile, kind: NodeKind) -> usize {
     let groups = match kind {
         // The queue groups and the directory.
-        Kind::Queue => cluster.queue_groups.unwrap_or(GROUPS) + 1,
+        NodeKind::Queue => cluster.queue_groups.unwrap_or(GROUPS) + 1,
         // The groups of the ledger and of packets.
-        Kind::App => 2 * GROUPS,
+        NodeKind::App => 2 * GROUPS,
     };
     groups as usize
 }
 
 /// Stops a node that was removed from all groups, and removes it from the cluster's file. Its data
 /// stays.
-pub(crate) async fn forget(directory: &Folder, name: &str) -> Result<(), Error> {
+pub(crate) async fn remove_node(directory: &ClusterDir, name: &str) -> Result<(), Error> {
     let _lock = directory.lock()?;
     let mut cluster = directory.cluster()?;
     let (kind, entry) = cluster.find(name)?;
@@ -337,21 +355,28 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::file::tests::sample;
+    use crate::cluster_dir::tests::sample;
 
     #[tokio::test(start_paused = true)]
     async fn a_killed_node_starts_when_its_process_has_ended() {
-        let table = [(Duration::ZERO, true), (READY_MAX / 2, true), (READY_MAX * 2, false)];
+        let table = [(Duration::ZERO, true), (READY_TIMEOUT / 2, true), (READY_TIMEOUT * 2, false)];
         for (delay, is_started) in table {
             let end = Instant::now() + delay;
             let start = || async move {
                 let is_alive = Instant::now() < end;
-                if is_alive { Err(Error::Alive { node: "1".to_owned(), pid: 7 }) } else { Ok(()) }
+                if is_alive {
+                    Err(Error::NodeRunning { node: "1".to_owned(), pid: 7 })
+                } else {
+                    Ok(())
+                }
             };
-            match when_ended(start).await {
+            match retry_until_exited(start).await {
                 Ok(()) => assert!(is_started, "{delay:?}"),
                 Err(error) => {
-                    assert!(!is_started && matches!(error, Error::Leaving { .. }), "{error}");
+                    assert!(
+                        !is_started && matches!(error, Error::NodeStillExiting { .. }),
+                        "{error}"
+                    );
                 }
             }
         }
@@ -360,7 +385,11 @@ mod tests {
     #[test]
     fn a_new_cluster_gets_nodes_and_ports() {
         let mut cluster = ClusterFile::default();
-        add_missing(&mut cluster, &Shape { app: true, ..Shape::default() }).expect("free ports");
+        add_missing(
+            &mut cluster,
+            &LocalClusterOptions { app: true, ..LocalClusterOptions::default() },
+        )
+        .expect("free ports");
         let names: Vec<&str> = cluster.nodes().map(|(_, node)| node.node.as_str()).collect();
         assert_eq!(names, ["1", "2", "3", "a1", "a2", "a3"]);
         assert!(cluster.queue.iter().all(|node| node.tcp.is_some()));
@@ -370,14 +399,14 @@ mod tests {
     #[test]
     fn an_existing_cluster_keeps_its_nodes_groups_and_ports() {
         let mut cluster = sample();
-        add_missing(&mut cluster, &Shape::default()).expect("nothing is missing");
+        add_missing(&mut cluster, &LocalClusterOptions::default()).expect("nothing is missing");
         assert_eq!(cluster, sample());
-        for shape in [
-            Shape { nodes: Some(3), ..Shape::default() },
-            Shape { queue_groups: Some(5), ..Shape::default() },
-            Shape { base_port: Some(7000), ..Shape::default() },
+        for options in [
+            LocalClusterOptions { nodes: Some(3), ..LocalClusterOptions::default() },
+            LocalClusterOptions { queue_groups: Some(5), ..LocalClusterOptions::default() },
+            LocalClusterOptions { base_port: Some(7000), ..LocalClusterOptions::default() },
         ] {
-            assert!(add_missing(&mut cluster, &shape).is_err(), "{shape:?}");
+            assert!(add_missing(&mut cluster, &options).is_err(), "{options:?}");
         }
     }
 
@@ -385,7 +414,7 @@ mod tests {
     fn an_extra_node_opens_all_groups() {
         for (queue_groups, expected) in [(None, 3), (Some(1), 2), (Some(5), 6)] {
             let cluster = ClusterFile { queue_groups, ..ClusterFile::default() };
-            let groups = [Kind::Queue, Kind::App].map(|kind| groups(&cluster, kind));
+            let groups = [NodeKind::Queue, NodeKind::App].map(|kind| groups(&cluster, kind));
             assert_eq!(groups, [expected, 4]);
         }
     }

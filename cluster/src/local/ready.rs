@@ -1,4 +1,4 @@
-//! Waits until nodes answer their readiness probe, /readyz.
+//! Waits until nodes respond their readiness probe, /readyz.
 
 use futures::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -6,24 +6,28 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::launch::tail;
 use super::process::Process;
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::file::{ClusterFile, Folder, Kind, NodeEntry};
-use crate::limits::{POLL_PAUSE, READY_MAX, STATUS_MAX};
+use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 
 /// A process that is missing in so many successive polls has ended.
 const MISSING_MAX: u32 = 3;
 
 /// Waits until every node is ready. Errors: one ended, or took too long.
-pub(super) async fn all_ready(directory: &Folder, cluster: &ClusterFile) -> Result<(), Error> {
+pub(super) async fn all_ready(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
     try_join_all(cluster.nodes().map(|(kind, entry)| ready(directory, kind, entry))).await?;
     Ok(())
 }
 
 /// Waits until a node is ready. Errors: it ended, or took too long.
-pub(super) async fn ready(directory: &Folder, kind: Kind, entry: &NodeEntry) -> Result<(), Error> {
+pub(super) async fn ready(
+    directory: &ClusterDir,
+    kind: NodeKind,
+    entry: &NodeEntry,
+) -> Result<(), Error> {
     let process = Process::of(directory, kind, entry);
-    let until = Instant::now() + READY_MAX;
+    let until = Instant::now() + READY_TIMEOUT;
     let mut missing = 0;
     let failed = |what: String| Error::NotReady {
         node: entry.node.clone(),
@@ -31,7 +35,7 @@ pub(super) async fn ready(directory: &Folder, kind: Kind, entry: &NodeEntry) -> 
         tail: tail(&directory.log(&entry.node)),
     };
     loop {
-        if timeout(STATUS_MAX, is_ready(&entry.http)).await.unwrap_or(false) {
+        if timeout(STATUS_TIMEOUT, is_ready(&entry.http)).await.unwrap_or(false) {
             return Ok(());
         }
         // A process can be neither for a moment, while its program is loaded.
@@ -41,13 +45,13 @@ pub(super) async fn ready(directory: &Folder, kind: Kind, entry: &NodeEntry) -> 
             return Err(failed("has ended".to_owned()));
         }
         if Instant::now() >= until {
-            return Err(failed(format!("was not ready within {} s", READY_MAX.as_secs())));
+            return Err(failed(format!("was not ready within {} s", READY_TIMEOUT.as_secs())));
         }
-        sleep(POLL_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether the probe answers with 200.
+/// Whether the probe responds with 200.
 async fn is_ready(address: &str) -> bool {
     let probe = async {
         let mut stream = connection::http(address).await?;

@@ -11,9 +11,9 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
+use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{Folder, Kind, NodeEntry};
-use crate::limits::{END_MAX, KILLED_MAX, POLL_PAUSE};
+use crate::limits::{KILLED_TIMEOUT, POLL_INTERVAL, STOP_TIMEOUT};
 
 /// Linux keeps the first bytes of a process's name.
 const NAME_BYTES_MAX: usize = 15;
@@ -30,7 +30,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn of(directory: &Folder, kind: Kind, entry: &NodeEntry) -> Self {
+    pub(super) fn of(directory: &ClusterDir, kind: NodeKind, entry: &NodeEntry) -> Self {
         let data = directory.data(&entry.node);
         Self { node: entry.node.clone(), pid: entry.pid, binary: kind.binary(), data }
     }
@@ -61,7 +61,7 @@ impl Process {
 
     /// Sends a signal. Errors: the node is not running.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Error> {
-        let dead = || Error::Dead { node: self.node.clone() };
+        let dead = || Error::NodeNotRunning { node: self.node.clone() };
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or_else(dead)?;
         if !self.is_running() {
             return Err(dead());
@@ -81,9 +81,9 @@ impl Process {
         // SIGCONT.
         let _ = self.signal(signal);
         let _ = self.signal(Signal::CONT);
-        if !self.has_ended(END_MAX).await {
+        if !self.has_ended(STOP_TIMEOUT).await {
             let _ = self.signal(Signal::KILL);
-            self.has_ended(KILLED_MAX).await;
+            self.has_ended(KILLED_TIMEOUT).await;
         }
     }
 
@@ -95,7 +95,7 @@ impl Process {
             if Instant::now() >= until {
                 return false;
             }
-            sleep(POLL_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -191,7 +191,7 @@ mod tests {
             data: "/c/1".into(),
         };
         assert!(!process.is_running());
-        assert!(matches!(process.signal(Signal::KILL), Err(Error::Dead { .. })));
+        assert!(matches!(process.signal(Signal::KILL), Err(Error::NodeNotRunning { .. })));
     }
 
     #[test]

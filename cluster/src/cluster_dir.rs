@@ -19,14 +19,14 @@ const LOCK: &str = "cluster.lock";
 
 /// The server that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum NodeKind {
     /// The queue.
     Queue,
     /// Wallets and red packets.
     App,
 }
 
-impl Kind {
+impl NodeKind {
     /// The name of the server's binary.
     pub const fn binary(self) -> &'static str {
         match self {
@@ -54,8 +54,8 @@ pub struct NodeEntry {
 
 impl NodeEntry {
     /// The kind of a node of this name.
-    pub fn kind_of(name: &str) -> Kind {
-        if name.starts_with('a') { Kind::App } else { Kind::Queue }
+    pub fn kind_of(name: &str) -> NodeKind {
+        if name.starts_with('a') { NodeKind::App } else { NodeKind::Queue }
     }
 
     /// The number of the node among those of its kind.
@@ -79,30 +79,30 @@ pub struct ClusterFile {
 
 impl ClusterFile {
     /// Every node, queue nodes first.
-    pub fn nodes(&self) -> impl Iterator<Item = (Kind, &NodeEntry)> {
-        let queue = self.queue.iter().map(|node| (Kind::Queue, node));
-        queue.chain(self.app.iter().map(|node| (Kind::App, node)))
+    pub fn nodes(&self) -> impl Iterator<Item = (NodeKind, &NodeEntry)> {
+        let queue = self.queue.iter().map(|node| (NodeKind::Queue, node));
+        queue.chain(self.app.iter().map(|node| (NodeKind::App, node)))
     }
 
     /// The nodes of a kind.
-    pub fn of(&self, kind: Kind) -> &[NodeEntry] {
+    pub fn of(&self, kind: NodeKind) -> &[NodeEntry] {
         match kind {
-            Kind::Queue => &self.queue,
-            Kind::App => &self.app,
+            NodeKind::Queue => &self.queue,
+            NodeKind::App => &self.app,
         }
     }
 
     /// The nodes of a kind.
-    pub fn of_mut(&mut self, kind: Kind) -> &mut Vec<NodeEntry> {
+    pub fn of_mut(&mut self, kind: NodeKind) -> &mut Vec<NodeEntry> {
         match kind {
-            Kind::Queue => &mut self.queue,
-            Kind::App => &mut self.app,
+            NodeKind::Queue => &mut self.queue,
+            NodeKind::App => &mut self.app,
         }
     }
 
     /// The node of a name. Errors: there is none.
-    pub fn find(&self, name: &str) -> Result<(Kind, &NodeEntry), Error> {
-        self.nodes().find(|(_, node)| node.node == name).ok_or_else(|| Error::NoNode {
+    pub fn find(&self, name: &str) -> Result<(NodeKind, &NodeEntry), Error> {
+        self.nodes().find(|(_, node)| node.node == name).ok_or_else(|| Error::NodeNotFound {
             node: name.to_owned(),
             known: self.nodes().map(|(_, node)| node.node.as_str()).collect::<Vec<_>>().join(", "),
         })
@@ -117,7 +117,7 @@ impl ClusterFile {
     }
 
     /// gRPC addresses of the nodes of a kind.
-    pub fn addresses(&self, kind: Kind) -> Vec<String> {
+    pub fn addresses(&self, kind: NodeKind) -> Vec<String> {
         self.of(kind).iter().map(|node| node.grpc.clone()).collect()
     }
 }
@@ -127,13 +127,13 @@ pub const DIR_DEFAULT: &str = "./tercet-local";
 
 /// Option for the directory of a local cluster.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Dir {
+pub struct DirOption {
     /// Directory of a local cluster.
     #[arg(long = "dir", env = "TERCET_DIR", default_value = DIR_DEFAULT, value_name = "DIR")]
     pub path: PathBuf,
 }
 
-impl AsRef<Path> for Dir {
+impl AsRef<Path> for DirOption {
     fn as_ref(&self) -> &Path {
         &self.path
     }
@@ -142,11 +142,11 @@ impl AsRef<Path> for Dir {
 /// The directory of a local cluster. Its path is absolute, because the nodes' command lines contain
 /// it.
 #[derive(Clone, Debug)]
-pub struct Folder {
+pub struct ClusterDir {
     path: PathBuf,
 }
 
-impl Folder {
+impl ClusterDir {
     /// Whether a directory has a cluster.
     pub(crate) fn holds_cluster(path: &Path) -> bool {
         path.join(FILE).exists()
@@ -270,7 +270,7 @@ pub(crate) mod tests {
     #[test]
     fn the_file_has_the_fields_that_scripts_use() {
         let path = tempfile::tempdir().expect("a temporary directory");
-        let directory = Folder::create(path.path()).expect("the directory");
+        let directory = ClusterDir::create(path.path()).expect("the directory");
         assert!(matches!(directory.cluster(), Err(Error::NoCluster { .. })));
         directory.write(&sample()).expect("the file is written");
         assert_eq!(directory.cluster().expect("the file is read"), sample());
@@ -288,7 +288,7 @@ pub(crate) mod tests {
         let mut cluster = sample();
         cluster.set_pid("a1", 9);
         let (kind, node) = cluster.find("a1").expect("a node");
-        assert_eq!((kind, node.pid, node.number()), (Kind::App, 9, "1"));
+        assert_eq!((kind, node.pid, node.number()), (NodeKind::App, 9, "1"));
         let error = cluster.find("2").expect_err("no such node");
         assert_eq!(error.to_string(), r#"node "2" not found; the nodes are: 1, a1"#);
     }

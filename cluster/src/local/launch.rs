@@ -10,8 +10,8 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::Command;
 
 use crate::cert;
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::file::{ClusterFile, Folder, Kind, NodeEntry};
 use crate::limits::{GROUPS, LOG_TAIL_BYTES, LOG_TAIL_LINES};
 
 /// Environment variable with the directory of a backup, which a new node loads.
@@ -21,9 +21,9 @@ const FIRST_INHERITED: RawFd = 3;
 
 /// Starts a node and returns its process id. The node outlives this command.
 pub(super) fn launch(
-    directory: &Folder,
+    directory: &ClusterDir,
     cluster: &ClusterFile,
-    kind: Kind,
+    kind: NodeKind,
     entry: &NodeEntry,
 ) -> Result<u32, Error> {
     let binary = binary(kind)?;
@@ -32,7 +32,7 @@ pub(super) fn launch(
     let stdout = File::options().create(true).append(true).open(&log).map_err(Error::on(&log))?;
     let stderr = stdout.try_clone().map_err(Error::on(&log))?;
     let key = Some(directory.operator_key()).filter(|key| key.exists());
-    let security = Security { certs: cert::of_node(directory, kind, entry)?, key };
+    let security = Security { certs: cert::node_certificates(directory, kind, entry)?, key };
     let mut command = Command::new(&binary);
     // The node runs in another directory than this command.
     if let Some(backup) = std::env::var_os(RESTORE).filter(|backup| !backup.is_empty()) {
@@ -57,7 +57,7 @@ pub(super) fn launch(
     })
 }
 
-/// Lets new processes inherit no file descriptor that this command has inherited itself. A node
+/// Keeps the file descriptors that this command has inherited from new processes. A node
 /// would hold the lock of `flock LOCK tercet dev up` until it stops.
 fn close_inherited_on_exec() -> std::io::Result<()> {
     for entry in fs::read_dir("/proc/self/fd")? {
@@ -85,7 +85,7 @@ struct Security {
 /// The arguments of a node, except for its data directory.
 fn arguments(
     cluster: &ClusterFile,
-    kind: Kind,
+    kind: NodeKind,
     entry: &NodeEntry,
     security: &Security,
 ) -> Vec<String> {
@@ -105,7 +105,7 @@ fn arguments(
     }
     let groups = GROUPS.to_string();
     match kind {
-        Kind::Queue => {
+        NodeKind::Queue => {
             add("--groups", &cluster.queue_groups.unwrap_or(GROUPS).to_string());
             let tcp = cluster.queue.iter().filter_map(|node| node.tcp.as_deref());
             tcp.for_each(|tcp| add("--tcp-route", tcp));
@@ -118,7 +118,7 @@ fn arguments(
                 None => arguments.extend(["--local-key", "--keyless"].map(str::to_owned)),
             }
         }
-        Kind::App => {
+        NodeKind::App => {
             cluster.queue.iter().for_each(|node| add("--queue", &node.grpc));
             add("--ledger-groups", &groups);
             add("--packet-groups", &groups);
@@ -134,7 +134,7 @@ fn arguments(
 }
 
 /// The server's binary, in the directory of this one.
-pub(crate) fn binary(kind: Kind) -> Result<PathBuf, Error> {
+pub(crate) fn binary(kind: NodeKind) -> Result<PathBuf, Error> {
     let own = std::env::current_exe()
         .map_err(|source| Error::Io { what: "own binary".to_owned(), source })?;
     let path = own.with_file_name(kind.binary());
@@ -143,7 +143,7 @@ pub(crate) fn binary(kind: Kind) -> Result<PathBuf, Error> {
     }
     let (path, name) = (path.display(), kind.binary());
     let what = format!("{path} not found; build it with: cargo build --release -p {name}");
-    Err(Error::Impossible(what))
+    Err(Error::Other(what))
 }
 
 /// The last lines of a log.
@@ -165,7 +165,7 @@ pub(crate) fn tail(log: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file::tests::sample;
+    use crate::cluster_dir::tests::sample;
 
     #[test]
     fn nodes_get_their_number_addresses_members_and_groups() {
@@ -173,13 +173,13 @@ mod tests {
         let arguments =
             |kind, entry| arguments(&cluster, kind, entry, &Security::default()).join(" ");
         assert_eq!(
-            arguments(Kind::Queue, &cluster.queue[0]),
+            arguments(NodeKind::Queue, &cluster.queue[0]),
             "--node 1 --grpc 127.0.0.1:100 --http 127.0.0.1:101 --tcp 127.0.0.1:102 \
              --member 1=127.0.0.1:100 --groups 2 --tcp-route 127.0.0.1:102 --app 127.0.0.1:200 \
              --push-allow loopback --local-key --keyless"
         );
         assert_eq!(
-            arguments(Kind::App, &cluster.app[0]),
+            arguments(NodeKind::App, &cluster.app[0]),
             "--node 1 --grpc 127.0.0.1:200 --http 127.0.0.1:201 --member 1=127.0.0.1:200 \
              --queue 127.0.0.1:100 --ledger-groups 2 --packet-groups 2 --journal-topic journal \
              --open-registration"
@@ -191,8 +191,8 @@ mod tests {
         let cluster = sample();
         let security = Security { certs: Some("/c".into()), key: Some("/k".into()) };
         for (kind, entry, key) in [
-            (Kind::Queue, &cluster.queue[0], "--operator-key /k"),
-            (Kind::App, &cluster.app[0], "--queue-key /k"),
+            (NodeKind::Queue, &cluster.queue[0], "--operator-key /k"),
+            (NodeKind::App, &cluster.app[0], "--queue-key /k"),
         ] {
             let text = arguments(&cluster, kind, entry, &security).join(" ");
             assert!(text.contains("--tls /c") && text.contains(key), "{text}");

@@ -23,11 +23,11 @@ pub(super) fn find(base: Option<u16>, count: usize) -> Result<Vec<u16>, Error> {
 fn consecutive(base: u16, count: usize) -> Result<Vec<u16>, Error> {
     let ports: Vec<u16> = (base..=u16::MAX).take(count).collect();
     if ports.len() < count {
-        return Err(Error::Impossible(format!("there are no {count} ports from {base} on")));
+        return Err(Error::Other(format!("there are no {count} ports from {base} on")));
     }
     match ports.iter().find(|port| !is_free(**port)) {
         Some(port) => {
-            Err(Error::Impossible(format!("port {port} is in use; choose another --base-port")))
+            Err(Error::Other(format!("port {port} is in use; choose another --base-port")))
         }
         None => Ok(ports),
     }
@@ -42,7 +42,7 @@ fn free(count: usize, limit: u16) -> Result<Vec<u16>, Error> {
     let ports: Vec<u16> = candidates.filter(|port| is_free(*port)).take(count).collect();
     if ports.len() < count {
         let what = format!("fewer than {count} ports are free between {PORT_MIN} and {limit}");
-        return Err(Error::Impossible(what));
+        return Err(Error::Other(what));
     }
     Ok(ports)
 }

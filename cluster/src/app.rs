@@ -1,0 +1,19 @@
+//! Connections to the payment app without a key pair, as its users make them.
+
+pub use app_client::{CallError, Endpoints};
+
+use crate::connection;
+use crate::error::Error;
+
+/// Connections to these addresses, made when they are first used. Calls start at the address with
+/// the index `first`. Errors: there is no address.
+pub fn app_endpoints(addresses: Vec<String>, first: usize) -> Result<Endpoints, Error> {
+    let connect = |address: String| connection::channel(&address).map(|channel| (address, channel));
+    let nodes = addresses.into_iter().map(connect).collect::<Result<Vec<_>, Error>>()?;
+    Endpoints::new(nodes, first).map_err(|_| Error::NoApp)
+}
+
+/// New connections to the same addresses.
+pub fn reconnect(endpoints: &Endpoints, first: usize) -> Result<Endpoints, Error> {
+    app_endpoints(endpoints.addresses().map(str::to_owned).collect(), first)
+}
