@@ -49,7 +49,7 @@ fn default_log_filter_is_documented() {
     let page = read("docs/operations.md");
     let source = read("telemetry/src/subscriber.rs");
     let filter = source.split("DEFAULT_FILTER: &str = \"").nth(1);
-    let filter = filter.and_then(|rest| rest.split('"').next()).expect("it has a filter");
+    let filter = filter.and_then(|rest| rest.split('"').next()).expect("the default filter");
     assert!(page.contains(&format!("(`{filter}` where it is not set)")), "{filter}");
 }
 
@@ -156,7 +156,7 @@ fn each_documented_command_has_a_man_page() {
 }
 
 #[test]
-fn dashboard_and_alerts_stand_as_they_are_generated() {
+fn dashboards_and_alerts_are_valid_and_match_their_generator() {
     let boards = ["dashboard.json", "app.json"].map(|name| read(&format!("deploy/grafana/{name}")));
     for board in &boards {
         let board: Value = serde_json::from_str(board).expect("JSON");
@@ -164,14 +164,14 @@ fn dashboard_and_alerts_stand_as_they_are_generated() {
             let targets = panel["targets"].as_array().expect("targets");
             assert!(
                 !targets.is_empty()
-                    && targets.iter().all(|target| counts_parts_once(&target["expr"])),
+                    && targets.iter().all(|target| counts_partitions_once(&target["expr"])),
                 "{panel}"
             );
         }
     }
     let alerts: Value = serde_json::from_str(&read("deploy/grafana/alerts.json")).expect("JSON");
     let groups = alerts["groups"].as_array().expect("groups of rules");
-    assert_eq!(groups.len(), 2, "of the queue and of the app");
+    assert_eq!(groups.len(), 2, "one group for the queue and one for the app");
     for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
         for field in ["alert", "expr", "for"] {
             assert!(rule[field].is_string(), "{rule} lacks {field}");
@@ -180,21 +180,21 @@ fn dashboard_and_alerts_stand_as_they_are_generated() {
             rule["labels"]["severity"].is_string() && rule["annotations"]["summary"].is_string(),
             "{rule}"
         );
-        assert!(counts_parts_once(&rule["expr"]), "{rule}");
+        assert!(counts_partitions_once(&rule["expr"]), "{rule}");
     }
     if is_installed("python3") {
         let check = Command::new(root().join("deploy/grafana/generate"))
             .arg("--check")
             .output()
-            .expect("it runs");
+            .expect("run the generator");
         assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stderr));
     }
 }
 
-/// Whether an expression takes all parts of a queue together, and of each part one copy; of ages the highest is meant.
-fn counts_parts_once(expr: &Value) -> bool {
+/// Whether an expression sums the partitions of a queue, with one replica of each. Ages are exempt.
+fn counts_partitions_once(expr: &Value) -> bool {
     let expr = expr.as_str().expect("an expression");
-    let is_of_queues =
+    let is_per_queue =
         expr.contains("tercet_queue_") && !expr.contains("tercet_queue_oldest_message_age_seconds");
-    !is_of_queues || expr.starts_with("sum by (queue) (max by (queue, partition, group) (")
+    !is_per_queue || expr.starts_with("sum by (queue) (max by (queue, partition, group) (")
 }
