@@ -269,7 +269,7 @@ impl LogDir {
         let path = self.segment_path(number);
         let segment = Segment { header, base, written_before: 0, path, file: copy.file };
         segment.write(0, &[header.to_header_bytes()])?;
-        self.seal(&segment, end, groups)?;
+        self.write_footer(&segment, end, groups)?;
         fs::rename(&copy.path, &segment.path)?;
         self.sync_dir()?;
         Ok(segment)
@@ -282,7 +282,7 @@ impl LogDir {
     }
 
     /// Truncates a segment at `end` and writes its footer, synced.
-    pub(super) fn seal(
+    pub(super) fn write_footer(
         &self,
         segment: &Segment,
         end: u64,

@@ -64,7 +64,7 @@ impl LogWriter {
         let log_end = newest.as_ref().map_or(0, |newest| log_position(newest, end));
         let marker = SyncMarker::open(marker, log_end)?;
         if let Some(newest) = newest.as_ref().filter(|_| !is_sealed) {
-            dir.seal(newest, end, &index.footer())?;
+            dir.write_footer(newest, end, &index.footer())?;
         }
         let number = newest.map_or(1, |newest| newest.header.number + 1);
         dir.delete_copy()?;
@@ -215,7 +215,7 @@ impl LogWriter {
     }
 
     fn next_segment(&mut self) -> io::Result<()> {
-        self.dir.seal(&self.segment, self.end, &self.index.read().footer())?;
+        self.dir.write_footer(&self.segment, self.end, &self.index.read().footer())?;
         let mut number = self.segment.header.number + 1;
         if self.finish_gc(number)? {
             number += 1;
