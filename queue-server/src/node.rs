@@ -197,10 +197,10 @@ mod tests {
         let table = [
             (serving(), None),
             (GroupStatus { repairing: reason(), ..serving() }, None),
-            (GroupStatus { parked: reason(), applied: 6, ..serving() }, None),
+            (GroupStatus { halted: reason(), applied: 6, ..serving() }, None),
             (GroupStatus { leader: None, ..serving() }, Some("group 1 has no leader")),
             (
-                GroupStatus { parked: reason(), role: Role::Stopped, ..serving() },
+                GroupStatus { halted: reason(), role: Role::Stopped, ..serving() },
                 Some("group 1 has no leader"),
             ),
             (GroupStatus { applied: 6, ..serving() }, Some("group 1 has applied 6 of 7")),

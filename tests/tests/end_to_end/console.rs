@@ -69,17 +69,18 @@ fn a_page_of_another_site_can_neither_read_nor_change() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_console_uses_the_key_pair_of_the_operator_and_the_audit_log_names_it() {
-    let node = LoneNode::with_local_key(&[]).ready();
+    let node = SingleNode::with_local_key(&[]).wait_until_ready();
     let created =
         cmq(&node.http, signed(&node.http, "Action=CreateQueue&queueName=q").as_bytes()).await;
     assert!(created.contains("\"code\":0"), "{created}");
-    let anonymous = node.page("/console/api/cluster").expect("a response");
+    let anonymous = node.http_get("/console/api/cluster").expect("a response");
     assert!(anonymous.starts_with("HTTP/1.1 401"), "{anonymous}");
     let basic = base64::engine::general_purpose::STANDARD.encode("AKIDlocal:local");
     let authorization = format!("authorization: Basic {basic}\r\n");
     let until = Instant::now() + DEADLINE;
     loop {
-        let page = node.page_with("/console/api/cluster", &authorization).expect("a response");
+        let page =
+            node.http_get_with_headers("/console/api/cluster", &authorization).expect("a response");
         if page.contains("\"healthy\"") {
             break;
         }
