@@ -2,7 +2,7 @@
 //! one run queue, rejections cost time too, and clients respect the retry-after time.
 //!
 //! ```text
-//!  client, unless it is in its backoff ─> run queue ─> read, accepted? ─no─> rejected
+//!  client, unless it must wait longer ─> run queue ─> read, accepted? ─no─> rejected
 //!                                            ↑              └yes─> end of the queue, step after step ─> done
 //!                                            └── the first delay after the admission is recorded
 //! ```

@@ -2,7 +2,7 @@
 //! capacity for few.
 //!
 //! ```text
-//!  client, unless it is in its backoff ─> capacity left? ─yes─> accepted
+//!  client, unless it must wait longer ─> capacity left? ─yes─> accepted
 //!                                           └─no─> rejected, with a retry-after time in whole seconds
 //! ```
 //!
