@@ -165,13 +165,13 @@ fn each_node_serves_each_sdk_action() {
     for (step, expected) in &expected_results() {
         assert_eq!(&results[*step], expected, "{step}: {results}");
     }
-    readme_example_runs(&cluster);
+    quick_start_example_runs(&cluster);
 }
 
-/// Runs the README's example with only its address replaced.
-fn readme_example_runs(cluster: &LocalCluster) {
+/// Runs the example of the quick start with only its address replaced.
+fn quick_start_example_runs(cluster: &LocalCluster) {
     const ADDRESS: &str = "http://127.0.0.1:7101";
-    let program = python_program("README.md", "from cmq.");
+    let program = python_program("docs/quick-start.md", "from cmq.");
     assert!(program.contains(ADDRESS), "{program}");
     let urls = urls(cluster);
     let program = program.replace(ADDRESS, urls.split(',').next().expect("at least one node"));

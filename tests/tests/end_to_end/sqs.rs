@@ -162,6 +162,14 @@ fn boto3_uses_every_action_with_both_protocols() {
     let query = ClientProcess::start(&cluster, "query", &nodes[1].1, &mut query);
     let example = ClientProcess::start(&cluster, "example", &nodes[2].1, &mut example);
     assert_eq!(example.finish(), "order 42\n");
+    let readme = python_program("README.md", "import boto3").replace("localhost:9324", &nodes[2].1);
+    let readme = ClientProcess::start(
+        &cluster,
+        "readme",
+        &nodes[2].1,
+        Command::new(&python).args(["-c", &readme]),
+    );
+    assert_eq!(readme.finish(), "hello, world\n");
     json.finish();
     query.finish();
 }
