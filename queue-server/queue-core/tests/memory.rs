@@ -44,7 +44,7 @@ const MESSAGES_PER_BYTE: usize = 128;
 /// Memory with a million delayed messages. Units: bytes.
 const DELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Memory of an empty queue. Units: bytes.
-const QUEUE_BYTES_MAX: usize = 3 * 1024;
+const QUEUE_BYTES_MAX: usize = 4 * 1024;
 const MILLION: usize = 1_000_000;
 
 /// Fills a queue with `count` messages. Returns the memory of a state machine that is loaded from

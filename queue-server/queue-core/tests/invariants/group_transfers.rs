@@ -293,12 +293,13 @@ pub(crate) fn lane(queue: QueueId, number: u64) -> (Vec<u8>, Vec<u8>) {
     let key = [vec![0x1a], queue.0.to_be_bytes().to_vec(), number.to_be_bytes().to_vec()].concat();
     let group = format!("lane{number:06}");
     // Version, priority, no tenant, message group; next position; no watermarks or service times;
-    // one expected message.
+    // one expected message, without a due time.
     let name = [vec![1, 4, 0, 0, 0, 0, 0, 0, 0, 10], group.into_bytes(), vec![0]].concat();
     let marks = [
         (number << 40 | 1).to_be_bytes().to_vec(),
         vec![0; 8 + 8 + 1 + 16],
         vec![0, 0, 0, 0, 0, 0, 0, 1],
+        vec![0; 8],
     ]
     .concat();
     (key, [name, marks].concat())
@@ -424,6 +425,7 @@ fn format_of_transfers_is_stable() {
         "0000018bcfe56800",
         "00000002",
         "00000000",
+        "00000000",
         "01",
         "00000007",
         "00000001",
@@ -437,9 +439,12 @@ fn format_of_transfers_is_stable() {
         "01",
         "00000000",
         "00",
+        "00",
         "04",
         "00000000",
         "00000000",
+        "00000000",
+        "0000000000000000",
         "00000002",
         "6869",
     );

@@ -522,7 +522,7 @@ fn migration_is_refused_in_precedence() {
     let (mut near, queue, mut there) = groups(Attributes::default());
     let order = |name: &str, to| Command::MigrateQueue { name: name.to_owned(), to: GroupId(to) };
     let table = [
-        (order("-", 0), Refusal::NameInvalid),
+        (order("a b", 0), Refusal::NameInvalid),
         (order("nowhere", 0), Refusal::QueueMissing),
         (order("orders", 0), Refusal::GroupOutOfRange),
         (order("orders", 256), Refusal::GroupOutOfRange),

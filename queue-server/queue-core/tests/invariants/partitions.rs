@@ -42,7 +42,7 @@ fn recreated_partition_rejects_old_receipts() {
         let stale = vec![Some(Refusal::StaleReceipt); seen.len()];
         assert!(seen.is_empty() || test.ack(queue, &seen) == stale, "{seen:?}");
         seen.extend(deliveries.iter().map(|it| it.receipt));
-        assert_eq!(test.run(&Command::DeleteQueue { name: "ORDERS.1".to_owned() }), Reply::Done);
+        assert_eq!(test.run(&Command::DeleteQueue { name: "orders.1".to_owned() }), Reply::Done);
         test.pass(1);
     }
 }

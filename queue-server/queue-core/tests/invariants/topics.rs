@@ -260,7 +260,7 @@ fn failed_push_becomes_a_dead_letter_or_is_dropped() {
             let origin = row.and_then(|row| row.origin).expect("a dead letter has an origin");
             assert_eq!(
                 (origin.name.as_str(), origin.reason),
-                ("News/web", Some(DeadLetterCount::Failed))
+                ("news/web", Some(DeadLetterCount::Failed))
             );
             assert_eq!(origin.attempts.failed, 4);
         } else {
@@ -414,5 +414,5 @@ fn reads_show_topics_and_subscriptions() {
     let pushable = machine.pushable();
     assert_eq!(pushable.iter().map(|it| (it.queue, it.ready)).collect::<Vec<_>>(), [(web, 2)]);
     assert_eq!(machine.queues("", 0, 9).total, 1, "the queues of subscriptions have no names");
-    assert_eq!(machine.queue_id("News/Web"), None);
+    assert_eq!(machine.queue_id("news/web"), None);
 }
