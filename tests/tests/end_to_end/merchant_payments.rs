@@ -416,7 +416,15 @@ async fn check_failover(
             for (shop, user) in shops.iter().flat_map(|shop| users.map(|user| (shop, user))) {
                 let number = format!("kill {round} {user}");
                 let order = shop.place(&number, 50, 0).await.expect("place the order").order;
-                app.pay(user, &order, PASSWORD).await.expect("pay");
+                let state = app.pay(user, &order, PASSWORD).await.expect("pay");
+                // During a failover the merchant's group may get the payment after the reply.
+                let deadline = Instant::now() + TIMEOUT;
+                while state == MoneyState::InTransit
+                    && shop.get(&number).await.state() != OrderState::Paid
+                {
+                    assert!(Instant::now() < deadline, "the payment of {number} did not arrive");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
                 shop.refund(&number, "part", 10).await.expect("partial refund");
             }
         }
