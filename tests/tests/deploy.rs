@@ -50,7 +50,7 @@ fn default_log_filter_is_documented() {
     let source = read("telemetry/src/subscriber.rs");
     let filter = source.split("DEFAULT_FILTER: &str = \"").nth(1);
     let filter = filter.and_then(|rest| rest.split('"').next()).expect("the default filter");
-    assert!(page.contains(&format!("(`{filter}` where it is not set)")), "{filter}");
+    assert!(page.contains(&format!("by default `{filter}`")), "{filter}");
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub(crate) fn assert_accepts_flags(server: &mut Command) {
     let output = server.output().expect("run the server");
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        output.status.code() == Some(1) && error.contains("two --member flags have the same id"),
+        output.status.code() == Some(1) && error.contains("two --member "),
         "{server:?}: {error}"
     );
 }

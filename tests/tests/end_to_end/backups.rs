@@ -173,6 +173,7 @@ fn wait_for_audit(cluster: &LocalCluster, what: &str, condition: impl Fn(&Value)
             return;
         }
         assert!(Instant::now() < deadline, "timed out waiting for {what}: {audit:#}");
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
