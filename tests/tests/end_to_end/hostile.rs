@@ -100,12 +100,13 @@ async fn malformed_requests_get_the_documented_error() {
         bytes.truncate(bytes.len() - 3);
         bytes
     };
+    // An `Action` without a `SecretId` would be a request to the SQS API.
     let table: [(&str, Vec<u8>, &str); 14] = [
         ("empty body", Vec::new(), "(10280)"),
         ("no pairs", b"hello".to_vec(), "(10280)"),
-        ("not UTF-8", b"Action=%ff%fe".to_vec(), "(10420)"),
+        ("not UTF-8", b"SecretId=AKIDlocal&Action=%ff%fe".to_vec(), "(10420)"),
         ("incomplete percent escape", valid("Action=ListQueue&x=%"), "\"code\":"),
-        ("NUL bytes", b"Action=\0\0\0".to_vec(), "(10430)"),
+        ("NUL bytes", b"SecretId=AKIDlocal&Action=\0\0\0".to_vec(), "(10430)"),
         ("parameter name too long", format!("{}=1", "n".repeat(200)).into_bytes(), "(10420)"),
         ("too many parameters", many.into_bytes(), "(10420)"),
         ("too large", vec![b'x'; 4_000_000], "(10420)"),
