@@ -89,9 +89,10 @@ impl Endpoints {
         let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
         let mut leader: Option<Channel> = None;
         let mut may_have_happened = false;
+        let mut attempt_timeout = ATTEMPT_MAX;
         loop {
             let channel = leader.take().unwrap_or_else(|| self.current());
-            let attempt_deadline = deadline.min(Instant::now() + ATTEMPT_MAX);
+            let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
             let (hint, reason) = match timeout_at(attempt_deadline, attempt(channel)).await {
                 Ok(Ok(reply)) => return Ok((reply.into_inner(), may_have_happened)),
                 Ok(Err(status)) => match outcome_of(&status) {
@@ -110,6 +111,7 @@ impl Endpoints {
                 },
                 Err(_) => {
                     may_have_happened = true;
+                    attempt_timeout = attempt_timeout.saturating_mul(2).min(CALL_MAX);
                     (Hint::default(), "no reply in time".to_owned())
                 }
             };
@@ -185,6 +187,15 @@ mod tests {
             (result, left),
             (Err(CallError::Unknown { reason: "overloaded".to_owned() }), 1)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_that_is_slower_than_the_first_attempt_timeout_completes() {
+        let slow = |_| async {
+            tokio::time::sleep(ATTEMPT_MAX * 3 / 2).await;
+            Ok(Response::new(1))
+        };
+        assert_eq!(endpoints().call(TIMEOUT, slow).await, Ok(1));
     }
 
     #[tokio::test]

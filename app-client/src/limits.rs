@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Timeout of one attempt. The next one goes to another node, with the same ids.
+/// Timeout of a call's first attempt. The next one goes to another node, with the same ids. The
+/// timeout doubles each time it expires; otherwise a slow server could never complete the call.
 pub const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 /// Most time for a call with its retries. Larger values would overflow the clock.
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
