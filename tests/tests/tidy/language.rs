@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use regex_lite::Regex;
 
 use crate::assert_no_violations;
-use crate::repository::{SourceFile, samples};
+use crate::repository::{SourceFile, files, samples};
 
 /// A kind of words, and how many of them 10,000 words of comments may contain.
 struct WordLimit {
@@ -211,6 +211,19 @@ fn check_retired_words(files: &[SourceFile], word_list: &str) -> Vec<String> {
         }
     }
     violations
+}
+
+#[test]
+fn names_and_comments_are_within_the_bounds() {
+    let files: Vec<_> = files().into_iter().filter(|file| !is_vendored(file)).collect();
+    let violations = [
+        check_words(&files, &PRONOUNS),
+        check_words(&files, &SPEECH_VERBS),
+        check_duplicate_types(&files),
+        check_long_lines(&files),
+        check_retired_words(&files, RETIRED_WORDS),
+    ];
+    assert_no_violations(&violations.concat());
 }
 
 #[test]
