@@ -1,5 +1,5 @@
-//! Helpers for tests of the whole system: local clusters, single nodes, raw gRPC calls, and checks
-//! of the repository's structure. No shipped crate depends on this one.
+//! Helpers for tests of the whole system: local clusters, single nodes and raw gRPC calls.
+//! No shipped crate depends on this one.
 
 pub mod local;
 pub mod raw_grpc;

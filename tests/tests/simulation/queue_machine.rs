@@ -95,7 +95,12 @@ impl QueueUnderTest {
                 let ids = (0..messages.len() as u64)
                     .map(|at| MessageId(context.index.0 << 20 | at))
                     .collect();
-                Some(Reply::Sent { ids, first_seq: 1, duplicates: Vec::new() })
+                Some(Reply::Sent {
+                    ids,
+                    first_seq: 1,
+                    duplicates: Vec::new(),
+                    sequences: Vec::new(),
+                })
             }
             Command::Ack { receipts, .. } if is_planted(QueueBug::ForgetsAcks) && is_triggered => {
                 Some(Reply::Settled { results: vec![None; receipts.len()] })

@@ -38,8 +38,8 @@ const LONG_LINES_MAX_PERCENT: usize = 1;
 
 /// Words that no identifier, file name or metric name may contain.
 const RETIRED_WORDS: &str = include_str!("retired-words.txt");
-/// Names of other products, libraries and protocols that contain a retired word.
-const FOREIGN_NAMES: [&str; 1] = ["ZooKeeper"];
+/// Names of other products and of Linux's API that contain a retired word.
+const FOREIGN_NAMES: [&str; 3] = ["ZooKeeper", "SealFlags", "fcntl_add_seals"];
 
 /// Lexers for the other languages. A match is a comment, a string or a name.
 static C_LEXER: LazyLock<Regex> = LazyLock::new(|| lexer(r"//.*|/\*(?s:.*?)\*/", r"`[^`]*`"));

@@ -64,8 +64,10 @@ fn check_wall_clock(file: &SourceFile) -> Vec<String> {
     if is_client || file.is_test() || file.path == CLOCK_FILE {
         return Vec::new();
     }
+    // `UNIX_EPOCH` alone converts a given timestamp. It takes `elapsed` to read the clock with it.
+    let has_elapsed = file.rust().tokens.iter().any(|token| token.text == "elapsed");
     find_tokens(file, &format!("only {CLOCK_FILE} may read the wall clock"), |source, at| {
-        matches!(source.tokens[at].text.as_str(), "SystemTime" | "UNIX_EPOCH")
+        source.matches(at, &["SystemTime"]) || (has_elapsed && source.matches(at, &["UNIX_EPOCH"]))
     })
 }
 
@@ -132,7 +134,7 @@ fn detects_protobuf_outside_the_api_modules() {
 
 #[test]
 fn detects_the_wall_clock_in_a_server() {
-    let planted = "use std::time::Instant;\nfn a() -> SystemTime {\n    std::time::UNIX_EPOCH\n}";
+    let planted = "use std::time::Instant;\nfn a(b: SystemTime) {\n    UNIX_EPOCH.elapsed();\n}";
     assert_lines(
         check_wall_clock,
         &[
@@ -140,6 +142,7 @@ fn detects_the_wall_clock_in_a_server() {
             ("cluster/src/demo.rs", planted, &[]),
             ("tests/src/local.rs", planted, &[]),
             ("replica/src/group/proposer.rs", planted, &[2, 3]),
+            ("queue-server/src/api/sqs/sns.rs", "fn a() { format(UNIX_EPOCH + b) }", &[]),
         ],
     );
 }

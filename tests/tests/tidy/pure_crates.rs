@@ -1,7 +1,7 @@
 //! The state machines must be deterministic: the same entries give the same rows on each replica.
 //!
-//! So their crates use no clock, randomness, IO, async code, floats or hash order. Test files are
-//! exempt.
+//! So their crates use no clock, randomness, IO, async code, floats or hash order. Tests and
+//! benchmarks are exempt.
 
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};

@@ -54,8 +54,12 @@ impl SourceFile {
         self.path.rsplit('/').skip(1).any(|part| part == name)
     }
 
+    /// Whether the file belongs to tests or benchmarks.
     pub(crate) fn is_test(&self) -> bool {
-        self.has_parent("tests") || self.stem() == "tests" || self.stem().ends_with("_tests")
+        self.has_parent("tests")
+            || self.has_parent("benches")
+            || self.stem() == "tests"
+            || self.stem().ends_with("_tests")
     }
 
     pub(crate) fn violation(&self, line: usize, problem: &str) -> String {
@@ -179,6 +183,7 @@ fn paths_are_matched_by_whole_names() {
         ("tests/tests/deploy.rs", true),
         ("ledger/src/hold/tests.rs", true),
         ("ledger/src/hold_tests.rs", true),
+        ("ledger/benches/apply.rs", true),
         ("ledger/src/contests.rs", false),
     ] {
         assert_eq!(SourceFile::new(path, "").is_test(), is_test, "{path}");
