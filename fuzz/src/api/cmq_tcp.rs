@@ -9,15 +9,14 @@ mod wire {
 }
 
 use bytes::Bytes;
-use frame::{ENVELOPE_BYTES_MAX, HEAD_BYTES, STRANGER_BYTES_MAX};
+use frame::{ENVELOPE_BYTES_MAX, HEAD_BYTES, LOGIN_BYTES_MAX};
 
 pub(crate) fn fuzz(bytes: Bytes) {
     let Some(head) = bytes.first_chunk::<HEAD_BYTES>() else { return };
-    let before_login = frame::body_bytes(*head, STRANGER_BYTES_MAX);
+    let before_login = frame::body_bytes(*head, LOGIN_BYTES_MAX);
     if let Ok(length) = frame::body_bytes(*head, ENVELOPE_BYTES_MAX) {
         assert!(
-            length <= ENVELOPE_BYTES_MAX
-                && (before_login.is_ok() == (length <= STRANGER_BYTES_MAX))
+            length <= ENVELOPE_BYTES_MAX && (before_login.is_ok() == (length <= LOGIN_BYTES_MAX))
         );
     }
     // Ignore the length in the header: the fuzzer would need long to find the matching one.
