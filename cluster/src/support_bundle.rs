@@ -40,7 +40,7 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
     Ok(true)
 }
 
-/// Records of a node that wait for another group. Empty if the node does not reply, which the
+/// Records of a node that wait for another group. Empty if the node does not respond, which the
 /// status shows.
 async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =

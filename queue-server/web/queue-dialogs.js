@@ -63,7 +63,7 @@ export function ReceiveDialog({ queue, onClose }) {
     const received = await post("message/receive", { queue });
     if (!received.message) return "The queue has no visible message.";
     setLease(received);
-    return `Message ${received.message.id} was received, ${plural(received.message.times_received, "time")} in all.`;
+    return `Message ${received.message.id} was received (receive count: ${received.message.times_received}).`;
   }
   /** The lease is over after a refusal too. After other errors it ends by itself. */
   const settle =

@@ -56,7 +56,7 @@ function Settings({ details }) {
     [
       "Dead-letter queue",
       policy
-        ? html`<${QueueLink} name=${policy.queue} /> after ${policy.times_max} ${policy.unit}`
+        ? html`<${QueueLink} name=${policy.queue} /> (${policy.unit}: ${policy.times_max})`
         : "none",
     ],
     [

@@ -57,7 +57,7 @@ pub(super) fn launch(
     })
 }
 
-/// Keeps the file descriptors that this command has inherited from new processes. A node
+/// Closes the inherited file descriptors of this command in new processes. Otherwise a node
 /// would hold the lock of `flock LOCK tercet dev up` until it stops.
 fn close_inherited_on_exec() -> std::io::Result<()> {
     for entry in fs::read_dir("/proc/self/fd")? {

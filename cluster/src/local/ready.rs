@@ -1,4 +1,4 @@
-//! Waits until nodes respond their readiness probe, /readyz.
+//! Waits until nodes pass their readiness probe, /readyz.
 
 use futures::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
