@@ -207,7 +207,8 @@ impl Output {
 
 /// The header of a column: its name without the unit.
 fn header(name: &str) -> String {
-    let name = UNIT_SUFFIXES.iter().find_map(|unit| name.strip_suffix(unit)).unwrap_or(name);
+    let name = name.replace("_per_s", "/s");
+    let name = UNIT_SUFFIXES.iter().find_map(|unit| name.strip_suffix(unit)).unwrap_or(&name);
     name.replace('_', " ").to_uppercase()
 }
 
@@ -368,6 +369,11 @@ orders            7   1m 1s
             record.json(),
             json!({"queue": "orders", "visible": 7, "oldest_ms": 61_000, "acked": 9})
         );
+    }
+
+    #[test]
+    fn a_header_omits_the_unit_unless_it_is_a_rate() {
+        assert_eq!(["oldest_ms", "in_per_s"].map(header), ["OLDEST", "IN/S"]);
     }
 
     #[test]

@@ -265,7 +265,7 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
     record
         .with_duration("uptime_ms", status.uptime_ms)
         .wide()
-        .with("known_format", status.max_feature_level)
+        .with("max_feature_level", status.max_feature_level)
         .wide()
         .with("cluster_epoch", status.cluster_epoch.as_str())
         .wide()

@@ -91,7 +91,9 @@ async fn create(
         .with("linked_bytes", store.linked);
     options.output.details(&record);
     if app == 0 {
-        note("the app is not in this backup; name one of its nodes with --server as well");
+        note(
+            "no payment app is in this backup; if you run one, add one of its nodes with --server",
+        );
     }
     Ok(())
 }
