@@ -23,9 +23,9 @@ use crate::state::ClientState;
 /// A client of one cluster. Clones share connections and sessions.
 ///
 /// Every call returns a reply, or an [`Error`] after the call timeout. Until then it follows
-/// leaders and retries. Locating the queue may take as long again. A dropped call may or may not
-/// have been applied. Messages of a dropped receive are redelivered when their leases expire, so
-/// cancel a waiting receive with [`Receive::cancel`] instead.
+/// leaders and retries. Locating the queue may take one more call timeout. A dropped call may or
+/// may not have been applied. Messages of a dropped receive are redelivered when their leases
+/// expire, so cancel a waiting receive with [`Receive::cancel`] instead.
 #[derive(Clone, Debug)]
 pub struct Client {
     state: Arc<ClientState>,

@@ -65,8 +65,8 @@ pub struct Delivery {
 pub struct Lease(watch::Receiver<bool>);
 
 impl Lease {
-    /// Whether another consumer may have the message: the lease has expired, or the queue did not
-    /// answer for as long as it lasts.
+    /// Whether another consumer may have the message: the lease has expired, or no extension
+    /// succeeded within the lease time.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         *self.0.borrow()
@@ -152,7 +152,7 @@ impl Consumer {
         end
     }
 
-    /// At least one free slot, and as many more as there are; `None` once stopped.
+    /// Waits for a free slot and takes all that are free; `None` once stopped.
     async fn free_slots(
         &self,
         slots: &Arc<Semaphore>,

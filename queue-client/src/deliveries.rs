@@ -1,8 +1,8 @@
 //! A stream of messages with credit-based flow control.
 //!
 //! A consumer grants credits, and the server pushes that many messages without further calls. Small
-//! grants are collected: a server with enough credits left is not sent more. The stream ends when
-//! its node stops leading the queue's group; open it again then.
+//! grants are batched while the server has enough credits left. The stream ends when its node stops
+//! leading the queue's group; open it again then.
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ impl Error {
     /// for lack of permission.
     ///
     /// Other refusals concern the caller, for example an unknown key pair or a lack of free
-    /// sessions. They can end without a change to the queue.
+    /// sessions. They can be resolved without changing the queue.
     #[must_use]
     pub const fn is_call_refused(&self) -> bool {
         let Self::Refused { number, .. } = self else { return false };

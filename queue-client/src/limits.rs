@@ -32,7 +32,7 @@ pub const RECEIVE_MESSAGES_MAX: usize = wire::MESSAGES_PER_CALL_MAX;
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Shortest wait of a consumer's receive call, to avoid polling an empty queue in a loop.
 pub const CONSUMER_WAIT_MIN: Duration = Duration::from_secs(1);
-/// A wait that ends this much early has ended: the clocks of two machines differ.
+/// A wait that ends at most this much early counts as complete, to allow for clock drift.
 pub const POLL_SLACK: Duration = Duration::from_millis(20);
 
 /// First pause before a node is tried again.

@@ -58,7 +58,7 @@ impl Client {
                         .to_owned();
                 return Err(Error::Unknown { request, reason });
             }
-            // Only the group of the request id has stored which partition it chose.
+            // Only the group of the request id has stored the chosen partition.
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             return self.run(call, CallTarget::Queue(queue)).await;
         }
@@ -105,7 +105,7 @@ impl Client {
                 .map(results);
         }
         let by_partition = receipts_by_partition(receipts, partitions);
-        // Settling is idempotent. Only a single call can be the one that a request id repeats.
+        // Settling is idempotent. A repeated request id applies only if there is a single call.
         let client = if by_partition.len() == 1 { self.clone() } else { self.repeating_none() };
         let (client, make) = (&client, &make);
         let calls = by_partition.into_iter().map(|(partition, indexes)| async move {

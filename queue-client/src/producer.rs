@@ -105,7 +105,7 @@ impl Producer {
     /// the producer has ended.
     pub async fn submit(&self, mut message: NewMessage) -> Result<SendResult, Error> {
         traces::inject(&mut message.headers);
-        // Larger bodies than the buffer are refused by the queue.
+        // The queue refuses bodies that are larger than the buffer.
         let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(PRODUCER_BYTES_MAX);
         let buffer_space =
             Arc::clone(&self.buffer_space).acquire_many_owned(bytes).await.map_err(|_| ended())?;
@@ -187,7 +187,7 @@ impl BatchSender {
     /// Sends a batch, split by partition. A refusal by one partition does not delay the others.
     async fn send(&self, batch: Vec<PendingMessage>) {
         let partitions = match self.client.partitions(&self.queue).await {
-            // The same error occurs when sending.
+            // The send below reports the same error.
             Ok(1) | Err(_) => return self.send_to_partition(batch).await,
             Ok(partitions) => batch
                 .iter()

@@ -87,7 +87,7 @@ pub(crate) struct RetryLoop<'a, V> {
     permit: Option<Permit>,
     in_doubt: bool,
     reason: String,
-    /// Whether the reason is more than a redirect to the leader.
+    /// Whether the last failure was something other than a redirect to the leader.
     has_reason: bool,
     backoff: Backoff,
     /// Tries before the next pause: one for each node.
@@ -206,7 +206,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
         };
         if !pause.is_zero() {
-            // Both ends of the pause are fine.
+            // The pause ends when a leader is found or on the timeout.
             let _ = timeout(pause, found).await;
         }
     }
@@ -227,7 +227,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         };
         if result.is_none() {
             let (now, options) = (Instant::now(), &mut self.options);
-            // Time to find another leader, and no more: received messages are redelivered when
+            // Allow just enough time to find another leader: received messages are redelivered when
             // their leases expire.
             let until = now + self.state.config.attempt_timeout;
             (options.cancel, options.wait_until, options.deadline) =
@@ -343,8 +343,8 @@ pub(crate) fn is_cancelled(cancel: Option<&watch::Receiver<bool>>) -> bool {
     cancel.is_some_and(|cancel| *cancel.borrow() || cancel.has_changed().is_err())
 }
 
-/// Calls that other calls need: locating a name, opening a session. They are boxed because they are
-/// recursive.
+/// Internal calls on which other calls depend: locating a name, opening a session. They are boxed
+/// because they are recursive.
 impl ClientState {
     /// The group of `name`; located if unknown.
     async fn group_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {

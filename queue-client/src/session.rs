@@ -118,7 +118,7 @@ pub(crate) struct GroupSessions {
 }
 
 impl GroupSessions {
-    /// An open session. One for polls is not shared until its permit is dropped.
+    /// An open session. A poll session is exclusive until its permit is dropped.
     pub(crate) fn take(&self, kind: SessionKind) -> Option<Arc<Session>> {
         match kind {
             SessionKind::Shared => self.shared.lock().clone(),

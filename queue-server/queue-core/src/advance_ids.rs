@@ -1,9 +1,9 @@
 //! Advances the ids of a copy that continues without the latest log entries: after the loss of a
 //! majority, or from a backup.
 //!
-//! Clients may still hold ids and receipts from the lost entries. Each count skips a fixed share of
-//! its remaining numbers, far more than can have been assigned, and is never used up however often
-//! this happens.
+//! Clients may still hold ids and receipts from the lost entries. Each counter skips a fixed
+//! fraction of its remaining numbers, far more than the lost entries can have assigned. Repeated
+//! restores therefore never exhaust it.
 
 use machine::{Layout, LoadError, RowSource, Rows};
 

@@ -42,7 +42,7 @@ pub(crate) enum DedupKey {
     Receive(String),
 }
 
-/// What a repeat is answered with.
+/// The stored result that a repeat returns.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum FirstResult {
     #[layout(tag = 1)]
@@ -211,7 +211,7 @@ impl Queue {
         Some(self.counters.dedup_ids).filter(|ids| ids.count > 0).map(|ids| ids.next_expiry)
     }
 
-    /// Deletes a key after its window has ended. If it has not, this updates when the next one may.
+    /// Deletes a key after its window has ended. If it has not, only the next due time is updated.
     fn end_window(
         &mut self,
         window: DedupWindow,

@@ -3,8 +3,8 @@
 //! A delay can last 400 days, and a queue can hold a million delayed messages. So the messages are
 //! rows, and memory only counts them by spans of about a second.
 //!
-//! A purge starts a new epoch and forgets the spans at once. The rows of an old epoch are deleted
-//! one by one with the first message of each span that is erased.
+//! A purge starts a new epoch and forgets the spans at once. The row of a span from an old epoch is
+//! deleted when the first of its messages is erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -40,7 +40,7 @@ pub enum DueWork {
         id: MessageId,
     },
     /// The message at `seq` and all before it in its lane have outlived the retention. If the
-    /// message has not, its row updates when the next one will.
+    /// message has not, only the lane's next due time is updated.
     #[layout(tag = 3)]
     Expire {
         /// The queue.
@@ -54,8 +54,8 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
-    /// The window of a deduplication id has ended. If it has not, this updates when the next
-    /// one will.
+    /// The window of a deduplication id has ended. If it has not, only the next due time is
+    /// updated.
     #[layout(tag = 5)]
     DedupWindow {
         /// The queue.
@@ -81,8 +81,8 @@ pub enum DueWork {
         /// The message's position.
         seq: u64,
     },
-    /// The first events of a queue are too old or too many. The last one may be one that stays; it
-    /// updates when the next one expires.
+    /// The first events of a queue are too old or too many. The range may end with an event that is
+    /// kept, which sets the next due time.
     #[layout(tag = 8)]
     Events {
         /// The queue.

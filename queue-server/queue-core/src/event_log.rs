@@ -22,9 +22,9 @@ use crate::limits::{EVENT_MS_MAX, EVENTS_ERASE_MAX, EVENTS_PER_QUEUE_MAX};
 #[layout(version = 1)]
 pub(crate) struct EventLog {
     pub(crate) next: u64,
-    /// Events below are dropped.
+    /// Events below this number are dropped.
     pub(crate) floor: u64,
-    /// Events below are erased.
+    /// Events below this number are erased.
     pub(crate) erased: u64,
     /// Lower bound of the time of every event that is not erased.
     pub(crate) oldest: TimestampMs,

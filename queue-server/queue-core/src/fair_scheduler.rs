@@ -89,8 +89,8 @@ impl FairScheduler {
         });
     }
 
-    /// Removes a lane that is not ready. If it was the one whose row remembers when the tenant was
-    /// served, returns the lane that has to remember it from now on, and the time.
+    /// Removes a lane that is not ready. If its row stored the tenant's service time, returns the
+    /// lane that stores it from now on, and the time.
     pub(crate) fn remove(
         &mut self,
         lane: u32,
@@ -107,7 +107,7 @@ impl FairScheduler {
         heir.filter(|(_, tenant_served)| served.tenant == *tenant_served)
     }
 
-    /// Updates a lane that is ready since it was served at `after`, was `before`. `None`: not
+    /// Changes the service time of a ready lane from `before` to `after`. `None`: the lane is not
     /// ready.
     pub(crate) fn update(
         &mut self,

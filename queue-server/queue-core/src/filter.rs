@@ -7,7 +7,7 @@
 //!
 //! A subscription without tags or binding keys matches every message.
 //!
-//! Source: CMQ documentation 406/7405, 406/7411. That `#` matches no word, too, is RabbitMQ's rule.
+//! Source: CMQ documentation 406/7405, 406/7411. As in RabbitMQ, `#` also matches zero words.
 
 use machine::Layout;
 

@@ -14,7 +14,7 @@ use crate::lanes::lane_of;
 use crate::queue::Queue;
 
 impl Queue {
-    /// Follows the attribute after it was set or loaded. A change looks at every lane and lease.
+    /// Applies the attribute after it was set or loaded. A change scans every lane and lease.
     pub(crate) fn apply_group_batches(&mut self) {
         let is_on = self.definition.attributes.group_batches;
         if is_on == self.lanes.has_batches() {
@@ -34,7 +34,7 @@ impl Queue {
     /// Computes how many messages each changed lane can deliver.
     pub(crate) fn update_group_batches(&mut self) {
         while let Some(lane) = self.lanes.next_outdated_batch() {
-            // A leased message below the floor was dropped, and holds up nothing.
+            // A leased message below the floor was dropped, and blocks no other message.
             let (from, to) = self.visible_span(lane, 0);
             let first_leased = self.batch_leases.range(from.min(to)..to).next();
             let count =

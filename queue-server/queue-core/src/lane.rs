@@ -46,20 +46,20 @@ impl LaneName {
 pub(crate) struct Watermarks {
     /// The next position.
     pub(crate) next: u64,
-    /// Messages below were purged.
+    /// Messages below this position were purged.
     pub(crate) purged_below: u64,
-    /// Messages below have outlived the retention.
+    /// Messages below this position have outlived the retention.
     pub(crate) expired_below: u64,
     pub(crate) oldest: Option<OldestMessage>,
 }
 
 impl Watermarks {
-    /// Those of an empty lane that starts at `next`.
+    /// The watermarks of an empty lane that starts at `next`.
     pub(crate) const fn starting_at(next: u64) -> Self {
         Self { next, purged_below: 0, expired_below: 0, oldest: None }
     }
 
-    /// No message below is visible.
+    /// No message below this position is visible.
     pub(crate) fn floor(&self) -> u64 {
         self.purged_below.max(self.expired_below)
     }
@@ -78,8 +78,8 @@ pub(crate) struct OldestMessage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub(crate) struct ServiceTime {
     pub(crate) lane: u64,
-    /// When its tenant was served, as far as this lane has to remember it. The tenant's own value
-    /// is the largest of its lanes.
+    /// When its tenant was served, as stored in this lane. The tenant's service time is the maximum
+    /// over its lanes.
     pub(crate) tenant: u64,
 }
 

@@ -65,7 +65,7 @@ pub(crate) struct Lanes {
     visible: u64,
     ready: u64,
     stale: u64,
-    /// Every number in a removed lane is lower.
+    /// The first number of a new lane; higher than every number in a removed lane.
     fresh: u64,
     /// The queue is being migrated here, and earlier messages have not arrived yet.
     pub(crate) is_arriving: bool,
@@ -175,7 +175,7 @@ impl Lanes {
         self.used.len()
     }
 
-    /// No message of `lane` below is visible.
+    /// The position below which no message of `lane` is visible.
     pub(crate) fn floor(&self, lane: u32) -> u64 {
         self.get(lane).map_or(u64::MAX, |it| it.marks.floor().max(lane_start(lane)))
     }

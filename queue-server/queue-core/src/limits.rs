@@ -1,7 +1,7 @@
 //! All limits of the queue state machine, and how they depend on each other. An API may have
 //! stricter ones.
 
-/// Queues of one group: about 3 KiB of memory each.
+/// Queues of one group: a queue takes about 4 KiB of memory.
 pub const QUEUES_MAX: usize = 10_000;
 /// Topics of one group (CMQ: 1000 per account).
 pub const TOPICS_MAX: usize = 1_000;
@@ -118,16 +118,16 @@ pub const URL_BYTES_MAX: usize = 2_048;
 pub const PUBLISH_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Copies that one publish makes.
 pub const PUBLISH_COPIES_MAX: usize = 16_384;
-/// Retries of the strategy `BackoffRetry` (CMQ 406/4552: three).
+/// Retries of the strategy `Backoff` (CMQ 406/4552: three).
 pub const BACKOFF_RETRIES: u32 = 3;
 /// Shortest and longest delay before such a retry.
 pub const BACKOFF_MS: (u64, u64) = (10_000, 20_000);
-/// Retries of the strategy `ExponentialDecayRetry` (CMQ 406/4552: 176, about a day).
+/// Retries of the strategy `ExponentialDecay` (CMQ 406/4552: 176, about a day).
 pub const DECAY_RETRIES: u32 = 176;
 /// Longest delay before such a retry.
 pub const DECAY_MS_MAX: u64 = 512_000;
-/// If the queue of a subscription is missing or full, it tries again after 1 s, 2 s, 4 s and so on,
-/// up to this.
+/// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
+/// 4 s and so on, up to this.
 pub const FORWARD_RETRY_MS_MAX: u64 = 60_000;
 /// For how long pushes are also signed with the secret before the last change, so that subscribers
 /// can change to the new one.
@@ -234,7 +234,7 @@ pub const ERASE_MAX: usize = 4_096;
 pub const TICK_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Messages of one queue on their way to other groups. Further ones wait in the queue.
 pub const IN_TRANSIT_MAX: usize = 10_000;
-/// Delay after which a dead letter is sent again that its queue did not accept.
+/// Delay before retrying a dead letter that the dead-letter queue rejected.
 pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
 
 /// Consecutive sequence numbers that share a row.
@@ -307,7 +307,7 @@ const _: () = assert!(
         <= machine::limits::ROWS_PER_COMMAND_MAX as u64
 );
 // A tick stops after the body that exceeds its limit, so it contains at most one more. Forwarded
-// messages are counted apart.
+// messages are counted separately.
 const _: () = assert!(
     2 * (TICK_BYTES_MAX + MAX_MESSAGE_BYTES_MAX as usize) + TICK_ITEMS_MAX * MESSAGE_FRAME_BYTES
         < machine::limits::COMMAND_BYTES_MAX

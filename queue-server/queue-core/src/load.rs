@@ -169,7 +169,7 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
     })
 }
 
-/// Loaded before the queues, since a migration decides whether a name leads to a queue.
+/// Loaded before the queues, since a migration decides whether a name resolves to a queue.
 fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
     scan(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
         let migration = OutgoingMigration::from_bytes(value)?;

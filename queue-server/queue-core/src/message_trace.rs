@@ -2,8 +2,8 @@
 //! of one queue.
 //!
 //! A purge, a rewind or the retention changes any number of messages with one event of the whole
-//! queue. So a trace consists of the message's own events and those events of its queues that found
-//! it in a state to which they apply.
+//! queue. So a trace consists of the message's own events and the queue-wide events that affected
+//! it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -234,15 +234,15 @@ fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<Tra
     }
 }
 
-/// Joins the events of several queues. They follow the message from queue to queue; where its way
-/// was not recorded, the time decides. A duplicate is placed by its time only, since the message
-/// itself may be elsewhere.
+/// Joins the events of several queues. They follow the message from queue to queue; where its path
+/// was not recorded, they are ordered by time. A duplicate is placed by its time only, since the
+/// message itself may be elsewhere.
 fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<QueueEvent> {
     let mut events: Vec<QueueEvent> = Vec::new();
     let mut current: Option<QueueId> = None;
     loop {
         let next_events = || queues.values().filter_map(VecDeque::front);
-        // With the same timestamp, a message arrives after it was sent on.
+        // With the same timestamp, a departure sorts before the arrival.
         let order =
             |event: &QueueEvent| (event.time, event.kind == EventKind::Arrived, event.queue);
         let here = next_events().filter(|event| Some(event.queue) == current).map(order).next();

@@ -49,7 +49,7 @@ impl MigrationPhase {
         matches!(self, Self::Requested) || self.is_sending()
     }
 
-    /// Whether the target decides about the queue.
+    /// Whether the target owns the queue.
     #[must_use]
     pub const fn is_cut_over(self) -> bool {
         matches!(self, Self::Leases | Self::Backlog | Self::Done)

@@ -108,8 +108,8 @@ impl MigrationBatch {
 }
 
 impl WorkFinder<'_> {
-    /// Adds a batch of some migrations: first of those with a queue that cannot be used until it
-    /// has arrived, then of those that have waited longest.
+    /// Adds a batch of some migrations: first those with a queue that is unavailable until it has
+    /// arrived, then those that have waited longest.
     pub(crate) fn add_migrations(&mut self) -> Result<(), StoreFailure> {
         let machine = self.machine;
         let sending = machine.outgoing.values().filter(|migration| migration.phase.is_sending());
@@ -218,7 +218,7 @@ impl WorkFinder<'_> {
         let mut from = 0;
         for (&seq, &delivery) in &queue.batch_leases {
             let before = (queue.visible_span(lane_of(seq), from).0.min(seq), seq);
-            // One more than fits, so that a full batch ends here.
+            // List one more than fits, to detect a full batch.
             for seq in queue.index.list_ready(before, MIGRATION_MESSAGES_MAX.saturating_add(1)) {
                 let message = |body| MigratingMessage::Ready { seq, body };
                 if !self.add_message(queue.index.id(seq), batch, message)? {

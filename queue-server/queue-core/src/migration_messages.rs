@@ -25,7 +25,7 @@ use crate::totals::QueueTotals;
 /// [`crate::outbox_record::OutboxRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum MigrationMessage {
-    /// The target shall create the queue.
+    /// Requests that the target create the queue.
     #[layout(tag = 2)]
     Create(NewQueueRequest),
     /// The target has created the queue.
@@ -41,7 +41,7 @@ pub(crate) enum MigrationMessage {
     DedupIds { target: QueueId, ids: Vec<MigratedDedupId> },
     #[layout(tag = 7)]
     Message(Box<MigratedMessage>),
-    /// From now on the target decides about the queue.
+    /// From now on the target owns the queue.
     #[layout(tag = 8)]
     Open(OpenQueueRequest),
     /// All messages were sent.
@@ -49,7 +49,7 @@ pub(crate) enum MigrationMessage {
     Done { target: QueueId },
 }
 
-/// The queue that the target shall create.
+/// The queue to create at the target.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct NewQueueRequest {
     /// The number of the migration at its source.

@@ -1,8 +1,8 @@
 //! The source of a migration: sends the queue in bounded steps, makes the cutover, and redirects to
 //! the target afterwards.
 //!
-//! Before the cutover, sending changes nothing here. From the cutover on, the source decides
-//! nothing, so each message is removed in the log entry that puts it into the outbox.
+//! Before the cutover, sending changes nothing here. From the cutover on, the source no longer owns
+//! the queue, so each message is removed in the log entry that puts it into the outbox.
 
 use bytes::Bytes;
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
@@ -215,10 +215,11 @@ impl QueueMachine {
         WorkOutcome::Done
     }
 
-    /// Leaves those windows for after the cutover that end later than a new one would.
+    /// Postpones until after the cutover the deduplication windows that end later than a new window
+    /// would.
     ///
-    /// Windows are sent in the order of their ends. If the window was longer once, a new message
-    /// may have one that ends before older ones, and would be skipped.
+    /// Windows are sent in the order of their ends. If `dedup_window_s` was reduced, a new window
+    /// may end before older ones and would be skipped.
     fn hold_back_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
         let Some(queue) = self.queues.get(&migration.queue) else { return };
         let next = queue.earliest_window_end(migration.changed);

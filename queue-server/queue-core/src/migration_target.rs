@@ -1,7 +1,7 @@
 //! The target of a migration: creates the queue, stores what arrives, and opens the queue.
 //!
-//! The name leads to the queue only once it is open, which requires all leases, half messages and
-//! deduplication ids. What clients then send to a message group waits in a deferred lane until all
+//! The name resolves to the queue only once it is open, which requires all leases, half messages
+//! and deduplication ids. New messages of a message group then wait in a deferred lane until all
 //! messages have arrived (see `deferred_lanes`).
 
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
@@ -177,8 +177,9 @@ impl QueueMachine {
 
     /// Whether a queue that is not open yet accepts a message that `from` transfers on its own.
     ///
-    /// The source's own transfers come before the record that opens the queue, so they only need
-    /// any lane. Other groups leave half of the lanes to the migrated messages.
+    /// The source's own transfers come before the record that opens the queue, so they may use any
+    /// free lane. Other groups may use only half of the lanes; the rest is reserved for migrated
+    /// messages.
     pub(crate) fn accepts_before_opening(
         &self,
         (from, id): (GroupId, QueueId),

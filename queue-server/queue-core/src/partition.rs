@@ -28,8 +28,8 @@ const COUNT_MIN: u64 = 1 << 20;
 
 const _: () = assert!(1 + PARTITION_BITS + DAY_BITS + DELIVERY_BITS == u64::BITS);
 const _: () = assert!(PARTITIONS_MAX == 1 << PARTITION_BITS);
-// After a restore, a partition counts from beyond the whole day, so one that is recreated on that
-// day does not reuse its receipts.
+// After a restore, the count skips more than a day's worth of numbers, so a partition that is
+// recreated on that day reuses no receipt.
 const _: () =
     assert!(COUNT_MIN + DAY_MS * DELIVERIES_PER_MS < (1 << DELIVERY_BITS) / RENEWAL_SHARE);
 

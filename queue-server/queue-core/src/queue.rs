@@ -58,8 +58,7 @@ pub(crate) struct Queue {
     pub(crate) halves: HalfMessages,
     pub(crate) retained: RetainedMessages,
     pub(crate) events: EventLog,
-    /// The queue was migrated to another group, which decides about it; the remaining messages
-    /// follow.
+    /// The queue was migrated to another group, which now owns it; the remaining messages follow.
     pub(crate) is_cut_over: bool,
     /// Its time in [`crate::QueueMachine::due_queues`].
     pub(crate) indexed_due: Option<TimestampMs>,

@@ -99,7 +99,7 @@ impl QueueMachine {
             queue.definition.attributes = attributes;
             queue.apply_group_batches();
             queue.definition.modified = context.now;
-            // The next dead letter shows whether the new queue accepts it.
+            // Clear the blocked state: the next dead letter tests the new queue.
             if sets_policy {
                 queue.counters.dead_letter_blocked = None;
                 queue.counters.aged_retry = TimestampMs(0);

@@ -1,5 +1,5 @@
-//! The queues of subscriptions: their messages are forwarded or pushed, and they remember since
-//! when that fails.
+//! The queues of subscriptions: their messages are forwarded or pushed, and they record when
+//! delivery began to fail.
 
 use machine::TimestampMs;
 
@@ -45,7 +45,7 @@ impl Queue {
     }
 
     /// Why a message with these attempts is a dead letter. `count` is what the policy counts;
-    /// failed pushes count beside it.
+    /// failed pushes are counted separately.
     pub(crate) fn dead_letter_reason(
         &self,
         attempts: &DeliveryAttempts,
@@ -68,7 +68,8 @@ impl Queue {
         self.counters.failing = Some(DeliveryFailure { since, times, retry, blocked });
     }
 
-    /// A message was released as failed. Only for a pushed subscription this is a failed delivery.
+    /// A message was released as failed. This counts as a failed delivery only for a push
+    /// subscription.
     pub(crate) fn note_push_failure(&mut self, now: TimestampMs) {
         if matches!(self.kind, QueueKind::Pushed { .. }) {
             self.note_failure(now, None, now);

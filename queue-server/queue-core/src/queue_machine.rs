@@ -87,7 +87,7 @@ impl QueueMachine {
         }
     }
 
-    /// The migration of the queue `name` if another group decides about the queue.
+    /// The migration of the queue `name` if another group owns the queue.
     pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
         self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
     }

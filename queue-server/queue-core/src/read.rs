@@ -39,7 +39,7 @@ pub struct QueueStatus {
     pub modified: TimestampMs,
     /// Its messages by state.
     pub counts: MessageCounts,
-    /// What it has done since it was created.
+    /// Its cumulative counters.
     pub totals: QueueTotals,
     /// Why its last dead letter could not move.
     pub dead_letter_blocked: Option<BlockedReason>,
@@ -52,7 +52,8 @@ pub struct QueueStatus {
 /// Dead letters that their queue does not accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockedDeadLetters {
-    /// Their number, without visible messages that are too old: these can still be received.
+    /// Their number. Visible messages past the age limit do not count, since they can still be
+    /// received.
     pub waiting: u64,
     /// Since when dead letters cannot move.
     pub since: TimestampMs,
@@ -225,8 +226,8 @@ impl QueueMachine {
     /// When [`machine::Machine::due`] has to be called next; `TimestampMs(0)`: now. `None`: nothing
     /// will be due.
     ///
-    /// It is never late, but may be early by about a second of a delay. So if `due` returns
-    /// nothing, the caller waits a little.
+    /// It is never late, but for a delayed message it may be about a second early. So if `due`
+    /// returns nothing, the caller waits a little.
     #[must_use]
     pub fn next_due(&self) -> Option<TimestampMs> {
         let redrives = self.redrives.values().filter_map(RedriveJob::due);
@@ -348,7 +349,7 @@ impl QueueMachine {
         (mut oldest, lanes_max): (Option<TimestampMs>, usize),
     ) -> Result<Option<TimestampMs>, StoreFailure> {
         for (bound, lane) in queue.lanes.by_age().take(lanes_max) {
-            // The messages of all further lanes are at least as young as this bound.
+            // No message in the remaining lanes is older than this bound.
             if oldest.is_some_and(|oldest| oldest <= bound) {
                 break;
             }

@@ -55,7 +55,8 @@ impl Queue {
             }
         }
         if lease_ms == 0 {
-            // Not left to a tick: the next receive has to find them.
+            // Leases of zero duration end now, not at a tick: the next receive must find the
+            // messages.
             deliveries.iter().for_each(|it| self.expire_at_once(context, it.receipt, rows));
         }
         Ok(Reply::Received { deliveries })
@@ -114,8 +115,9 @@ impl Queue {
     }
 
     /// The lane to serve, whether it is the only one that can be served, and the position to start
-    /// from. Normally it is the lane that is next in turn. Without room, it is the first lane in
-    /// turn with a message that needs none. `None`: no lane can be served.
+    /// from. Normally it is the lane that is next in turn. At the limit of unsettled messages, it
+    /// is the first lane in turn with a redelivery, which already counts as unsettled. `None`: no
+    /// lane can be served.
     fn next_lane(&self, room: u64, lanes_max: usize) -> Option<(u32, bool, u64)> {
         let (next, is_only) = self.lanes.next()?;
         if room > 0 {
@@ -132,8 +134,8 @@ impl Queue {
     /// The first message of a lane that was received before. It already counts as unsettled, so it
     /// needs no room. In a message group it must be the next one.
     ///
-    /// It may come after new messages that a rewind or a migration has put before it. These wait
-    /// for room that only acks make.
+    /// It may come after new messages that a rewind or a migration has put before it. These cannot
+    /// be received until acks free capacity.
     fn first_attempted(&self, lane: u32) -> Option<u64> {
         let (from, to) = self.visible_span(lane, 0);
         let next = self.index.first_ready((from, to))?;
@@ -141,12 +143,12 @@ impl Queue {
         (attempted == next || !self.is_message_group(lane)).then_some(attempted)
     }
 
-    /// The first lane in turn with a message that was received before, if one of the first
-    /// `lanes_max` lanes shows it.
+    /// The first lane in turn with a message that was received before, searching at most
+    /// `lanes_max` lanes.
     ///
     /// There may be 100,000 lanes with new messages only, or as many with messages that were
     /// received before. So two searches run side by side, one through the lanes in turn and one
-    /// through the messages that were received before; the shorter one decides.
+    /// through the messages that were received before; the first to finish gives the result.
     fn next_attempted_lane(&self, lanes_max: usize) -> Option<u32> {
         let (mut from, mut first): (u64, Option<ServiceKey>) = (0, None);
         for lane in self.lanes.in_service_order().take(lanes_max) {

@@ -54,9 +54,9 @@ pub struct RedriveFilter {
     pub reason: Option<DeadLetterCount>,
     /// It came from the queue with this name.
     pub origin: Option<String>,
-    /// Least failures in the queue it came from, or else in this queue.
+    /// Minimum number of failures in the queue it came from, or else in this queue.
     pub failed_min: u32,
-    /// Least receives in the queue it came from, or else in this queue.
+    /// Minimum number of receives in the queue it came from, or else in this queue.
     pub received_min: u32,
 }
 
@@ -97,7 +97,7 @@ pub struct RedriveJob {
     pub blocked_messages: u64,
     /// Why the last of them could not move.
     pub blocked: Option<BlockedReason>,
-    /// Positions below were scanned.
+    /// All lower positions were scanned.
     pub(crate) cursor: u64,
     /// When the next step is due.
     pub(crate) next: TimestampMs,

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The message keeps its position until the other group has answered: its queue still counts it,
-//! has the reason if it cannot move, and uses the current policy for the next attempt. The body is
-//! stored in one group at a time; it travels with the record and comes back with a rejection.
+//! records the reason if it cannot move, and uses the current policy for the next attempt. The body
+//! is stored in one group at a time; it travels with the record and comes back with a rejection.
 //!
 //! While the target rejects messages, only one is sent at a time.
 
@@ -38,7 +38,7 @@ pub(crate) enum TransferCause {
     Redrive,
 }
 
-/// Where a message in transit has its position.
+/// The source queue and position of a message in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct TransferSource {
     pub(crate) group: GroupId,

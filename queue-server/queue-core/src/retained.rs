@@ -26,7 +26,7 @@ use crate::range_set::RangeSet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct RetainedLane {
-    /// No message below can be restored.
+    /// No message below this position can be restored.
     floor: u64,
     /// A message that is at least as old as every one that can be restored. Its time is 0 until the
     /// next tick reads it.
@@ -83,7 +83,7 @@ impl RetainedMessages {
         self.lanes.keys().copied()
     }
 
-    /// No message of `lane` below can be restored.
+    /// The position below which no message of `lane` can be restored.
     pub(crate) fn floor(&self, lane: u32) -> u64 {
         self.lanes.get(&lane).map_or(lane_start(lane), |lane| lane.floor)
     }

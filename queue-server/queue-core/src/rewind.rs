@@ -63,7 +63,7 @@ impl Queue {
     }
 
     /// Drops the retained message at `seq` and all before it in its lane. If the message is not old
-    /// enough, but the first of its lane, it updates when the lane has to be visited again.
+    /// enough and is the first of its lane, only the lane's next due time is updated.
     pub(crate) fn expire_retained(
         &mut self,
         seq: u64,

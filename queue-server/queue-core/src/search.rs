@@ -28,9 +28,9 @@ pub struct SearchFilter {
     pub sent_from: Option<TimestampMs>,
     /// It was sent before this time.
     pub sent_before: Option<TimestampMs>,
-    /// Least receives.
+    /// Minimum number of receives.
     pub received_min: u32,
-    /// Least failures.
+    /// Minimum number of failures.
     pub failed_min: u32,
     /// It came from the queue with this name.
     pub origin: Option<String>,

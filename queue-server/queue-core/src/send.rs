@@ -20,7 +20,7 @@ use crate::queue::Queue;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
 
-/// What the state machine may still take, over all queues.
+/// The remaining capacity of the state machine, over all queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendCapacity {
     /// Messages that become unsettled.
@@ -59,7 +59,7 @@ impl Queue {
         Ok(reply)
     }
 
-    /// Stores the messages that are no duplicates.
+    /// Stores the messages that are not duplicates.
     fn store_all(
         &mut self,
         context: &Context,
@@ -174,7 +174,7 @@ impl Queue {
         self.lanes.expect_delayed(lane, row.enqueued);
     }
 
-    /// `new`: those of `messages` that are no duplicates.
+    /// `new`: those of `messages` that are not duplicates.
     fn check_send(
         &self,
         context: &Context,
@@ -199,7 +199,7 @@ impl Queue {
     }
 
     /// Checks priorities, tenants, message groups and deduplication ids. `new`: messages that are
-    /// no duplicates. `room`: how many lanes the state machine may create.
+    /// not duplicates. `room`: how many lanes the state machine may create.
     fn check_order(
         &self,
         key: Option<&DedupKey>,

@@ -140,7 +140,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Ends a lease of no duration, as a tick would.
+    /// Ends a lease of zero duration, as a tick would.
     pub(crate) fn expire_at_once(
         &mut self,
         context: &Context,

@@ -96,7 +96,7 @@ impl QueueMachine {
             rows.put(keys::subscription(queue), subscription.to_bytes());
         }
         self.change(queue, |queue| {
-            // The next message shows whether the new queue or endpoint accepts it.
+            // Clear the blocked state: the next message tests the new queue or endpoint.
             let counters = &mut queue.counters;
             counters.dead_letter_blocked =
                 counters.dead_letter_blocked.filter(|_| !sets_dead_letter);

@@ -91,7 +91,7 @@ pub struct DeliveryFailure {
 #[layout(version = 1)]
 pub(crate) struct Subscription {
     pub(crate) topic: TopicId,
-    /// The name as it was written when the subscription was created.
+    /// The subscription's name.
     pub(crate) name: String,
     pub(crate) attributes: SubscriptionAttributes,
     /// The secret before the last change, and until when it signs, too.
@@ -155,7 +155,7 @@ impl SubscriptionAttributes {
     ///
     /// A pushed message becomes a dead letter after too many attempts, or when the topic's
     /// retention ends: a subscriber that does not respond delays each attempt so long that they
-    /// would never be used up. A dead letter that cannot move is kept for as long again.
+    /// would never be used up. A dead letter that cannot move is kept for another retention period.
     pub(crate) fn queue_attributes(&self, topic: &TopicAttributes) -> Attributes {
         let is_pushed = matches!(self.endpoint, SubscriptionEndpoint::Http { .. });
         let (count, limit, retention_s) = if is_pushed && self.dead_letter.is_some() {

@@ -204,7 +204,7 @@ impl Queue {
     }
 
     /// Expires the visible message at `seq` and all before it in its lane. If the message is not
-    /// old enough, but the first of its lane, it updates when the lane has to be visited again.
+    /// old enough and is the first of its lane, only the lane's next due time is updated.
     fn expire(
         &mut self,
         seq: u64,

@@ -46,7 +46,7 @@ pub struct TopicChanges {
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct TopicDefinition {
-    /// The name as it was written when the topic was created.
+    /// The topic's name.
     pub(crate) name: String,
     pub(crate) attributes: TopicAttributes,
     pub(crate) created: TimestampMs,

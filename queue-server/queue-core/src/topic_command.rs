@@ -58,8 +58,8 @@ pub enum TopicCommand {
         /// Its attributes.
         attributes: SubscriptionAttributes,
     },
-    /// Changes attributes of a subscription. Reply: `Done`. Waiting messages go to a new endpoint,
-    /// with any filter.
+    /// Changes attributes of a subscription. Reply: `Done`. Waiting messages go to the new
+    /// endpoint, even if they do not match a new filter.
     ///
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing` (if it is changed), `GroupOutOfRange`,
     /// `TopicMissing`, `SubscriptionMissing`, `TagsOutOfRange` or `BindingKeysOutOfRange`,

@@ -39,7 +39,7 @@ pub struct SubscriptionList {
 pub struct TopicStatus {
     /// Its id.
     pub topic: TopicId,
-    /// Its name as it was written when it was created.
+    /// Its name.
     pub name: String,
     /// Its attributes.
     pub attributes: TopicAttributes,
@@ -64,7 +64,7 @@ pub struct SubscriptionStatus {
     pub queue: QueueId,
     /// Its topic.
     pub topic: TopicId,
-    /// Its name as it was written when it was created.
+    /// Its name.
     pub name: String,
     /// Its attributes.
     pub attributes: SubscriptionAttributes,
@@ -76,7 +76,7 @@ pub struct SubscriptionStatus {
     pub former_secret: Option<(Secret, TimestampMs)>,
     /// Messages that are not delivered yet, by state.
     pub counts: MessageCounts,
-    /// What its queue has done since it was created.
+    /// The cumulative counters of its queue.
     pub totals: QueueTotals,
     /// Since when, and why, deliveries fail. `None`: the last one succeeded.
     pub failing: Option<DeliveryFailure>,

@@ -1,4 +1,4 @@
-//! What a queue has done since it was created.
+//! The cumulative counters of a queue.
 
 use machine::Layout;
 

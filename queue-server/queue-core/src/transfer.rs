@@ -65,12 +65,12 @@ pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
 }
 
 impl QueueMachine {
-    /// The queue of this group that a target means.
+    /// The queue of this group that a target refers to.
     fn local_queue(&self, target: &TransferTarget) -> Option<QueueId> {
         self.live(target.id).map(|queue| queue.id).or_else(|| self.queue_id(target.name))
     }
 
-    /// The local queue that a target means, if it accepts a message now.
+    /// The local queue that a target refers to, if it accepts a message now.
     fn accepting_queue(
         &self,
         target: &TransferTarget,

@@ -235,8 +235,8 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// The last message of a lane that is older than `ms`, and the first that is not: it updates
-    /// when the lane has to be visited again. `next` finds the first message from a position on.
+    /// The last message of a lane that is older than `ms`, and the first that is not, which sets
+    /// the lane's next due time. `next` finds the first message from a position on.
     fn expired_in_lane(
         &self,
         queue: &Queue,
@@ -266,8 +266,8 @@ impl WorkFinder<'_> {
         self.items.extend(items.take(room));
     }
 
-    /// Adds the first visible messages of each lane if they are too old, and the first that is not:
-    /// it updates when the lane has to be visited again.
+    /// Adds the first visible messages of each lane if they are too old, and the first that is not,
+    /// which sets the lane's next due time.
     fn add_dead_letters_by_age(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let Some(age_ms) = queue.definition.attributes.dead_letter_age_ms() else { return Ok(()) };
         if queue.next_dead_letter_by_age().is_none_or(|due| due > self.now) {
@@ -330,8 +330,8 @@ impl WorkFinder<'_> {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Adds the deduplication windows that have ended, and the first that has not: it updates when
-    /// the queue has to be visited again.
+    /// Adds the deduplication windows that have ended, and the first that has not, which sets the
+    /// queue's next due time.
     fn add_dedup_windows(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let is_deleted = queue.definition.is_deleted;
         let is_due = |first: TimestampMs| first <= self.now || is_deleted;

@@ -27,7 +27,7 @@ pub(crate) const HTTP_HEADERS_MAX: Duration = Duration::from_secs(30);
 pub(crate) const HTTP_HEADER_BYTES_MAX: usize = 256 * 1024;
 
 /// gRPC: time for the first bytes of a connection, the preface of HTTP/2.
-pub(crate) const GRPC_PATIENCE: ConnectionTimeouts =
+pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: STALL_MAX };
 /// gRPC: interval and timeout of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);

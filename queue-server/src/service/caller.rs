@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn a_key_pair_over_its_rate_is_limited() {
         let caller = caller(keys().limited(1));
-        // On any machine two of a thousand calls come in one second.
+        // Even on a slow machine, two of a thousand calls fall within the same second.
         let refused = (0..1_000).find_map(|_| caller.count_call().err());
         assert!(matches!(refused, Some(ServiceError::RateLimited { .. })));
         let keyless = Caller::keyless("loopback");

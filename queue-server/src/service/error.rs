@@ -48,7 +48,7 @@ pub(crate) enum ServiceError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u16)]
 pub(crate) enum ServiceRefusal {
-    /// Found before anything was proposed, so an earlier attempt may have been applied.
+    /// Detected before anything was proposed, so an earlier attempt may have been applied.
     #[error("{}", Refusal::QueueMissing)]
     QueueNotFound = 2,
     #[error("a call waits at most 30 s")]
@@ -210,7 +210,7 @@ impl From<DirectoryRefusal> for ServiceError {
     }
 }
 
-/// A reply that the caller of the machine did not expect: a refusal, or else a bug of this release.
+/// Converts an unexpected reply of the state machine: a refusal, or else a bug.
 impl From<Reply> for ServiceError {
     fn from(reply: Reply) -> Self {
         if let Reply::Refused(refusal) = reply {

@@ -7,8 +7,8 @@
 //!                          └── not the leader, or the queue has moved: surely not applied
 //! ```
 //!
-//! Nodes authenticate each other by their certificates. The node that was called has authorized the
-//! caller; the request id names the caller to the group.
+//! Nodes authenticate each other by their certificates. The forwarding node has already authorized
+//! the caller, and the request id identifies the caller to the group.
 //!
 //! Invariant: a request that may have been applied is not sent again.
 
@@ -56,7 +56,7 @@ pub(crate) trait LeaderCall: Message + Default + Clone {
         None
     }
 
-    /// How long the leader may wait for something.
+    /// How long the request may block at the leader, as in a long poll.
     fn wait(&self) -> Duration {
         Duration::ZERO
     }
@@ -264,7 +264,7 @@ impl QueueService {
         }
         let is_here = call.request_id().is_none_or(|id| id.group == route.group.id().0);
         if !is_here {
-            // The call finds the group of its request id.
+            // The call is routed to the group of its request id.
             return Ok(None);
         }
         if route.group.is_leader() {
@@ -331,7 +331,7 @@ async fn wait_for_leader(
     Some(PAUSE_MAX.min(pause * 2))
 }
 
-/// The request id as the machine has it. Errors: it belongs to another group.
+/// The request id in the state machine's form. Errors: it belongs to another group.
 pub(super) fn request_id(
     request: Option<wire::RequestId>,
     group: GroupId,
@@ -345,7 +345,7 @@ pub(super) fn request_id(
     }
 }
 
-/// Proposes a command to a group that this node leads. Errors: refusals of the machine, too.
+/// Proposes a command to a group that this node leads. Errors: also refusals of the state machine.
 pub(super) async fn propose(
     group: &Group<QueueMachine>,
     request: RequestId,
@@ -425,7 +425,7 @@ impl QueueService {
 /// The only forwarded call that is for a node and not for a group.
 const NODE_STATUS: &str = "StatusRequest";
 
-/// A request on its way to the leader.
+/// A request that is forwarded to the leader.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedCall {
     /// Name of the request's type.
@@ -440,7 +440,7 @@ struct ForwardedCall {
     traceparent: String,
 }
 
-/// A reply on its way back, or a failure.
+/// The reply to a forwarded request, or its error.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedReply {
     #[prost(bytes = "bytes", tag = "1")]

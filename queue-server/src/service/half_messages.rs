@@ -123,7 +123,7 @@ impl QueueService {
     }
 }
 
-/// Whether something is due, or the state machine refuses.
+/// Whether a check is due, or the state machine would refuse the command.
 fn is_worth_proposing(group: &Group<QueueMachine>, queue: QueueId) -> ServiceResult<bool> {
     let read = group.read_stale(|view| {
         let has_policy = view.machine.status(queue)?.attributes.transaction.is_some();

@@ -1,4 +1,4 @@
-//! What became of messages, and the ways back: search, explain, rewind, redrive.
+//! Message history and recovery: search, explain, rewind and redrive.
 
 use bytes::Bytes;
 use machine::{RequestId, StoreFailure, TimestampMs};
@@ -21,13 +21,12 @@ const MESSAGES_MAX: u32 = 128;
 const EVENTS_DEFAULT: u32 = 100;
 const EVENTS_MAX: u32 = 1_000;
 
-/// Each round of a rewind brings back what up to 1024 lanes hold. A queue that came from another
-/// group may have all lanes there are.
+/// Each round of a rewind restores up to 1024 lanes. A migrated queue may use every lane number.
 const REWIND_ROUNDS_MAX: usize = 1_024;
 
 const _: () = assert!((REWIND_ROUNDS_MAX * REWIND_POSITIONS_MAX) as u64 >= 2 * LANES_MAX);
 
-/// The limit of a page; 0 stands for the default. Refuses: `BadPage`.
+/// The limit of a page; 0 selects the default. Refuses: `BadPage`.
 fn limited(limit: u32, default: u32, most: u32) -> ServiceResult<usize> {
     let limit = if limit == 0 { default } else { limit };
     if limit <= most { Ok(limit as usize) } else { Err(ServiceRefusal::BadPage.into()) }
@@ -36,13 +35,13 @@ fn limited(limit: u32, default: u32, most: u32) -> ServiceResult<usize> {
 impl QueueService {
     pub(super) async fn search(&self, call: SearchRequest) -> ServiceResult<SearchReply> {
         let limit = if call.limit == 0 { MESSAGES_DEFAULT } else { call.limit };
-        let ask = |call, after, limit| SearchRequest { after, limit, ..call };
+        let page_request = |call, after, limit| SearchRequest { after, limit, ..call };
         let read = |reply: SearchReply| (reply.messages, reply.next);
-        let (messages, next) = self.pages(&call, (&call.after, limit), ask, read).await?;
+        let (messages, next) = self.pages(&call, (&call.after, limit), page_request, read).await?;
         Ok(SearchReply { messages, next })
     }
 
-    /// A peek is a search that finds everything.
+    /// A peek is a search without a filter.
     pub(super) async fn peek(&self, call: PeekRequest) -> ServiceResult<PeekReply> {
         let PeekRequest { queue, state, after, limit } = call;
         let all = SearchRequest { queue, state, filter: None, after, limit };
@@ -86,11 +85,11 @@ impl QueueService {
         Ok(candidates.search(rows, &filter, limit).and_then(read)?)
     }
 
-    /// Replies for the partition that knows something about the message.
+    /// Returns the reply of the partition that has a record of the message.
     pub(super) async fn explain(&self, call: ExplainRequest) -> ServiceResult<ExplainReply> {
         let mut replies = self.each_partition(&call).await?;
-        let knows = |reply: &ExplainReply| reply.message.is_some() || !reply.events.is_empty();
-        let known = replies.iter().position(knows).unwrap_or(0);
+        let has_record = |reply: &ExplainReply| reply.message.is_some() || !reply.events.is_empty();
+        let known = replies.iter().position(has_record).unwrap_or(0);
         Ok(replies.swap_remove(known))
     }
 
@@ -105,7 +104,7 @@ impl QueueService {
             let explained = view.machine.find_message(view.rows, id)?;
             let trace = view.machine.message_trace(view.rows, id)?;
             let complete = explained.is_complete && trace.is_complete;
-            // The caller's permission is on this queue. It learns nothing about messages of others.
+            // The permission covers only this queue, so messages of other queues are hidden.
             if !explained.involves(home, id, &trace.events) {
                 return Ok(ExplainReply { complete, ..ExplainReply::default() });
             }
@@ -127,9 +126,9 @@ impl QueueService {
         call: ListEventsRequest,
     ) -> ServiceResult<ListEventsReply> {
         let limit = if call.limit == 0 { EVENTS_DEFAULT } else { call.limit };
-        let ask = |call, after, limit| ListEventsRequest { after, limit, ..call };
+        let page_request = |call, after, limit| ListEventsRequest { after, limit, ..call };
         let read = |reply: ListEventsReply| (reply.events, reply.next);
-        let (events, next) = self.pages(&call, (&call.after, limit), ask, read).await?;
+        let (events, next) = self.pages(&call, (&call.after, limit), page_request, read).await?;
         Ok(ListEventsReply { events, next })
     }
 
@@ -163,9 +162,9 @@ impl QueueService {
         Ok(RewindReply { messages: replies.iter().map(|reply| reply.messages).sum() })
     }
 
-    /// Makes visible again what was sent since a time, in rounds: a queue with many lanes takes
-    /// several commands, and positions whose messages have gone for good meanwhile are looked up
-    /// again.
+    /// Makes the messages sent since a given time visible again. It runs in rounds: a queue with
+    /// many lanes needs several commands, and a position is looked up again if its message was
+    /// erased meanwhile.
     pub(super) async fn rewind_in(
         &self,
         group: &Group<QueueMachine>,

@@ -15,7 +15,7 @@ use super::permissions::RequiredPermission;
 use super::rate_limits::{RateLimit, RateLimits};
 use crate::node::Node;
 
-/// The pair that samples of CMQ's SDKs use against a local server.
+/// The key pair that the examples of CMQ's SDKs use against a local server.
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 
 /// Characters of the operator's secret.
@@ -59,19 +59,19 @@ impl KeyRing {
         self.rate_limits.of(id)
     }
 
-    /// Calls a function with the key pair of this id and the current time. `None`: there is no such
-    /// pair.
-    pub(crate) fn look<T>(
+    /// Calls a function with the key pair that has this id and the current time. `None`: there is
+    /// no such pair.
+    pub(crate) fn with_pair<T>(
         &self,
         id: &str,
-        look: impl FnOnce(&KeyPair, TimestampMs) -> T,
+        inspect: impl FnOnce(&KeyPair, TimestampMs) -> T,
     ) -> Option<T> {
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
-            return Some(look(pair, TimestampMs(0)));
+            return Some(inspect(pair, TimestampMs(0)));
         }
         let directory = self.directory.as_ref()?.directory()?;
-        let read =
-            directory.read_stale(|view| view.machine.key_pair(id).map(|pair| look(pair, view.now)));
+        let read = directory
+            .read_stale(|view| view.machine.key_pair(id).map(|pair| inspect(pair, view.now)));
         read.ok().flatten()
     }
 
@@ -84,7 +84,7 @@ impl KeyRing {
     ) -> Result<(), ServiceRefusal> {
         let secret = credentials.secret().as_bytes();
         let is_right = |known: &Secret| known.expose().as_bytes().ct_eq(secret).into();
-        let checked = self.look(credentials.id(), |pair, now| {
+        let checked = self.with_pair(credentials.id(), |pair, now| {
             if !pair.secrets(now).any(is_right) {
                 Err(ServiceRefusal::KeyWrong)
             } else if needed.is_granted_to(pair) {
@@ -96,7 +96,7 @@ impl KeyRing {
         checked.unwrap_or(Err(ServiceRefusal::KeyWrong))
     }
 
-    /// These pairs and no others.
+    /// A key ring with only these pairs.
     #[cfg(test)]
     pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
         Self { directory: None, fixed, rate_limits: RateLimits::default(), accepts_any_key: false }
@@ -110,7 +110,7 @@ impl KeyRing {
 
 /// Reads the operator's pair, `AKID… SECRET`, which may do everything.
 ///
-/// Errors: the file cannot be read, others than its owner may read it, or it holds something else.
+/// Errors: the file cannot be read, it is readable by other users, or it holds something else.
 pub(crate) fn read_operator(file: &Path) -> Result<KeyPair, String> {
     let failed = |what: String| format!("the operator's key {}: {what}", file.display());
     let mode =

@@ -13,12 +13,12 @@ use super::forwarding::{NamedCall, propose};
 use super::message_spans::SendSpans;
 use super::request_counters::CountedRequest;
 
-/// A call about received messages.
+/// A request that settles received messages.
 trait SettleCall: NamedCall {
     fn receipts(&self) -> Vec<u64>;
 
-    /// The same call about the receipts at some indexes, in a partition. Its request id belongs to
-    /// one group only.
+    /// The call for one partition, with only the receipts at the given indexes. A request id is
+    /// valid in one group only.
     fn for_partition(&self, queue: String, indexes: &[usize]) -> Self;
 
     fn results(reply: Self::Reply) -> Vec<ReceiptResult>;
@@ -78,8 +78,9 @@ impl QueueService {
         self.at_leader(SendRequest { queue, ..call }).await
     }
 
-    /// The partition that takes messages: one in the group of the request id, or the one to which
-    /// the messages or the idempotency key belong, or the next in turn whose group has a leader.
+    /// Chooses the partition for a send: one in the group of the request id, else the one to which
+    /// the messages or the idempotency key belong, else the next in round-robin order that has a
+    /// leader.
     ///
     /// Refuses: `SeveralPartitions`.
     async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {
@@ -149,7 +150,7 @@ impl QueueService {
         Ok(SettleReply { results: self.settle_by_partition(call).await? })
     }
 
-    /// Settles each receipt in the partition that gave it out.
+    /// Settles each receipt in the partition that issued it.
     async fn settle_by_partition<C: SettleCall>(
         &self,
         call: C,

@@ -1,4 +1,4 @@
-//! Moves of queues from one group to another. The state machines of the groups carry the messages.
+//! Migrations of queues between groups. The state machines of the groups transfer the messages.
 
 use machine::GroupId;
 use proto::queue::v1::*;

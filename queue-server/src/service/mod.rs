@@ -1,4 +1,4 @@
-//! The queue service: everything that the protocols of a node offer, written once.
+//! The queue service: the operations that all protocols of a node share.
 //!
 //! ```text
 //!  api/grpc ────┐                          ┌─> directory (a copy on every node): group of a queue or topic
@@ -7,11 +7,11 @@
 //!                                                                   └─ another one: the request, forwarded
 //! ```
 //!
-//! Requests and replies are the messages of `proto::queue::v1` and `proto::admin::v1`. Whatever
-//! concerns a queue or a topic runs at the leader of its group, and what the leader replies,
-//! refusals too, reaches the caller unchanged.
+//! Requests and replies are the messages of `proto::queue::v1` and `proto::admin::v1`. A request
+//! for a queue or a topic runs at the leader of its group. The leader's reply or refusal reaches
+//! the caller unchanged.
 //!
-//! A further protocol is one more folder in `api/`. It makes a [`Caller`] with its name
+//! To add a protocol, add a folder in `api/`. It creates a [`Caller`] with its name
 //! ([`Caller::with_protocol`]), counts the call against the caller's rate limit, translates the
 //! call into a request, and the reply or the [`ServiceError`] into its own terms:
 //!
@@ -88,7 +88,7 @@ struct ServiceState {
     router: Router,
     waiters: Waiters,
     request_durations: RequestDurations,
-    /// Calls that may go to any partition of a queue take turns.
+    /// Round-robin counter for calls that may go to any partition of a queue.
     next_partition: AtomicU32,
 }
 

@@ -1,4 +1,4 @@
-//! Finds queues and topics for protocols whose names are not case-sensitive.
+//! Finds queues and topics for protocols with case-insensitive names.
 
 use queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
 
@@ -7,11 +7,11 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::router::DIRECTORY_MAX;
 
 impl QueueService {
-    /// The queue or topic that a name means if the case is ignored: the one with exactly this name,
-    /// else the only one that differs in case alone. If there is none, the name is returned as it
-    /// is. Checks no permission.
+    /// Resolves the name of a queue or topic, ignoring case: the one with exactly this name, else
+    /// the only one that differs in case alone. If there is none, the name is returned as it is.
+    /// Checks no permission.
     ///
-    /// An exact name is found in this node's copies, without waiting.
+    /// An exact name is found in this node's replicas, without waiting.
     ///
     /// Refuses: `NameAmbiguous`.
     pub(crate) async fn match_name(&self, kind: NameKind, name: &str) -> ServiceResult<String> {

@@ -145,7 +145,7 @@ impl QueueService {
         result
     }
 
-    /// Refuses: `QueueNotFound`. Any caller may learn this of a queue on which it has a permission.
+    /// Refuses: `QueueNotFound`. Any permission on the queue is sufficient.
     pub(crate) async fn check_queue_exists(&self, queue: &str) -> ServiceResult<()> {
         self.queue_attributes(queue).await.map(drop)
     }

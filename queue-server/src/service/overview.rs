@@ -1,5 +1,5 @@
-//! The state of all queues of a group, and what is blocked: for operators and metrics, from this
-//! node's own replica.
+//! The status of a group's queues and their blocked messages, for operators and metrics. It is read
+//! from this node's replica.
 
 use proto::admin::v1::QueueOverview;
 use queue_core::{BlockedMessages, QueueId, QueueMachine};
@@ -11,7 +11,7 @@ use crate::node::Node;
 /// The limit of lines in one reply.
 const BLOCKED_MAX: usize = 100;
 
-/// What is blocked in the groups that this node leads, one line each.
+/// The blocked messages in the groups that this node leads, one line per blockage.
 pub(crate) fn blocked(node: &Node) -> Vec<String> {
     let led = node.groups().into_iter().filter(Group::is_leader);
     let read = |group: Group<QueueMachine>| {

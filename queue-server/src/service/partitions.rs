@@ -38,7 +38,7 @@ pub(super) trait QueueCall: NamedCall {
     /// Whether it changes something.
     const CHANGES: bool;
 
-    /// The same call about one partition. The request id belongs to the group of the first.
+    /// The call for one partition. The request id belongs to the group of the first partition.
     fn for_partition(&self, partition: u32) -> Self;
 }
 
@@ -71,7 +71,7 @@ queue_calls! {
     GetRedriveRequest;
 }
 
-/// A partition of which this node has a copy.
+/// A partition with a replica on this node.
 struct LocalPartition {
     partition: u32,
     address: String,
@@ -116,16 +116,16 @@ impl QueueService {
         Ok(replies)
     }
 
-    /// A page of what all partitions hold, one after another. Its cursor is the number of a
-    /// partition, followed by that partition's cursor. `ask`: sets the cursor and the limit of a
-    /// call.
+    /// Reads one page of a list that spans all partitions, in their order. Its cursor is the number
+    /// of a partition, followed by that partition's cursor. `page_request`: sets the cursor and the
+    /// limit of a call.
     ///
     /// Refuses: `BadPage`.
     pub(super) async fn pages<C: QueueCall, T>(
         &self,
         call: &C,
         (after, limit): (&Bytes, u32),
-        ask: impl Fn(C, Bytes, u32) -> C + Send + Sync,
+        page_request: impl Fn(C, Bytes, u32) -> C + Send + Sync,
         read: impl Fn(C::Reply) -> (Vec<T>, Bytes) + Send + Sync,
     ) -> ServiceResult<(Vec<T>, Bytes)>
     where
@@ -134,7 +134,7 @@ impl QueueService {
         let (kind, queue) = call.target();
         let partitions = self.router().resolve_fresh(kind, queue).await?.partitions;
         if partitions == 1 {
-            let call = ask(call.clone(), after.clone(), limit);
+            let call = page_request(call.clone(), after.clone(), limit);
             return Ok(read(self.at_leader(call).await?));
         }
         let mut partition = after.first().copied().unwrap_or(0);
@@ -145,7 +145,7 @@ impl QueueService {
         let mut items = Vec::new();
         let mut left = limit;
         while u32::from(partition) < partitions {
-            let call = ask(call.for_partition(partition.into()), after, left);
+            let call = page_request(call.for_partition(partition.into()), after, left);
             let (mut page, next) = read(self.at_leader(call).await?);
             left = left.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));
             items.append(&mut page);
@@ -169,7 +169,7 @@ impl QueueService {
         Ok(ScaleQueueReply { groups: self.partition(&call.queue, call.partitions).await? })
     }
 
-    /// Divides a queue into so many partitions; one that has more keeps them. Returns the group of
+    /// Grows a queue to the given number of partitions; it never shrinks. Returns the group of
     /// each.
     ///
     /// Refuses: `NameInvalid`, `QueueNotFound`, `PartitionsUnusable`, and what creating a queue
@@ -191,7 +191,7 @@ impl QueueService {
             groups.push(self.create_partition(queue, partition, &groups, &attributes).await?);
         }
         self.router().set_partitions(queue, partitions).await?;
-        // They may have been changed while partitions were created.
+        // The attributes may have changed while partitions were created.
         let changed = complete(get().await?.attributes);
         if changed != attributes {
             for partition in 1..partitions {
@@ -298,7 +298,7 @@ impl QueueService {
         }
     }
 
-    /// The partitions of which this node has copies, and the first of the others.
+    /// The partitions with a local replica, and the first partition without one.
     async fn local_partitions(
         &self,
         queue: &str,
@@ -330,12 +330,12 @@ pub(super) fn check_partitions(partitions: u32) -> ServiceResult<()> {
     if is_valid { Ok(()) } else { Err(ServiceRefusal::PartitionsOutOfRange.into()) }
 }
 
-/// Whether a queue is missing, by the directory or by the state machine.
+/// Whether the directory or the state machine reported a missing queue.
 fn is_missing(error: &ServiceError) -> bool {
     error.is(ServiceRefusal::QueueNotFound) || *error == Refusal::QueueMissing.into()
 }
 
-/// Attributes that replace all others: what the queue does not have is removed.
+/// A complete set of attributes: applying it also removes those that the queue does not have.
 fn complete(attributes: Option<QueueAttributes>) -> QueueAttributes {
     let mut attributes = attributes.unwrap_or_default();
     attributes.dead_letter.get_or_insert_default();

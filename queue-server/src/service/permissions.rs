@@ -1,4 +1,4 @@
-//! The permission that each request needs, and what the audit log says about it.
+//! The permission that each request needs, and its subject in the audit log.
 //!
 //! | permission | requests |
 //! |---|---|
@@ -6,12 +6,12 @@
 //! | receive | receive, and settle what was received |
 //! | manage | everything else; what concerns all queues, keys or nodes is managed under the name "" |
 //!
-//! A request that makes messages flow into another queue (dead letters, a subscription, a redrive)
-//! needs the permission to send there, too.
+//! A request that routes messages to another queue (dead letters, a subscription, a redrive) needs
+//! the permission to send there, too.
 //!
-//! `audit` marks requests that the audit log records: those that change something and are not the
-//! daily work of programs. `id` marks requests that may carry a request id, and says what its
-//! digest covers (see [`super::request_ids`]).
+//! `audit` marks requests that the audit log records: administrative changes, but not sends,
+//! receives and acknowledgements. `id` marks requests that may carry a request id, and defines what
+//! its digest covers (see [`super::request_ids`]).
 //!
 //! Invariant: the subject of an audit entry holds names and numbers, never an address or a secret.
 
@@ -26,7 +26,7 @@ use super::request_ids::{contents, set_owner};
 
 use Right::{Manage, Receive, Send};
 
-/// The name under which everything at once is managed.
+/// The resource name for permissions on all queues, keys and nodes.
 const ALL: &str = "";
 
 /// What a key pair must be allowed to do.
@@ -78,7 +78,7 @@ pub(crate) trait ServiceRequest {
 
     fn permission(&self) -> RequiredPermission<'_>;
 
-    /// What the audit log says the request is about. `None`: it is not recorded.
+    /// The subject of the audit entry. `None`: it is not recorded.
     fn audit_subject(&self) -> Option<String> {
         None
     }
@@ -126,7 +126,7 @@ macro_rules! permission {
     };
 }
 
-/// Names and numbers of the request, or else the name that its permission is about.
+/// Names and numbers of the request, or else the name of the authorized resource.
 macro_rules! subject {
     ($request:ident) => {
         $request.permission().name().to_owned()
@@ -204,7 +204,8 @@ requests! {
     ResumeWritesRequest: Manage on, audit "group {}" group;
 }
 
-/// A pod asks with this whether it may be stopped, and should hold no key that may do more.
+/// Any key suffices: a pod uses this request to check whether it can stop safely, and should not
+/// need a privileged key.
 impl ServiceRequest for StatusRequest {
     const NAME: &'static str = "StatusRequest";
 
@@ -213,7 +214,7 @@ impl ServiceRequest for StatusRequest {
     }
 }
 
-/// A session holds nothing but numbers.
+/// Any key suffices: opening a session gives no access to a queue.
 impl ServiceRequest for OpenSessionRequest {
     const NAME: &'static str = "OpenSessionRequest";
 
@@ -238,7 +239,7 @@ impl ServiceRequest for BackupRequest {
         RequiredPermission::one(Manage, ALL)
     }
 
-    /// A comparison of copies takes no backup.
+    /// A comparison of replicas is not a backup, so it is not audited.
     fn audit_subject(&self) -> Option<String> {
         (!self.hash_only).then(|| format!("group {}", self.group))
     }

@@ -1,4 +1,4 @@
-//! Queues themselves: create, locate, show, change, empty, delete.
+//! Queue management: create, locate, get, update, purge and delete.
 
 use machine::{GroupId, RequestId};
 use proto::queue::v1::*;
@@ -36,8 +36,8 @@ impl QueueService {
         })
     }
 
-    /// Finds a group for the name first. If the creation fails after that, a name without a queue
-    /// is left, which does no harm.
+    /// Assigns a group to the name first. If the creation then fails, the directory keeps a name
+    /// without a queue, which is harmless.
     pub(super) async fn create_queue(
         &self,
         call: CreateQueueRequest,
@@ -88,8 +88,9 @@ impl QueueService {
         Ok(changes)
     }
 
-    /// The group of a queue to which messages are to flow. `None`: there is no such queue. The
-    /// state machine looks for it in its own group then and refuses, in the order of its rules.
+    /// The group of a target queue, such as a dead-letter queue. `None`: there is no such queue;
+    /// the state machine then looks in its own group and returns the refusal with the highest
+    /// precedence.
     async fn find_group(&self, queue: &str) -> ServiceResult<Option<GroupId>> {
         match self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await {
             Ok(found) => Ok(Some(GroupId(found.group))),
@@ -98,7 +99,7 @@ impl QueueService {
         }
     }
 
-    /// The address of a queue to which messages are to flow.
+    /// The address of a target queue, such as a dead-letter queue.
     pub(super) async fn address_of(
         &self,
         queue: Option<String>,
@@ -170,7 +171,7 @@ impl QueueService {
         }
     }
 
-    /// Replies with the attributes of the first partition, which has those of all.
+    /// Replies with the attributes of the first partition; all partitions have the same.
     pub(super) async fn set_queue_attributes(
         &self,
         call: SetQueueAttributesRequest,
@@ -186,7 +187,7 @@ impl QueueService {
         let request = request_id(call.request, group.id())?;
         let mut changes = self.attribute_changes(call.attributes.as_ref()).await?;
         changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
-        // The first partition decides, and the others follow it.
+        // Only the first partition checks the expected metadata; the others follow its result.
         if split_partition_name(&call.queue).1.is_none_or(|partition| partition == 0) {
             changes.expected_metadata = call.expected_metadata;
         }

@@ -16,7 +16,7 @@ use queue_core::limits::KEY_PAIRS_MAX;
 /// The burst: after a pause, the calls of one second may come at once.
 const AHEAD_NS_MAX: u64 = 1_000_000_000;
 
-/// The marks of all key pairs.
+/// The theoretical arrival times of all key pairs.
 #[derive(Debug, Default)]
 pub(super) struct RateLimits {
     /// 0 = unlimited.
@@ -28,8 +28,7 @@ pub(super) struct RateLimits {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RateLimit(Option<Arc<Mark>>);
 
-/// When the calls so far would end if each took its part of a second. Unit: nanoseconds since
-/// `began`.
+/// The theoretical arrival time of a key pair's next call. Unit: nanoseconds since `began`.
 #[derive(Debug)]
 struct Mark {
     began: Instant,
@@ -43,7 +42,7 @@ impl RateLimits {
         Self { per_s, marks: Mutex::default() }
     }
 
-    /// The limit of a pair that exists.
+    /// The limit of an existing key pair.
     pub(super) fn of(&self, id: &str) -> RateLimit {
         if self.per_s == 0 {
             return RateLimit::default();
@@ -54,7 +53,7 @@ impl RateLimits {
         }
         let now = Instant::now();
         if marks.len() >= KEY_PAIRS_MAX {
-            // Marks of open streams stay, and those of recent calls.
+            // Keep the entries of key pairs with open streams or recent calls.
             marks.retain(|_, mark| Arc::strong_count(mark) > 1 || mark.is_ahead(now));
         }
         let mark = Arc::new(Mark::new(self.per_s, now));
@@ -120,7 +119,7 @@ mod tests {
     fn a_key_pair_has_one_limit_over_all_its_streams_and_memory_is_bounded() {
         let rates = RateLimits::new(1);
         let stream = rates.of("AKIDx");
-        // On any machine two of a thousand calls come in one second.
+        // Even on a slow machine, two of a thousand calls fall within the same second.
         assert!((0..1_000).any(|_| stream.take().is_err()));
         let (again, other) = (rates.of("AKIDx"), rates.of("AKIDy"));
         assert!(matches!((&stream.0, &again.0), (Some(one), Some(same)) if Arc::ptr_eq(one, same)));

@@ -32,26 +32,26 @@ use super::waiters::{MessageSource, ReadyMessages};
 /// Messages that are read together: neighbours share rows, and the reply may have no room for the
 /// rest.
 const READ_AT_ONCE: usize = 32;
-/// Pause before a partition is tried again whose messages others have taken: this node's copy of it
-/// lags.
+/// Pause before retrying a partition that turned out to be empty because the local replica lags.
 const COPY_LAG: Duration = Duration::from_millis(2);
 
-/// Room for messages in a reply. Unit: bytes. A queue may hold larger messages than it takes: dead
-/// letters of another queue, or messages older than its limit.
+/// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
+/// letters of another queue, or messages sent before the limit was lowered.
 pub(super) struct ReplyRoom(usize);
 
 impl Default for ReplyRoom {
     fn default() -> Self {
-        // Kept for what surrounds the messages.
+        // Reserved for the other fields of the reply.
         const FRAME_BYTES: usize = 1_024;
         Self(WIRE_BYTES_MAX - FRAME_BYTES)
     }
 }
 
 impl ReplyRoom {
-    /// Whether a message fits behind those before it. Behind one that does not, none does.
+    /// Reserves room for a message and returns whether it fits. After the first failure, nothing
+    /// fits.
     pub(super) fn takes(&mut self, message: &impl proto::Message) -> bool {
-        // Its tag and its length.
+        // The protobuf tag and length prefix.
         const HEAD_BYTES: usize = 8;
         let left = self.0.checked_sub(message.encoded_len() + HEAD_BYTES);
         self.0 = left.unwrap_or(0);
@@ -59,8 +59,8 @@ impl ReplyRoom {
     }
 }
 
-/// Messages that are on their way to a receiver. They return to the queue when they are dropped
-/// here.
+/// Leased messages that have not been handed to the consumer yet. Dropping this value returns them
+/// to the queue.
 pub(crate) struct Undelivered {
     service: QueueService,
     /// `None`: they stay leased, for a repeat of the call under its request id or its
@@ -74,7 +74,7 @@ impl Undelivered {
         Self { service: service.clone(), queue: Some(queue), messages }
     }
 
-    /// From here on the receiver may see them.
+    /// Hands the messages to the consumer; they are no longer returned on drop.
     pub(crate) fn deliver(mut self) -> Vec<Message> {
         std::mem::take(&mut self.messages)
     }
@@ -119,7 +119,7 @@ pub(super) struct FindReceiveRequest {
     key: String,
 }
 
-/// What one receive waits for.
+/// The queue that a receive waits for.
 struct QueueSource<'a> {
     group: &'a Group<QueueMachine>,
     queue: QueueId,
@@ -205,7 +205,7 @@ impl QueueService {
             turn = partition + 1;
             sleep(COPY_LAG).await;
         }
-        // The copies on this node may lack messages that were acknowledged before this call.
+        // The local replicas may lack messages that were committed before this call.
         for partition in in_turn(partitions, turn) {
             let reply = self.at_leader(now(partition)).await?;
             if !reply.messages.is_empty() {
@@ -215,7 +215,7 @@ impl QueueService {
         Ok(ReceiveReply::default())
     }
 
-    /// The partition that gave leases to an earlier receive with the same idempotency key.
+    /// The partition that granted leases to an earlier receive with the same idempotency key.
     async fn partition_of_repeat(
         &self,
         call: &ReceiveRequest,
@@ -243,8 +243,8 @@ impl QueueService {
         is_repeated_receive(group, queue, &key).await
     }
 
-    /// The partition that a request id is about. A repeat goes to the one that gave the leases;
-    /// other ids take the partitions of their group in turn.
+    /// The partition for a request id. A retry goes to the partition that granted the leases; new
+    /// ids rotate over the partitions in their group.
     async fn partition_of(&self, queue: &str, request: wire::RequestId, partitions: u32) -> u32 {
         let group = GroupId(request.group);
         let former = request_id(Some(request), group)
@@ -259,17 +259,17 @@ impl QueueService {
         self.partition_where(queue, turn, |group| group.id().0 == request.group).await.unwrap_or(0)
     }
 
-    /// The first partition whose group suits.
+    /// The first partition, starting at `first`, in a group that satisfies the predicate.
     pub(super) async fn partition_where(
         &self,
         queue: &str,
         first: u32,
-        suits: impl Fn(&Group<QueueMachine>) -> bool + Send + Sync,
+        predicate: impl Fn(&Group<QueueMachine>) -> bool + Send + Sync,
     ) -> Option<u32> {
         for partition in in_turn(self.partitions(queue).ok()?, first) {
             let address = partition_address(queue, partition);
             let route = self.router().resolve(NameKind::Queue, &address).await.ok();
-            if route.is_some_and(|route| suits(&route.group)) {
+            if route.is_some_and(|route| predicate(&route.group)) {
                 return Some(partition);
             }
         }
@@ -293,7 +293,7 @@ impl QueueService {
                 let cancelled = pin!(reply.closed());
                 service.take_messages(&group, call, cancelled).await
             };
-            // If the caller is gone they are dropped here.
+            // If the caller is gone, dropping the messages returns them to the queue.
             let _ = reply.send(received.map(|messages| Undelivered { service, queue, messages }));
         });
         let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
@@ -361,8 +361,8 @@ impl QueueService {
                     record_receives(replica, &call.queue, &messages, received.receipt, began);
                     return Ok(messages);
                 }
-                // Another receive was faster. With a request id, which any reply uses up, the call
-                // ends.
+                // Another receive took the messages first. A call with a request id ends here,
+                // because any reply uses up the id.
                 Reply::Empty if request == RequestId::NONE => {}
                 Reply::Empty => break,
                 other => return Err(other.into()),
@@ -399,7 +399,7 @@ async fn return_messages(
     propose(group, RequestId::NONE, &command).await.map(drop)
 }
 
-/// How many messages fit into a reply if all are as large as the queue takes them.
+/// How many messages fit into a reply if all have the queue's maximum message size.
 pub(super) fn fitting(attributes: &Attributes) -> u32 {
     let fitting = BODY_BYTES_PER_CALL_MAX / (attributes.max_message_bytes as usize).max(1);
     u32::try_from(fitting.max(1)).unwrap_or(u32::MAX)
@@ -441,7 +441,7 @@ async fn read_messages(
     Ok(messages)
 }
 
-/// What was read after a command was applied. Errors: `Unknown`.
+/// The result of a read that follows an applied command. Errors: any failure becomes `Unknown`.
 pub(super) fn after_change<T>(
     read: Result<Result<T, StoreFailure>, ReadError>,
 ) -> ServiceResult<T> {

@@ -42,22 +42,22 @@ impl CountedRequest {
         (Self::NotifyDone, "topic_pushes_succeeded", "Successful pushes"),
     ];
 
-    /// A send of so many messages.
+    /// The kind of a send with this number of messages.
     pub(crate) const fn send(messages: usize) -> Self {
         if messages == 1 { Self::Send } else { Self::SendBatch }
     }
 
-    /// A receive of up to so many messages.
+    /// The kind of a receive with this maximum number of messages.
     pub(crate) const fn receive(messages_max: usize) -> Self {
         if messages_max == 1 { Self::Receive } else { Self::ReceiveBatch }
     }
 
-    /// Such a receive that found none.
+    /// The kind of such a receive if it returned no messages.
     pub(crate) const fn receive_null(messages_max: usize) -> Self {
         if messages_max == 1 { Self::EmptyReceive } else { Self::EmptyReceiveBatch }
     }
 
-    /// A publish of so many messages.
+    /// The kind of a publish with this number of messages.
     pub(crate) const fn publish(messages: usize) -> Self {
         if messages == 1 { Self::Publish } else { Self::PublishBatch }
     }
@@ -69,7 +69,8 @@ pub(crate) type RequestCounts = [u64; CountedRequest::ALL.len()];
 /// A group, and the id of a queue or a topic in it.
 type CounterKey = (GroupId, u32);
 
-/// Queues and topics with counters: more than there can be. Without room the oldest are removed.
+/// Most entries, above the number of queues and topics that can exist. At the limit the oldest
+/// entries are evicted.
 const ENTRIES_MAX: usize = 65_536;
 
 /// The counters of a node.

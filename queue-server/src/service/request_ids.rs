@@ -1,8 +1,8 @@
 //! Request ids: the server adds the caller and a digest of the request to each of them.
 //!
-//! The group compares both. So a session is of use to its owner alone, and a repeat under the same
-//! id must be the same request as the first attempt. The digest leaves out what may differ between
-//! two attempts of one call: the request id itself, how long the call waits, and its trace.
+//! The group checks both, so only its owner can use a session, and a retry under the same id must
+//! equal the first attempt. The digest leaves out what may differ between two attempts of one call:
+//! the request id itself, how long the call waits, and its trace.
 
 /// Completes the request id of a request, if it has one.
 macro_rules! set_owner {

@@ -16,7 +16,7 @@ use replica::Group;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::node::Node;
 
-/// Time for a read of the directory that is up to date, or for a change of it.
+/// Timeout of a linearizable read of the directory, or of a write to it.
 pub(super) const DIRECTORY_MAX: Duration = Duration::from_secs(3);
 /// Redirects that one lookup follows.
 const MOVES_FOLLOWED_MAX: usize = 8;
@@ -101,8 +101,8 @@ impl Router {
         self.0.directory().ok_or_else(|| ServiceError::not_applied("the node is starting"))
     }
 
-    /// Gives a new queue or topic a group, or finds the one that the name has. `beside`: prefers
-    /// the group of this queue.
+    /// Assigns a group to a new queue or topic, or returns the group that the name already has.
+    /// `beside`: prefers the group of this queue.
     pub(super) async fn place(
         &self,
         kind: NameKind,
@@ -113,8 +113,8 @@ impl Router {
         self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), beside }).await
     }
 
-    /// Gives a partition one of the groups that hold the fewest others. `others`: the groups of
-    /// these.
+    /// Assigns a partition to a group with the fewest other partitions. `others`: the groups of the
+    /// other partitions.
     pub(super) async fn place_partition(
         &self,
         queue: &str,
@@ -160,7 +160,7 @@ fn find(directory: &DirectoryMachine, kind: NameKind, name: &str) -> Option<(Que
     directory.location_of(kind, name).map(|location| (location, partitions))
 }
 
-/// A reply of the directory that does not belong to the command: a bug of this release.
+/// The error for a directory reply that does not match its command, which is a bug.
 pub(super) fn unexpected(reply: &DirectoryReply) -> ServiceError {
     tracing::error!(?reply, "the directory returned an unexpected reply");
     ServiceError::unknown("the directory returned an unexpected reply")

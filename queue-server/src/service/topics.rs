@@ -76,7 +76,7 @@ impl QueueService {
         Ok(DeleteTopicReply {})
     }
 
-    /// Adds a subscription; it gets what is published from now on.
+    /// Adds a subscription, which receives the messages published from now on.
     pub(super) async fn subscribe_in(
         &self,
         group: &Group<QueueMachine>,
@@ -171,7 +171,7 @@ impl QueueService {
         Ok(convert::subscription(found.ok_or(Refusal::SubscriptionMissing)?))
     }
 
-    /// Copies messages to every subscription whose filter lets them through, all or none.
+    /// Copies messages to every subscription with a matching filter, all or none.
     pub(super) async fn publish_in(
         &self,
         group: &Group<QueueMachine>,
@@ -180,7 +180,7 @@ impl QueueService {
         let request = request_id(call.request, group.id())?;
         let topic = match group.with_machine(|machine| machine.topic_id(&call.topic))? {
             Some(topic) => topic,
-            // A new leader may not have applied yet what created the topic.
+            // A new leader may not have applied the creation of the topic yet.
             None => group
                 .read(|view| view.machine.topic_id(&call.topic))
                 .await?
@@ -204,7 +204,7 @@ impl QueueService {
     }
 }
 
-/// A missing topic has one number, whether the directory does not know it or its group.
+/// A missing topic has the same error number whether the directory or its group reports it.
 fn not_found(error: ServiceError) -> ServiceError {
     if error == Refusal::TopicMissing.into() { ServiceError::topic_not_found() } else { error }
 }
@@ -223,8 +223,8 @@ fn subscription(machine: &QueueMachine, topic: &str, name: &str) -> Option<Subsc
     machine.subscription_status(queue)
 }
 
-/// The secret that signs the pushes of a subscription. It is read back, for a repeated call has
-/// drawn another one, which is not used. Empty: the subscription was removed since.
+/// The secret that signs the pushes of a subscription. It is read from the state machine, because a
+/// retry generates a new secret that is never stored. Empty: the subscription was removed since.
 fn secret(group: &Group<QueueMachine>, topic: &str, name: &str) -> ServiceResult<String> {
     let found = group.with_machine(|machine| subscription(machine, topic, name));
     let status = found.map_err(|error| ServiceError::from(error).after_change())?;

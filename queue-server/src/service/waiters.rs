@@ -1,10 +1,8 @@
-//! Receives that wait for messages: a queue of them for each message queue, at the leader of its
-//! group.
+//! Long polls: the leader of a group keeps a FIFO list of waiting receives for each queue.
 //!
-//! Only the first waiter looks for messages, whenever an entry was applied. When it finds some that
-//! no proposed receive will take, it reserves them and proposes its command, and the next one
-//! becomes the first. So a message costs one command, however many receives wait for it, and they
-//! are served in order.
+//! Only the first waiter checks for messages, after each applied entry. When it finds unreserved
+//! messages, it reserves them and proposes its command, and the next waiter becomes the first. So a
+//! message costs one command, however many receives wait for it, and they are served in order.
 //!
 //! Invariant: a waiter is polled while it waits, because it may be the first.
 
@@ -116,7 +114,8 @@ impl Waiter<'_> {
         }
     }
 
-    /// Waits to be the first. `None`: the time is over, or the command has to be proposed anyway.
+    /// Waits until this is the first waiter. `None`: the wait has timed out, or the command has to
+    /// be proposed anyway.
     async fn first(
         &self,
         source: &(impl MessageSource + Sync),
@@ -124,8 +123,8 @@ impl Waiter<'_> {
     ) -> ServiceResult<Option<MutexGuard<'_, ()>>> {
         let mut first = std::pin::pin!(self.queue.first.lock());
         while Instant::now() < until {
-            let look = until.min(Instant::now() + POLL_INTERVAL);
-            if let Ok(first) = timeout_at(look, first.as_mut()).await {
+            let next_check = until.min(Instant::now() + POLL_INTERVAL);
+            if let Ok(first) = timeout_at(next_check, first.as_mut()).await {
                 return Ok(Some(first));
             }
             if source.ready()? == ReadyMessages::Propose {

@@ -9,7 +9,7 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
     let or_topic = |queue: CmqCode, topic| if kind == NameKind::Queue { queue } else { topic };
     match error {
         ServiceError::RateLimited { .. } => codes::THROTTLED.into(),
-        // CMQ has no other code for "surely not applied, try again".
+        // CMQ has no other code for "not applied, try again".
         ServiceError::NotLeader { .. }
         | ServiceError::Moved { .. }
         | ServiceError::NotApplied { .. } => codes::THROTTLED.because(&error.to_string()),

@@ -84,7 +84,7 @@ impl Connected {
 }
 
 impl Cmq {
-    /// Calls the service. Errors: 6000, too, if there is no answer in time.
+    /// Calls the service. Errors: also 6000, on a timeout.
     pub(crate) async fn call<O: ServiceOperation>(
         &self,
         caller: &Caller,
@@ -95,8 +95,8 @@ impl Cmq {
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 
-    /// The queue or topic that a call means. CMQ ignores the case of names and the service does
-    /// not: see [`QueueService::match_name`].
+    /// The exact name of the queue or topic that a call refers to. CMQ ignores the case of names
+    /// and the service does not: see [`QueueService::match_name`].
     pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
         let (name, partition) = split_partition_name(name);
         let found = timeout(ANSWER_MAX, self.service.match_name(kind, name)).await;
@@ -304,7 +304,7 @@ pub(crate) fn check_whole_queue(name: &str) -> CmqResult<()> {
 }
 
 /// Whether CMQ may create something with this name: at most 64 letters, digits, `-` and `_`, a
-/// letter first. It can use the other names of the service, too.
+/// letter first. Existing queues and topics with other names can still be used.
 ///
 /// Source: CMQ documentation 406/5832 (letters, digits, `-`). Tencent's Go SDK also accepts `_`.
 pub(crate) fn is_new_name(name: &str) -> bool {

@@ -20,7 +20,7 @@ pub(super) struct Action {
     pub(super) is_change: bool,
     /// `None`: any permission.
     right: Option<Right>,
-    /// The parameter with the name that the permission is about; empty: everything.
+    /// The parameter that names the resource to authorize; empty: all resources.
     pub(super) on: &'static str,
 }
 
@@ -152,7 +152,7 @@ impl Action {
             None => RequiredPermission::AnyOn(on),
             Some(right) => {
                 let mut needed = vec![(right, on)];
-                // Messages would be sent there. A URL is not a queue.
+                // A target queue needs the send permission; a URL needs none.
                 let target = self.target().and_then(|name| params.text(name));
                 let target = target.filter(|target| !target.contains("://"));
                 needed.extend(target.map(|target| (Right::Send, target)));

@@ -132,7 +132,7 @@ fn batch_outcome(
     }
 }
 
-/// Handles are numbers of this server.
+/// The receipt handles of this server are numbers.
 fn number_of(handle: &str) -> CmqResult<u64> {
     let is_number = !handle.is_empty() && handle.bytes().all(|byte| byte.is_ascii_digit());
     handle.parse().ok().filter(|_| is_number).ok_or(codes::HANDLE.into())

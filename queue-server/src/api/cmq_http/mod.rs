@@ -108,7 +108,7 @@ impl CmqHttp {
         let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let signed =
             Signed { method: parts.method.as_str(), host, path: parts.uri.path(), pairs: &pairs };
-        let verified = self.keys.look(id, |pair, now| {
+        let verified = self.keys.with_pair(id, |pair, now| {
             let (signature, secret) = signed.verify(pair.secrets(now))?;
             Some((signature, Credentials::new(id, secret.expose())))
         });
@@ -157,8 +157,8 @@ impl CmqHttp {
         answer.unwrap_or_else(|| refused(codes::UNKNOWN.into()))
     }
 
-    /// A response with its part of the memory for unread ones. Without room the client gets an
-    /// error, and the replay cache keeps the response.
+    /// A response with its permit from the response budget. If the budget is exhausted, the client
+    /// gets an error, and the replay cache keeps the response.
     fn response_body(&self, answer: Bytes, request_id: &str, slot: ResponseSlot) -> ResponseBody {
         let counted = if answer.len() < ANSWER_BYTES_COUNTED { 0 } else { answer.len() };
         match self.unread.hold(counted) {

@@ -123,10 +123,10 @@ impl<'a> Params<'a> {
 mod tests {
     use super::*;
 
-    fn with<T>(query: &str, look: impl Fn(&Params<'_>) -> T) -> T {
+    fn with<T>(query: &str, inspect: impl Fn(&Params<'_>) -> T) -> T {
         let pairs =
             super::super::form::parse(query.as_bytes(), b"").expect("the sample is well formed");
-        look(&Params::new(&pairs))
+        inspect(&Params::new(&pairs))
     }
 
     #[test]

@@ -73,7 +73,7 @@ enum CachedResponse {
 pub(super) enum Replay {
     /// It is new.
     First(PendingRequest),
-    /// It is running: its response comes here.
+    /// It is still running; its response arrives on this channel.
     Again(watch::Receiver<Option<Bytes>>),
     /// It has ended; `None`: the response was dropped.
     Answered(Option<Bytes>),

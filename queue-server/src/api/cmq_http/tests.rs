@@ -453,7 +453,7 @@ async fn an_error_names_what_is_wrong_with_its_code() {
 async fn a_key_pair_that_calls_too_often_is_throttled_and_its_call_not_applied() {
     let api = Api::limited(1).await;
     let throttled = json!({ "code": 4420, "message": "(10250)qps throttling" });
-    // On any machine two of a thousand calls come in one second.
+    // Even on a slow machine, two of a thousand calls fall within the same second.
     for number in 0..1_000 {
         let answer = api.call("AKIDx", &format!("Action=CreateQueue&queueName=q{number}")).await;
         if answer == throttled {
@@ -505,7 +505,7 @@ async fn both_methods_and_both_paths_are_served_to_signed_requests() {
         let query = signed("GET", path, &pairs);
         let answer = api.send("GET", &format!("{path}?{query}"), "").await;
         assert_eq!(answer["code"], 0, "GET {path}");
-        // The Python SDK repeats a GET with its pairs in the body.
+        // The Python SDK repeats a GET with its parameters in the body.
         assert_eq!(api.send("GET", path, &query).await["code"], 0, "repeated GET {path}");
         let denied = json!({ "code": 4100, "message": "(10030)authentication failed" });
         assert_eq!(api.send("POST", path, &query).await, denied, "{path}");
@@ -576,7 +576,7 @@ async fn a_request_is_applied_once_under_one_signature_and_only_in_its_time() {
     assert_eq!(answer["message"], "(10390)lacked of required parameter Timestamp");
 }
 
-/// Hands an answer to HTTP, whole.
+/// Passes a complete response to the HTTP layer.
 async fn handed(answer: ResponseBody) -> Bytes {
     let mut frames = Body::new(answer).into_data_stream();
     frames.next().await.expect("it is one frame").expect("nothing breaks it")

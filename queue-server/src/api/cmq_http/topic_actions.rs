@@ -21,8 +21,8 @@ use crate::api::cmq::{
 /// Names of one page that is read from the service.
 const NAMES_AT_ONCE: u32 = 1_000;
 
-/// The filters of a subscription, as far as they are given. Which of them count depends on the
-/// topic.
+/// The filters of a subscription, as far as they are given. The topic's filter type decides which
+/// apply.
 struct Filters {
     tags: Vec<String>,
     binding_keys: Vec<String>,

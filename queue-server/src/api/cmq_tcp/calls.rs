@@ -70,8 +70,8 @@ impl ClientCalls {
         }
     }
 
-    /// Counts a call, and checks its permission on the queue or topic that `on` means. Returns the
-    /// exact name of that. Errors: the connection has to log in again, if the key pair was revoked.
+    /// Counts a call, and checks its permission on the queue or topic `on`. Returns its exact name.
+    /// Errors: the connection has to log in again, if the key pair was revoked.
     async fn authorize(&self, right: Right, kind: NameKind, on: &str) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, on).await?;

@@ -29,7 +29,7 @@ use crate::api::cmq::{ANSWER_MAX, Cmq, Connected, TransactionQuery, codes};
 use crate::api::limits::STALL_MAX;
 use crate::service::KeyRing;
 
-/// Calls of one connection at a time.
+/// Concurrent calls on one connection.
 const CALLS_MAX: usize = 256;
 /// Bytes of the requests of these calls.
 const CALL_BYTES_MAX: usize = 8 * ENVELOPE_BYTES_MAX;
@@ -102,7 +102,7 @@ where
     let _ = writing.await;
 }
 
-/// A response that waits for its client, with its part of the memory for such responses.
+/// An unsent response, with its permit from the response budget.
 type QueuedResponse = (Bytes, BudgetPermit);
 
 /// The client reads no more responses, or there is no room for them.
@@ -121,7 +121,7 @@ impl Connection {
                 self.in_flight.len() < CALLS_MAX && self.bytes_under_way < CALL_BYTES_MAX;
             let far = Instant::now() + IDLE_MAX;
             let until = if self.calls.is_some() { far } else { login_by };
-            // Requests before the login do not extend the time for it.
+            // Requests before the login do not extend the login timeout.
             if until <= Instant::now() {
                 return Ok(());
             }
@@ -166,9 +166,9 @@ impl Connection {
         self.answers.send((frame, holding)).await.map_err(|_| Disconnected)
     }
 
-    /// Returns `true` for the first queue with half messages. A check that is running continues
-    /// when other queues are added, because cancelling it would lose checks that were already
-    /// counted. The next check includes them.
+    /// Returns `true` for the first queue with half messages. A running poll for transaction checks
+    /// continues when queues are added, because cancelling it would lose checks that were already
+    /// counted. The next poll includes the new queues.
     async fn settle(&mut self, answered: FinishedCall) -> Result<bool, Disconnected> {
         self.bytes_under_way = self.bytes_under_way.saturating_sub(answered.bytes);
         if let Some(envelope) = &answered.envelope {

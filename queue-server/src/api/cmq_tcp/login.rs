@@ -24,7 +24,7 @@ pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
     CmqError::unless(client_id.len() <= CLIENT_ID_BYTES_MAX, codes::SIGNATURE)?;
     let signature = STANDARD.decode(signature).map_err(|_| codes::SIGNATURE)?;
     let (text, is_sha256) = (format!("{client_id}{secret_id}"), signature_method == "HmacSHA256");
-    let credentials = keys.look(secret_id, |pair, now| {
+    let credentials = keys.with_pair(secret_id, |pair, now| {
         let signer = pair.secrets(now).find(|key| is_mac(key, &text, &signature, is_sha256));
         signer.map(|secret| Credentials::new(secret_id, secret.expose()))
     });

@@ -134,8 +134,8 @@ pub(super) fn message(peeked: &PeekedMessage, body_bytes: usize) -> Value {
     })
 }
 
-/// An event of a message. Of a receipt that may still be valid it has the last digits: enough to
-/// find it in a consumer's log, and not enough to acknowledge with it.
+/// An event of a message. A receipt that may still be valid is reduced to its last digits: enough
+/// to find it in a consumer's log, and not enough to acknowledge with it.
 pub(super) fn event(event: &MessageEvent) -> Value {
     let detail = event.detail.to_string();
     let shown = if event.kind == "received" { masked(&detail) } else { detail };

@@ -40,7 +40,7 @@ pub(crate) struct CallAuthentication {
     is_keyless: bool,
     /// Bodies of calls with a key pair.
     bodies: SharedBudget,
-    /// Bodies of calls to [`PUBLIC_SERVICES`] services.
+    /// Bodies of calls to [`PUBLIC_SERVICES`].
     open_bodies: SharedBudget,
     responses: Budget,
 }

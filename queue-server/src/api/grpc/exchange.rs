@@ -117,7 +117,7 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
 async fn handle_call(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
     let ExchangeRequest { correlation, call, traceparent } = request;
     let span = call_span(call.as_ref(), &traceparent);
-    // The client chooses its length, and a receive may wait for a long time.
+    // Freed early: the client chooses its length, and a receive may wait for a long time.
     drop(traceparent);
     let outcome = call_service(&client, call).instrument(span).await;
     let outcome = outcome.unwrap_or_else(|status| Outcome::Failure(failure_of(&status)));

@@ -29,7 +29,7 @@ use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
 use crate::api::limits::{
     GRPC_HEADER_BYTES_MAX, GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX, GRPC_OPEN_BYTES_MAX,
-    GRPC_PATIENCE, GRPC_RESETS_WAITING_MAX, GRPC_STREAMS_MAX, ROOM,
+    GRPC_RESETS_WAITING_MAX, GRPC_STREAMS_MAX, GRPC_TIMEOUTS, ROOM,
 };
 use crate::service::QueueService;
 
@@ -58,7 +58,7 @@ pub(crate) async fn serve_grpc(
         listener,
         service.node().tls_listeners().grpc.clone(),
         ConnectionLimiter::new("grpc", &ROOM).with_eviction(),
-        GRPC_PATIENCE,
+        GRPC_TIMEOUTS,
     );
     let connections = unfold(incoming, async |mut incoming| {
         let connection = incoming.next().await?;

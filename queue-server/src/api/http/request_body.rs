@@ -48,7 +48,7 @@ pub(crate) struct BodyBuffers {
 pub(crate) struct RequestBody {
     pub(crate) bytes: Bytes,
     pub(crate) held: Option<OwnedSemaphorePermit>,
-    /// Its part of the limit of its address.
+    /// Its permit from the limit for the client's address.
     _unchecked: PerIpPermit,
 }
 

@@ -86,8 +86,8 @@ impl SqsCall<'_> {
             _ if Self::is_queue_action(action) => {
                 let queue = self.queue_name()?;
                 let result = self.run_on_queue(action, queue).await;
-                // A missing queue goes before invalid parameters. Looking it up only now saves
-                // valid calls a round trip.
+                // A missing queue takes precedence over invalid parameters. It is looked up only
+                // after a failure, which saves valid calls a round trip.
                 if result.as_ref().is_err_and(is_about_parameters) {
                     self.attributes(queue).await?;
                 }
@@ -161,7 +161,7 @@ fn is_about_parameters(error: &SqsError) -> bool {
         && error.kind != SqsErrorKind::QueueDoesNotExist
 }
 
-/// A queue is a FIFO queue by its name.
+/// The name determines whether a queue is a FIFO queue.
 pub(super) fn is_fifo(queue: &str) -> bool {
     queue.ends_with(".fifo")
 }

@@ -204,7 +204,7 @@ impl Sqs {
         }
     }
 
-    /// The checks before a body takes memory. `None`: the server accepts any key.
+    /// The checks that run before the body is read. `None`: the server accepts any key.
     fn check_claims<'a>(
         &self,
         claimed: SqsResult<SigV4<'a>>,
@@ -214,7 +214,7 @@ impl Sqs {
             return Ok(None);
         }
         let signature = claimed?;
-        self.keys.look(signature.key_id, |_, _| ()).ok_or_else(|| self.unknown_key())?;
+        self.keys.with_pair(signature.key_id, |_, _| ()).ok_or_else(|| self.unknown_key())?;
         signature.check_claims(parts, replica::system_wall_nanos() / 1_000_000_000)?;
         Ok(Some(signature))
     }
@@ -238,7 +238,7 @@ impl Sqs {
         let hosts = [header(request.0, "host"), forwarded(request.0, "x-forwarded-host")];
         for host in hosts.into_iter().filter(|host| !host.is_empty()) {
             let hash = signature.request_hash(request, host, body_hash);
-            let credentials = self.keys.look(signature.key_id, |pair, now| {
+            let credentials = self.keys.with_pair(signature.key_id, |pair, now| {
                 let mut secrets = pair.secrets(now);
                 let secret = secrets.find(|it| signature.is_signed_with(&hash, it.expose()))?;
                 Some(Credentials::new(signature.key_id, secret.expose()))
@@ -313,7 +313,7 @@ fn idempotency_key(parts: &Parts, caller: &Caller, body_hash: &str) -> String {
     // The query protocol may have its parameters in the URI.
     let uri = parts.uri.path_and_query().map_or("", |uri| uri.as_str());
     let digest = Sha256::digest([caller.name(), invocation, uri, body_hash].join("\n"));
-    // Each key is stored for five minutes; 128 bits are enough.
+    // Each idempotency key is stored for five minutes; 128 bits are enough.
     format!("{digest:.32x}")
 }
 

@@ -11,7 +11,7 @@ use super::queue_attributes::{metadata_key, stored};
 use super::request::json_tree;
 
 const ACTIONS_MAX: usize = 7;
-/// Attempts to change a policy that others change at the same time.
+/// Attempts to update a policy that is being changed concurrently.
 const ATTEMPTS_MAX: usize = 16;
 /// Actions that AWS does not grant to other accounts.
 const OWNER_ACTIONS: [&str; 9] = [

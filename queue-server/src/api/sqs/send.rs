@@ -83,8 +83,8 @@ impl SqsCall<'_> {
             Err(error) if error.is(ServiceRefusal::SeveralPartitions) => {}
             sent => return sent,
         }
-        // Only messages of FIFO queues belong to partitions, and their deduplication ids make it
-        // safe to repeat them.
+        // Only messages of FIFO queues are bound to a partition, and their deduplication ids make
+        // it safe to repeat them.
         let mut results = Vec::new();
         for message in messages {
             let sent = self.send(queue, vec![message], String::new()).await;

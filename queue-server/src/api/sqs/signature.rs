@@ -96,7 +96,7 @@ impl<'a> SigV4<'a> {
         })
     }
 
-    /// Checks all that needs neither the secret nor the body.
+    /// Runs the checks that need neither the secret nor the body.
     pub(super) fn check_claims(&self, parts: &Parts, now_s: u64) -> SqsResult<()> {
         let signed_s = parse_timestamp(self.timestamp).ok_or_else(|| {
             incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")

@@ -93,7 +93,7 @@ impl SqsCall<'_> {
     async fn delete_topic(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
         let deleted = async {
-            // More than a topic can have.
+            // More subscriptions than a topic can have.
             let limit = 1_000;
             let list =
                 ListSubscriptionsRequest { topic: topic.clone(), limit, ..Default::default() };
@@ -323,7 +323,7 @@ fn parse_format(attributes: &BTreeMap<&str, String>) -> SqsResult<Option<Content
     }
 }
 
-/// `None`: the call met one of these refusals.
+/// `None`: the call failed with one of these refusals.
 fn ignore<T>(
     result: Result<T, ServiceError>,
     refusals: &[Refusal],

@@ -42,7 +42,7 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
     }
 }
 
-/// Refuses: conditions that a redrive cannot select by.
+/// Refuses: filter conditions that redrives do not support.
 pub(crate) fn redrive_order(
     call: &wire::StartRedriveRequest,
     to: Option<QueueAddress>,

@@ -104,7 +104,7 @@ pub(crate) fn subscription_attributes(
     })
 }
 
-/// The fields of a subscription that are set although they may be empty.
+/// The fields of a subscription for which an empty value is a change.
 pub(crate) struct SetFields {
     pub(crate) filters: bool,
     pub(crate) dead_letter: bool,
@@ -112,7 +112,7 @@ pub(crate) struct SetFields {
     pub(crate) secret: Option<Secret>,
 }
 
-/// What to change of a subscription; fields that are not given stay.
+/// The changes to a subscription; absent fields stay unchanged.
 pub(crate) fn subscription_changes(
     wire: wire::Subscription,
     [endpoint, dead_letter]: [Option<QueueAddress>; 2],

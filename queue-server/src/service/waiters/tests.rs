@@ -1,4 +1,4 @@
-//! Few receives are proposed, in order, and none waits while there is a message for it.
+//! Waiters propose few receives, are served in order, and never wait while a message is ready.
 
 use std::sync::atomic::AtomicBool;
 
@@ -56,9 +56,9 @@ impl MessageSource for State {
     }
 }
 
-async fn apply(mut log: mpsc::UnboundedReceiver<Entry>, state: Arc<State>, mut dice: StdRng) {
+async fn apply(mut log: mpsc::UnboundedReceiver<Entry>, state: Arc<State>, mut rng: StdRng) {
     while let Some(entry) = log.recv().await {
-        sleep(Duration::from_millis(dice.random_range(0..3))).await;
+        sleep(Duration::from_millis(rng.random_range(0..3))).await;
         match entry {
             Entry::Send(messages, reply) => {
                 state.add(messages);
@@ -71,7 +71,7 @@ async fn apply(mut log: mpsc::UnboundedReceiver<Entry>, state: Arc<State>, mut d
                 state.ready.fetch_sub(taken, Ordering::SeqCst);
                 state.applied.send_modify(|index| *index += 1);
                 let (state, delay) =
-                    (Arc::clone(&state), Duration::from_millis(dice.random_range(0..4)));
+                    (Arc::clone(&state), Duration::from_millis(rng.random_range(0..4)));
                 tokio::spawn(async move {
                     // The reply comes after others have seen that the entry was applied.
                     sleep(delay).await;
@@ -203,36 +203,36 @@ async fn a_receive_that_does_not_wait_looks_beside_those_that_do() {
     assert_eq!((now().await, began.elapsed()), (Some(0), Duration::ZERO));
 }
 
-/// Receives in every way, and counts the messages.
-async fn consume(queue: Arc<Queue>, received: Arc<AtomicU64>, mut dice: StdRng) {
+/// Receives with random waits, counts and cancellations, and counts the messages.
+async fn consume(queue: Arc<Queue>, received: Arc<AtomicU64>, mut rng: StdRng) {
     loop {
-        let wait = [Duration::ZERO, Duration::from_millis(dice.random_range(1..30)), LONG]
-            [dice.random_range(0..3)];
-        let count = [1, 2, 10, 128][dice.random_range(0..4)];
+        let wait = [Duration::ZERO, Duration::from_millis(rng.random_range(1..30)), LONG]
+            [rng.random_range(0..3)];
+        let count = [1, 2, 10, 128][rng.random_range(0..4)];
         // Some are cancelled, while they wait or after they have proposed.
-        let is_impatient = dice.random_range(0..3) == 0;
+        let is_cancelled = rng.random_range(0..3) == 0;
         let patience =
-            if is_impatient { Duration::from_millis(dice.random_range(0..6)) } else { LONG };
+            if is_cancelled { Duration::from_millis(rng.random_range(0..6)) } else { LONG };
         let taken = timeout(patience, queue.receive(count, wait)).await.ok().flatten();
         received.fetch_add(taken.unwrap_or(0), Ordering::SeqCst);
-        sleep(Duration::from_millis(dice.random_range(1..4))).await;
+        sleep(Duration::from_millis(rng.random_range(1..4))).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_message_is_left_while_receives_come_and_go() {
     for seed in 0..60 {
-        let (queue, received, mut dice) =
+        let (queue, received, mut rng) =
             (Queue::new(seed), Arc::new(AtomicU64::new(0)), StdRng::seed_from_u64(seed));
         let mut consumers = JoinSet::new();
-        for _ in 0..dice.random_range(1..8) {
-            let dice = StdRng::seed_from_u64(dice.random());
-            consumers.spawn(consume(Arc::clone(&queue), Arc::clone(&received), dice));
+        for _ in 0..rng.random_range(1..8) {
+            let rng = StdRng::seed_from_u64(rng.random());
+            consumers.spawn(consume(Arc::clone(&queue), Arc::clone(&received), rng));
         }
         let mut sent = 0;
         for burst in 0..12 {
-            for _ in 0..dice.random_range(1..4) {
-                let messages = dice.random_range(1..4);
+            for _ in 0..rng.random_range(1..4) {
+                let messages = rng.random_range(1..4);
                 queue.send(messages).await;
                 sent += messages;
             }
