@@ -23,7 +23,7 @@ pub enum CallError {
     Refused {
         /// Stable number of the refusal.
         number: u16,
-        /// MessageLookup.
+        /// The text of the refusal.
         text: String,
         /// The outcome of an earlier attempt is unknown. The refusal may refer to the repeat only.
         may_have_happened: bool,

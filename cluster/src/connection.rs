@@ -59,7 +59,7 @@ struct Identity {
 static GIVEN: OnceLock<CredentialFiles> = OnceLock::new();
 static IDENTITY: OnceLock<Identity> = OnceLock::new();
 
-/// Stores the files of the command line. They come before those that a cluster has itself.
+/// Stores the files of the command line. They take precedence over those of the cluster.
 pub(crate) fn set_credentials(given: CredentialFiles) {
     // Called once, before the command runs.
     let _ = GIVEN.set(given);

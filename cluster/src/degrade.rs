@@ -40,7 +40,7 @@ pub(crate) enum DegradeCommand {
     },
 }
 
-/// A setting. Without a value the feature works as always.
+/// A setting. Without a value the feature is not degraded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     name: &'static str,

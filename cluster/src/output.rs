@@ -13,9 +13,9 @@ use serde_json::{Map, Value};
 use crate::error::Error;
 use crate::units::{format_duration_ms, format_time_ms, format_yuan};
 
-/// Ends of field names that only JSON needs: the texts of tables name their units.
+/// Unit suffixes of field names. Tables omit them, because their values include the unit.
 const UNIT_SUFFIXES: [&str; 4] = ["_ms", "_s", "_us", "_fen"];
-/// Every how many lines progress is printed where it cannot be overwritten.
+/// Without a terminal, only one in this many progress lines is printed.
 const PROGRESS_INTERVAL: u32 = 5;
 
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
@@ -57,7 +57,7 @@ impl Record {
         self.with_text(name, json, text)
     }
 
-    /// Adds a field that people read in other words than scripts.
+    /// Adds a field with different values in tables and in JSON.
     #[must_use]
     pub fn with_text(
         mut self,
@@ -244,7 +244,7 @@ pub fn out(text: &str) {
     let _ = writeln!(anstream::stdout().lock(), "{text}");
 }
 
-/// Prints a page over the one before on a terminal, and below it elsewhere.
+/// Prints a page. On a terminal it replaces the previous one.
 pub(crate) fn page(text: &str) {
     if std::io::stdout().is_terminal() {
         let _ = write!(std::io::stdout().lock(), "\x1b[H\x1b[2J");
@@ -252,7 +252,7 @@ pub(crate) fn page(text: &str) {
     out(text);
 }
 
-/// Prints a line beside the result.
+/// Prints a note to stderr.
 pub fn note(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{text}");
 }

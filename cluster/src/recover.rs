@@ -5,7 +5,7 @@
 //!  recover run       the server's own `recover` on the directory of the stopped node
 //!  recover unlock    after the start: the money is read-only until a full audit holds
 //! ```
-//! With more nodes than copies it may be that no node has every group. Then the server refuses, and
+//! With more nodes than replicas, possibly no node has every group. Then the server refuses, and
 //! a backup is the only way.
 
 use std::path::{Path, PathBuf};

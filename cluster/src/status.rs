@@ -151,7 +151,7 @@ impl ClusterView {
         let mut leaders: BTreeMap<(&str, u32), Option<&GroupStatus>> = BTreeMap::new();
         for group in groups.flat_map(|status| &status.groups) {
             let leader = leaders.entry((machine(group), group.group)).or_default();
-            // Of two leaders that of the later term is right.
+            // If two nodes claim to lead, the one with the later term counts.
             let is_newer = leader.is_none_or(|leader| leader.term < group.term);
             if group.role() == Role::Leader && is_newer {
                 *leader = Some(group);

@@ -211,8 +211,8 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     if cluster.nodes().next().is_none() {
         return Err(Error::Other(format!("no node responds: {reason}")));
     }
-    // Nodes only name those of their own kind. A silent server is counted to the kind of which none
-    // answers.
+    // Nodes report only nodes of their own kind. An unreachable server is assigned to the kind that
+    // has no responding node.
     let (lacks_queue, lacks_app) = (cluster.queue.is_empty(), cluster.app.is_empty());
     for server in silent {
         if cluster.nodes().all(|(_, node)| node.grpc != *server) && (lacks_queue || lacks_app) {

@@ -60,7 +60,7 @@ pub const REQUEST_ID_REUSED: u16 = SESSION_REFUSALS + 3;
 /// Whether a failed call may have been applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Rejected for good. Nothing changed.
+    /// Permanently rejected. Nothing changed.
     Refused {
         /// The refusal's number.
         number: u16,

@@ -86,7 +86,7 @@ pub const CATCH_UP_MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Peers for which a store id is remembered.
 pub const STORE_IDS_MAX: usize = 1024;
-/// Rows are flushed, and the log is purged, after so many applied log bytes.
+/// Rows are flushed, and the log is purged, after this many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
 /// Bytes of the log of all groups that are kept, so that followers need no snapshot after a short
 /// absence, and most bodies are written only once. More is kept while half of it is live.
@@ -94,7 +94,7 @@ pub const LOG_BYTES_KEPT: u64 = 1024 * 1024 * 1024;
 /// The log can be longer by this before bodies are relocated and the log is purged. A relocation
 /// reads the whole body index, so it should be rare.
 pub const LOG_BYTES_SLACK: u64 = 256 * 1024 * 1024;
-/// The same as a part of the kept bytes, if that is more.
+/// The slack as a fraction of the kept bytes. The larger of the two applies.
 pub const LOG_SLACK_PART: u64 = 4;
 /// Entries of one group that are kept. Each takes four bytes of memory.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
@@ -148,8 +148,8 @@ pub const MULTI_GET_ROWS_MAX: usize = 512;
 /// Memory of the row stores of all groups of a process: write buffers, and the block cache in the
 /// rest.
 pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
-/// The block cache has two to this many shards. A small cache needs few, because each keeps whole
-/// blocks, and reserves 256 KiB for each part of a write buffer.
+/// The block cache has 2 to the power of this many shards. A small cache needs few, because each
+/// keeps whole blocks, and reserves 256 KiB for each part of a write buffer.
 pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 /// Write buffers of the row stores of all groups of a process. When they are full, all are flushed.
 pub const WRITE_BUFFERS_BYTES: usize = 24 * 1024 * 1024;

@@ -45,7 +45,7 @@ impl Default for ScrubSchedule {
 }
 
 impl ScrubSchedule {
-    /// The pause after reading so many bytes.
+    /// The pause after reading the given number of bytes.
     fn pause_after(&self, bytes: u64) -> Duration {
         Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s.max(1))
     }

@@ -1,4 +1,4 @@
-//! The common beat of a node's periodic tasks.
+//! The shared timer of a node's periodic tasks.
 //!
 //! Waking a thread costs much more than the checks that an idle node makes. So all tasks of all
 //! groups sleep until the same instants, one heartbeat interval apart, and share one wakeup.

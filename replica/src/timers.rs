@@ -17,7 +17,7 @@ pub struct RaftTimers {
 impl Default for RaftTimers {
     fn default() -> Self {
         // An election starts after 800 ms of silence, so that clients wait less than a second. Slow
-        // disks and busy processors do not delay heartbeats for so long. The range can be small,
+        // disks and busy processors do not delay heartbeats for that long. The range can be small,
         // because pre-votes and ordered node ids prevent split votes. Heartbeats are most of the
         // work of an idle node; two of them fit into a lease.
         Self { heartbeat_ms: 200, election_ms_min: 390, election_ms_max: 410 }

@@ -6,7 +6,7 @@
 //! | `Sec-Fetch-Site` | requests made by another site |
 //! | `Origin` | the same, for browsers that do not send `Sec-Fetch-Site` |
 //!
-//! Programs other than browsers send none of the last two and are not affected.
+//! Programs other than browsers send neither of the last two and are not affected.
 
 use std::net::IpAddr;
 

@@ -160,7 +160,7 @@ impl DemoReport {
         self.payments.totals.queued > 0 && self.payments.errors().is_empty()
     }
 
-    /// Five sentences that need no knowledge of the project.
+    /// The results as five plain sentences.
     fn text(&self) -> String {
         let [queue, ledger] = &self.kills;
         let arrived = if self.payments.totals.queued == 0 && self.payments.errors().is_empty() {
@@ -185,7 +185,7 @@ impl DemoReport {
         .join("\n")
     }
 
-    /// For programs.
+    /// The results as JSON.
     fn json(&self) -> Value {
         let mut json = self.payments.json();
         json["ok"] = json!(self.is_ok());

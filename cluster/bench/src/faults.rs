@@ -34,7 +34,7 @@ const TEST_WRITE_MAX: Duration = Duration::from_millis(300);
 const PLACEMENTS_MAX: u32 = 64;
 /// Attempts at a pause. Each fails if the group's leader changes.
 const PAUSES_MAX: u32 = 5;
-/// A paused group resumes by itself so long after it should have been resumed.
+/// A paused group resumes automatically this long after the planned end of the pause.
 const RESUME_MARGIN: Duration = Duration::from_secs(3);
 
 /// A fault of a local cluster.

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, POLL_INTERVAL};
 use crate::settings::LoadSettings;
 
-/// BenchmarkAccounts that are opened at the same time.
+/// Accounts that are opened at the same time.
 const OPENED_TOGETHER: usize = 1_024;
 /// Random ids that are tried per account until each group has enough.
 const IDS_PER_ACCOUNT: usize = 64;
@@ -47,7 +47,7 @@ const ARRIVAL_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct LedgerBenchmark {
     #[command(flatten)]
     load: LoadSettings,
-    /// BenchmarkAccounts in each group that takes part.
+    /// Accounts in each group that takes part.
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(4..=10_000_000))]
     accounts: u32,
     /// Pay accounts of another group. A phase ends when all payments have arrived.

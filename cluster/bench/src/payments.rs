@@ -72,7 +72,7 @@ impl PaymentResults {
         )
     }
 
-    /// For programs.
+    /// The results as JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
             "packets": self.totals.packets,

@@ -82,7 +82,7 @@ impl CostMeasurement {
         }
     }
 
-    /// The costs of so many operations.
+    /// The costs of the given number of operations.
     #[must_use]
     pub fn finish(&self, operations: u64) -> ResourceCosts {
         // Counts stay far below 2^53, up to which f64 is exact.

@@ -28,7 +28,7 @@ const PREFETCH_MIN: usize = 256;
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// Pause between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Consumers that receive nothing for so long have drained the queue, or never will.
+/// Consumers that receive nothing for this time stop waiting for messages.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// A connection to the queue under test, by the system's own client.
@@ -140,7 +140,7 @@ impl<C: QueueClient> QueueLoad<C> {
         result
     }
 
-    /// Sends until so many messages are confirmed.
+    /// Sends until the given number of messages are confirmed.
     pub async fn fill(&self, count: u64) -> PhaseResult {
         let target = self.messages.lock().confirmed() + count;
         let is_filled = async {

@@ -16,7 +16,7 @@ use crate::settings::LoadSettings;
 
 /// The longest delay of the messages of `--delayed`.
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The consumers of a phase end after so long without a message.
+/// The consumers of a phase end after this time without a message.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// Send messages, receive them, then do both at the same time.
@@ -61,7 +61,7 @@ impl QueueBenchmark {
             result = Box::pin(self.measure(&cluster, &queue)) => result,
             interrupted = interruption() => Err(interrupted),
         };
-        // A second interruption leaves the queue.
+        // After a second interrupt the queue is not deleted.
         tokio::select! {
             deleted = client.delete_queue(&queue) => deleted.map_err(Error::call("delete queue"))?,
             interrupted = interruption() => return Err(interrupted),

@@ -1,4 +1,4 @@
-//! RecorderState the operations and errors of a phase, and records latencies.
+//! Counts the operations and errors of a phase, and records latencies.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -92,7 +92,7 @@ impl Recorder {
         self.0.lock().latencies.saturating_record_n(us, operations);
     }
 
-    /// RecorderState operations without a latency.
+    /// Counts operations without a latency.
     pub fn count(&self, operations: u64) {
         let mut counts = self.0.lock();
         counts.operations += operations;

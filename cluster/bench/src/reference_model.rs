@@ -28,7 +28,7 @@ struct ExpectedPosting {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReferenceModel(BTreeMap<Id, BTreeMap<PostingKey, ExpectedPosting>>);
 
-/// PaymentTotals over all users.
+/// Totals over all users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PaymentTotals {
     /// Simulated users.
@@ -45,7 +45,7 @@ pub(crate) struct PaymentTotals {
     pub(crate) waiting_users: usize,
 }
 
-/// StatementDifferences between statements and the model.
+/// Differences between statements and the model.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StatementDifferences {
     /// Postings that the statement lacks.
@@ -145,7 +145,8 @@ impl ReferenceModel {
             };
             let name = describe(user, (line.kind(), id), line.amount_fen);
             if line.kind() == BillKind::PacketRefunded {
-                // The model does not know which packets expired with shares left. The audit does.
+                // The model has no record of packets that expired with shares left. The audit
+                // checks those refunds.
                 if refunds.insert(id, line.amount_fen).is_some() {
                     found.duplicate.push(name);
                 }

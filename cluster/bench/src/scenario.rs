@@ -4,7 +4,7 @@
 //! ```text
 //!  requests/s                         ┌──────────┐ peak x rate
 //!       rate   ┌──────────────────────┘          └───────────
-//!          ramp  steady  fault            peak     recovery: many users ask for one packet
+//!          ramp  steady  fault            peak     recovery: many users request one packet
 //! ```
 //!
 //! The users do not slow down when replies are late: the rate depends on the profile only.
@@ -37,10 +37,10 @@ const USERS_PER_CHAT: usize = 50;
 /// Connections that the users share. Each carries thousands of requests at a time.
 const CONNECTIONS: usize = 24;
 /// A user waits this long for a reply.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests in flight; a request beyond them starts late.
 const IN_FLIGHT_MAX: usize = 50_000;
-/// Of so many requests one sends a packet, and three open one; the others look at packets.
+/// Out of this many requests, one sends a packet, and three open one; the others look at packets.
 /// Source: the published mix of WeChat's New Year's Eves.
 const MIX: u32 = 94;
 /// Opens per second at the peak must reach this part of those before.
@@ -143,9 +143,10 @@ impl Scenario {
         let mut rng = StdRng::seed_from_u64(self.seed.unwrap_or_else(rand::random));
         let count = usize::try_from(self.users).unwrap_or(usize::MAX);
         let size = (count.div_ceil(USERS_PER_CHAT), USERS_PER_CHAT);
+        let connections = (CONNECTIONS, REPLY_TIMEOUT);
         output::note(&format!("Registering {count} users"));
         let users = tokio::select! {
-            users = SimulatedUsers::register(&cluster, size, (CONNECTIONS, PATIENCE), &mut rng) => users?,
+            users = SimulatedUsers::register(&cluster, size, connections, &mut rng) => users?,
             interrupted = interruption() => return Err(interrupted),
         };
         let (stop, stopped) = watch::channel(false);
@@ -299,7 +300,7 @@ fn results(profile: &LoadProfile, recorders: &StageRecorders) -> Vec<Vec<PhaseRe
     recorders.iter().enumerate().map(stage).collect()
 }
 
-/// One packet that many users ask for at the same time.
+/// One packet that many users request at the same time.
 struct PopularPacket {
     chat: SimulatedChat,
     offer: PacketOffer,

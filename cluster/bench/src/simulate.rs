@@ -35,7 +35,7 @@ pub(crate) struct Simulate {
 }
 
 impl Simulate {
-    /// Returns `false` if an invariant was violated. Errors: `Impossible`, the simulation is not
+    /// Returns `false` if an invariant was violated. Errors: the simulation is not
     /// built.
     pub(crate) fn run(&self) -> Result<bool, Error> {
         let own = std::env::current_exe()

@@ -30,8 +30,8 @@ use crate::reference_model::{ReferenceModel, StatementDifferences};
 const BALANCE_FEN: i64 = 1_000_000;
 /// Packets that users look at; older ones are forgotten.
 const RECENT_PACKETS: usize = 400;
-/// One of so many packets closes soon, so that the rest of its money goes back to the sender.
-const SHORT_LIVED: u32 = 8;
+/// One in this many packets expires soon, so that the rest of its money goes back to the sender.
+const SHORT_LIFE_ONE_IN: u32 = 8;
 const SHORT_LIFE_MS: u64 = 3_000;
 /// Pause before accounts with missing credits are read again.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
@@ -41,8 +41,8 @@ const CHATS: usize = 5;
 const USERS_PER_CHAT: usize = 12;
 /// Pause of a user between two actions. Units: milliseconds.
 const PAUSE_MS: std::ops::RangeInclusive<u64> = 100..=700;
-/// One of so many actions is sending a packet; the others open one.
-const SENDS: u32 = 5;
+/// One in this many actions sends a packet; the others open one.
+const SEND_ONE_IN: u32 = 5;
 
 /// What a user does.
 #[derive(Clone, Debug)]
@@ -147,7 +147,7 @@ impl SimulatedUsers {
             // Equal shares must be whole fen.
             total_fen: i64::from(shares) * rng.random_range(10..=400),
             shares,
-            life_ms: if rng.random_ratio(1, SHORT_LIVED) { SHORT_LIFE_MS } else { 0 },
+            life_ms: if rng.random_ratio(1, SHORT_LIFE_ONE_IN) { SHORT_LIFE_MS } else { 0 },
         };
         // One more than there are shares: the last one finds the packet empty.
         let openers = usize::try_from(shares).unwrap_or(usize::MAX).saturating_add(1);
@@ -173,7 +173,7 @@ impl SimulatedUsers {
         }
         let (chat, packet) = &recent[rng.random_range(0..recent.len())];
         let (user, packet) = (chat.members.choose(rng).copied().unwrap_or_default(), *packet);
-        // Most users only ask whether a share is left.
+        // Most users only check whether a share is left.
         if rng.random_ratio(2, 3) {
             UserAction::Grab { user, packet }
         } else {
@@ -263,7 +263,7 @@ impl SimulatedUsers {
         {
             match opened {
                 Ok(claim) => self.model.lock().add_share(user, packet, &claim),
-                // A user that has a share gets it again, so this one has none.
+                // A repeated open returns the same share, so this user has none.
                 Err(CallError::Refused { .. }) => {}
                 Err(error) => differences.other.push(format!(
                     "account {}: cannot open packet {}: {error}",
@@ -375,12 +375,12 @@ pub(crate) async fn run_small_load<T>(
                 if timeout(pause, stopped.wait_for(|is_stopped| *is_stopped)).await.is_ok() {
                     return;
                 }
-                let action = if rng.random_ratio(1, SENDS) {
+                let action = if rng.random_ratio(1, SEND_ONE_IN) {
                     users.send_action(&mut rng)
                 } else {
                     users.open_action(&mut rng)
                 };
-                // The reference model contains what is unknown; faults are expected here.
+                // Errors are expected during faults. The reference model records unknown outcomes.
                 let _ = users.perform(action).await;
             }
         });

@@ -75,7 +75,7 @@ struct Args {
     backlog: u64,
 }
 
-/// A result, and where it belongs.
+/// A result with its system and point.
 struct Measured {
     system: System,
     point: Point,
@@ -127,7 +127,7 @@ async fn run(arguments: &Args) -> Result<(), Error> {
                 match result {
                     Ok(()) => servers.remove_data()?,
                     Err(Error::Interrupted) => return Err(Error::Interrupted),
-                    // The other systems are measured all the same.
+                    // The other systems are still measured.
                     Err(error) => eprintln!("    failed: {error}"),
                 }
             }

@@ -1,4 +1,4 @@
-//! The points at which systems are compared, and the phases of each.
+//! The test cases ("points") in which the systems are compared, and the phases of each.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ pub(crate) enum Point {
 /// Time before and after a fault. The slowest system elects a leader within nine seconds.
 const BEFORE_FAULT: Duration = Duration::from_secs(4);
 const AFTER_FAULT: Duration = Duration::from_secs(15);
-/// Consumers that receive nothing for so long have received everything.
+/// Consumers that receive nothing for this time have drained the queue.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 impl Point {

@@ -28,7 +28,7 @@ const REPLY_SUCCESS: u16 = 200;
 /// An acknowledgement that covers several messages is sent at the latest after this.
 const ACK_PAUSE: Duration = Duration::from_millis(2);
 
-/// Three brokers, which know nothing of a RabbitMQ service on this machine.
+/// Three brokers, independent of any RabbitMQ service on this machine.
 pub(crate) struct RabbitServers<'a> {
     pub(crate) scripts: &'a Path,
     pub(crate) folder: &'a Path,

@@ -1,4 +1,4 @@
-//! A table of medians: one bad minute of the machine does not change the median of three repeats.
+//! A table of medians: one disturbed run does not change the median of three repeats.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -5,8 +5,8 @@
 //!  each source: Backup at that index   the first part confirms that the copy is at this index
 //!  each leader: ResumeWrites ─> index  the same index: the pause lasted until all copies began
 //! ```
-//! Messages and payments between groups are then as after a power failure of the whole cluster,
-//! from which every part recovers.
+//! Messages and payments in transit between groups are then in the same state as after a power
+//! failure of the whole cluster, and are recovered in the same way.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

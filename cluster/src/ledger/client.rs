@@ -21,7 +21,7 @@ use crate::limits::CALL_TIMEOUT;
 
 /// Environment variable with the credential of a program.
 const CREDENTIAL_VARIABLE: &str = "TERCET_PROGRAM_KEY";
-/// Refusal of a call without a valid credential. Source: `DoorRefusal::BadToken` of the app.
+/// Refusal of a call without a valid credential. Source: `RequestError::BadToken` of the app.
 const CREDENTIAL_REQUIRED: u16 = API_REFUSALS + 4;
 
 /// The credential as a header.

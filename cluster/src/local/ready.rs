@@ -11,7 +11,7 @@ use crate::connection;
 use crate::error::Error;
 use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 
-/// A process that is missing in so many successive polls has ended.
+/// A process that is missing in this many successive polls has ended.
 const MISSING_MAX: u32 = 3;
 
 /// Waits until every node is ready. Errors: one ended, or took too long.
@@ -38,7 +38,7 @@ pub(super) async fn ready(
         if timeout(STATUS_TIMEOUT, is_ready(&entry.http)).await.unwrap_or(false) {
             return Ok(());
         }
-        // A process can be neither for a moment, while its program is loaded.
+        // While its program is being loaded, a process can briefly appear to be missing.
         let is_alive = process.is_running() || process.is_starting();
         missing = if is_alive { 0 } else { missing + 1 };
         if missing >= MISSING_MAX {

@@ -34,7 +34,7 @@ pub(super) fn groups(views: &[NodeView]) -> BTreeMap<u32, Option<GroupLeader<'_>
     for (node, status) in up(views) {
         for replica in &status.groups {
             let leader = groups.entry(replica.group).or_default();
-            // Of two leaders that of the later term is right.
+            // If two nodes claim to lead, the one with the later term counts.
             let is_newer = leader.is_none_or(|leader| leader.status.term < replica.term);
             if replica.role() == Role::Leader && is_newer {
                 *leader = Some(GroupLeader { node, status: replica });

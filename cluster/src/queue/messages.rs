@@ -366,7 +366,7 @@ pub(crate) struct TailOptions {
     follow: bool,
 }
 
-/// Searches the queue again and again for messages sent since the newest known one.
+/// Polls the queue for messages sent since the newest known one.
 pub(super) async fn tail(
     client: &Client,
     output: Output,

@@ -14,8 +14,8 @@ use std::cell::Cell;
 
 /// Declared keys that are compared. A rejected command does not read all keys that it declared.
 const LOOKAHEAD: usize = 3;
-/// After this many misses in a row, the state machine has an order of its own and nothing is
-/// compared any more.
+/// After this many misses in a row, the state machine is assumed to read in another order, and only
+/// the hash index is used.
 const MISSES_MAX: u8 = 8;
 
 /// The positions of the declared rows, in the order of declaration.

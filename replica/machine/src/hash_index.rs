@@ -23,7 +23,7 @@ pub(crate) enum Lookup {
     Found(usize),
     /// The key is not in the index. This slot is free for it.
     Vacant(usize),
-    /// Too many other keys have the same hash. The key may be in the list.
+    /// The probe limit was reached. The key may be in the list.
     Unknown,
 }
 

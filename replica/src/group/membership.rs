@@ -103,7 +103,7 @@ pub enum MemberError {
         /// The node.
         node: u64,
     },
-    /// Three copies were promised.
+    /// A group must keep at least three voters.
     #[error("{left} voters would be left, and {COPIES_MIN} copies are promised: add a node first")]
     TooFewVoters {
         /// Voters that would be left.

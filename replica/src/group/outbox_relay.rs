@@ -44,7 +44,7 @@ impl OutboxBackoff {
     }
 }
 
-/// The way from a group to the other groups of the cluster.
+/// Routes deliveries from a group to the other groups of the cluster.
 pub(crate) trait OutboxSink: Send + Sync + 'static {
     /// Proposes `deliver` to the leader of `target`. After an error the records stay in the outbox.
     fn deliver(
@@ -53,7 +53,7 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
         deliver: SystemCommand,
     ) -> BoxFuture<'_, Result<DeliveryReply, String>>;
 
-    /// The current nodes of the cluster: the members of the meta group.
+    /// The current nodes of the cluster: the members of [`GroupId::META`].
     fn nodes(&self) -> BTreeMap<u64, String> {
         BTreeMap::new()
     }

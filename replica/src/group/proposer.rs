@@ -92,7 +92,7 @@ impl Proposer {
                 }
                 continue;
             }
-            // tokio runs the task that was woken last first. Without this yield a busy node would
+            // tokio runs the most recently woken task first. Without this yield a busy node would
             // make one entry for each command.
             yield_now().await;
             let (mut entry, mut replies, mut bytes) = (EntryWriter::default(), Vec::new(), 0);

@@ -52,7 +52,8 @@ impl InFlightSlots {
         since.max(self.state.lock().ended).elapsed()
     }
 
-    /// Waits until no entry is in flight, and pauses writes. Each of the two lasts `at_most`.
+    /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
+    /// pause.
     pub(super) async fn pause(&self, at_most: Duration) -> Result<(), String> {
         let all = u32::try_from(ENTRIES_IN_FLIGHT_MAX).unwrap_or(u32::MAX);
         let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(all)).await;

@@ -28,8 +28,8 @@ pub(crate) enum LogOp {
     Committed(Option<LogId>),
 }
 
-/// A purge up to this id removes all traces of a group but its vote. No leader writes an entry with
-/// this id that is purged by itself.
+/// A purge up to this id removes all traces of a group but its vote. A regular purge never uses
+/// this id.
 pub(crate) fn reset_id() -> LogId {
     LogId::new(LeaderId { term: 0, node_id: 0 }, 0)
 }

@@ -226,8 +226,8 @@ impl GroupLog {
         read.into_iter().next().filter(|entry| entry.log_id.index == index)
     }
 
-    /// Removes everything but the vote, which a node must not give twice. Nothing else may use the
-    /// log meanwhile.
+    /// Removes everything but the vote, because a node must not vote twice in a term. Nothing else
+    /// may use the log meanwhile.
     pub(crate) async fn clear(&self) -> io::Result<()> {
         {
             let mut shared = self.shared.lock();

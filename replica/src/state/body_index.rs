@@ -3,8 +3,8 @@
 //! ```text
 //!  body u64 -> index u64 | offset u32 | bytes u32 | crc32 u32
 //! ```
-//! It differs between replicas, so it is part of no state hash, and is not sent with snapshots.
-//! Changes need the write lock of the store.
+//! It differs between replicas, so it is part of no state hash. The receiver of a snapshot deletes
+//! the sender's entries. Changes need the write lock of the store.
 
 use bytes::Bytes;
 use machine::{BodyRef, StoreFailure};

@@ -108,8 +108,9 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// Begins or resumes to receive snapshot `id` from node `from`.
     fn receive(&self, from: u64, id: u64) -> Result<SnapshotWriter, StoreFailure>;
 
-    /// Calls `read` with the rows as they are now. Nothing may be committed before `taken` is
-    /// called, which is soon. Later commits neither wait for `read` nor change what it sees.
+    /// Calls `read` with the rows as they are now. The caller must block commits until `taken` is
+    /// called, which happens almost at once. Later commits neither wait for `read` nor change what
+    /// it sees.
     fn read_snapshot(
         &self,
         taken: &mut dyn FnMut(),

@@ -4,8 +4,8 @@
 //!  commit ──full──> wait for the last flush ─> freeze the memtable
 //!  thread           wait for the fsync of the entries ─> one write batch ─> drop the memtable
 //! ```
-//! Waiting for the log keeps RocksDB from having changes of entries that a power failure takes from
-//! the log. A failed flush stops the replica; the log brings the changes back.
+//! A flush waits for the log's fsync, so that RocksDB is never ahead of the log after a power
+//! failure. A failed flush stops the replica; the next start replays the changes from the log.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};

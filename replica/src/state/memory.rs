@@ -1,5 +1,5 @@
-//! A row store in memory, for simulations. Flushed rows survive a simulated power failure; the log
-//! brings back the others.
+//! A row store in memory, for simulations. Flushed rows survive a simulated power failure; the
+//! others are replayed from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,9 +4,9 @@
 //!  commit ──> active ──full──> frozen ──one write batch──> RocksDB        (see `flush`)
 //!  read:      active,  then    frozen,  then               RocksDB
 //! ```
-//! Most rows live shortly: a message that is consumed at once creates and deletes half a dozen rows
-//! on each replica. They never reach RocksDB, where they would cost ten times as much. Rows that
-//! change often, such as counters and balances, reach it once for each memtable.
+//! Most rows are short-lived: a message that is consumed at once creates and deletes half a dozen
+//! rows on each replica. They never reach RocksDB, where they would cost ten times as much. Rows
+//! that change often, such as counters and balances, reach it once for each memtable.
 //!
 //! Invariant: a memtable has whole commits, so rows, bodies and position in RocksDB always agree.
 

@@ -133,7 +133,7 @@ impl RocksRows {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         replace_file(&self.dir.join(CURRENT), &name).map_err(failed)?;
         let old = std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
-        // Only now, because a count of the old database may end until then.
+        // Not earlier, because a count of the old database may still finish before this point.
         self.live_bytes.clear();
         *self.damage.lock() = None;
         let old_path = old.path().to_owned();
@@ -257,7 +257,8 @@ impl RowSource for RocksRows {
     }
 
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
-        // After an error the body may be damaged, or only relocated or deleted. `body` finds out.
+        // After an error the body may be damaged, or only relocated or deleted. `body`
+        // distinguishes these cases.
         let entries = self.index_entries(bodies).unwrap_or_else(|_| vec![None; bodies.len()]);
         let read = |(body, entry): (&BodyRef, Option<BodyIndexEntry>)| {
             let bytes = match entry {

@@ -170,7 +170,7 @@ async fn inject_disk_fault<M: Machine>(
         }
         4 => Box::pin(harness.roll_back_disk(node)).await?,
         _ => {
-            // The transfer fails if the node is not the leader or the test_queue is down.
+            // The transfer fails if the node is not the leader or the target is down.
             let result = harness.cluster.transfer_leader(node).await;
             format!("transfer leadership from {node}: {result:?}")
         }
