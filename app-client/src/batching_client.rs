@@ -3,9 +3,9 @@
 //! One call is in flight at a time. Transfers that arrive meanwhile share the next one, so a lone
 //! transfer is sent at once, and there is no timer.
 //!
-//! The transfers of a call are independent. One that is refused, or whose shared call fails, is
-//! repeated by a call of its own: before that the server books the payer's pending credits, and it
-//! explains the refusal.
+//! The transfers of a call are independent. If a transfer is refused or the shared call fails, the
+//! transfer is retried in a call of its own. For such a call the server first books the payer's
+//! pending credits, and a refusal includes an error message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +144,7 @@ mod tests {
             memo: [0; 16],
         };
         let mut callers = JoinSet::new();
-        // One after the other they would take a hundred times their timeout.
+        // Run sequentially, these calls would take a hundred times their timeout.
         for _ in 0..100 * SINGLE_CALLS_MAX {
             let client = client.clone();
             callers.spawn(async move { client.transfer(transfer).await });

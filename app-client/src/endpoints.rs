@@ -18,7 +18,7 @@ use crate::limits::{ATTEMPT_MAX, CALL_MAX, PAUSE_FIRST, PAUSE_MAX};
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The server rejected the call for good.
+    /// The server rejected the call permanently.
     #[error("refused ({number}): {text}")]
     Refused {
         /// Stable number of the refusal.
@@ -45,7 +45,7 @@ pub struct NoEndpoints;
 #[derive(Debug)]
 pub struct Endpoints {
     endpoints: Vec<(String, Channel)>,
-    /// Counter whose remainder is the index of the endpoint in use.
+    /// The index of the endpoint in use, modulo the number of endpoints.
     current: AtomicUsize,
 }
 
@@ -75,7 +75,7 @@ impl Endpoints {
         Ok(self.call_tracked(timeout, attempt).await?.0)
     }
 
-    /// As [`Self::call`]. Returns also whether the outcome of an earlier attempt is unknown.
+    /// As [`Self::call`]. Also returns whether the outcome of an earlier attempt is unknown.
     pub(crate) async fn call_tracked<R, A, F>(
         &self,
         timeout: Duration,
@@ -162,8 +162,8 @@ mod tests {
         Endpoints::new(vec![connection(), connection()], 0).expect("two endpoints")
     }
 
-    /// Makes a call whose attempts get these replies; returns its result and the number of replies
-    /// left.
+    /// Makes a call with these replies to its attempts. Returns its result and the number of
+    /// replies left.
     async fn call(
         endpoints: &Endpoints,
         timeout: Duration,

@@ -1,10 +1,10 @@
-//! Generates ids that are close to each other.
+//! Generates time-ordered, mostly consecutive ids.
 //!
 //! ```text
 //!  48 bits: start of the block, ms since 1970 │ 64 bits: random, one per generator │ 16 bits: counter
 //! ```
 //!
-//! The ledger keeps every id for ever and looks up each new one. Neighbouring ids share a row;
+//! The ledger keeps every id forever and looks up each new one. Neighbouring ids share a row;
 //! random ids would need a row each.
 //!
 //! Invariant: no id is returned twice, even if the clock is set back.
@@ -18,7 +18,7 @@ const COUNTER_BITS: u32 = 16;
 /// A new block starts after this time, so that ids stay close to those of other generators.
 const BLOCK_MS: u64 = 1_000;
 
-/// One generator is enough for a program. Ids of several generators differ too.
+/// One generator is enough for a program. Ids of different generators do not collide.
 #[derive(Debug)]
 pub struct IdGenerator {
     generator: u64,

@@ -5,9 +5,9 @@ use std::time::Duration;
 /// Timeout of a call's first attempt. The next one goes to another node, with the same ids. The
 /// timeout doubles each time it expires; otherwise a slow server could never complete the call.
 pub const ATTEMPT_MAX: Duration = Duration::from_secs(3);
-/// Most time for a call with its retries. Larger values would overflow the clock.
+/// Maximum timeout of a call with its retries. Larger values would overflow the clock.
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// First and longest pause between attempts, where the server names none.
+/// First and longest pause between attempts, unless the server sends a retry-after time.
 pub(crate) const PAUSE_FIRST: Duration = Duration::from_millis(5);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Concurrent calls for single transfers, after their batch has failed or refused them.

@@ -6,17 +6,17 @@ pub type Id = [u8; 16];
 /// A payment from one account to another. Repeating it with the same id has no further effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    /// Idempotency key, stored for ever.
+    /// Idempotency key, stored forever.
     pub id: Id,
     /// The account that is debited.
     pub debit: Id,
     /// The account that is credited.
     pub credit: Id,
-    /// Amount in fen of yuan, above 0.
+    /// Amount in fen (1/100 yuan). Must be positive.
     pub amount_fen: i64,
     /// The caller's own classification.
     pub code: u16,
-    /// What the payment is for; zeros for nothing.
+    /// What the payment is for; all zeros if unused.
     pub memo: Id,
 }
 

@@ -75,7 +75,7 @@ pub(crate) struct App {
     pub(crate) background_audit: BackgroundAuditStatus,
     pub(crate) full_audit: FullAuditStatus,
     pub(crate) orphaned_payments: OrphanedPayments,
-    /// Permits for streams of bills and journals.
+    /// Permits for streams of statements and journals.
     pub(crate) streams: Arc<Semaphore>,
     pub(crate) started: Instant,
     /// Cached time for checking sessions, and when it was read.
@@ -190,8 +190,8 @@ impl App {
         token: Option<&str>,
     ) -> Result<(), Failure> {
         self.check_funding(fund_fen, token)?;
-        // The user first: the name may be refused, and a wallet without a user would hold money of
-        // nobody.
+        // Register the user first: the name may be refused, which would leave a funded wallet
+        // without an owner.
         self.directory.register(user, name).await?;
         self.accounts.open_wallet(user, fund_fen).await
     }
@@ -206,13 +206,13 @@ impl App {
         password: &str,
         level: u32,
     ) -> Result<SentPacket, Failure> {
-        // Before the password, so that invalid terms do not count as an attempt.
+        // Check the terms before the password, so that invalid terms do not count as an attempt.
         self.packet_sender.check(&terms, level)?;
         self.passwords.check_if_set(terms.sender, password).await?;
         self.packet_sender.send(terms).await
     }
 
-    /// Whether a caller with this token may fund a wallet with so much: only programs may, or
+    /// Whether a caller with this token may fund a wallet with this amount: only programs may, or
     /// everybody with open registration. Refuses: `BadField`, `FundingClosed`, `FundTooLarge`.
     pub(crate) fn check_funding(&self, fen: i64, token: Option<&str>) -> Result<(), RequestError> {
         if fen < 0 {
@@ -226,7 +226,7 @@ impl App {
         }
     }
 
-    /// The id of an order, from the merchant's number. Only this cluster can compute it.
+    /// The id of an order, from the merchant's order number. Only this cluster can compute it.
     pub(crate) fn order_id(&self, merchant: AccountId, number: &str) -> OrderId {
         OrderId(self.order_key.derive_id(&[&merchant.0.to_be_bytes(), number.as_bytes()]))
     }
@@ -247,8 +247,8 @@ impl App {
         }
         let groups = self.replica.status().into_iter().filter(|status| status.is_read_only);
         let mut groups: Vec<GroupId> = groups.map(|status| status.group).collect();
-        // Packets first: if this is interrupted, their claims can be queued and are not late at the
-        // next audit.
+        // Unlock the packet groups first: if this is interrupted, their claims can be queued and
+        // are not late at the next audit.
         groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.0));
         for group in &groups {
             self.replica.clear_read_only(*group).map_err(Failure::NotApplied)?;
@@ -283,9 +283,9 @@ impl App {
     }
 }
 
-/// Whether a group has a leader and has applied nearly all committed entries. It also serves
-/// while its copy is repaired. A halted group is ignored: it may have halted on every node, and the
-/// other groups serve.
+/// Whether a group has a leader and has applied nearly all committed entries. A group under repair
+/// can be ready too. A halted group counts as ready: it may have halted on every node, and the
+/// other groups must stay reachable.
 fn is_ready(group: &GroupStatus) -> bool {
     let is_halted = group.halted.is_some() && group.role != Role::Stopped;
     let has_caught_up = group.committed <= group.applied + READY_LAG_MAX;

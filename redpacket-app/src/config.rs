@@ -125,10 +125,10 @@ pub struct Config {
     /// Largest average share of a new packet, in fen.
     #[arg(long, default_value_t = SHARE_FEN_MAX, value_parser = clap::value_parser!(i64).range(1..=SHARE_FEN_MAX))]
     pub share_fen_max: i64,
-    /// Least average share of a new packet, in fen.
+    /// Smallest average share of a new packet, in fen.
     #[arg(long, default_value_t = SHARE_FEN_MIN, value_parser = clap::value_parser!(i64).range(SHARE_FEN_MIN..=SHARE_FEN_MAX))]
     pub share_fen_min: i64,
-    /// Most shares of a new packet.
+    /// Maximum number of shares of a new packet.
     #[arg(long, default_value_t = SHARES_MAX, value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARES_MAX)))]
     pub shares_max: u16,
     /// Largest payment of a new wallet, in fen; 0: unlimited. Programs can change the limit of a
@@ -154,7 +154,7 @@ pub struct Config {
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
-    /// Milliseconds after which an unposted credit is queued. Queued credits are sent again after
+    /// Milliseconds after which an unbooked credit is queued. Queued credits are sent again after
     /// ten times as long.
     #[arg(long, env = "TERCET_RESEND_AFTER_MS", default_value_t = packets::limits::CREDIT_RETRY_MS)]
     pub resend_after_ms: u64,

@@ -31,7 +31,7 @@ impl std::fmt::Display for Refusal {
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// Rejected for good.
+    /// Rejected permanently.
     #[error("{0}")]
     Refused(Refusal),
     /// It did not happen.
@@ -40,7 +40,7 @@ pub(crate) enum Failure {
     /// It did not happen, because of a limit or overload.
     #[error("overloaded or rate limit reached: retry later")]
     Busy {
-        /// When the client should retry. Milliseconds.
+        /// When the client should retry, in milliseconds.
         after_ms: u64,
     },
     /// It may have happened: repeat it with the same ids.
@@ -95,8 +95,8 @@ pub(crate) fn unexpected(reply: &impl std::fmt::Debug) -> Failure {
     Failure::Unknown("the reply does not match the command".to_owned())
 }
 
-/// The failure of a step that follows a completed one. The completed step stays, so "not applied"
-/// becomes "unknown".
+/// Converts the failure of a step that follows a completed one. The completed step stays, so "not
+/// applied" becomes "unknown".
 pub(crate) fn after_done(failure: Failure) -> Failure {
     match failure {
         Failure::NotApplied(reason) => Failure::Unknown(reason),

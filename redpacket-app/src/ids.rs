@@ -1,4 +1,4 @@
-//! Ids that are computed from what they name, so that a repeated request has the same one.
+//! Deterministic ids: a repeated request derives the same id.
 //!
 //! Anybody with the parts can compute such an id. Ids that must be secret are derived from a
 //! key, see `access::keys`.
@@ -15,7 +15,7 @@ pub(crate) fn derive_id(parts: &[&[u8]]) -> u128 {
     digest.iter().take(16).fold(0, |id, byte| (id << 8) | u128::from(*byte))
 }
 
-/// The account of a user's wallet has the user's number.
+/// The account of a user's wallet has the same id as the user.
 pub(crate) const fn wallet_of(user: UserId) -> AccountId {
     AccountId(user.0)
 }

@@ -1,4 +1,8 @@
-//! The payment server for red packets. It has four roles, access, pay, packet and tenpay, on two
+//! The payment server for red packets. A red packet is a gift of money that is split into shares. A
+//! *grab* checks whether a share is left, an *open* claims one, and a *credit* pays it into the
+//! user's wallet. Amounts are in fen, 1/100 yuan.
+//!
+//! The server has four roles (access, pay, packet, and tenpay for accounting) on top of two
 //! replicated state machines and a message queue.
 //!
 //! ```text

@@ -21,15 +21,15 @@ pub(crate) const COMMAND_ATTEMPT: Duration = Duration::from_secs(2);
 pub(crate) const COMMAND_PAUSE: Duration = Duration::from_millis(20);
 /// Retries that all callers of a node together may send at once to a group that does not answer.
 pub(crate) const RETRIES_AT_ONCE_MAX: u64 = 1024;
-/// Retries a second to a silent group: as many as a single caller makes.
+/// Retries per second to an unresponsive group: as many as a single caller makes.
 pub(crate) const RETRIES_PER_S: u64 = 50;
 /// Retries that one reply permits. More than one, so that all waiting calls are soon served.
 pub(crate) const RETRIES_PER_REPLY: u64 = 2;
 /// Timeout of a read.
 pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(5);
-/// Oldest time that a follower uses where the current time matters.
+/// Maximum age of the group's time on a follower, for reads that depend on the current time.
 pub(crate) const TIME_AGE_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for a newer one. A group that takes no commands has none.
+/// Timeout for refreshing that time. It does not advance in a group that accepts no commands.
 pub(crate) const TIME_WAIT_MAX: Duration = Duration::from_millis(300);
 /// Memory for the rows of all groups. Accounts are accessed at random, and all changes of one since
 /// the last flush are written once.
@@ -73,28 +73,29 @@ pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500)
 pub(crate) const PENDING_CREDITS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pending credits that are booked for one payment.
 pub(crate) const PENDING_CREDITS_MAX: usize = 128;
-/// Payers of a batch whose pending credits are booked concurrently.
+/// Payers of a batch for which pending credits are booked concurrently.
 pub(crate) const PAYERS_AT_ONCE: usize = 16;
-/// Status updates of credits that wait; without room the sweep finds the claim again.
+/// Buffered status updates of credits. Further ones are dropped and left to the sweep.
 pub(crate) const STATUS_UPDATES_WAITING_MAX: usize = 8192;
 /// Status updates of credits in flight.
 pub(crate) const STATUS_UPDATES_IN_FLIGHT_MAX: usize = 512;
 /// How often a leader looks for unfinished credits and refunds.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
-/// A queued credit is sent again after this multiple of the time for one that is not queued.
+/// A credit that is already queued is sent again after this multiple of `--resend-after-ms`.
 pub(crate) const RESEND_AGAIN_FACTOR: u64 = 10;
 /// Claims or refunds that are read at a time.
 pub(crate) const SWEEP_BATCH: usize = 256;
 /// Refunds in flight.
 pub(crate) const REFUNDS_IN_FLIGHT_MAX: usize = 32;
-/// Searches for orphaned payments within the time after which they are refunded: hourly for a day.
+/// Searches for orphaned payments per `--orphaned-after-ms`. With the default of a day, one per
+/// hour.
 pub(crate) const ORPHAN_SEARCHES: u64 = 24;
 /// A payment or refund between shards that is not settled within this time is reported as in
 /// transit.
 pub(crate) const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Attempts of one payer to pay one order; all but the last have been returned.
 pub(crate) const PAYMENT_ATTEMPTS_MAX: u32 = 16;
-/// Most fen that a wallet is funded with at once: 10 million yuan.
+/// Maximum amount of one top-up: 10 million yuan.
 pub(crate) const FUND_FEN_MAX: i64 = 1_000_000_000;
 
 // Queues and workers.
@@ -105,29 +106,31 @@ pub(crate) const WORKER_CONCURRENCY: usize = 64;
 pub(crate) const WORKER_LEASE: Duration = Duration::from_secs(15);
 /// Longest wait of a receive.
 pub(crate) const WORKER_WAIT: Duration = Duration::from_secs(10);
-/// Delay of a message that failed once, and the longest one.
+/// First and maximum retry delay of a failed message.
 pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_CAP: Duration = Duration::from_secs(10);
 /// Messages of one send.
 pub(crate) const SEND_MESSAGES_MAX: usize = 128;
 /// Messages that a queue may hold: enough to be limited by the disk only.
 pub(crate) const QUEUE_MESSAGES_MAX: u64 = 1_000_000_000;
-/// How long a queue keeps a message: 15 days, the maximum of the queue server. Seconds.
+/// How long a queue keeps a message, in seconds: 15 days, the maximum of the queue server.
 pub(crate) const QUEUE_RETENTION_S: u32 = 1_296_000;
-/// Delay of a reminder after the expiry of its packet: the queue's clock may be ahead.
-pub(crate) const REMINDER_LATE_MS: u64 = 1000;
-/// How often a leader checks its outbox without a notification, and another node whether it leads.
+/// Extra delay of an expiry message: the queue's clock may be ahead.
+pub(crate) const EXPIRY_MARGIN_MS: u64 = 1000;
+/// How often a leader checks its outbox without a notification, and how often a follower checks
+/// whether it has become the leader.
 pub(crate) const OUTBOX_POLL: Duration = Duration::from_millis(250);
 /// Webhooks that are published concurrently.
 pub(crate) const WEBHOOKS_IN_FLIGHT_MAX: usize = 16;
 
 // The journal.
 
-/// Streams of bills and journals. All of them on one connection leave room for other calls.
+/// Streams of statements and journals. Below the stream limit of a connection, so that other calls
+/// still fit.
 pub(crate) const STREAMS_MAX: usize = 3072;
-/// Lines of one message of a watched bill.
+/// Lines of one message of a watched statement.
 pub(crate) const WATCH_LINES_MAX: usize = 100;
-/// Oldest state that a reader may accept: an hour.
+/// Maximum staleness that a read may request: an hour.
 pub(crate) const STALE_MS_MAX: u64 = 3_600_000;
 /// Postings of one message of the published journal: it stays below the smallest body limit of a
 /// topic.
@@ -172,25 +175,25 @@ pub(crate) const USERNAME_BYTES: RangeInclusive<usize> = 3..=32;
 pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
 /// Attempts to write a login that other requests change at the same time.
 pub(crate) const LOGIN_WRITE_ATTEMPTS_MAX: usize = 8;
-/// Oldest time that is used to check whether a session has ended.
+/// Maximum age of the cached time that is used to check whether a session has ended.
 pub(crate) const SESSION_TIME_AGE_MAX: Duration = Duration::from_secs(1);
 /// Wrong passwords of packets after which a user must wait, and for how long.
 pub(crate) const GUESSES_MAX: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
 /// Passwords of one kind that are hashed concurrently. Each takes 19 MiB and tens of milliseconds.
 pub(crate) const PASSWORD_CHECKS_MAX: usize = 2;
-/// Checks that wait for it, and their longest wait.
+/// Password checks that may wait for a permit, and their timeout.
 pub(crate) const PASSWORDS_WAITING_MAX: usize = 100;
 pub(crate) const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Oldest password that is accepted for sending a packet.
+/// Maximum staleness of the password hash that is read for sending a packet.
 pub(crate) const PASSWORD_AGE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.
 pub(crate) const RISK_DEADLINE: Duration = Duration::from_millis(500);
 /// Largest payment that is allowed if the risk system does not answer: 200 yuan.
-pub(crate) const RISK_OPEN_FEN_MAX: i64 = 20_000;
+pub(crate) const RISK_FAIL_OPEN_FEN_MAX: i64 = 20_000;
 /// Largest payment of an order: 50,000 yuan.
 pub(crate) const RISK_PAYMENT_FEN_MAX: i64 = 5_000_000;
-/// Payments of orders by one user: one a second, and those of this time at once.
+/// A user may pay one order per second. The burst size is this many seconds' worth.
 pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 // Admission control.
@@ -201,7 +204,7 @@ pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
 pub(crate) const ADMISSION_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long the limit that a group's leader has reported is valid: two of its windows.
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
-/// Rate limits permit the requests of this time at once.
+/// Burst size of the rate limits, as a duration at the permitted rate.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
 /// Keys in each cache of recent requests, guesses or sessions.
 pub(crate) const RATE_KEYS_MAX: NonZeroUsize =
@@ -213,8 +216,8 @@ pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
 
 /// Streams of a node.
 pub(crate) const SUBSCRIBERS_MAX: usize = 20_000;
-/// Streams of one user at a node: a phone, a tablet, and some that have not closed yet. More end
-/// the oldest.
+/// Streams of one user at a node: a phone, a tablet, and some that have not closed yet. A further
+/// stream evicts the oldest.
 pub(crate) const SUBSCRIBERS_PER_USER_MAX: usize = 4;
 /// Streams of one user that were replaced and have not closed yet.
 pub(crate) const SUBSCRIBERS_CLOSING_MAX: usize = 4;
@@ -222,9 +225,9 @@ pub(crate) const SUBSCRIBERS_CLOSING_MAX: usize = 4;
 pub(crate) const CHANGE_CHECK_EVERY: Duration = Duration::from_millis(150);
 /// Shortest pause between two reads of the state for one stream.
 pub(crate) const STATE_READ_EVERY: Duration = Duration::from_millis(500);
-/// Checks a second of all streams. One takes a microsecond.
+/// Checks per second of all streams. One takes a microsecond.
 pub(crate) const CHANGE_CHECKS_PER_S_MAX: u32 = 20_000;
-/// Reads a second of all streams. One takes a quarter of a millisecond, and more with each chat.
+/// Reads per second of all streams. One takes a quarter of a millisecond, and more with each chat.
 pub(crate) const STATE_READS_PER_S_MAX: u32 = 1000;
 /// A stream ends after this time. The phone opens another one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
@@ -235,30 +238,30 @@ pub(crate) const STATE_ITEMS: usize = 20;
 
 /// HTTP connections. An event stream is a connection. Connections from this machine are not
 /// limited: a proxy serves many clients.
-pub(crate) const HTTP_ROOM: ConnectionLimits = ConnectionLimits {
+pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     connections_max: 32_768,
     per_address_max: 1_024,
     is_own_counted: false,
-    descriptors_kept: DESCRIPTORS_KEPT,
+    descriptors_kept: RESERVED_DESCRIPTORS,
     share: (3, 4),
 };
 /// gRPC connections, those of the other nodes included.
-pub(crate) const GRPC_ROOM: ConnectionLimits = ConnectionLimits {
+pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     connections_max: 4_096,
     per_address_max: 1_024,
     is_own_counted: false,
-    descriptors_kept: DESCRIPTORS_KEPT,
+    descriptors_kept: RESERVED_DESCRIPTORS,
     share: (1, 4),
 };
 /// File descriptors that are reserved for the log, the rows and the other nodes.
-const DESCRIPTORS_KEPT: usize = 1_024;
+const RESERVED_DESCRIPTORS: usize = 1_024;
 /// A client that reads nothing for this long is disconnected.
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// The HTTP server limits the time for the headers itself.
-pub(crate) const HTTP_PATIENCE: ConnectionTimeouts =
+pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first: None, stall: STALL_MAX };
 /// The preface of HTTP/2 must arrive within this time.
-pub(crate) const GRPC_PATIENCE: ConnectionTimeouts =
+pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: STALL_MAX };
 /// Time for the headers of an HTTP request, counted from the end of the previous one. It closes
 /// idle connections too.
@@ -281,9 +284,9 @@ pub(crate) const GRPC_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
 pub(crate) const GRPC_CALL_MAX: Duration = Duration::from_secs(45);
 /// Time for the body of a gRPC call.
 pub(crate) const GRPC_BODY_MAX: Duration = Duration::from_secs(30);
-/// Incomplete bodies of all programs and operators. Further calls are rejected.
+/// Memory for incomplete request bodies of all programs and operators. Further calls are rejected.
 pub(crate) const GRPC_HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The part of one certificate or address.
+/// The share of that memory for one certificate or address.
 pub(crate) const GRPC_CALLER_HELD_BYTES_MAX: usize = GRPC_HELD_BYTES_MAX / 4;
 /// The same for all other callers, such as phones.
 pub(crate) const GRPC_OPEN_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -298,13 +301,14 @@ pub(crate) const QR_TEXT_BYTES_MAX: usize = 512;
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 const _: () = assert!(STREAMS_MAX + 256 <= GRPC_STREAMS_MAX as usize);
-const _: () = assert!(SUBSCRIBERS_MAX + REQUESTS_IN_FLIGHT_MAX < HTTP_ROOM.connections_max);
+const _: () =
+    assert!(SUBSCRIBERS_MAX + REQUESTS_IN_FLIGHT_MAX < HTTP_CONNECTION_LIMITS.connections_max);
 const _: () = assert!(GRPC_CALL_MAX.as_millis() > 2 * COMMAND_DEADLINE.as_millis());
 const _: () = assert!(PASSWORDS_WAITING_MAX * 4 < REQUESTS_IN_FLIGHT_MAX);
 const _: () = assert!(STATE_ITEMS <= packets::limits::PAGE_ITEMS_MAX);
 const _: () = assert!(IMMEDIATE_CREDIT_TIMEOUT.as_millis() < QUEUE_DEADLINE.as_millis());
 const _: () = assert!(SETTLEMENT_TIMEOUT.as_millis() < COMMAND_DEADLINE.as_millis());
-const _: () = assert!(RISK_OPEN_FEN_MAX < RISK_PAYMENT_FEN_MAX);
+const _: () = assert!(RISK_FAIL_OPEN_FEN_MAX < RISK_PAYMENT_FEN_MAX);
 const _: () = assert!(COMMAND_ATTEMPT.as_millis() < COMMAND_DEADLINE.as_millis());
 const _: () = assert!(WORKER_CREDIT_TIMEOUT.as_millis() < WORKER_LEASE.as_millis());
 const _: () = assert!(SEND_MESSAGES_MAX <= queue_client::limits::SEND_MESSAGES_MAX);

@@ -28,7 +28,8 @@ async fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(%error, "the node has stopped");
-            // Not by returning: the runtime would wait for tasks that may wait for a failed disk.
+            // Exit instead of returning: the runtime would wait for tasks that may wait for a
+            // failed disk.
             std::process::exit(error.exit_code().into())
         }
     }

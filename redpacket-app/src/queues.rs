@@ -9,8 +9,7 @@
 //! | `--journal-topic` | the journals of the ledger: `tercet.ledger.v1.JournalReply` |
 //!
 //! A message only names what to process. Users, accounts, amounts and terms are read from the
-//! ledger and the packet groups, so permission to send to these queues is no permission to move
-//! money.
+//! ledger and the packet groups, so permission to send to these queues does not allow moving money.
 //!
 //! The queues have no dead-letter policy and the longest retention: a credit is retried for as long
 //! as it takes.
@@ -33,7 +32,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::limits::{
-    QUEUE_DEADLINE, QUEUE_MESSAGES_MAX, QUEUE_RETENTION_S, REMINDER_LATE_MS, RETRY_CAP,
+    EXPIRY_MARGIN_MS, QUEUE_DEADLINE, QUEUE_MESSAGES_MAX, QUEUE_RETENTION_S, RETRY_CAP,
     RETRY_FIRST, SEND_MESSAGES_MAX, WORKER_LEASE, WORKER_WAIT,
 };
 use crate::tenpay::ledger_writer::ledger_share;
@@ -52,7 +51,7 @@ pub(crate) struct Queues {
     client: Client,
     /// Batches the credits of concurrent opens.
     credits: Producer,
-    /// Batches reminders.
+    /// Batches expiry messages.
     reminders: Producer,
 }
 
@@ -75,9 +74,9 @@ impl Queues {
         Ok(Self { client, credits, reminders })
     }
 
-    /// Creates a queue, or finds it. Retries until `stop`.
+    /// Creates a queue unless it exists. Retries until `stop`.
     ///
-    /// Each queue is created by itself: they may be in different groups, and one without a leader
+    /// Each queue is created separately: they may be in different groups, and one without a leader
     /// must not delay the others.
     pub(crate) async fn create_queue(&self, queue: &str, stop: &mut watch::Receiver<bool>) {
         while let Err(error) = self.try_create_queue(queue).await {
@@ -96,7 +95,7 @@ impl Queues {
             ..QueueAttributes::default()
         };
         match self.client.create_queue(queue, attributes).await {
-            // After any error: the queue may exist already.
+            // The refusal may mean that the queue exists already.
             Err(refused @ Error::Refused { .. }) => {
                 self.client.get_queue(queue).await.map(|_| ()).map_err(|_| refused)
             }
@@ -104,7 +103,7 @@ impl Queues {
         }
     }
 
-    /// Creates a topic with routing keys, or finds it.
+    /// Creates a topic with routing keys, unless it exists.
     pub(crate) async fn create_topic(&self, topic: &str) -> Result<(), Error> {
         let attributes = TopicAttributes::default();
         match self.client.create_topic(topic, FilterKind::Routing, attributes).await {
@@ -149,8 +148,8 @@ impl Queues {
         // The background task that creates this queue may not be done yet.
         self.try_create_queue(DEAD_WEBHOOKS).await?;
         match self.client.subscribe(topic, name, subscription.clone()).await {
-            // After any error: the subscription may exist already. Otherwise the change is
-            // refused too.
+            // The refusal may mean that the subscription exists, so try to update it. With any
+            // other cause the update is refused too.
             Err(Error::Refused { .. }) => {
                 let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };
                 self.client.set_subscription(topic, name, change).await
@@ -186,21 +185,21 @@ impl Queues {
         Ok(())
     }
 
-    /// Queues a reminder of a packet's expiry. Errors: `Refused`, the queue has too many delayed
-    /// messages.
-    pub(crate) async fn remind_of_expiry(
+    /// Sends the delayed message that triggers a packet's expiry. Errors: `Refused`, the queue has
+    /// too many delayed messages.
+    pub(crate) async fn schedule_expiry(
         &self,
         packet: PacketId,
         delay_ms: u64,
     ) -> Result<(), Error> {
         let reminder = NewMessage {
-            delay_ms: Some(delay_ms.saturating_add(REMINDER_LATE_MS)),
+            delay_ms: Some(delay_ms.saturating_add(EXPIRY_MARGIN_MS)),
             ..message(packet.to_bytes())
         };
         self.reminders.send(reminder).await.map(|_| ())
     }
 
-    /// A consumer that retries failed messages for ever, with growing delays.
+    /// A consumer that retries failed messages forever, with growing delays.
     pub(crate) fn consumer(&self, queue: &str) -> Consumer {
         let config = ConsumerConfig {
             lease: WORKER_LEASE,

@@ -38,10 +38,10 @@ impl Recover {
 const FAILED: u8 = 3;
 
 /// Inspects or recovers, and prints the result. Returns the exit code: 0: it is possible, or done;
-/// 1: there is nothing to recover, or this node cannot; 3: it failed. Unless the recovery had
-/// begun, nothing was changed then.
+/// 1: there is nothing to recover, or this node cannot; 3: it failed. A failure before the recovery
+/// begins changes nothing.
 ///
-/// Boxed as [`crate::run`].
+/// The future is boxed for the same reason as that of [`crate::run`].
 pub fn recover(command: &Recover) -> LocalBoxFuture<'_, u8> {
     Box::pin(run(command))
 }
@@ -78,7 +78,7 @@ async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     }
     let mut recovery = Recovery::begin(&command.data, FeatureLevel::LATEST)?;
     for id in recovery.groups() {
-        // Packet groups are read-only too: a claim is a promise of money.
+        // Packet groups are read-only too: every claim leads to a credit in the ledger.
         match id {
             id if id.0 > PACKET_GROUPS_BASE => recovery.recover::<PacketsMachine>(id, true).await?,
             id => recovery.recover::<LedgerMachine>(id, true).await?,

@@ -1,9 +1,10 @@
 //! Retry budget: limits the retries that all callers of this node together send to a group that
 //! does not answer.
 //!
-//! A retry takes a token. Each reply adds some, and time adds a few. A thousand requests that wait
-//! for a group would otherwise retry fifty times a second each. Replies add more than they have
-//! taken, so that all waiting requests are served within a few round trips once the group is back.
+//! A retry takes a token. Tokens are added with each reply, and slowly over time. A thousand
+//! requests that wait for a group would otherwise retry fifty times per second each. A reply adds
+//! more tokens than a retry takes, so that all waiting requests are served within a few round trips
+//! once the group is back.
 //!
 //! A retry without a token waits; it is never cancelled.
 

@@ -73,7 +73,7 @@ pub(crate) struct Shard<M: Machine> {
     retry_budget: RetryBudget,
     /// Number of linearizable reads that have begun.
     reads_begun: AtomicU64,
-    /// Number of those that the last answer of the leader covers.
+    /// How many of these reads the leader's last answer covers.
     reads_covered: Mutex<u64>,
     /// When the last read of the leader's commit index began: the local state is at most that old.
     caught_up: parking_lot::Mutex<Option<Instant>>,
@@ -250,7 +250,7 @@ impl<M: TimeCommand> Shard<M> {
     /// Waits until the leader may have outbox records to send, at most for `OUTBOX_POLL`.
     pub(crate) async fn wait_for_outbox(&self, applied: &mut watch::Receiver<u64>) {
         if self.group.is_active_leader() {
-            // A timeout is as good as a change.
+            // The caller checks the outbox after a timeout too.
             let _ = timeout(OUTBOX_POLL, applied.changed()).await;
         } else {
             sleep(OUTBOX_POLL).await;

@@ -1,5 +1,5 @@
-//! Which shard holds an account, and which a packet. It is computed from their ids, so no node has
-//! to ask another.
+//! Maps accounts and packets to shards. The shard is computed from the id, so routing needs no
+//! remote lookup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl ShardMap {
         &self.packets[&packets::group_for(packet, &self.packet_groups)]
     }
 
-    /// The first packet group. It decides about users, logins, chats and members.
+    /// The first packet group. It is authoritative for users, logins, chats and members.
     pub(crate) fn directory(&self) -> &Arc<PacketShard> {
         &self.packets[&self.packet_groups[0]]
     }

@@ -86,16 +86,16 @@ pub enum CustomerKind {
     Merchant,
 }
 
-/// Which transfers an account takes part in.
+/// The status of an account: which transfers it allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum AccountStatus {
-    /// All.
+    /// Debits and credits are allowed.
     #[layout(tag = 1)]
     Open,
-    /// Credits only. Holds from before can still be posted.
+    /// Only credits are allowed. Existing holds can still be posted.
     #[layout(tag = 2)]
     Frozen,
-    /// None, for ever. The balance is zero.
+    /// No transfers are allowed, permanently. The balance is zero.
     #[layout(tag = 3)]
     Closed,
 }
@@ -151,10 +151,10 @@ impl Customer {
 /// The part of an account's row that depends on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum AccountBody {
-    /// Of [`AccountKey::Customer`].
+    /// For [`AccountKey::Customer`].
     #[layout(tag = 1)]
     Customer(Customer),
-    /// Of [`AccountKey::Escrow`].
+    /// For [`AccountKey::Escrow`].
     #[layout(tag = 2)]
     Escrow {
         /// The account that paid for the packet; in the same group.
@@ -164,7 +164,7 @@ pub enum AccountBody {
         #[layout(with = varint)]
         limit_day: u64,
     },
-    /// Of [`AccountKey::Clearing`]. Both numbers have no gaps.
+    /// For [`AccountKey::Clearing`]. Both numbers have no gaps.
     #[layout(tag = 3)]
     Clearing {
         /// Payments sent to the other group.
@@ -174,7 +174,7 @@ pub enum AccountBody {
         #[layout(with = varint)]
         received: u64,
     },
-    /// Of [`AccountKey::Issue`] and [`AccountKey::Suspense`].
+    /// For [`AccountKey::Issue`] and [`AccountKey::Suspense`].
     #[layout(tag = 4)]
     Internal,
 }

@@ -454,7 +454,7 @@ impl Auditor<'_> {
         Ok(())
     }
 
-    /// Adds an account to the sums and counts of the shard, also if it is not in the slice.
+    /// Adds an account to the sums and counts of the shard, even if it is not in the slice.
     fn add_to_sums(&mut self, key: AccountKey, account: &Account) {
         // Every slice counts all payments between shards, so it needs all clearing accounts.
         if let AccountKey::Clearing(peer, currency) = key {

@@ -8,7 +8,7 @@ use crate::reply::OperationResult;
 use crate::transaction::Transaction;
 
 impl Transaction<'_> {
-    /// Applies an operation, or returns the result of its first time.
+    /// Applies an operation, or returns the stored result if it is a repeat.
     pub(crate) fn apply(&mut self, operation: &Operation, is_first_try: bool) -> OperationResult {
         let Some(key) = operation.idempotency_key() else { return self.execute(operation) };
         let slot = self.result_slot(key);

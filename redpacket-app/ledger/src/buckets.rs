@@ -5,8 +5,8 @@
 //! ```
 //!
 //! The newest result comes first. Clients that number their transfers in order fill a bucket with
-//! each batch. A row for each transfer would be looked up, found missing, written, and compacted
-//! for ever.
+//! each batch. With one row per transfer, each would cost a failed lookup, a write, and work in
+//! every later compaction.
 
 use bytes::Bytes;
 use machine::{DecodeError, Layout as _, LoadError, Reader, RowSource, Rows, Writer, prefix_end};

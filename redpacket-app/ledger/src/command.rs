@@ -1,7 +1,8 @@
 //! Commands of a ledger shard, and the rows that each of them reads. A replica loads these rows for
 //! a whole batch at once before it applies the commands.
 //!
-//! Invariant: a command declares every row that it may read, whatever earlier commands did.
+//! Invariant: a command declares every row that it may read, regardless of the effects of earlier
+//! commands.
 
 use machine::{Key, Layout};
 
@@ -206,8 +207,8 @@ impl Operation {
     }
 }
 
-/// The applying group is not known here, so the rows of both paths are named: within the group, and
-/// to another one.
+/// The applying group is not known here, so the rows of both paths are declared: within the group,
+/// and to another one.
 fn credit_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
     let CreditShare { share, payer, account, to_group, money } = *credit;
     for key in [

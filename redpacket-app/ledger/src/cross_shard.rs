@@ -7,13 +7,13 @@
 //! ```
 //!
 //! A record stays in the outbox until its target has applied it, and the target applies it once. So
-//! the money is here, on its way, or there. The serial numbers of the two clearing accounts show
-//! where.
+//! the money is in the source shard, in transit, or in the target shard. The serial numbers of the
+//! two clearing accounts show which.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
 //! to its escrow, so it becomes a suspense item, as does the refund of an order.
 //!
-//! Invariant: a target refuses a record only for reasons that pass. A record that is refused blocks
+//! Invariant: a target refuses a record only for temporary reasons. A record that is refused blocks
 //! all records after it.
 
 use bytes::Bytes;
@@ -119,7 +119,7 @@ pub enum LedgerRecord {
         money: Money,
         /// Machine time.
         at: TimestampMs,
-        /// The merchant's number of the order.
+        /// The merchant's order number.
         number: Bytes,
     },
     /// For the servers: an order was refunded in whole or in part.
@@ -137,9 +137,9 @@ pub enum LedgerRecord {
         refunded: Fen,
         /// Machine time.
         at: TimestampMs,
-        /// The merchant's number of the order.
+        /// The merchant's order number.
         number: Bytes,
-        /// The merchant's number of the refund.
+        /// The merchant's refund number.
         refund: Bytes,
     },
 }
@@ -324,7 +324,7 @@ impl Transaction<'_> {
         let suspense_key = AccountKey::Suspense(posting.money.currency);
         let suspense = self.account(suspense_key).ok_or(Refusal::CreditUnknown)?;
         let back = Posting::new(key, suspense_key, posting.debit, posting.money);
-        // Payer and payee change places.
+        // Payer and payee are swapped.
         let payment = OutgoingPayment {
             posting: Posting { code: reason.number(), memo: posting.memo, ..back },
             to_group: source,

@@ -1,4 +1,4 @@
-//! What an audit can find. Money that is merely on its way is never reported.
+//! The findings of an audit. Money in transit is never reported.
 
 use machine::GroupId;
 
@@ -45,7 +45,7 @@ pub enum Discrepancy {
     },
     /// A checksum over all accounts differs. An audit by slices finds the account.
     ChecksumDiffers {
-        /// Balances, statements or transfers.
+        /// The checksum: balances, statements or transfers.
         what: &'static str,
     },
     /// An account with entries has no row.
@@ -89,7 +89,7 @@ pub enum Discrepancy {
         what: &'static str,
         /// Its value.
         stored: i128,
-        /// The value by the other rows.
+        /// The value computed from the other rows.
         counted: i128,
     },
     /// A number of rows is wrong.

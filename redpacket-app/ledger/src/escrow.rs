@@ -30,8 +30,8 @@ use crate::suspense::IncomingCredit;
 use crate::transaction::{Posting, Transaction};
 use crate::view::LedgerView;
 
-/// The row of a paid packet. It is deleted when the escrow is empty. The escrow's account has the
-/// rest.
+/// The row of a paid packet. It is deleted when the escrow is empty. The other fields of a
+/// [`PaidPacket`] are in the escrow account.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct PaidPacketRow {
@@ -90,7 +90,7 @@ impl Transaction<'_> {
         Ok(Effect::Booked(number))
     }
 
-    /// The effect of the order's payment. If there is none yet, the order is cancelled for ever.
+    /// The effect of the order's payment. If there is none yet, the order is cancelled forever.
     pub(crate) fn settle_or_cancel(&mut self, order: OrderId) -> Effect {
         let slot = self.result_slot(IdempotencyKey::Order(order));
         if let Some(stored) = self.stored_result(&slot) {

@@ -56,7 +56,7 @@ impl HeldMoney {
     }
 }
 
-/// The value of a deadline row: the accounts that a tick must name.
+/// The value of a deadline row: the accounts that a tick must declare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct HoldAccounts {

@@ -1,4 +1,4 @@
-//! Idempotency keys: money moves once under each of them, and the result is stored for ever.
+//! Idempotency keys: money moves once under each of them, and the result is stored forever.
 //!
 //! Each source of ids has a key space of its own. A transfer id that a caller chose can neither
 //! block a credit nor replace one.
@@ -132,11 +132,11 @@ impl Fingerprint {
     }
 }
 
-/// What is stored for ever under an idempotency key.
+/// The record that is stored permanently under an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct StoredTransfer {
     /// The effect; every repeat gets it again.
     pub effect: Effect,
-    /// Of the operation; zeros for a cancellation, which matches any operation.
+    /// The fingerprint of the operation; zeros for a cancellation, which matches any operation.
     pub fingerprint: Fingerprint,
 }

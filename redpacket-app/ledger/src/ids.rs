@@ -14,7 +14,7 @@ pub struct PacketId(pub u128);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct OrderId(pub u128);
 
-/// A transfer or a hold. Chosen by the caller and kept for ever.
+/// A transfer or a hold. Chosen by the caller and kept forever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct TransferId(pub u128);
 
@@ -23,7 +23,7 @@ pub struct TransferId(pub u128);
 pub struct JournalNumber(pub u64);
 
 impl JournalNumber {
-    /// The following number.
+    /// The next number.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

@@ -63,7 +63,7 @@ enum AuditStep {
     Transfers {
         next: Key,
     },
-    /// The journal that came while the accounts were read.
+    /// The journal entries that were appended while the accounts were read.
     NewJournal {
         until: JournalNumber,
     },

@@ -14,6 +14,9 @@
 //! ```
 //!
 //! Invariant: no balance changes without a journal entry.
+//!
+//! "Machine time" is the timestamp of the log entry that is being applied, so it is the same on all
+//! replicas.
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,

@@ -3,9 +3,9 @@
 
 use machine::limits::{COMMAND_BYTES_MAX, OUTBOX_RECORD_BYTES_MAX, ROWS_PER_COMMAND_MAX};
 
-/// Most fen that one entry moves: ten trillion yuan.
+/// Maximum amount of one entry: ten trillion yuan.
 pub const AMOUNT_FEN_MAX: i64 = 1_000_000_000_000_000;
-/// Highest balance of an account, and lowest (negated) of one that may be negative.
+/// Maximum absolute value of a balance.
 pub const BALANCE_FEN_MAX: i64 = 4_000_000_000_000_000_000;
 /// Operations of one batch.
 pub const BATCH_ITEMS_MAX: usize = 8192;
@@ -16,7 +16,7 @@ pub const BATCH_ITEM_BYTES_MIN: usize = 19;
 /// Operations that fit into a command. More than a batch may have, so that a batch that is too
 /// large is refused instead of failing to decode.
 pub const BATCH_ITEMS_DECODED_MAX: usize = COMMAND_BYTES_MAX / BATCH_ITEM_BYTES_MIN;
-/// Most bytes of an operation in a batch, without the description of a packet.
+/// Maximum bytes of an operation in a batch, without the description of a packet.
 pub const BATCH_ITEM_BYTES_MAX: usize = 256;
 /// Bytes of the description of a packet. The ledger only stores it.
 pub const DETAILS_BYTES_MAX: usize = 4096;
@@ -24,7 +24,7 @@ pub const DETAILS_BYTES_MAX: usize = 4096;
 pub const HOLD_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// Longest time in which an order can be paid: 7 days.
 pub const ORDER_MS_MAX: u64 = 7 * 24 * 3_600_000;
-/// Bytes of a merchant's number of an order or a refund.
+/// Bytes of a merchant's order or refund number.
 pub const ORDER_NUMBER_BYTES_MAX: usize = 32;
 /// Bytes of the subject of an order.
 pub const ORDER_SUBJECT_BYTES_MAX: usize = 127;
@@ -45,7 +45,7 @@ pub const CURRENCIES_MAX: usize = 16;
 pub const TICK_HOLDS_MAX: usize = 1024;
 /// Rows of one page of a read.
 pub const PAGE_MAX: usize = 1000;
-/// Journal entries of one row. With more there are fewer rows, and more to read for one entry.
+/// Journal entries of one row. Larger pages mean fewer rows, but more to read for a single entry.
 pub const JOURNAL_PAGE_ENTRIES_MAX: u8 = 32;
 /// Newest lines of a statement that are stored in the row of the account.
 pub const STATEMENT_ROW_LINES: u8 = 16;

@@ -16,13 +16,13 @@ use crate::ids::{
 };
 use crate::money::{Currency, Fen, Money};
 
-/// What one item of a batch does.
+/// An operation on the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum Operation {
     /// See [`OpenAccount`].
     #[layout(tag = 1)]
     OpenAccount(OpenAccount),
-    /// Closes a customer's account for ever.
+    /// Closes a customer's account forever.
     ///
     /// Refuses: `AccountUnknown`, `HoldsPending`, `HasPendingCredits`, `PacketsLive`,
     /// `BalanceNotZero`.
@@ -101,8 +101,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The key under which the operation is applied once. `None`: its effect is a state that it
-    /// names in full, so it needs no key.
+    /// The key under which the operation is applied once. `None`: the operation is idempotent by
+    /// itself.
     #[must_use]
     pub const fn idempotency_key(&self) -> Option<IdempotencyKey> {
         match self {
@@ -134,7 +134,7 @@ impl Operation {
     }
 
     /// Whether a temporary refusal is stored, so that a late repeat is refused too: a client that
-    /// was refused may have paid in another way since.
+    /// was refused may have paid by other means in the meantime.
     ///
     /// Payments of packets and orders may be retried under the same id, because a packet or an
     /// order is paid once anyway. The same holds for refunds of orders and for suspense items.
@@ -171,8 +171,9 @@ pub struct BatchItem {
     /// Linked to the next item: both are applied, or neither. A chain ends at its first item that
     /// is not linked.
     pub is_linked: bool,
-    /// The server itself retries if the payer's balance is short while credits are pending for the
-    /// payer. That refusal is `CreditsPending`; no client receives it, so it is not stored.
+    /// Set if the server will retry after booking the payer's pending credits. Insufficient funds
+    /// with pending credits are then refused as `CreditsPending`. No client receives that refusal,
+    /// so it is not stored.
     pub is_first_try: bool,
     /// The operation.
     pub operation: Operation,
@@ -222,9 +223,9 @@ pub struct RestrictAccount {
 pub struct SetSpendingLimit {
     /// The account.
     pub account: AccountId,
-    /// Most for one payment; 0: no limit.
+    /// Maximum of one payment; 0: no limit.
     pub payment_max: Option<Fen>,
-    /// Most for all payments of a day; 0: no limit.
+    /// Maximum sum of the payments of a day; 0: no limit.
     pub day_max: Option<Fen>,
     /// Changes nothing if the account has limits already: for the default limits of a new account.
     pub is_initial: bool,
@@ -327,7 +328,7 @@ pub struct Hold {
     pub credit: AccountId,
     /// The group of the credit account: this one, or another.
     pub to_group: GroupId,
-    /// The most that can be posted.
+    /// The maximum that can be posted.
     pub money: Money,
     /// Duration in milliseconds of machine time.
     pub hold_ms: u64,
@@ -392,7 +393,8 @@ pub struct PayPacket {
 
 /// Pays a share from the escrow of its packet. The share is the idempotency key.
 ///
-/// If the account cannot be credited, the money goes to the suspense account; that is no refusal.
+/// If the account cannot be credited, the money goes to the suspense account; the operation still
+/// succeeds.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `PacketUnknown`,
 /// `CurrencyMismatch`, `PayerDiffers`, `EscrowShort`.
@@ -466,7 +468,7 @@ pub struct RetrySuspenseItem {
 /// `HoldTimeInvalid`, `AccountUnknown`, `AccountClosed`, `CurrencyMismatch`, `NotMerchant`.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct PlaceOrder {
-    /// Derived from the merchant and the merchant's number, by the caller.
+    /// Derived from the merchant and the merchant's order number, by the caller.
     pub order: OrderId,
     /// The account that will be paid.
     pub merchant: AccountId,
@@ -474,7 +476,7 @@ pub struct PlaceOrder {
     pub money: Money,
     /// How long the order can be paid, in milliseconds of machine time.
     pub life_ms: u64,
-    /// The merchant's number of the order.
+    /// The merchant's order number.
     pub number: Bytes,
     /// What is sold.
     pub subject: Bytes,
@@ -518,8 +520,8 @@ pub struct CloseOrder {
 /// Refunds an order in whole or in part. Several refunds may follow, up to the amount that was
 /// paid.
 ///
-/// If the payer's account cannot be credited, the money goes to the suspense account; that is no
-/// refusal.
+/// If the payer's account cannot be credited, the money goes to the suspense account; the operation
+/// still succeeds.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`, `GroupInvalid`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
@@ -538,6 +540,6 @@ pub struct RefundOrder {
     pub to_group: GroupId,
     /// The amount.
     pub money: Money,
-    /// The merchant's number of the refund. The ledger only forwards it.
+    /// The merchant's refund number. The ledger only forwards it.
     pub number: Bytes,
 }

@@ -9,8 +9,8 @@
 //!  refund                  merchant ─> payer, or to another shard, or to the suspense account
 //! ```
 //!
-//! An order is in the shard of its merchant: the merchant's number identifies it before anybody
-//! pays.
+//! An order is in the shard of its merchant: the merchant's order number identifies it before
+//! anybody pays.
 //!
 //! Invariant: an order is paid at most once, never after it was closed, and its refunds never
 //! exceed the payment.
@@ -83,7 +83,7 @@ pub struct Order {
     /// Machine time at which it expires.
     #[layout(with = varint)]
     pub deadline: TimestampMs,
-    /// The merchant's number.
+    /// The merchant's order number.
     pub number: Bytes,
     /// What is sold.
     pub subject: Bytes,

@@ -55,8 +55,7 @@ pub enum Effect {
     /// of the hold gets [`Self::Held`].
     #[layout(tag = 13)]
     Posted(#[layout(with = varint)] JournalNumber),
-    /// Stored for an operation that was refused for ever. Never a result: a repeat gets the
-    /// refusal.
+    /// Stored for an operation that was refused forever. Never a result: a repeat gets the refusal.
     #[layout(tag = 14)]
     Refused(Refusal),
     /// The attempt at a password was counted, or the count was reset.

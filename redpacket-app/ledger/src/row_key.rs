@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use machine::Key;
 
-/// Bytes of the longest key, with some reserve.
+/// Bytes of the longest key, with some headroom.
 const KEY_BYTES_MAX: usize = 48;
 /// Bytes of a typical key: two tags and an id.
 const TYPICAL_KEY_BYTES: usize = 18;
@@ -83,7 +83,7 @@ pub(crate) struct KeyList {
 }
 
 impl KeyList {
-    /// With room for the keys of so many transfers.
+    /// Preallocates for the keys of `operations` transfers.
     pub(crate) fn for_operations(operations: usize) -> Self {
         let keys = operations.saturating_mul(3);
         Self {

@@ -20,7 +20,8 @@ use crate::state::{BalanceSums, LedgerCounts, State};
 use crate::transaction::{BatchCache, Transaction};
 use crate::{cross_shard, rows};
 
-/// One shard of the ledger. It offers what is in memory; [`crate::LedgerView`] reads the rows.
+/// One shard of the ledger. Its methods return the in-memory state; [`crate::LedgerView`] reads the
+/// rows.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LedgerMachine {
     state: State,
@@ -35,7 +36,7 @@ impl LedgerMachine {
         (self.state.last, self.state.hash)
     }
 
-    /// Up to which entry the journal was published.
+    /// The last journal entry that was published.
     #[must_use]
     pub const fn published(&self) -> JournalNumber {
         self.state.published

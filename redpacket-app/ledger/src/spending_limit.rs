@@ -31,9 +31,9 @@ const fn day_of(now: TimestampMs) -> u64 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct SpendingLimit {
-    /// Most for one payment; 0: no limit.
+    /// Maximum of one payment; 0: no limit.
     pub payment_max: Fen,
-    /// Most for all payments of a day; 0: no limit.
+    /// Maximum sum of the payments of a day; 0: no limit.
     pub day_max: Fen,
     /// The day of the last payment in China, counted from 1970.
     #[layout(with = varint)]

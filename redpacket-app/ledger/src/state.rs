@@ -17,15 +17,15 @@ use crate::rows;
 pub struct BalanceSums {
     /// The balance of the issue account: the money issued here, negated.
     pub issue: i128,
-    /// Of all customers.
+    /// The sum of all customers' accounts.
     pub customers: i128,
-    /// Of all holds; a part of `customers`.
+    /// The sum of all holds; a part of `customers`.
     pub held: i128,
-    /// Of all escrows.
+    /// The sum of all escrows.
     pub escrow: i128,
-    /// Of all clearing accounts: what this shard owes to others, less what they owe to it.
+    /// The sum of all clearing accounts: what this shard owes to others, less what they owe to it.
     pub clearing: i128,
-    /// Of all suspense items.
+    /// The sum of all suspense items.
     pub suspense: i128,
 }
 
@@ -53,7 +53,7 @@ impl BalanceSums {
 /// Numbers of rows of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct LedgerCounts {
-    /// Customers' accounts, with closed ones.
+    /// Customers' accounts, including closed ones.
     pub accounts: u64,
     /// Packets with money in their escrow.
     pub packets: u64,
@@ -63,7 +63,7 @@ pub struct LedgerCounts {
     pub pending_credits: u64,
     /// Items in the suspense accounts. More than zero needs an operator.
     pub suspense_items: u64,
-    /// Orders, with closed ones.
+    /// Orders, including closed ones.
     pub orders: u64,
 }
 
@@ -80,7 +80,7 @@ impl LedgerCounts {
     }
 }
 
-/// The memory of a shard. Invariant: it follows from the rows alone.
+/// The in-memory state of a shard. Invariant: it can be rebuilt from the rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct State {
@@ -88,7 +88,7 @@ pub(crate) struct State {
     pub(crate) last: JournalNumber,
     /// The hash of the journal up to it.
     pub(crate) hash: ChainHash,
-    /// Up to which entry the journal was published.
+    /// The last journal entry that was published.
     pub(crate) published: JournalNumber,
     pub(crate) counts: LedgerCounts,
     pub(crate) sums: BTreeMap<Currency, BalanceSums>,

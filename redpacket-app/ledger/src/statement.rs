@@ -215,7 +215,7 @@ pub struct StatementQuery {
     pub kinds: Vec<EntryKind>,
     /// [`StatementPage::next`] of the page before; `None`: the first page.
     pub cursor: Option<JournalNumber>,
-    /// Most lines to return, up to `PAGE_MAX`.
+    /// Maximum lines to return, up to `PAGE_MAX`.
     pub limit: usize,
 }
 

@@ -1,5 +1,4 @@
-//! Crediting what arrives at a customer's account, and the suspense account for what cannot be
-//! credited.
+//! Credits incoming payments to customers' accounts, or to the suspense account if that fails.
 //!
 //! An account may be closed, unknown, or full. Its credit must neither be lost nor block the
 //! credits after it, so the money moves to the suspense account until an operator retries it. This
@@ -111,7 +110,7 @@ impl Transaction<'_> {
         if row.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }
-        // Money that returns was in this account before, so its own limit does not apply.
+        // Returned money was in this account before, so the account's limit does not apply.
         let returns =
             matches!(credit.payment_id, PaymentId::Reversal(_)) || credit.is_order_refund();
         if !returns {

@@ -1,8 +1,7 @@
 //! A transaction: what one command reads and changes, and the only place where money moves.
 //!
 //! An operation does all its checks before it writes, so a single operation needs no rollback. Only
-//! a chain of linked operations does: its changes are kept apart until the whole chain has
-//! succeeded.
+//! a chain of linked operations does: its changes are buffered until the whole chain has succeeded.
 //!
 //! ```text
 //!  operation ─> checks ─> post(debit, credit) ─> cached accounts, open journal page, sums
@@ -66,7 +65,7 @@ struct Chain {
     page_before: Option<OpenPage>,
 }
 
-/// What the commands of a batch share. It becomes rows at the end of the batch.
+/// The cache that the commands of a batch share. It is written to the rows at the end of the batch.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct BatchCache {
     page: Option<OpenPage>,
@@ -118,7 +117,7 @@ impl<'a> Transaction<'a> {
         Self { context, state, cache, rows, chain: None }
     }
 
-    /// Keeps the following changes apart until [`Self::commit_chain`] or [`Self::roll_back_chain`].
+    /// Buffers the following changes until [`Self::commit_chain`] or [`Self::roll_back_chain`].
     pub(crate) fn begin_chain(&mut self) {
         self.chain = Some(Chain {
             results: BTreeMap::new(),
@@ -159,7 +158,7 @@ impl<'a> Transaction<'a> {
         self.cache.chain_accounts.remove_all();
     }
 
-    /// Reads a row that the command named.
+    /// Reads a row that the command declared.
     pub(crate) fn get<T: Layout>(&self, key: RowKey) -> Option<T> {
         let key = key.as_slice();
         let changed = self.chain.as_ref().and_then(|chain| chain.rows.get(key));

@@ -1,8 +1,8 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
-//! Every command can be repeated: a duplicate changes nothing and gets the first reply. Only the
-//! reply of a `Tick` lists just the packets that it closed itself, and a `PutLogin` is refused
-//! once the login has been replaced again.
+//! Every command can be repeated: a duplicate changes nothing and gets the first reply. There are
+//! two exceptions: the reply of a `Tick` lists only the packets that this command closed, and a
+//! `PutLogin` is refused once the login has been replaced again.
 
 use machine::{Key, Layout, TimestampMs};
 

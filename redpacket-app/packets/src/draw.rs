@@ -1,7 +1,7 @@
 //! The amount of a share, decided when the packet is opened.
 //!
 //! The state of a packet is therefore only the number of shares and the amount that are left. The
-//! mean of each share is the mean of the rest.
+//! expected value of a share is the remaining amount divided by the remaining shares.
 
 use crate::fen::Fen;
 use crate::limits::{SHARE_FEN_MAX, SHARE_FEN_MIN};

@@ -8,7 +8,7 @@
 //!
 //! The ledger books each transfer id once. Because these ids are derived from the packet, every
 //! retry uses the same id. Invariant: the derivation never changes, because the ledger keeps ids
-//! for ever.
+//! forever.
 
 use machine::{DecodeError, GroupId, Layout, Reader, Writer};
 
@@ -42,7 +42,7 @@ const TRANSFER_BITS: u128 = 0xff;
 pub struct PacketId(u128);
 
 impl PacketId {
-    /// The packet with this id, or with a transfer of this id.
+    /// The packet for a packet id, or for the id of one of its transfers.
     #[must_use]
     pub const fn new(bits: u128) -> Self {
         Self(bits & !TRANSFER_BITS)

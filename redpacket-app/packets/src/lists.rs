@@ -191,7 +191,7 @@ fn page(
     Ok((cursors, next))
 }
 
-/// The second ids in the keys with `prefix`, after the key `after`.
+/// The id that follows `prefix` in each key, starting after the key `after`.
 fn ids<T: Layout>(
     source: &dyn RowSource,
     prefix: &Key,

@@ -106,8 +106,8 @@ pub struct PacketTerms {
 }
 
 impl PacketTerms {
-    /// Whether [`crate::Command::RefundOrphanedPayment`] created the packet. Others have a
-    /// lifetime.
+    /// Whether [`crate::Command::RefundOrphanedPayment`] created the packet. Such a packet has a
+    /// lifetime of zero.
     #[must_use]
     pub const fn is_orphaned(&self) -> bool {
         self.life_ms == 0

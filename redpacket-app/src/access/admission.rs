@@ -41,7 +41,7 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// The key of an address for rate limits. `None`: it belongs to this machine and is not limited.
 fn rate_limit_key(address: IpAddr) -> Option<IpAddr> {
-    // As the connection limit counts them: a dual-stack socket shows IPv4 as IPv6, and an IPv6
+    // Normalize as the connection limiter does: a dual-stack socket shows IPv4 as IPv6, and an IPv6
     // customer has at least 2^64 addresses.
     let key = match address.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {
@@ -97,10 +97,11 @@ impl AdmissionControl {
         rate_limit_key(address).map_or(Ok(()), |key| self.addresses.check(&key))
     }
 
-    /// Counts the registration of a new user. It has limits of its own, because users are kept for
-    /// ever. Errors: `Busy`.
+    /// Counts the registration of a new user. It has limits of its own, because users are kept
+    /// forever. Errors: `Busy`.
     pub(crate) fn check_new_user(&self, address: Option<IpAddr>) -> Result<(), Failure> {
-        // The address first: once it has reached its limit, it does not use up the common one.
+        // Check the address first, so that an address at its limit does not use up the node's
+        // limit.
         if let Some(key) = address.and_then(rate_limit_key) {
             self.new_users_by_address.check(&key)?;
         }
@@ -154,7 +155,7 @@ impl AdmissionControl {
         (self.shedder.lock().per_mille().min(queue_limit), self.in_flight())
     }
 
-    /// Levels below it may join the queue at its present length.
+    /// The level limit for the current queueing delay. Lower levels are admitted.
     fn queue_limit(&self, now_ms: u64) -> u32 {
         self.queue_delay.lock().limit(self.in_flight(), now_ms)
     }
@@ -219,7 +220,7 @@ mod tests {
             let address = admission.client_address(peer.parse().expect("an address"), &headers);
             (0..9).filter(|_| admission.check_address(address).is_ok()).count()
         };
-        // The burst is the requests of two seconds.
+        // The burst size is two seconds' worth of requests.
         let proxied = (accepted("10.0.0.1", "192.0.2.1"), accepted("10.0.0.1", "192.0.2.2"));
         assert_eq!(proxied, (2, 2));
         let direct = (accepted("192.0.2.3", "192.0.2.4"), accepted("192.0.2.3", "192.0.2.5"));

@@ -9,7 +9,7 @@
 //! | `grabs 500` | more than 500 grabs a second are rejected |
 //! | `credits queued` | credits go to the queue instead of the ledger, so opens put no load on it |
 //!
-//! A file keeps the settings over a restart, and only an operator can write it. Opens and payments
+//! A file keeps the settings across restarts, and only an operator can write it. Opens and payments
 //! cannot be turned off: a queued credit is late, not lost.
 
 use std::path::Path;

@@ -23,7 +23,7 @@ use crate::access::load_shedding::{AdvertisedLimit, CLASSES, LoadShedder, Reques
 use crate::failure::Failure;
 use crate::limits::ADVERTISED_LIMIT_LIFETIME;
 
-/// Classes that may be shed: all but money.
+/// Classes that may be shed: all except `Money`.
 const SHED_CLASSES: usize = CLASSES - 1;
 
 /// Level of a command for which no client waits. It is logged together with other commands. Like
@@ -69,8 +69,8 @@ impl Downstream {
         Err(Failure::Busy { after_ms: advertised.retry_after_ms(level) })
     }
 
-    /// Metadata of a command. From the lowest bits: its level as u16, then a u16 for each class but
-    /// money with the number of rejected requests.
+    /// Metadata of a command. From the lowest bits: its level as u16, then a u16 for each class
+    /// except `Money` with the number of rejected requests.
     pub(crate) fn request_metadata(&self, level: u32) -> u64 {
         let counts = self.unreported.iter().rev().fold(0, |word, unreported| {
             let count = unreported.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
@@ -88,7 +88,8 @@ impl Downstream {
         }
     }
 
-    /// Retry-after time of a request that the leader has rejected with this report. Milliseconds.
+    /// Retry-after time of a request that the leader has rejected with this report, in
+    /// milliseconds.
     pub(crate) fn retry_after_ms(word: u64, level: u32) -> u64 {
         AdvertisedLimit::decode(word)
             .unwrap_or_else(|| LoadShedder::default().advertised_limit())

@@ -14,7 +14,7 @@ use sha2::Sha256;
 
 /// The environment variable with the secret, if there is no file.
 pub(crate) const SECRET_VARIABLE: &str = "TERCET_SESSION_KEY";
-/// Shortest secret, also of a program.
+/// Minimum length of the cluster's secret and of a program's secret.
 pub(crate) const SECRET_BYTES_MIN: usize = 32;
 
 const BLOCK_BYTES: usize = 64;
@@ -106,7 +106,7 @@ impl ClusterKeys {
 pub(crate) fn read_secret(file: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", file.display());
     let mode = std::fs::metadata(file).map_err(failed)?.permissions().mode() & 0o777;
-    // A group may read it: secrets are mounted that way for users other than root.
+    // The file may be group-readable: secrets are mounted that way for users other than root.
     if mode & 0o007 != 0 {
         return Err(format!(
             "{}: every user of this machine can read the secret (mode {mode:o}): run chmod 600 on it, and \

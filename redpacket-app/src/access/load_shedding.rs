@@ -11,13 +11,14 @@
 //! - Otherwise the limit rises: at once to 80 % of the known capacity, then by 1 % of the accepted
 //!   requests, by 2 % and by 4 %. After a burst that interrupted ten calm windows it rises by 25 %.
 //!
-//! Money always passes. Rejected clients get a retry-after time, see [`retry_schedule`].
+//! Requests of the class [`RequestClass::Money`] are never shed. Rejected clients get a retry-after
+//! time, see [`retry_schedule`].
 //!
 //! The queueing delay is the measure because clients notice it, and because it needs no calibration
-//! for a machine. The limit follows counts of requests and not levels: at ten times the capacity a
-//! few levels are half of what can be done. Users are shuffled every hour, so that none is always
-//! rejected. Opens tolerate a longer delay: rejecting one costs a sixth of processing it, and the
-//! client retries.
+//! for a machine. The limit is computed from request counts, not moved by a fixed number of levels:
+//! at ten times the capacity, a few levels hold as many requests as half of the capacity. Users are
+//! shuffled every hour, so that none is always rejected. Opens tolerate a longer delay: rejecting
+//! one costs a sixth of processing it, and the client retries.
 //!
 //! A window is too long for a queue that builds up within milliseconds: [`queue_delay`] handles
 //! that. The leader of a group sheds load in the same way, and the nodes that call it do so on its
@@ -38,7 +39,7 @@ mod tests;
 
 use retry_schedule::{RETRY_AFTER_MS_MIN, RetrySchedule};
 
-/// Kinds of requests. The earlier ones pass first.
+/// Request classes, highest priority first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum RequestClass {
@@ -46,7 +47,7 @@ pub(crate) enum RequestClass {
     Money = 0,
     /// Opening a packet.
     Open = 1,
-    /// Asking whether a packet has a share left.
+    /// Checking whether a packet has a share left.
     Grab = 2,
     /// Lists and views.
     List = 3,
@@ -67,8 +68,8 @@ const WINDOW_REQUESTS: u32 = 2000;
 const WINDOW_MS: u64 = 1000;
 /// Mean queueing delay above which load is shed.
 const DELAY_US_MAX: u64 = 20_000;
-/// Mean queueing delay above which opens are shed too. An open passes the run queue dozens of
-/// times, so it takes more than a second then.
+/// Mean queueing delay above which opens are shed too. An open goes through the run queue dozens of
+/// times, so at this delay it takes more than a second.
 const OPENS_DELAY_US_MAX: u64 = 40_000;
 /// Windows with fewer requests are never an overload.
 const OVERLOAD_REQUESTS_MIN: u32 = 50;
@@ -81,7 +82,7 @@ const RISE_PERCENT: u64 = 1;
 const RISE_PERCENT_MAX: u64 = 4;
 /// Increase after each calm window that follows a burst.
 const RISE_PERCENT_AFTER_BURST: u64 = 25;
-/// An overload after so many calm windows without shedding is a burst.
+/// An overload after this many calm windows without shedding is a burst.
 const CALM_WINDOWS: u32 = 10;
 /// This part of the known capacity is accepted as soon as the queueing delay is short.
 const CAPACITY_PERCENT: u64 = 80;
@@ -139,11 +140,11 @@ impl AdvertisedLimit {
     pub(crate) fn decode(word: u64) -> Option<Self> {
         let [low, high, retry_after @ .., _, _] = word.to_le_bytes();
         let limit = u32::from(u16::from_le_bytes([low, high]));
-        // Money always passes, so a smaller limit is invalid.
+        // Money requests are never shed, so a smaller limit is invalid.
         (USER_LEVELS..=LEVELS).contains(&limit).then_some(Self { limit, retry_after })
     }
 
-    /// When the client of a rejected request should retry. Milliseconds.
+    /// When the client of a rejected request should retry, in milliseconds.
     pub(crate) fn retry_after_ms(self, level: u32) -> u64 {
         let tenths = self.retry_after.get(class_of(level));
         let ms = tenths.map_or(RETRY_AFTER_MS_MIN, |tenths| 100 * u64::from(*tenths));
@@ -161,7 +162,8 @@ pub(crate) const fn class_of(level: u32) -> usize {
     (level / USER_LEVELS) as usize
 }
 
-/// The load shedder of a node, or of a group's leader. Times are milliseconds of any steady clock.
+/// The load shedder of a node, or of a group's leader. Times are milliseconds of any monotonic
+/// clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LoadShedder {
     /// Levels below it are accepted.
@@ -175,9 +177,9 @@ pub(crate) struct LoadShedder {
     requested: Vec<u32>,
     /// Accepted requests of this window, by class.
     accepted: [u64; CLASSES],
-    /// Accepted requests a second in the previous window, by class.
+    /// Accepted requests per second in the previous window, by class.
     accepted_per_s: [u64; CLASSES],
-    /// Requests a second that the node can process, as far as known.
+    /// Requests per second that the node can process, as far as known.
     capacity_per_s: u64,
     /// Increase after the next calm window.
     rise_percent: u64,
@@ -262,7 +264,7 @@ impl LoadShedder {
         last_second.max(now * 1000 / elapsed_ms.max(RATE_MS_MIN))
     }
 
-    /// When the client of a rejected request should retry. Milliseconds.
+    /// When the client of a rejected request should retry, in milliseconds.
     pub(crate) fn retry_after_ms(&self, level: u32) -> u64 {
         let ms = self.retry_after().get(class_of(level)).copied();
         spread(ms.unwrap_or(RETRY_AFTER_MS_MIN), level)
@@ -289,8 +291,8 @@ impl LoadShedder {
         let levels = end - start;
         let (each, rest) = (count / levels, count % levels);
         for offset in 0..levels {
-            // The remainder continues after the last one, so that the lowest levels do not get all
-            // of it.
+            // The remainder is distributed round-robin, so that it does not always go to the lowest
+            // levels.
             let has_more = (offset + levels - self.next_offset % levels) % levels < rest;
             if let Some(requested) = self.requested.get_mut((start + offset) as usize) {
                 *requested = requested.saturating_add(each + u32::from(has_more));
@@ -332,9 +334,9 @@ impl LoadShedder {
         let processed_per_s = u64::from(self.processed) * 1000 / elapsed_ms;
         let requested = self.requested.iter().fold(0_u32, |sum, count| sum.saturating_add(*count));
         if mean_delay_us > DELAY_US_MAX && requested >= OVERLOAD_REQUESTS_MIN {
-            // Money always passes, so only the others can be reduced. Where most requests are
-            // money, as at a ledger, 5 % of all would be all others, and the group as busy without
-            // them.
+            // Money requests are never shed, so the cut applies to the other classes only. On a
+            // ledger shard most requests are money requests: cutting 5 % of the total would reject
+            // all others and hardly reduce the load.
             let money = self.accepted[RequestClass::Money as usize];
             let processed = accepted.min(u64::from(self.processed)).saturating_sub(money);
             let target =
@@ -356,7 +358,8 @@ impl LoadShedder {
             self.capacity_per_s = self.capacity_per_s.max(processed_per_s);
             let capacity = self.capacity_per_s * elapsed_ms / 1000 * CAPACITY_PERCENT / 100;
             let target = capacity.max(accepted + accepted * self.rise_percent / 100);
-            // By one level at least: a single level may hold more requests than the target adds.
+            // Rise by at least one level: a single level may hold more requests than the target
+            // adds.
             self.limit = self.limit_for(target).max(self.limit + 1).min(LEVELS);
             let next_rise = self.rise_percent * 2;
             self.rise_percent = next_rise.min(self.rise_percent.max(RISE_PERCENT_MAX));

@@ -21,9 +21,9 @@ use crate::shard_map::ShardMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CachedSession {
-    /// With the user's change counter from before the login was read.
+    /// The session is active. Holds the user's change counter from before the login was read.
     Active(u64),
-    /// Final.
+    /// The session has ended. This never changes.
     Ended,
 }
 

@@ -1,4 +1,4 @@
-//! Access: sign-in, sessions, rate limits and admission control for the requests of phones.
+//! Access control: sign-in, sessions, rate limits and admission control for the requests of phones.
 //!
 //! Credits and refunds do not pass here, so they are never shed.
 

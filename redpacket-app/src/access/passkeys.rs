@@ -76,7 +76,7 @@ pub(crate) struct PasskeyChallenge {
     ceremony: String,
 }
 
-/// What the first request of a ceremony passes to the second one.
+/// The state that the first request of a ceremony passes to the second one.
 #[derive(Layout)]
 struct CeremonyState {
     issued: TimestampMs,
@@ -104,7 +104,7 @@ impl Passkeys {
         login: &Login,
     ) -> Result<PasskeyChallenge, Failure> {
         let (_, party) = self.party()?;
-        check_room(login)?;
+        check_passkey_limit(login)?;
         let handle = UserHandle::from(user.0.to_be_bytes());
         let name = Username::try_from(login.username.as_str()).map_err(rejected)?;
         let entity = PublicKeyCredentialUserEntity { name, id: &handle, display_name: None };
@@ -136,7 +136,7 @@ impl Passkeys {
         let update = logins.update(user, |login, _| {
             check_unchanged(login, &password_hash)?;
             if login.passkeys.iter().all(|existing| existing.id != passkey.id) {
-                check_room(login)?;
+                check_passkey_limit(login)?;
                 login.passkeys.push(passkey.clone());
             }
             Ok(())
@@ -267,7 +267,7 @@ impl Passkeys {
 }
 
 /// Refuses: `TooManyPasskeys`.
-fn check_room(login: &Login) -> Result<(), RequestError> {
+fn check_passkey_limit(login: &Login) -> Result<(), RequestError> {
     if login.passkeys.len() < PASSKEYS_MAX { Ok(()) } else { Err(RequestError::TooManyPasskeys) }
 }
 

@@ -1,7 +1,7 @@
 //! Hashes passwords with Argon2id, and verifies them with a limit on wrong attempts.
 //!
 //! The ledger counts an attempt before its password is compared, so all nodes share one count.
-//! After a few wrong attempts each further one has to wait, longer and longer, see
+//! After a few wrong attempts each further one is delayed, with growing delays, see
 //! [`ledger::limits::PASSWORD_DELAYS_MS`].
 
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::limits::{
 };
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// Sign-ins and payments have one each, so that a flood of sign-ins does not stop payments.
+/// Sign-ins and payments use separate verifiers, so that a flood of sign-ins does not stop
+/// payments.
 pub(crate) struct PasswordVerifier {
     ledger_writer: LedgerWriter,
     /// Limits concurrent hashes, because of their memory.
@@ -50,7 +51,7 @@ impl PasswordVerifier {
         stored: &Bytes,
         password: &str,
     ) -> Result<bool, Failure> {
-        // Before the attempt is counted: a request without a permit is no attempt.
+        // Take the permit first, so that a request rejected as busy does not count as an attempt.
         let permit = self.permit().await?;
         let begin = Operation::BeginPasswordCheck(attempts);
         match self.ledger_writer.execute(attempts.account, begin, COMMAND_DEADLINE).await {
@@ -69,7 +70,7 @@ impl PasswordVerifier {
         Ok(is_match)
     }
 
-    /// Restarts the count of attempts. If that fails, the next match restarts it.
+    /// Resets the attempt counter. If that fails, the next correct password resets it.
     pub(crate) async fn clear_attempts(&self, attempts: PasswordCheck) {
         let clear = Operation::ClearPasswordChecks(attempts);
         let cleared = self.ledger_writer.execute(attempts.account, clear, COMMAND_DEADLINE).await;
@@ -101,7 +102,7 @@ async fn hash(permit: OwnedSemaphorePermit, password: &str) -> Result<Bytes, Fai
     .await
 }
 
-/// Whether the password belongs to the stored hash.
+/// Whether the password matches the stored hash.
 async fn matches(
     permit: OwnedSemaphorePermit,
     stored: &Bytes,

@@ -43,14 +43,14 @@ pub(crate) struct KeyedRateLimiter<K: Clone + Eq + Hash>(
 );
 
 impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
-    /// Allows `count` requests a second, and those of `burst` at once. 0: unlimited.
+    /// Allows `count` requests per second, with a burst size of `burst` at that rate. 0: unlimited.
     pub(crate) fn per_second(count: u32, burst: Duration) -> Self {
         let seconds = u32::try_from(burst.as_secs()).unwrap_or(u32::MAX);
         let burst = NonZeroU32::new(count.saturating_mul(seconds)).unwrap_or(NonZeroU32::MIN);
         Self::new(NonZeroU32::new(count).map(|count| Quota::per_second(count).allow_burst(burst)))
     }
 
-    /// Allows `count` requests a minute, all of them at once if necessary. 0: unlimited.
+    /// Allows `count` requests per minute, all of them at once if necessary. 0: unlimited.
     pub(crate) fn per_minute(count: u32) -> Self {
         Self::new(NonZeroU32::new(count).map(Quota::per_minute))
     }
@@ -105,8 +105,8 @@ impl<K: Eq + Hash> GuessLimiter<K> {
         *guesses = WrongGuesses { count, last: now, previous: guesses.last };
     }
 
-    /// Takes back the last count, because the password was right. Earlier ones stay: a share that
-    /// the user has already opens with any password.
+    /// Takes back the last count, because the password was right. Earlier counts stay, because
+    /// repeating the open of a claimed share succeeds with any password and must not reset them.
     pub(crate) fn uncount(&self, key: &K) {
         if let Some(guesses) = self.0.lock().peek_mut(key) {
             guesses.count = guesses.count.saturating_sub(1);

@@ -3,7 +3,8 @@
 //! A sign-in or recovery fails in the same way, and after the same work, whether the username
 //! exists or not. Only a sign-up shows that a username is taken.
 //!
-//! The client draws the recovery code, so a sign-up or recovery with a lost reply can be repeated.
+//! The client generates the recovery code, so a sign-up or recovery with a lost reply can be
+//! repeated.
 
 use std::net::IpAddr;
 
@@ -53,7 +54,7 @@ pub(crate) async fn sign_up(
     check_new_password(&form.password, &username)?;
     let recovery_hash = recovery_hash(&form.recovery_code)?;
     app.admission.check_new_user(address)?;
-    // The same for a repeat, so that it completes an interrupted sign-up.
+    // A repeat derives the same user id, so it completes an interrupted sign-up.
     let parts = [&recovery_hash[..], username.as_bytes(), b" ", form.name.as_bytes()];
     let user = UserId(derive_id(&parts));
     if app.logins.find(&username).await?.is_some_and(|(owner, _)| owner != user) {
@@ -166,8 +167,8 @@ pub(crate) async fn change_password(
     Ok(())
 }
 
-/// Replaces the recovery code. It can reset the payment password, so that one is needed too.
-/// Refuses: `RecoveryCodeWrong`; as [`confirm`]; `PasswordNeeded`, `PasswordWrong`.
+/// Replaces the recovery code. The code can reset the payment password, so the payment password is
+/// required too. Refuses: `RecoveryCodeWrong`; as [`confirm`]; `PasswordNeeded`, `PasswordWrong`.
 pub(crate) async fn replace_recovery_code(
     app: &App,
     user: UserId,
@@ -213,7 +214,7 @@ fn attempts_of(username: &str) -> PasswordCheck {
     PasswordCheck { account, scope: ACCOUNT_PASSWORD }
 }
 
-/// A count of its own, which strangers cannot use up.
+/// A separate counter for signed-in users, so that failed sign-ins by others cannot lock them out.
 const fn attempts_when_signed_in(user: UserId) -> PasswordCheck {
     PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD }
 }

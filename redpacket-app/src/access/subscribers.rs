@@ -1,10 +1,10 @@
 //! Subscribers: phones that hold an event stream open at this node.
 //!
-//! A stream checks often and cheaply whether anything has changed, and reads the user's state only
-//! then. Reads of all streams together are limited, so with many changes each phone is updated a
+//! A stream polls the change counters, which is cheap, and reads the user's state only after a
+//! change. Reads of all streams together are limited, so with many changes each phone is updated a
 //! little later and nothing queues up.
 //!
-//! A user has few streams, and the newest ones have precedence. A phone that has changed its
+//! The streams of a user are limited, and a new one evicts the oldest. A phone that has changed its
 //! network cannot close its old connection, which looks alive here for minutes.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::limits::{
     SUBSCRIBERS_MAX, SUBSCRIBERS_PER_USER_MAX,
 };
 
-/// Retry-after time of a phone that finds no room.
+/// Retry-after time if the limit of streams is reached.
 const RETRY_AFTER_MS: u64 = 2000;
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub(crate) struct Subscribers {
     next_read: Arc<sync::Mutex<Option<Instant>>>,
 }
 
-/// An open stream. Dropping it makes room for another one.
+/// An open stream. Dropping it frees its slot.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     subscribers: Subscribers,
@@ -83,12 +83,12 @@ impl Subscribers {
         CHANGE_CHECK_EVERY.max(pause)
     }
 
-    /// Waits until another read may begin. A stream that gives up does not use its turn.
+    /// Waits until another read may begin. A cancelled wait does not delay other streams.
     async fn wait_for_read(&self) {
         let mut next = self.next_read.lock().await;
         let now = Instant::now();
         let turn = next.map_or(now, |next| next.max(now));
-        // Usually nothing else reads, and a timer would take a millisecond.
+        // Skip the timer if no wait is needed: even an expired one takes a millisecond.
         if turn > now {
             sleep_until(turn).await;
         }
@@ -97,7 +97,7 @@ impl Subscribers {
 }
 
 impl Subscriber {
-    /// Whether newer streams of the user have taken its place.
+    /// Whether newer streams of the user have replaced this one.
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Ordering::Relaxed)
     }

@@ -58,7 +58,7 @@ impl AuditedShard for LedgerShard {
 pub(crate) struct ShardAuditStatus {
     /// Number of complete audits.
     pub(crate) rounds: u64,
-    /// Discrepancies of the last one by invariant; any is an alarm.
+    /// Discrepancies of the last one by invariant; each one needs an operator.
     pub(crate) broken: BTreeMap<u32, u64>,
     /// Journal entries that the last one has read.
     pub(crate) entries: u64,

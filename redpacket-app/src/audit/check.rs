@@ -1,4 +1,4 @@
-//! Compares the snapshots of an audit. Pure.
+//! Compares the snapshots of an audit. Does no IO.
 
 use std::collections::BTreeMap;
 
@@ -98,7 +98,7 @@ const NAMES: [(u32, &str); 12] = [
 ];
 
 /// Amounts by packet and by the shard of its payer. Two payers may use the same packet id, and
-/// their shards do not know of each other.
+/// neither shard can detect that.
 type Amounts = BTreeMap<(GroupId, LedgerPacket), i64>;
 
 /// What all ledger shards have booked for packets.

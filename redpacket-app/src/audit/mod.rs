@@ -32,7 +32,8 @@ use crate::failure::Failure;
 use crate::limits::AUDIT_RECORDS_MAX;
 use crate::shard_map::ShardMap;
 
-/// Runs a full audit, after the running one. Errors: `NotApplied`, a shard cannot be read.
+/// Runs a full audit. Waits if another one is running. Errors: `NotApplied`, a shard cannot be
+/// read.
 pub(crate) async fn audit(
     shards: &Arc<ShardMap>,
     late_after_ms: u64,

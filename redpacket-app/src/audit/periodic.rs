@@ -2,8 +2,8 @@
 //! are few records.
 //!
 //! The background audit checks one copy of one shard, of any size. Only the full audit compares the
-//! ledger with the packets. With many records it would delay the shards, so operators start it when
-//! it suits them.
+//! ledger with the packets. With many records it would delay the shards, so it runs only when an
+//! operator starts it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::limits::{
 use crate::shard_map::ShardMap;
 
 /// The number of violations that the last full audit of this node has found, by invariant. Empty:
-/// there was none.
+/// no audit has run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FullAuditStatus(Arc<Mutex<BTreeMap<u32, u64>>>);
 

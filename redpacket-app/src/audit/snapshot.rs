@@ -26,7 +26,7 @@ pub(crate) struct PacketSnapshot {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PacketGroupSnapshot {
-    /// The audit of the group by itself.
+    /// The result of the checks within this group.
     pub(crate) report: AuditReport,
     pub(crate) packets: BTreeMap<PacketId, PacketSnapshot>,
     /// Time of the group.

@@ -1,12 +1,12 @@
-//! Limits of a single call. They are apart so that the fuzz targets can include them.
+//! Limits of a single call. They are in a separate file so that the fuzz targets can include them.
 
 /// Size of a transfer in a packed batch.
 pub(crate) const PACKED_TRANSFER_BYTES: usize = 80;
-/// Items of a page, if the caller names no number.
+/// Default page size.
 pub(crate) const PAGE_DEFAULT: u32 = 20;
-/// Most items of a page of the ledger.
+/// Maximum page size of the ledger service.
 pub(crate) const LEDGER_PAGE_MAX: u32 = 1000;
-/// How long an order can be paid, if its merchant names no time.
+/// Default time in which an order can be paid.
 pub(crate) const ORDER_MS_DEFAULT: u64 = 2 * 3_600_000;
 
 const _: () = assert!(LEDGER_PAGE_MAX as usize <= ledger::limits::PAGE_MAX);

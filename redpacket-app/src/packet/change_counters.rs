@@ -37,7 +37,7 @@ impl ChangeCounters {
             shard.group.set_change_listener(listener(packets::id_of_row));
         }
         for shard in shards.ledger_shards() {
-            // A wallet has the number of its user.
+            // A wallet has the same id as its user.
             let id_of: IdOfRow = |key| ledger::AccountId::of_row(key).map(|account| account.0);
             shard.group.set_change_listener(listener(id_of));
         }

@@ -1,4 +1,4 @@
-//! Consumes the queue "packet-expiry": closes expired packets and refunds their rest.
+//! Consumes the queue "packet-expiry": closes expired packets and refunds the unclaimed amount.
 //!
 //! The packet's group also closes expired packets itself. Whichever comes first does it, and the
 //! time of the log entry decides whether the packet has expired.
@@ -21,7 +21,7 @@ pub(crate) struct ExpiryWorker {
 }
 
 impl ExpiryWorker {
-    /// Processes one message. Errors: it is released and comes again.
+    /// Processes one message. Errors: the message is released and redelivered.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let Ok(packet) = PacketId::from_bytes(&delivery.message.body) else {
             tracing::warn!(queue = PACKET_EXPIRY, "dropped a message without a packet");

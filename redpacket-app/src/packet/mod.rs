@@ -1,6 +1,6 @@
-//! Packet: grabs and opens, users and chats, lists, and the state that phones show.
+//! The packet service: grabs and opens, users and chats, lists, and the state that phones show.
 //!
-//! No money moves here. A claim is a promise that Tenpay keeps.
+//! No money moves here. A claim records that a credit is due, and [`crate::tenpay`] books it.
 
 pub(crate) mod change_counters;
 pub(crate) mod details;

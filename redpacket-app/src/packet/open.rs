@@ -5,7 +5,7 @@
 //!    └───> packet's group: draws the share, stores the claim ─> settle the credit: arrived | waiting | unknown
 //! ```
 //!
-//! Many more users want a popular packet than it has shares. Results that never change are answered
+//! A popular packet gets far more opens than it has shares. Results that never change are answered
 //! by any node; only users that may still get a share cause a log entry. A refusal that may be out
 //! of date is confirmed by a linearizable read.
 
@@ -180,7 +180,8 @@ impl PacketOpener {
     }
 }
 
-/// The current state of the packet for this user, with the membership of the directory.
+/// The current state of the packet for this user, with the chat membership checked against the
+/// directory.
 pub(super) async fn read_grab_linearizable(
     shards: &ShardMap,
     packet: PacketId,
@@ -227,7 +228,8 @@ impl QueuedCredit for PacketOpener {
         tokio::spawn(async move { pending.announce(&copy).await });
         match self.queues.send_credit(credit).await {
             Ok(()) => {
-                // After the confirmation: a repeated open returns "waiting" because of this status.
+                // Mark it only after the queue's confirmation: this status makes a repeated open
+                // return "waiting".
                 tokio::spawn(async move {
                     if let Err(failure) = credit_status.mark_queued(&copy).await {
                         tracing::debug!(%failure, "status update failed: left to the sweep");

@@ -6,9 +6,9 @@
 //!  refunds that are not booked                 ─> ledger ─> marked as refunded
 //! ```
 //!
-//! The state of a claim is the promise; a message only carries it. Queued claims are sent again
-//! after ten times as long: while the ledger is down their messages wait in the queue, and each
-//! sweep would add as many.
+//! The claim is the durable record that a credit is due; a message only triggers the booking.
+//! Queued claims are sent again after ten times as long: while the ledger is down their messages
+//! wait in the queue, and each sweep would add duplicates of all of them.
 
 use std::sync::Arc;
 

@@ -72,8 +72,8 @@ fn newest_packet(
 }
 
 impl UserState {
-    /// The sorted ids of the user, packets and chats in this state. Only their changes change it,
-    /// except for the name of a sender, which is updated with the next change.
+    /// The sorted ids of the user, packets and chats in this state. The state depends on these ids
+    /// only. The exception is a sender's name, which is refreshed with the next change.
     pub(crate) fn ids(&self, user: UserId) -> Vec<u128> {
         let packets = self.sent.iter().chain(&self.offered).map(|(at, _)| at);
         let packets = packets.chain(self.received.iter().map(|(at, _)| at));

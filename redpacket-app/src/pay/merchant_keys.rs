@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Both are derived, so a repeated registration returns the same ones. The generation is stored in
-//! the merchant's row, where a user has the payment password. Renewing the keys increases it and
+//! the row that holds the payment password for a user's account. Renewing the keys increases it and
 //! invalidates the former key. Webhooks are signed with the former secret too, so that a merchant
 //! can switch without losing any.
 

@@ -1,4 +1,4 @@
-//! Merchants' orders: placed, read, closed, paid.
+//! Places, reads, closes and pays merchants' orders.
 //!
 //! ```text
 //!  order open? ─> risk check ─> payer's shard: debit, limits ··outbox··> merchant's shard: credit, order paid
@@ -9,7 +9,7 @@
 //! its own, and there is no further attempt before the last one has returned.
 //!
 //! The order is read first, so that a closed order is usually reported before money moves. Its
-//! shard decides: if it closes in between, the payment returns by itself.
+//! shard decides: if it closes in between, the payment is returned automatically.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ fn payment_id(order: OrderId, payer: AccountId, attempt: u32) -> TransferId {
 enum NextAttempt {
     /// It has not been made yet.
     New(TransferId),
-    /// It was made before, and its result is returned.
+    /// It was made before: the request gets the same result.
     Repeat(TransferId),
 }
 
@@ -100,7 +100,7 @@ impl MerchantOrders {
         self.execute(merchant, Operation::OpenAccount(open), Effect::Opened).await
     }
 
-    /// Places an order, or finds it. Refuses: as the ledger's `PlaceOrder`.
+    /// Places an order unless it exists. Refuses: as the ledger's `PlaceOrder`.
     pub(crate) async fn place(&self, place: PlaceOrder) -> Result<OrderView, Failure> {
         let (merchant, order) = (place.merchant, place.order);
         self.execute(merchant, Operation::PlaceOrder(place), Effect::Opened).await?;

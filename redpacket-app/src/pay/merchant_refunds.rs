@@ -1,5 +1,5 @@
-//! Refunds of merchants' orders, in whole or in parts. Each has a number of the merchant, so a
-//! repeat is the same refund.
+//! Refunds of merchants' orders, in whole or in parts. The merchant's refund number is the
+//! idempotency key.
 //!
 //! Once the merchant's shard has booked a refund, it arrives, however long the payer's shard is
 //! unavailable. If the account cannot take it, it waits in the suspense account for an operator.

@@ -1,4 +1,5 @@
-//! Pay: payments for packets and for merchants' orders, payment passwords, refunds, risk checks.
+//! The payment service: payments for packets and for merchants' orders, payment passwords, refunds,
+//! risk checks.
 //!
 //! A payment is never undone. A packet that cannot be created yet is created later, and a payment
 //! that its order does not accept is returned by an operation of its own.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A packet is created from a message of the queue. If the queue is purged or restored from an
-//! older backup, the message is lost, and the payment would stay in escrow for ever. After a day
+//! older backup, the message is lost, and the payment would stay in escrow forever. After a day
 //! nobody could open the packet any more.
 //!
 //! The refund is left to the packet's group, because the message may still arrive and only the
@@ -34,7 +34,7 @@ use crate::shard_map::LedgerShard;
 /// The results of the searches.
 #[derive(Clone)]
 pub(crate) struct OrphanedPayments {
-    /// Age at which a payment without a packet is refunded. Milliseconds.
+    /// Age at which a payment without a packet is refunded, in milliseconds.
     after_ms: u64,
     /// Payments that could not be refunded, by shard.
     stuck: Arc<Mutex<BTreeMap<GroupId, u64>>>,

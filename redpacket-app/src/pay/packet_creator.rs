@@ -32,7 +32,7 @@ pub(crate) struct PacketCreator {
 }
 
 impl PacketCreator {
-    /// Creates the packet, or finds it. Returns its times of creation and expiry. Refuses: as
+    /// Creates the packet unless it exists. Returns its times of creation and expiry. Refuses: as
     /// [`Self::propose`].
     pub(crate) async fn create(
         &self,
@@ -63,7 +63,7 @@ impl PacketCreator {
         }
         tracing::warn!(packet = packet.bits(), "refunding a payment whose packet was not created");
         let payment = (orphan.payer, orphan.total);
-        // A single attempt: the search for such payments repeats it.
+        // A single attempt: the next search for orphaned payments retries.
         let command = Command::RefundOrphanedPayment(orphan);
         match self.propose(packet, &command, payment, COMMAND_ATTEMPT).await {
             Err(failure) if failure != Refusal::AlreadyExists.into() => Err(failure),
@@ -93,9 +93,9 @@ impl PacketCreator {
         }
     }
 
-    /// Refunds a payment for a packet id that belongs to another payer. Two shards do not know each
-    /// other's orders, so both accept the payments of concurrent requests with one id. Errors: it
-    /// is not refunded yet.
+    /// Refunds a payment for a packet id that belongs to another payer. Shards do not share their
+    /// orders, so both accept the payments of concurrent requests with one id. Errors: it is not
+    /// refunded yet.
     async fn refund_duplicate(
         &self,
         packet: PacketId,
@@ -137,7 +137,8 @@ impl PacketCreator {
         }
     }
 
-    /// Processes a message of the queue "packet-paid". Errors: it is released and comes again.
+    /// Processes a message of the queue "packet-paid". Errors: the message is released and
+    /// redelivered.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let record = LedgerRecord::from_bytes(&delivery.message.body);
         let Ok(LedgerRecord::PacketPaid { group, packet }) = record else {
@@ -162,11 +163,11 @@ impl PacketCreator {
             }
         })?;
         let life_ms = expires.since(created);
-        reminder_result(packet, self.queues.remind_of_expiry(packet, life_ms).await)
+        reminder_result(packet, self.queues.schedule_expiry(packet, life_ms).await)
     }
 }
 
-/// What closes a packet that was paid and not created.
+/// The argument of the command that refunds a payment without a packet.
 pub(crate) fn orphan(payment: &PaidPacket) -> OrphanedPayment {
     OrphanedPayment {
         order: OrderId(payment.order.0),
@@ -176,9 +177,10 @@ pub(crate) fn orphan(payment: &PaidPacket) -> OrphanedPayment {
     }
 }
 
-/// Whether a message is done after its reminder was sent. A refused reminder is not repeated: a
-/// queue takes a million delayed messages, and there may be more packets. Their group closes them
-/// anyway, while messages that come back would fill their own queue.
+/// Decides whether a "packet-paid" message is acknowledged, from the result of sending the expiry
+/// message. A refusal is not retried: a queue holds at most a million delayed messages, and there
+/// may be more packets. The packet's group closes expired packets anyway, and retries would fill
+/// the queue "packet-paid".
 fn reminder_result(packet: PacketId, sent: Result<(), Error>) -> Result<(), Failure> {
     match sent {
         Err(refused @ Error::Refused { .. }) => {

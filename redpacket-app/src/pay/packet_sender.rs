@@ -38,7 +38,7 @@ pub(crate) struct SentPacket {
 /// machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PacketLimits {
-    /// Least average share.
+    /// Minimum average share.
     pub(crate) share_fen_min: i64,
     /// Largest average share.
     pub(crate) share_fen_max: i64,
@@ -118,7 +118,8 @@ impl PacketSender {
         Ok(())
     }
 
-    /// Has a new payment assessed. A repeat must return the result of the first request.
+    /// Runs the risk check, for new payments only: a repeat must return the result of the first
+    /// request.
     async fn check_risk(&self, terms: &PacketTerms) -> Result<(), Failure> {
         if !self.risk.has_client() {
             return Ok(());

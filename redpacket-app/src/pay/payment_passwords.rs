@@ -67,7 +67,7 @@ impl PaymentPasswords {
     /// Checks the password, if the user has one. Refuses: `PasswordNeeded`, `LockedOut`,
     /// `PasswordWrong`. Errors: `Busy`.
     ///
-    /// Sends are frequent, so the stored password may be a second old.
+    /// Sends are frequent, so the hash comes from a read that may be a second stale.
     pub(crate) async fn check_if_set(&self, user: UserId, password: &str) -> Result<(), Failure> {
         let stored = self.stored(user, PASSWORD_AGE_MAX).await?;
         self.verify_if_set(user, stored.as_ref(), password).await
@@ -115,7 +115,7 @@ impl PaymentPasswords {
         }
     }
 
-    /// The user's hash, from a state that is at most so old; `None`: there is no password.
+    /// The user's hash, from a state with bounded staleness; `None`: there is no password.
     async fn stored(&self, user: UserId, age: Duration) -> Result<Option<PasswordHash>, Failure> {
         let account = wallet_of(user);
         let read = self
@@ -126,7 +126,7 @@ impl PaymentPasswords {
     }
 }
 
-/// The count of attempts to spend, and to change the password.
+/// The key of the attempt counter that payments and password changes share.
 const fn attempts_of(user: UserId) -> PasswordCheck {
     PasswordCheck { account: wallet_of(user), scope: 0 }
 }

@@ -19,7 +19,7 @@ use crate::tenpay::statement::{kind_name, subject_of};
 const DAY_MS: u64 = 24 * 3_600_000;
 const HEADER: &str = "kind,entry,time_ms,order,number,amount_fen,balance_fen\n";
 
-/// The file of a day, in pieces. For a day that has not ended, it has the entries until now, and
+/// The file of a day, in chunks. For a day that has not ended, it has the entries until now, and
 /// its last row is `interim` instead of `closing`. Refuses: `DayInvalid`.
 pub(crate) async fn reconciliation_file(
     shards: Arc<ShardMap>,

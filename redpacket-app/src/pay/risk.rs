@@ -1,8 +1,8 @@
 //! Risk checks for payments: an external risk system, if there is one, assesses orders and packets.
 //! Orders also have a maximum amount and a rate limit.
 //!
-//! If the risk system does not answer, small payments are allowed and large ones fail, so that a
-//! tea can be paid while it restarts.
+//! If the risk system does not answer, small payments are allowed and large ones fail, so that
+//! everyday purchases still work while it restarts.
 //!
 //! Only new payments are checked. A repeat must return the result of the first request.
 
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::{Failure, RequestError};
-use crate::limits::{RISK_BURST, RISK_DEADLINE, RISK_OPEN_FEN_MAX, RISK_PAYMENT_FEN_MAX};
+use crate::limits::{RISK_BURST, RISK_DEADLINE, RISK_FAIL_OPEN_FEN_MAX, RISK_PAYMENT_FEN_MAX};
 
 /// A payment before it is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl RiskCheck {
             Err(_) => "no reply in time".to_owned(),
         };
         tracing::warn!(error, fen = attempt.fen, "the risk system does not answer");
-        if attempt.fen <= RISK_OPEN_FEN_MAX {
+        if attempt.fen <= RISK_FAIL_OPEN_FEN_MAX {
             return Ok(());
         }
         Err(Failure::NotApplied("the risk system does not answer".to_owned()))
@@ -75,7 +75,7 @@ impl RiskCheck {
 mod tests {
     use super::*;
 
-    /// Returns a fixed answer; `None`: none at all.
+    /// Returns a fixed answer; `None`: never answers.
     struct FakeRiskClient(Option<Result<bool, String>>);
 
     impl RiskClient for FakeRiskClient {
@@ -90,7 +90,7 @@ mod tests {
     #[tokio::test]
     async fn only_small_payments_are_allowed_without_an_answer() {
         let (small, large, too_large) =
-            (RISK_OPEN_FEN_MAX, RISK_OPEN_FEN_MAX + 1, RISK_PAYMENT_FEN_MAX + 1);
+            (RISK_FAIL_OPEN_FEN_MAX, RISK_FAIL_OPEN_FEN_MAX + 1, RISK_PAYMENT_FEN_MAX + 1);
         let refused = || Err(Failure::from(RequestError::TooRisky));
         let fails = || Err(Failure::NotApplied("the risk system does not answer".to_owned()));
         let table = [

@@ -37,7 +37,7 @@ pub(crate) struct WebhookPublisher {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct WebhookEvent {
     merchant: AccountId,
-    /// The same for each repetition.
+    /// Stays the same across retries.
     id: String,
     payload: String,
 }
@@ -95,8 +95,9 @@ fn signed(
     Bytes::from(body.to_string())
 }
 
-/// Whether a webhook is done after it was published. Without a subscriber it is. If the request was
-/// refused for another reason, such as this node's clock or key, it is published again.
+/// Decides from the result of a publish whether the webhook is done. Having no subscriber counts as
+/// done. If the request was refused for another reason, such as this node's clock or key, it is
+/// published again.
 fn publish_result(merchant: AccountId, published: Result<(), Error>) -> Result<(), Error> {
     match published {
         Err(no) if no.is_call_refused() => {

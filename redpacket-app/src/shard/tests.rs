@@ -100,7 +100,7 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
         applied() - before
     );
 
-    // Without commands the time advances too.
+    // The time advances even without commands.
     let time = async || {
         follower.read_linearizable_with_time(|state| state.now).await.expect("it catches up")
     };

@@ -1,4 +1,4 @@
-//! Wallets and accounts: opened, funded and read, with their bills.
+//! Opens and funds wallets, and reads accounts and their statements.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl Accounts {
         let account = wallet_of(user);
         let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
         self.ledger_writer.execute(account, Operation::OpenAccount(open), COMMAND_DEADLINE).await?;
-        // Before the user has a session with which to pay. Limits that an operator has set stay.
+        // Set the limits before the user has a session and can pay. Limits set by an operator are
+        // kept.
         if self.initial_limits != InitialLimits::default() {
             let InitialLimits { payment_max, day_max } = self.initial_limits;
             let limit = SetSpendingLimit {
@@ -87,7 +88,7 @@ impl Accounts {
         self.read_max_staleness(account, Duration::ZERO).await
     }
 
-    /// An account in a state that is at most so old. Refuses: `AccountUnknown`.
+    /// An account in a state with bounded staleness. Refuses: `AccountUnknown`.
     pub(crate) async fn read_max_staleness(
         &self,
         account: ledger::AccountId,
@@ -107,7 +108,7 @@ impl Accounts {
         Ok(AccountView { account, balance: balance(&account, &claims), journal })
     }
 
-    /// The balance as this node has applied it; `None`: it does not know the account.
+    /// The balance as this node has applied it; `None`: the account is not in the local rows.
     pub(crate) fn local_balance(
         &self,
         account: ledger::AccountId,
@@ -120,7 +121,8 @@ impl Accounts {
         Ok(read??)
     }
 
-    /// A page of an account's bill, from a state that is at most so old. Refuses: `AccountUnknown`.
+    /// A page of an account's statement, from a state with bounded staleness. Refuses:
+    /// `AccountUnknown`.
     pub(crate) async fn bill(
         &self,
         account: ledger::AccountId,

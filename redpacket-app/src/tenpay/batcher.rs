@@ -4,8 +4,8 @@
 //! batch is in flight, further requests queue up and share the next one, so a lone request is
 //! proposed at once. Large batches overlap, because they are worth an entry of their own.
 //!
-//! The operations of a caller stay together and in order, and each caller gets the answers to its
-//! own.
+//! The operations of a caller stay together and in order, and each caller gets only its own
+//! results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +137,7 @@ async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>
     }
 }
 
-/// Collects the requests that share a batch. Returns also the first one that does not fit.
+/// Collects the requests that share a batch. Also returns the first one that does not fit.
 fn collect(
     first: BatchRequest,
     mut more: impl FnMut() -> Option<BatchRequest>,

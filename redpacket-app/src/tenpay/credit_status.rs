@@ -46,7 +46,8 @@ impl CreditStatusUpdater {
         }
     }
 
-    /// Marks a credit as booked, in the background. Without room the sweep does it.
+    /// Marks a credit as booked, in the background. If the channel is full, the sweep marks it
+    /// later.
     pub(crate) fn mark_credited_later(&self, packet: PacketId, share: u16) {
         if self.background.try_send((packet, share)).is_err() {
             tracing::debug!("too many status updates wait: left to the sweep");

@@ -35,7 +35,7 @@ pub(crate) struct CreditWorker {
 }
 
 impl CreditWorker {
-    /// Processes one message. Errors: it is released and comes again.
+    /// Processes one message. Errors: the message is released and redelivered.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let Ok(share) = ShareId::from_bytes(&delivery.message.body) else {
             tracing::warn!(queue = CREDITS, "dropped a message without a share");

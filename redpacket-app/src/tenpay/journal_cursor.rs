@@ -59,8 +59,8 @@ impl JournalCursor {
     }
 }
 
-/// Waits until the journal has advanced, and returns the new lines of an account's bill. There may
-/// be none.
+/// Waits until the journal has advanced, and returns the new lines of an account's statement. There
+/// may be none.
 pub(crate) async fn next_bill_lines(
     shard: &LedgerShard,
     account: ledger::AccountId,

@@ -81,8 +81,8 @@ impl JournalPublisher {
         let bodies = pages.iter().map(|page| (self.encode)(page, last)).collect();
         let key = routing_key(self.shard.group.id().0);
         self.queues.publish(&self.topic, &key, bodies).await.map_err(|error| error.to_string())?;
-        // After the last posting the new position is not urgent: the entry of the next posting
-        // takes it along.
+        // After the last posting the new position is not urgent: it is logged together with the
+        // next posting.
         let level = if *end == last { BACKGROUND_LEVEL } else { 0 };
         let command = Command::Published(*end);
         let stored = self.shard.propose_with_level(level, &command, COMMAND_DEADLINE).await;

@@ -26,7 +26,7 @@ use crate::shard_map::ShardMap;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
-/// The ledger's id of an account that the packets name.
+/// Converts an account id of the packets crate to that of the ledger.
 pub(crate) const fn ledger_account(account: packets::AccountId) -> ledger::AccountId {
     ledger::AccountId(account.0)
 }
@@ -59,8 +59,8 @@ impl LedgerWriter {
     }
 
     /// Books the credit of a share, and waits until it is settled or `timeout` has passed. Errors:
-    /// `Refused` is an alarm, because the ledger rejects a valid claim; after the others the credit
-    /// is tried again.
+    /// `Refused` needs an operator, because the ledger has rejected a valid claim. After other
+    /// errors the credit is retried.
     pub(crate) async fn credit(
         &self,
         credit: &Credit,
@@ -95,7 +95,8 @@ impl LedgerWriter {
             Effect::InSuspense(_) => {
                 let key = IdempotencyKey::Credit(step.share);
                 let state = shard.read_local(|state| settlement_state(state.rows, key))??;
-                // An entry that this node has not applied yet was suspended just now.
+                // If this node has not applied the entry yet, the credit has only just been
+                // suspended.
                 Ok(state.unwrap_or(SettlementState::Suspended))
             }
             Effect::Sent(_) => self.wait_for_arrival(shard.group.id(), &step, deadline).await,

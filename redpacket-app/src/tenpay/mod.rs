@@ -1,4 +1,5 @@
-//! Tenpay: accounts and the ledger. Credits are booked at once, or from the queue until they are.
+//! The accounting service, named after WeChat's payment backend: accounts and the ledger. A credit
+//! is booked immediately if possible; otherwise it is queued and retried.
 
 pub(crate) mod accounts;
 pub(crate) mod batcher;

@@ -63,7 +63,7 @@ async fn relay_next(
             Ok(order @ (LedgerRecord::OrderPaid { .. } | LedgerRecord::OrderRefunded { .. })) => {
                 orders.push(order);
             }
-            // The worker of the queue reports records that it cannot read.
+            // The consumer of the queue reports records that it cannot read.
             _ => packets.push(record.bytes),
         }
     }

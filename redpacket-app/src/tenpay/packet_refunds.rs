@@ -1,4 +1,4 @@
-//! Refunds the rest of closed packets to their payers.
+//! Refunds the unclaimed amount of closed packets to their payers.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl PacketRefunds {
         self.ledger_writer.refund(refund, COMMAND_DEADLINE).await?;
         let command = Command::MarkRefunded { packet: refund.packet };
         match shard.propose(&command, COMMAND_DEADLINE).await?.reply {
-            // A sold-out packet has no rest, so there is nothing to mark.
+            // A sold-out packet has no refund, so there is nothing to mark.
             Reply::Done | Reply::Refused(packets::Refusal::NothingToRefund) => Ok(()),
             Reply::Refused(refusal) => Err(refusal.into()),
             other => Err(unexpected(&other)),

@@ -2,9 +2,9 @@
 //! balances, and a payment books them first if the balance is too low. So a user can spend a share
 //! at once, even while its credit waits in the queue.
 //!
-//! The index is not money: the packet's escrow pays, once. It may also be wrong: if a majority was
-//! lost, it can name a claim that no longer exists. Each claim is therefore checked with its
-//! packet's group.
+//! The index holds no money: each credit is paid once, from the packet's escrow. It may also be
+//! wrong: if a majority was lost, it can name a claim that no longer exists. Each claim is
+//! therefore checked with its packet's group.
 
 use std::sync::Arc;
 
@@ -94,8 +94,8 @@ impl PendingCredits {
         }
     }
 
-    /// Books pending credits of a payer, if they cover a payment. Errors: `NotApplied`, they do,
-    /// but cannot be booked in time.
+    /// Books pending credits of a payer, if they cover a payment. Errors: `NotApplied` if they
+    /// cover it but cannot be booked in time.
     async fn cover(&self, accounts: &Accounts, payer: AccountId, fen: i64) -> Result<(), Failure> {
         let view = accounts.read(payer).await?;
         let missing = fen.saturating_sub(view.account.available().0);
@@ -108,8 +108,8 @@ impl PendingCredits {
         Ok(())
     }
 
-    /// Books pending credits of a payer whose balance was too low at `since`, until it covers `fen`
-    /// or no credits are left. Errors: `NotApplied`.
+    /// Books pending credits of a payer that had insufficient funds at `since`, until the balance
+    /// covers `fen` or no credits are left. Errors: `NotApplied`.
     pub(crate) async fn settle_for_payment(
         &self,
         payer: AccountId,
@@ -148,8 +148,8 @@ impl PendingCredits {
             .await
     }
 
-    /// The oldest claims of an account with their payers. Claims that their packet's group does not
-    /// know are removed from the index.
+    /// The oldest claims of an account with their payers. Claims that do not exist in their
+    /// packet's group are removed from the index.
     async fn funded_claims(&self, account: AccountId) -> Result<Vec<FundedClaim>, Failure> {
         let shard = self.shards.ledger_for(account);
         let read =

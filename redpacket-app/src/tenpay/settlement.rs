@@ -8,10 +8,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::failure::Failure;
 use crate::shard_map::LedgerShard;
 
-/// How far a credit, payment or refund has come.
+/// The progress of a credit, payment or refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SettlementState {
-    /// It is booked on the target account, or where an operator has sent it.
+    /// It is booked on the target account, or on the account that an operator has chosen.
     Settled,
     /// It has left the source, and the outbox delivers it to the target's shard.
     InTransit,
@@ -19,8 +19,8 @@ pub(crate) enum SettlementState {
     Suspended,
 }
 
-/// Repeats `check` whenever a shard has applied an entry, until it finds something. `None`: not
-/// before the deadline.
+/// Repeats `check` whenever a shard has applied an entry, until it returns a value. `None`: the
+/// deadline has passed.
 pub(crate) async fn wait_for_settlement<T>(
     (source, target): (&LedgerShard, &LedgerShard),
     deadline: Instant,

@@ -1,4 +1,4 @@
-//! Statement lines with what they were for: a packet or a merchant's order.
+//! Adds the subject to statement lines: a packet or a merchant's order.
 
 use ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
 use packets::{PacketId, read};
@@ -6,12 +6,12 @@ use packets::{PacketId, read};
 use crate::failure::Failure;
 use crate::shard_map::ShardMap;
 
-/// What a line was for. Fields that do not apply are empty.
+/// The subject of a line. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LineSubject {
     pub(crate) packet: Option<PacketId>,
     pub(crate) order: Option<OrderId>,
-    /// The merchant's number of the order.
+    /// The merchant's order number.
     pub(crate) order_number: String,
     /// The greeting of the packet, or the subject of the order.
     pub(crate) title: String,

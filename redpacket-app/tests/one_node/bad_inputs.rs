@@ -27,7 +27,7 @@ const CHAT: u128 = 9;
 const SENDER: u128 = 1;
 const RECIPIENT: u128 = 2;
 const STRANGER: u128 = 3;
-/// A user whose account is closed.
+/// A user with a closed account.
 const CLOSED: u128 = 4;
 /// Packets: half opened, expired, for another user, and with a password.
 const HALF: u128 = 0x500;

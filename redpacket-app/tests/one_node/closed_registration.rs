@@ -61,7 +61,7 @@ async fn only_its_user_can_use_a_wallet() {
             BAD_TOKEN,
             what,
         );
-        // Members of a chat know each other's id and name.
+        // Members of a chat can see each other's id and name.
         refused(phone.register_user(showing(shown, register(1, 0))).await, BAD_TOKEN, what);
     }
     refused(phone.register_user(showing(&token, register(1, 0))).await, BAD_TOKEN, "a renewal");

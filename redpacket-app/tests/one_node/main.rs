@@ -1,5 +1,5 @@
 //! Tests with one node as a separate process, over its public addresses. Its queue is not
-//! available: what needs one is tested with whole clusters.
+//! available: features that need it are tested with whole clusters.
 
 mod accounts;
 mod bad_inputs;

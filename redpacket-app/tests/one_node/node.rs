@@ -30,7 +30,7 @@ pub(crate) struct Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -77,7 +77,7 @@ fn run(data: &Path, (grpc, http): (&str, &str), more: &[&str]) -> Child {
         .expect("the node starts")
 }
 
-/// Starts a node and waits until it replies. Returns also a gRPC channel.
+/// Starts a node and waits until it replies. Also returns a gRPC channel.
 pub(crate) async fn start(more: &[&str]) -> (Node, Channel) {
     let node = Node::spawn(more);
     let until = Instant::now() + START_DEADLINE;

@@ -1,4 +1,4 @@
-//! A payment whose packet is never created, because the record for it is lost.
+//! Orphaned payments: the outbox record is lost, so the packet is never created.
 
 use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
@@ -14,7 +14,7 @@ const FLAGS: [&str; 3] = ["--open-registration", "--orphaned-after-ms", "1000"];
 const PACKET_GROUPS: [u32; 2] = [101, 102];
 /// The lowest byte of an order's id does not belong to its packet's id.
 const ORDER: u128 = 0x507;
-/// Refusal of the packets: the id is used with other contents.
+/// Refusal of a packet group: the id is used with other contents.
 const TAKEN: u64 = 3;
 
 fn balance(node: &Node) -> Option<i64> {

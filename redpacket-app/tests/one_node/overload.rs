@@ -26,7 +26,7 @@ use crate::node::{self, Node, start};
 
 /// Longest wait for the end of a connection, also on a busy machine.
 const RESPONSE_MAX: Duration = Duration::from_secs(120);
-/// Interval of the single bytes of a slow client.
+/// Interval between the bytes of a slow client.
 const DRIP_EVERY: Duration = Duration::from_secs(1);
 /// Incomplete requests of the largest size, more than the node has memory for.
 const INCOMPLETE_CALLS: usize = 20;

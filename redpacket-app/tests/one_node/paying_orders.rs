@@ -201,7 +201,7 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
 
 /// Orders that two payers use at the same time.
 const RACES: u128 = 8;
-/// Refusal of the packets: the id is used with other contents.
+/// Refusal of a packet group: the id is used with other contents.
 const TAKEN: u16 = 3;
 
 #[tokio::test]

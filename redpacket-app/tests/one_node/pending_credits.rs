@@ -31,7 +31,7 @@ const FUND_FEN: i64 = 100_000;
 const SHORT: u16 = 34;
 /// Longest wait for a condition.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Interval of its checks.
+/// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(80);
 
 type Phone = RedPacketClient<Channel>;
@@ -97,7 +97,7 @@ async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128
     unreachable!("there are many accounts")
 }
 
-/// Each user opens a share whose credit is pending. Returns the balances after these credits.
+/// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
 async fn draw(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
     // The packet's id is that of its order, without the lowest byte.
     let (mut orders, until) = ((5_u128..).map(|number| number << 8), Instant::now() + DEADLINE);
@@ -214,7 +214,7 @@ fn is_near(user: u128) -> bool {
     shard_of(user) == shard_of(SENDER)
 }
 
-/// Waits for the parked credit of `account`. Returns its group and number.
+/// Waits for the suspense item of `account`. Returns its group and number.
 async fn parked(ledger_client: &mut LedgerClient<Channel>, account: u128) -> (u32, u64) {
     let until = Instant::now() + DEADLINE;
     loop {

@@ -1,4 +1,4 @@
-//! A node whose queues cannot all be created, because some of their groups have no leader.
+//! A node cannot create all of its queues, because some of their groups have no leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -54,7 +54,7 @@ impl Risk for FakeRiskService {
 }
 
 impl FakeRiskService {
-    /// Serves until the returned sender is dropped. Returns also the address.
+    /// Serves until the returned sender is dropped. Also returns the address.
     async fn serve(&self) -> (String, oneshot::Sender<()>, JoinHandle<()>) {
         let (end, stopped) = oneshot::channel::<()>();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port can be had");
@@ -138,7 +138,7 @@ impl Fixture {
         }
     }
 
-    /// Number of lines of the payer's bill, and the balance after the last one.
+    /// Number of lines of the payer's statement, and the balance after the last one.
     async fn bill(&mut self) -> (usize, i64) {
         let lines = self.phone.bill(BillRequest { user: id(PAYER), cursor: 0, limit: 0 }).await;
         let lines = lines.expect("a wallet").into_inner().lines;

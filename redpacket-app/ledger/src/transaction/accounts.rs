@@ -17,7 +17,7 @@ impl Transaction<'_> {
         if self.chain.is_some() { &mut self.cache.chain_accounts } else { &mut self.cache.accounts }
     }
 
-    /// The number of the account's row in the batch. Invariant: the command named it.
+    /// The number of the account's row in the batch. Invariant: the command declared it.
     fn row_of(&self, key: AccountKey) -> usize {
         let row = self.rows.index_of(rows::account(key).as_slice());
         assert!(row.is_some(), "a command reads an account that it did not name");

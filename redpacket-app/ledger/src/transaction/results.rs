@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
 use crate::rows;
 
-/// An idempotency key and the place of its result, which is looked up once.
+/// An idempotency key and the slot of its result, which is looked up once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResultSlot {
     key: IdempotencyKey,
@@ -17,7 +17,7 @@ pub(crate) struct ResultSlot {
 }
 
 impl Transaction<'_> {
-    /// Looks up the place of a key's result. Invariant: the command named the bucket.
+    /// Looks up the slot of a key's result. Invariant: the command declared the bucket.
     pub(crate) fn result_slot(&mut self, key: IdempotencyKey) -> ResultSlot {
         let (bucket_key, last_byte) = rows::bucket(key);
         let row = self.rows.index_of(bucket_key.as_slice());
@@ -65,7 +65,7 @@ impl Transaction<'_> {
         })
     }
 
-    /// Stores a refusal, if a repeat could succeed later and must not.
+    /// Stores a temporary refusal, so that a later repeat is refused too.
     pub(crate) fn store_refusal(&mut self, operation: &Operation, refusal: Refusal) {
         if !refusal.is_temporary() || !operation.stores_refusals() {
             return;

@@ -65,7 +65,7 @@ struct SimulatedNode {
     retry_times: Vec<(usize, u64)>,
     has_request: Vec<bool>,
     result: SimulationResult,
-    /// Processor time that the last step has used too much.
+    /// Processor time that the last step has used beyond its budget.
     overdraft_us: u64,
 }
 

@@ -9,18 +9,19 @@
 //! The thresholds are low because an open passes the run queue dozens of times, a grab once: where
 //! everything waits 20 ms, an open takes a second.
 //!
-//! Sends are reduced before opens. A packet costs as much as an open, and rejected opens return.
+//! Sends are reduced before opens. A packet costs as much as an open, and rejected opens are
+//! retried.
 
 use super::{LEVELS, OPENS_DELAY_US_MAX, RequestClass, USER_LEVELS};
 
-/// Delays up to which a class passes entirely, and from which on it is rejected: grabs, lists.
-/// Microseconds.
+/// For grabs and for lists: the delays in microseconds at which shedding begins and at which it is
+/// total.
 const THRESHOLDS_US: [(u32, u32); 2] = [(4_000, 8_000), (2_000, 4_000)];
 /// The same for sends.
 const SEND_THRESHOLDS_US: (u32, u32) = (12_000, 20_000);
 /// With fewer requests in flight nothing is rejected: the delay has another cause.
 const IN_FLIGHT_MIN: usize = 32;
-/// The delay is a moving average over about so many requests.
+/// The delay is a moving average over about this many requests.
 const SAMPLES: u32 = 16;
 /// Without new samples the average halves in this time: rejected requests give none.
 const HALF_LIFE_MS: u64 = 10;
@@ -34,7 +35,7 @@ const _: () = assert!(
     "only lists have a lower priority than grabs"
 );
 
-/// Moving average of the queueing delay. Times are milliseconds of any steady clock.
+/// Moving average of the queueing delay. Times are milliseconds of any monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueueDelay {
     mean_us: u32,

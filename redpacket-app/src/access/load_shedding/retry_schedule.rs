@@ -4,17 +4,17 @@
 //! If 500 requests of a class are accepted in a second, each rejected client returns 2 ms after the
 //! previous one, and not before one second has passed.
 //!
-//! A refusal costs a good part of a reply. A client that returns before there is room is refused
-//! again, and at ten times the capacity that would be nearly everybody. The rate of requests cannot
-//! be the measure: it falls to nothing as soon as all clients wait.
+//! Rejecting a request costs a significant fraction of serving it. A client that retries too early
+//! is rejected again; at ten times the capacity, nearly all would be. The schedule cannot use the
+//! arrival rate, because that drops to zero while all clients wait.
 
 /// Shortest retry-after time.
 pub(super) const RETRY_AFTER_MS_MIN: u64 = 1000;
 
-/// The schedule of one class. Times are those of any steady clock.
+/// The schedule of one class. Times are those of any monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RetrySchedule {
-    /// Slot of the last rejected client, without the shortest time. Microseconds.
+    /// Slot of the last rejected client, without [`RETRY_AFTER_MS_MIN`], in microseconds.
     last_us: u64,
 }
 

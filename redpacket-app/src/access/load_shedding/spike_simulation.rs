@@ -1,5 +1,5 @@
-//! Midnight from the view of the clients: suddenly everybody wants to grab, and the node has
-//! capacity for few.
+//! Simulates the spike at midnight on New Year's Eve: all clients grab at once, and the node can
+//! serve only a few.
 //!
 //! ```text
 //!  client, unless it must wait longer ─> capacity left? ─yes─> accepted
@@ -13,10 +13,10 @@
 use super::*;
 
 const CLIENTS: u64 = 6_667;
-/// Grabs in a millisecond; before midnight there is one in so many milliseconds.
+/// Grabs in a millisecond; before midnight there is one in this many milliseconds.
 const SPIKE_PER_MS: u64 = 8;
 const BASE_LOAD_EVERY_MS: u64 = 4;
-/// The node accepts one grab in so many milliseconds, and a few at once after a pause.
+/// The node accepts one grab in this many milliseconds, and a few at once after a pause.
 const CAPACITY_EVERY_MS: u64 = 3;
 const CAPACITY_MAX: u64 = 10 * CAPACITY_EVERY_MS;
 const SPIKE_MS: u64 = 5_000;

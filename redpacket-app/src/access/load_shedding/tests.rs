@@ -16,7 +16,7 @@ use crate::limits::{ADMISSION_DELAY_MAX, REQUESTS_IN_FLIGHT_MAX};
 
 const CLASSES_ALL: [RequestClass; CLASSES] =
     [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List];
-/// Duration of a request. 1,024 permits / 200 ms = 5,120 requests a second.
+/// Duration of a request. 1,024 permits / 200 ms = 5,120 requests per second.
 const WORK_MS: u64 = 200;
 const PERMITS: usize = REQUESTS_IN_FLIGHT_MAX;
 const CAPACITY_PER_S: u64 = PERMITS as u64 * 1000 / WORK_MS;
@@ -116,7 +116,7 @@ fn goodput_of_opens_stays_at_90_percent_at_ten_times_the_capacity() {
             let (done, node) = simulate(times, percentages);
             let requested =
                 |class: RequestClass| CAPACITY_PER_S * times * percentages[class as usize] / 100;
-            // All requested opens, as far as the capacity permits beside the money.
+            // All requested opens, up to the capacity that money requests leave.
             let goal = requested(RequestClass::Open)
                 .min(CAPACITY_PER_S.saturating_sub(requested(RequestClass::Money)));
             let opens = done[RequestClass::Open as usize];

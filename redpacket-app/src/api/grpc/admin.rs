@@ -178,7 +178,7 @@ fn bad_node() -> Status {
     )
 }
 
-/// Payment nodes are named a1, a2 and so on, to tell them from queue nodes.
+/// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
 pub(super) fn node_name(node: u64) -> String {
     format!("a{node}")
 }

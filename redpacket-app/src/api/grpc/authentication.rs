@@ -139,7 +139,7 @@ pub(super) async fn authenticate(
     if access != Access::Open {
         peer.authenticated();
     }
-    // Only reflection streams its requests, and it is short.
+    // Only reflection has streaming requests, and its calls are short.
     let limits = BodyLimits {
         budget: authentication.budget(access, &peer),
         within: GRPC_BODY_MAX,

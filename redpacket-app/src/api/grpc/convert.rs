@@ -1,4 +1,4 @@
-//! What all services need: ids, pages, errors, and the checks of a phone's request.
+//! Helpers for all services: ids, pages, errors, and the checks of a phone's request.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -146,7 +146,7 @@ pub(in crate::api) fn bearer(value: &str) -> Option<&str> {
     value.strip_prefix("Bearer ")
 }
 
-/// The client's address of an HTTP request whose rate limit was checked.
+/// The client's address of an HTTP request that has passed the rate limit.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api) struct CheckedAddress(pub(in crate::api) IpAddr);
 
@@ -180,14 +180,14 @@ pub(in crate::api) async fn admit<T>(
     if let Some(peer) = request.extensions().get::<tls::PeerInfo>() {
         peer.authenticated();
     }
-    // Before the user's rate limit is counted, so that a client that was signed out does not use it
-    // up.
+    // Reject sessions cached as ended before the user's rate limit is counted, so that a client
+    // that was signed out does not use it up.
     if session.is_some_and(|session| app.logins.is_known_as_ended(&session)) {
         return Err(RequestError::BadToken.into());
     }
     let admitted = app.admission.admit(class, user).await?;
-    // All others after admission: the check may read a row, and rejected requests should cost
-    // nothing.
+    // The full session check follows admission: it may read a row, and rejecting a request must be
+    // cheap.
     if let Some(session) = session {
         app.logins.check(&session).await?;
     }

@@ -1,7 +1,7 @@
-//! Decodes requests: from the types of the contracts to those of the state machines.
+//! Decodes requests: from the protobuf types to those of the state machines.
 //!
-//! Any client controls these bytes, so these functions depend on nothing else and the
-//! fuzz targets run them. No request can name an internal account of the ledger.
+//! The input is untrusted, so these functions are self-contained and fuzzed. No request can name an
+//! internal account of the ledger.
 
 use std::collections::BTreeSet;
 
@@ -189,7 +189,8 @@ fn packet_kind(request: &SendPacketRequest) -> Decoded<PacketType> {
     }
 }
 
-/// The id of an order, or `id_of` its merchant's number. Refuses: `BadId`, `BadField`.
+/// The id of an order: given directly, or derived from the merchant's order number by `id_of`.
+/// Refuses: `BadId`, `BadField`.
 pub(crate) fn order(
     order: &Bytes,
     number: &str,
@@ -198,7 +199,7 @@ pub(crate) fn order(
     if order.is_empty() { merchant_number(number).map(id_of) } else { id(order).map(OrderId) }
 }
 
-/// A merchant's number of an order or refund. Refuses: `BadField`.
+/// A merchant's order or refund number. Refuses: `BadField`.
 pub(crate) fn merchant_number(number: &str) -> Decoded<&str> {
     if number.is_empty() || number.len() > ORDER_NUMBER_BYTES_MAX {
         Err(RequestError::BadField)
@@ -207,7 +208,8 @@ pub(crate) fn merchant_number(number: &str) -> Decoded<&str> {
     }
 }
 
-/// A new order; its id is `id_of` the merchant's number. Refuses: `BadId`, `BadField`.
+/// A new order; `id_of` derives its id from the merchant's order number. Refuses: `BadId`,
+/// `BadField`.
 pub(crate) fn place(
     request: &PlaceOrderRequest,
     id_of: impl FnOnce(&str) -> OrderId,

@@ -57,7 +57,7 @@ pub(super) fn transfer_result((answer, at): &DatedAnswer) -> TransferResult {
 }
 
 /// A credit in suspense.
-pub(super) fn parked_credit(number: JournalNumber, credit: &ledger::SuspenseItem) -> SuspenseItem {
+pub(super) fn suspense_item(number: JournalNumber, credit: &ledger::SuspenseItem) -> SuspenseItem {
     SuspenseItem {
         number: number.0,
         account: wire_id(credit.account.0),

@@ -1,4 +1,4 @@
-//! Encodes packets, claims, orders and bills. Passwords and their hashes are never encoded.
+//! Encodes packets, claims, orders and statements. Passwords and their hashes are never encoded.
 
 use bytes::Bytes;
 use ledger::{IdempotencyKey, StatementLine as Line};

@@ -1,4 +1,4 @@
-//! Calls of the ledger service for one account: open, restrict, close, balance and bill.
+//! Calls of the ledger service for one account: open, restrict, close, balance and statement.
 
 use std::time::Duration;
 

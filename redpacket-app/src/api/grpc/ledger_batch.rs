@@ -26,9 +26,9 @@ type LinkedTransfer = (bool, Transfer);
 
 pub(super) async fn batch(app: &App, request: &BatchRequest) -> Result<BatchReply, Failure> {
     let mut answers = execute(app, transfers(request)?, true).await?;
-    if answers.iter().any(is_short) {
+    if answers.iter().any(is_underfunded) {
         // The request is decoded again: few batches need this, so no copy is kept for it.
-        retry_short(app, &transfers(request)?, &mut answers).await?;
+        retry_underfunded(app, &transfers(request)?, &mut answers).await?;
     }
     Ok(if request.packed.is_empty() {
         BatchReply {
@@ -55,12 +55,12 @@ fn transfers(request: &BatchRequest) -> Result<Vec<LinkedTransfer>, RequestError
 /// The part of a batch for one shard.
 struct ShardBatch {
     /// Indexes of the steps in the request.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     steps: Vec<BatchItem>,
 }
 
-/// Executes each transfer on the shard of its debit account. Refuses: `BadField`, there is none, or
-/// a chain spans two shards.
+/// Executes each transfer on the shard of its debit account. Refuses: `BadField` if the batch is
+/// empty or too large, or if a chain spans two shards.
 async fn execute(
     app: &App,
     transfers: Vec<LinkedTransfer>,
@@ -72,17 +72,17 @@ async fn execute(
     }
     let mut batches: BTreeMap<GroupId, ShardBatch> = BTreeMap::new();
     let mut chain = None;
-    for (place, (is_linked, transfer)) in transfers.into_iter().enumerate() {
+    for (index, (is_linked, transfer)) in transfers.into_iter().enumerate() {
         let group = app.shards.ledger_group(transfer.debit);
         if chain.is_some_and(|chain| chain != group) {
             return Err(RequestError::BadField.into());
         }
         chain = is_linked.then_some(group);
-        let left = count - place;
+        let left = count - index;
         let new =
-            || ShardBatch { places: Vec::with_capacity(left), steps: Vec::with_capacity(left) };
+            || ShardBatch { indexes: Vec::with_capacity(left), steps: Vec::with_capacity(left) };
         let batch = batches.entry(group).or_insert_with(new);
-        batch.places.push(place);
+        batch.indexes.push(index);
         let operation = encode::transfer_operation(&app.shards, group, transfer);
         batch.steps.push(BatchItem { is_linked, is_first_try, operation });
     }
@@ -95,15 +95,15 @@ async fn execute(
             reply.answers.iter().map(|answer| dated(&reply, *answer)).collect();
         return if answers.len() == count { Ok(answers) } else { Err(missing()) };
     }
-    let replies = batches.into_iter().map(|(group, ShardBatch { places, steps })| async move {
-        (places, app.accounts.ledger_writer.execute_steps(group, steps, COMMAND_DEADLINE).await)
+    let replies = batches.into_iter().map(|(group, ShardBatch { indexes, steps })| async move {
+        (indexes, app.accounts.ledger_writer.execute_steps(group, steps, COMMAND_DEADLINE).await)
     });
     let mut answers = vec![None; count];
-    for (places, reply) in futures::future::join_all(replies).await {
+    for (indexes, reply) in futures::future::join_all(replies).await {
         // The transfers of other shards may be booked.
         let reply = reply.map_err(|failure| Failure::Unknown(failure.to_string()))?;
-        for (place, answer) in places.into_iter().zip(&reply.answers) {
-            if let Some(cell) = answers.get_mut(place) {
+        for (index, answer) in indexes.into_iter().zip(&reply.answers) {
+            if let Some(cell) = answers.get_mut(index) {
                 *cell = Some(dated(&reply, *answer));
             }
         }
@@ -120,21 +120,21 @@ fn dated(reply: &LedgerReply, answer: OperationResult) -> DatedAnswer {
     (answer, answer.ok().and_then(|done| reply.booked_at(done)))
 }
 
-fn is_short((answer, _): &DatedAnswer) -> bool {
+fn is_underfunded((answer, _): &DatedAnswer) -> bool {
     matches!(answer, Err(Refusal::CreditsPending))
 }
 
-/// Books the pending credits of payers with too low a balance, then executes their transfers,
-/// and the chains that contain them, once more. These answers are final. Errors: `Unknown`, the
-/// other transfers are booked.
-async fn retry_short(
+/// Books the pending credits of payers with insufficient funds, then executes their transfers, and
+/// the chains that contain them, once more. These answers are final. Errors: `Unknown`, the other
+/// transfers are booked.
+async fn retry_underfunded(
     app: &App,
     transfers: &[LinkedTransfer],
     answers: &mut [DatedAnswer],
 ) -> Result<(), Failure> {
-    let places = short_chains(transfers, answers);
+    let indexes = underfunded_chains(transfers, answers);
     let transfers: Vec<LinkedTransfer> =
-        places.iter().filter_map(|place| transfers.get(*place)).copied().collect();
+        indexes.iter().filter_map(|index| transfers.get(*index)).copied().collect();
     let mut owed: BTreeMap<AccountId, i64> = BTreeMap::new();
     for (_, Transfer { debit, money, .. }) in &transfers {
         let owed = owed.entry(*debit).or_default();
@@ -142,28 +142,28 @@ async fn retry_short(
     }
     book_pending(app, owed).await.map_err(after_done)?;
     let new_answers = execute(app, transfers, false).await.map_err(after_done)?;
-    for (place, answer) in places.into_iter().zip(new_answers) {
-        if let Some(cell) = answers.get_mut(place) {
+    for (index, answer) in indexes.into_iter().zip(new_answers) {
+        if let Some(cell) = answers.get_mut(index) {
             *cell = answer;
         }
     }
     Ok(())
 }
 
-/// The indexes of all chains with a payer with too low a balance. An unlinked transfer is a
+/// The indexes of all chains in which a payer has insufficient funds. An unlinked transfer is a
 /// chain of one.
-fn short_chains(transfers: &[LinkedTransfer], answers: &[DatedAnswer]) -> Vec<usize> {
-    let (mut places, mut begin, mut has_short) = (Vec::new(), 0, false);
-    for (place, ((is_linked, _), answer)) in transfers.iter().zip(answers).enumerate() {
-        has_short |= is_short(answer);
+fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[DatedAnswer]) -> Vec<usize> {
+    let (mut indexes, mut begin, mut has_underfunded) = (Vec::new(), 0, false);
+    for (index, ((is_linked, _), answer)) in transfers.iter().zip(answers).enumerate() {
+        has_underfunded |= is_underfunded(answer);
         if !is_linked {
-            if has_short {
-                places.extend(begin..=place);
+            if has_underfunded {
+                indexes.extend(begin..=index);
             }
-            (begin, has_short) = (place + 1, false);
+            (begin, has_underfunded) = (index + 1, false);
         }
     }
-    places
+    indexes
 }
 
 /// Books pending credits of payers, up to these amounts, until `PENDING_CREDITS_TIMEOUT`.
@@ -215,12 +215,12 @@ mod tests {
             (&[(true, failed), (false, Err(Refusal::SameAccount)), (false, short_of)], &[2]),
             (&[(false, done)], &[]),
         ];
-        for (steps, places) in table {
+        for (steps, indexes) in table {
             let transfers: Vec<LinkedTransfer> =
                 steps.iter().map(|(is_linked, _)| (*is_linked, transfer)).collect();
             let answers: Vec<DatedAnswer> =
                 steps.iter().map(|(_, answer)| (*answer, None)).collect();
-            assert_eq!(short_chains(&transfers, &answers), places, "{steps:?}");
+            assert_eq!(underfunded_chains(&transfers, &answers), indexes, "{steps:?}");
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::limits::COMMAND_DEADLINE;
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
     let transfer = decode::transfer_step(request.transfer.as_ref().ok_or(RequestError::BadField)?)?;
     let ledger::Transfer { id, debit, credit, money, code, memo } = transfer;
-    // Every hold ends, so 0 means the longest time.
+    // Every hold expires, so 0 means the maximum duration.
     let hold_ms =
         if request.timeout_ms == 0 { ledger::limits::HOLD_MS_MAX } else { request.timeout_ms };
     let to_group = app.shards.ledger_group(credit);

@@ -1,6 +1,6 @@
-//! Reading calls of the ledger service: transfers, the journal, credits in suspense, and streams.
+//! Read-only calls of the ledger service: transfers, the journal, credits in suspense, and streams.
 //!
-//! Each stream reads for itself, so a slow client delays no other one.
+//! Each stream reads independently, so a slow client delays no other one.
 
 use std::sync::Arc;
 
@@ -141,7 +141,7 @@ pub(super) async fn list_suspense_items(
     let items = read
         .await??
         .iter()
-        .map(|(number, credit)| encode::parked_credit(*number, credit))
+        .map(|(number, credit)| encode::suspense_item(*number, credit))
         .collect();
     Ok(ListSuspenseItemsReply { items })
 }
@@ -175,7 +175,7 @@ pub(super) async fn get_transfer(
     payer.ok_or(ledger::Refusal::AccountUnknown)?;
     let state = match stored.map(|stored| stored.effect) {
         None => TransferState::Absent,
-        // A parked credit has been debited and is in suspense.
+        // A credit in the suspense account has been debited too.
         Some(Effect::Booked(_) | Effect::InSuspense(_)) => TransferState::Booked,
         Some(Effect::Sent(_)) if returned.is_some() => TransferState::Returned,
         Some(Effect::Sent(_)) => TransferState::Sent,

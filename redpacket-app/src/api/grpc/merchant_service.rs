@@ -68,7 +68,8 @@ impl Merchants for ApiService {
     }
 }
 
-/// The id of an order, given by its id or by the merchant's number. Refuses: `BadId`, `BadField`.
+/// The id of an order, given by its id or by the merchant's order number. Refuses: `BadId`,
+/// `BadField`.
 fn order_id(
     app: &App,
     merchant: AccountId,

@@ -60,8 +60,8 @@ use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
-    GRPC_CALL_MAX, GRPC_HEADER_BYTES_MAX, GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX,
-    GRPC_OPEN_BYTES_MAX, GRPC_PATIENCE, GRPC_ROOM, GRPC_STREAMS_MAX, GRPC_WINDOWS,
+    GRPC_CALL_MAX, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_HEADER_BYTES_MAX,
+    GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX, GRPC_OPEN_BYTES_MAX, GRPC_STREAMS_MAX, GRPC_WINDOWS,
     REQUEST_BYTES_MAX,
 };
 
@@ -83,8 +83,8 @@ pub(crate) async fn serve(
     let incoming = Incoming::new(
         listener,
         acceptor,
-        ConnectionLimiter::new("grpc", &GRPC_ROOM).with_eviction(),
-        GRPC_PATIENCE,
+        ConnectionLimiter::new("grpc", &GRPC_CONNECTION_LIMITS).with_eviction(),
+        GRPC_CONNECTION_TIMEOUTS,
     );
     let connections = futures::stream::unfold(incoming, async |mut incoming| {
         let stream = incoming.next().await?;
@@ -123,7 +123,8 @@ pub(crate) async fn serve(
         .map_err(|error| error.to_string())
 }
 
-/// Limits the time of a call, for a stream only until it begins. Errors: unknown.
+/// Applies the call timeout; for a stream, only until the response begins. After a timeout the
+/// outcome is unknown.
 async fn with_timeout(request: Request, next: Next) -> Response {
     let response = timeout(GRPC_CALL_MAX, next.run(request)).await;
     response.unwrap_or_else(|_| unknown("the call has timed out", Hint::default()).into_http())

@@ -108,8 +108,8 @@ impl RedPacket for ApiService {
             if app.guesses.is_locked(&user, Instant::now()) {
                 return Err(packet_status(RequestError::LockedOut));
             }
-            // Counted before it is compared, so that concurrent or cancelled requests allow no
-            // additional guesses.
+            // Count the guess before the password is compared, so that concurrent or cancelled
+            // requests allow no additional guesses.
             app.guesses.count(user, Instant::now());
         }
         let attempt = OpenAttempt { packet, user, level: admitted.level };

@@ -117,8 +117,8 @@ async fn take_out(
     }
 }
 
-/// A top-up or withdrawal with the phone's number. Its id depends on the user, so other users
-/// cannot use it up.
+/// A top-up or withdrawal. The transfer id is derived from the user and the client's idempotency
+/// key `number`, so the keys of different users cannot collide.
 fn wallet_transfer(
     user: UserId,
     number: &Bytes,

@@ -53,13 +53,13 @@ async fn signed_in(app: &App, session: UserSession) -> JsonReply {
     Ok(Json(json!({ "user": user, "name": name, "token": token })))
 }
 
-/// The id of the caller's session; `None`: a program calls.
+/// The id of the caller's session; `None`: the caller is a program.
 fn current_session(app: &App, headers: &HeaderMap, user: UserId) -> Result<Option<u128>, Failure> {
     let session = app.sessions.check(bearer_token(headers), user, app.recent_time()?)?;
     Ok(session.map(|session| session.id))
 }
 
-/// What the page needs before a sign-in.
+/// The settings that the page needs before a sign-in.
 pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
     let app = api.app()?;
     let origin = app.origin.as_ref().map(|origin| &origin.url);

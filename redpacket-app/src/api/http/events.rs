@@ -7,8 +7,8 @@
 //! With the parameter `chat`, the state includes the newest page of that timeline.
 //!
 //! The id of an event is a digest of the state. A phone that reconnects sends the last one as
-//! `Last-Event-ID`, and gets the state only if it is another one. No events are queued: the next
-//! state is read after the last one was sent.
+//! `Last-Event-ID`, and gets the state only if it has changed. No events are queued: the next state
+//! is read after the last one was sent.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ struct EventStream {
     app: Arc<App>,
     subscriber: Subscriber,
     user: UserId,
-    /// The stream ends with it. `None`: a program has subscribed.
+    /// The stream ends when this session ends. `None`: a program has subscribed.
     session: Option<UserSession>,
     /// The timeline that the phone shows, as for [`read_timeline`].
     timeline: Option<Option<ChatId>>,
@@ -67,8 +67,8 @@ pub(super) async fn subscribe(
     QueryOf(query): QueryOf<PhoneQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
     let app = api.app()?;
-    // The stream shows whether a credit has arrived, so it has the class of such requests. It keeps
-    // no permit.
+    // The stream shows whether a credit has arrived, so it has the same class as a request for that
+    // status. It does not hold a permit.
     let (admitted, user) = admit_user(app, &headers, &query.user, RequestClass::Money).await?;
     let session = app.sessions.check(bearer_token(&headers), user, app.recent_time()?)?;
     let timeline = match query.chat.as_str() {

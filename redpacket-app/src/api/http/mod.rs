@@ -34,7 +34,7 @@ pub(crate) async fn serve(
 ) -> Result<(), String> {
     let calls =
         calls().into_iter().fold(Router::new(), |router, (_, path, call)| router.route(path, call));
-    // Before the fallback, so that unknown paths do not become names of spans.
+    // Add tracing before the fallback, so that unknown paths do not become names of spans.
     let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
     let phone = calls
         .fallback(request::unknown_call)

@@ -14,7 +14,9 @@ use hyper_util::service::TowerToHyperService;
 use tls::{Acceptor, ConnectionLimiter, Incoming, ServerConnection};
 use tokio::net::TcpListener;
 
-use crate::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_PATIENCE, HTTP_ROOM};
+use crate::limits::{
+    HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX,
+};
 
 /// Address of the other end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +27,8 @@ pub(super) async fn serve(listener: TcpListener, acceptor: Acceptor, router: Rou
     let mut incoming = Incoming::new(
         listener,
         acceptor,
-        ConnectionLimiter::new("http", &HTTP_ROOM),
-        HTTP_PATIENCE,
+        ConnectionLimiter::new("http", &HTTP_CONNECTION_LIMITS),
+        HTTP_CONNECTION_TIMEOUTS,
     );
     while let Some(connection) = incoming.next().await {
         tokio::spawn(serve_connection(connection, router.clone()));

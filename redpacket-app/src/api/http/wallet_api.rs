@@ -137,7 +137,7 @@ pub(super) async fn set_password(
     Ok(Json(json!({})))
 }
 
-/// With a password, as for a payment by card, nothing is booked unless it is right.
+/// Tops up a wallet. If a password is given, as for a payment by card, it must be correct.
 pub(super) async fn top_up(
     State(api): State<ApiService>,
     headers: HeaderMap,
