@@ -9,7 +9,7 @@ use machine::{Layout, LoadError, RowSource, Rows};
 
 use crate::ids::{QueueId, TopicId};
 use crate::keys;
-use crate::limits::{MESSAGE_BITS, QUEUE_ID_MAX, RENEWAL_SHARE};
+use crate::limits::{ID_SKIP_DIVISOR, MESSAGE_BITS, QUEUE_ID_MAX};
 use crate::load::{machine_row, scan};
 use crate::partition::last_delivery;
 use crate::rows::{CountersRow, MachineRow};
@@ -53,5 +53,5 @@ pub(crate) const fn advance_deliveries(count: u64) -> u64 {
 }
 
 const fn advance(count: u64, last: u64) -> u64 {
-    count.saturating_add(last.saturating_sub(count).wrapping_div(RENEWAL_SHARE))
+    count.saturating_add(last.saturating_sub(count).wrapping_div(ID_SKIP_DIVISOR))
 }

@@ -10,7 +10,7 @@ pub const SUBSCRIPTIONS_PER_TOPIC_MAX: usize = 500;
 /// Subscriptions of one group: each has a queue.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;
 /// Live queues, queues of subscriptions, and deleted queues that are not erased yet.
-pub const QUEUES_AND_REMAINS_MAX: usize = 2 * (QUEUES_MAX + SUBSCRIPTIONS_MAX);
+pub const QUEUE_SLOTS_MAX: usize = 2 * (QUEUES_MAX + SUBSCRIPTIONS_MAX);
 /// Characters of a queue's name.
 pub const NAME_CHARS_MAX: usize = 80;
 /// Partitions of one queue.
@@ -28,7 +28,7 @@ pub const DELIVERY_BITS: u32 = 44;
 /// After a restore from a copy that may lack the latest ids, a counter skips one in this many of
 /// its remaining ids: about four billion messages of a queue. The ids never run out, however often
 /// this happens.
-pub const RENEWAL_SHARE: u64 = 16;
+pub const ID_SKIP_DIVISOR: u64 = 16;
 /// Bits of a lane in a sequence number.
 pub const LANE_BITS: u32 = 24;
 /// Bits of the number within the lane in a sequence number.
@@ -142,7 +142,7 @@ pub const REDRIVE_PICKS_MAX: usize = 64;
 /// Maximum rate of a redrive. Units: messages per second.
 pub const REDRIVE_RATE_MAX: u32 = 100_000;
 /// How often a redrive checks whether other groups have replied.
-pub const REDRIVE_LOOK_MS: u64 = 1_000;
+pub const REDRIVE_POLL_MS: u64 = 1_000;
 /// Delay after which a redrive tries again if its target is missing or full.
 pub const REDRIVE_RETRY_MS: u64 = 5_000;
 /// Migrations from one group to others, including finished ones, which redirect to the new group:
@@ -181,7 +181,7 @@ pub const UNSETTLED_PER_QUEUE_MAX: u64 = 200_000;
 /// The same over all queues: about 150 bytes of memory each.
 pub const UNSETTLED_MAX: u64 = 2_000_000;
 /// Half messages of one queue. They count as unsettled, too, which limits them over all queues.
-pub const HALVES_PER_QUEUE_MAX: u64 = 10_000;
+pub const HALF_MESSAGES_PER_QUEUE_MAX: u64 = 10_000;
 /// Longest time between two checks of a half message.
 pub const QUERY_INTERVAL_MS_MAX: u64 = 3_600_000;
 /// Decisions about half messages that a queue remembers to recognize repeated ones.
@@ -260,8 +260,8 @@ const _: () = assert!(GROUP_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);
 const _: () = assert!(QUEUE_ID_BITS + DELIVERY_BITS == u64::BITS);
 const _: () = assert!(LANE_BITS + LANE_NUMBER_BITS == u64::BITS && LANES_MAX < 1 << LANE_BITS);
 const _: () = assert!(MESSAGE_BITS < LANE_NUMBER_BITS);
-const _: () = assert!(QUEUES_AND_REMAINS_MAX < QUEUE_ID_MAX as usize);
-const _: () = assert!(TOPICS_MAX * 2 + QUEUES_AND_REMAINS_MAX < QUEUE_ID_MAX as usize);
+const _: () = assert!(QUEUE_SLOTS_MAX < QUEUE_ID_MAX as usize);
+const _: () = assert!(TOPICS_MAX * 2 + QUEUE_SLOTS_MAX < QUEUE_ID_MAX as usize);
 
 // Rows. Offsets within a page are u16, including the one after its last number.
 const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
@@ -273,7 +273,7 @@ const _: () = assert!(2 * LANES_PER_QUEUE_MAX + LANES_PER_QUEUE_MAX / 2 <= LANES
 
 // Attributes.
 const _: () = assert!(PRIORITY_DEFAULT <= PRIORITY_MAX);
-const _: () = assert!(HALVES_PER_QUEUE_MAX < UNSETTLED_PER_QUEUE_MAX);
+const _: () = assert!(HALF_MESSAGES_PER_QUEUE_MAX < UNSETTLED_PER_QUEUE_MAX);
 const _: () = assert!(UNSETTLED_PER_QUEUE_MAX <= UNSETTLED_MAX);
 const _: () = assert!(FIRST_QUERY_S_MAX as u64 * 1_000 <= QUERY_INTERVAL_MS_MAX);
 const _: () = assert!(

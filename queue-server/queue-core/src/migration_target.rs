@@ -13,9 +13,7 @@ use crate::half_messages::HalfMessage;
 use crate::ids::QueueId;
 use crate::keys;
 use crate::leases::Lease;
-use crate::limits::{
-    LANES_MAX, LANES_PER_QUEUE_MAX, QUEUES_AND_REMAINS_MAX, QUEUES_MAX, UNSETTLED_MAX,
-};
+use crate::limits::{LANES_MAX, LANES_PER_QUEUE_MAX, QUEUE_SLOTS_MAX, QUEUES_MAX, UNSETTLED_MAX};
 use crate::location_update::LocationUpdate;
 use crate::message::MessageRow;
 use crate::migration::IncomingMigration;
@@ -88,7 +86,7 @@ impl QueueMachine {
         // with the redirect.
         let former = self.outgoing.get(stored_name(&request.name));
         Refusal::QueueMigrating.unless(former.is_none_or(|it| !it.phase.is_running()))?;
-        let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUES_AND_REMAINS_MAX;
+        let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUE_SLOTS_MAX;
         Refusal::TooManyQueues.unless(has_room)?;
         Refusal::TooManyLeased
             .unless(self.unsettled.saturating_add(request.unsettled) <= UNSETTLED_MAX)?;

@@ -14,7 +14,7 @@
 use machine::TimestampMs;
 
 use crate::ids::{DeliveryNumber, QueueId};
-use crate::limits::{DELIVERY_BITS, PARTITIONS_MAX, QUEUE_ID_MAX, RENEWAL_SHARE};
+use crate::limits::{DELIVERY_BITS, ID_SKIP_DIVISOR, PARTITIONS_MAX, QUEUE_ID_MAX};
 use crate::names::is_queue_name;
 
 const PARTITION_BITS: u32 = 6;
@@ -31,7 +31,7 @@ const _: () = assert!(PARTITIONS_MAX == 1 << PARTITION_BITS);
 // After a restore, the count skips more than a day's worth of numbers, so a partition that is
 // recreated on that day reuses no receipt.
 const _: () =
-    assert!(COUNT_MIN + DAY_MS * DELIVERIES_PER_MS < (1 << DELIVERY_BITS) / RENEWAL_SHARE);
+    assert!(COUNT_MIN + DAY_MS * DELIVERIES_PER_MS < (1 << DELIVERY_BITS) / ID_SKIP_DIVISOR);
 
 /// Splits the name of a partition into queue and partition. `None`: the name is that of a whole
 /// queue.

@@ -5,7 +5,7 @@ use machine::{Context, Layout, Rows, TimestampMs};
 use crate::attributes::{AttributeChanges, Attributes};
 use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::{METADATA_BYTES_MAX, QUEUES_AND_REMAINS_MAX, QUEUES_MAX};
+use crate::limits::{METADATA_BYTES_MAX, QUEUE_SLOTS_MAX, QUEUES_MAX};
 use crate::names::{is_queue_name, stored_name};
 use crate::partition::{first_delivery, is_storable_name};
 use crate::queue::Queue;
@@ -29,7 +29,7 @@ impl QueueMachine {
         let attributes = attributes.relative_to(context.group);
         attributes.check()?;
         self.check_dead_letter_queue(&name, &attributes)?;
-        let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUES_AND_REMAINS_MAX;
+        let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUE_SLOTS_MAX;
         Refusal::TooManyQueues.unless(has_room)?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         attributes.check_policies()?;

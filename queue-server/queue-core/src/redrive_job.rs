@@ -12,7 +12,7 @@ use crate::due_work::{DueWork, RedriveBatch, RedrivePick, WorkOutcome};
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{
-    DEDUP_ID_BYTES_MAX, REDRIVE_LOOK_MS, REDRIVE_PICKS_MAX, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX,
+    DEDUP_ID_BYTES_MAX, REDRIVE_PICKS_MAX, REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX,
     REDRIVES_KEPT, TICK_REDRIVES_MAX,
 };
 use crate::message::{MessageRow, Origin};
@@ -256,7 +256,7 @@ impl QueueMachine {
         } else if is_last {
             // The next scan counts the remaining messages again.
             (job.cursor, job.scanned, job.matched) = (0, job.moved, job.moved);
-            job.next = job.next.max(now.plus(REDRIVE_LOOK_MS));
+            job.next = job.next.max(now.plus(REDRIVE_POLL_MS));
         }
         self.put_redrive(id, job, rows);
     }

@@ -11,8 +11,8 @@ use crate::ids::MessageId;
 use crate::keys;
 use crate::lane::LaneName;
 use crate::limits::{
-    DEDUP_ID_BYTES_MAX, DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, GROUP_BYTES_MAX, HALVES_PER_QUEUE_MAX,
-    PRIORITY_DEFAULT, PRIORITY_MAX, SEND_BYTES_MAX, TENANT_BYTES_MAX,
+    DEDUP_ID_BYTES_MAX, DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, GROUP_BYTES_MAX,
+    HALF_MESSAGES_PER_QUEUE_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SEND_BYTES_MAX, TENANT_BYTES_MAX,
 };
 use crate::message::{MessageRow, headers_fit, size};
 use crate::message_attributes::check_body;
@@ -239,7 +239,7 @@ impl Queue {
             !is_transactional || messages.iter().all(|message| self.delay_ms(message) == 0),
         )?;
         Refusal::NotTransactional.unless(halves == 0 || is_transactional)?;
-        let room = room.min(HALVES_PER_QUEUE_MAX.saturating_sub(self.halves.len()));
+        let room = room.min(HALF_MESSAGES_PER_QUEUE_MAX.saturating_sub(self.halves.len()));
         Refusal::TooManyHalves.unless(halves <= room)
     }
 

@@ -6,7 +6,7 @@ use crate::address::QueueAddress;
 use crate::ids::{QueueId, TopicId};
 use crate::keys;
 use crate::limits::{
-    QUEUES_AND_REMAINS_MAX, SECRET_OVERLAP_MS, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_TOPIC_MAX,
+    QUEUE_SLOTS_MAX, SECRET_OVERLAP_MS, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_TOPIC_MAX,
 };
 use crate::names::is_queue_name;
 use crate::queue_kind::QueueKind;
@@ -38,7 +38,7 @@ impl QueueMachine {
         self.check_endpoint(&attributes.endpoint)?;
         let has_room = topic.subscriptions.len() < SUBSCRIPTIONS_PER_TOPIC_MAX
             && self.topics.subscriptions.len() < SUBSCRIPTIONS_MAX
-            && self.queues.len() < QUEUES_AND_REMAINS_MAX;
+            && self.queues.len() < QUEUE_SLOTS_MAX;
         Refusal::TooManySubscriptions.unless(has_room)?;
         let queue_attributes = attributes.queue_attributes(&topic.definition.attributes);
         let queue_name = format!("{}/{name}", topic.definition.name);

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use queue_core::limits::{
-    DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, HALVES_PER_QUEUE_MAX, LEASE_MS_MAX, MESSAGE_BITS,
+    DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, HALF_MESSAGES_PER_QUEUE_MAX, LEASE_MS_MAX, MESSAGE_BITS,
     QUEUE_ID_MAX, QUEUES_MAX, REWIND_POSITIONS_MAX, TICK_ITEMS_MAX, UNSETTLED_PER_QUEUE_MAX,
 };
 use queue_core::{
@@ -442,7 +442,7 @@ fn half_messages_are_refused_in_precedence() {
                 .concat();
         (key, [vec![1], vec![0xff; 16], vec![0; 9]].concat())
     };
-    test.insert_rows((0..HALVES_PER_QUEUE_MAX).map(check_row));
+    test.insert_rows((0..HALF_MESSAGES_PER_QUEUE_MAX).map(check_row));
     let send = |queue, messages| Command::Send { queue, messages };
     let confirm =
         |queue, count| Command::Confirm { queue, ids: vec![MessageId(1); count], is_commit: true };

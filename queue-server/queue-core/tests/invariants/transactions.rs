@@ -1,7 +1,7 @@
 //! Transactions: half messages are invisible until their producer commits them. The producer is
 //! asked in growing intervals.
 
-use queue_core::limits::{DECISIONS_MAX, HALVES_PER_QUEUE_MAX, QUERY_INTERVAL_MS_MAX};
+use queue_core::limits::{DECISIONS_MAX, HALF_MESSAGES_PER_QUEUE_MAX, QUERY_INTERVAL_MS_MAX};
 use queue_core::{
     AttributeChanges, Attributes, Command, MessageId, NewMessage, PeekState, QueueId, Refusal,
     Reply, TransactionCheck, TransactionPolicy,
@@ -219,7 +219,7 @@ fn half_messages_can_be_decided_without_the_policy() {
 fn queue_has_a_limited_number_of_half_messages() {
     let (mut test, queue) = transactional_queue(5, 3);
     let half = NewMessage { is_half: true, ..message("x", 0) };
-    let full = usize::try_from(HALVES_PER_QUEUE_MAX).expect("the limit is small");
+    let full = usize::try_from(HALF_MESSAGES_PER_QUEUE_MAX).expect("the limit is small");
     for _ in 0..full / 100 {
         test.run_fast(&Command::Send { queue, messages: vec![half.clone(); 100] });
     }
