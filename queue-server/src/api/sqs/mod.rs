@@ -41,6 +41,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use futures::StreamExt as _;
 use proto::credentials::Credentials;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -62,6 +63,8 @@ use crate::service::{Caller, KeyRing, QueueService};
 
 /// Bytes of a request. JSON encoders may write six bytes for one of a message.
 const REQUEST_BYTES_MAX: usize = 6 * MESSAGE_BYTES_MAX as usize + 64 * 1024;
+/// Bytes of a ReceiveMessage. A long poll keeps its part of the budget for bodies while it waits.
+const RECEIVE_BYTES_MAX: usize = 16 * 1024;
 /// The region in ARNs if the request names none.
 const DEFAULT_REGION: &str = "us-east-1";
 const REGION_BYTES_MAX: usize = 64;
@@ -181,6 +184,11 @@ impl Sqs {
             params.non_empty("Action")?.ok_or_else(missing)?.clone_into(&mut format.action);
             tree
         };
+        if format.action == "ReceiveMessage" && bytes.len() > RECEIVE_BYTES_MAX {
+            return Err(SqsError::invalid(format!(
+                "A ReceiveMessage request can have at most {RECEIVE_BYTES_MAX} bytes."
+            )));
+        }
         drop(bytes);
         if !matches!(parts.method, Method::GET | Method::POST) {
             return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));
@@ -284,12 +292,16 @@ async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -
     }
     // Only the form shows whether this is CMQ or an unsigned query.
     let body = match sqs.buffers.read(peer(&parts), body).await {
-        Ok(RequestBody { bytes, .. }) => {
+        Ok(RequestBody { bytes, held, .. }) => {
             let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
             if has("Action") && !has("SecretId") {
                 return sqs.serve(&parts, bytes.into()).await;
             }
-            Body::from(bytes)
+            // CMQ may wait for its own budget, so the body keeps its permit until it is read.
+            let frames = futures::stream::iter([Ok::<_, BodyReadError>(bytes)]);
+            Body::from_stream(frames.inspect(move |_| {
+                let _held_until_read = &held;
+            }))
         }
         Err(error) => Body::from_stream(futures::stream::iter([Err::<Vec<u8>, _>(error)])),
     };
