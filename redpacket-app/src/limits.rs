@@ -242,7 +242,7 @@ pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     connections_max: 32_768,
     per_address_max: 1_024,
     is_own_counted: false,
-    descriptors_kept: RESERVED_DESCRIPTORS,
+    reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (3, 4),
 };
 /// gRPC connections, those of the other nodes included.
@@ -250,7 +250,7 @@ pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     connections_max: 4_096,
     per_address_max: 1_024,
     is_own_counted: false,
-    descriptors_kept: RESERVED_DESCRIPTORS,
+    reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (1, 4),
 };
 /// File descriptors that are reserved for the log, the rows and the other nodes.

@@ -5,7 +5,7 @@
 //! | `credits` | a share that is not credited yet: `ledger::ShareId` |
 //! | `packet-paid` | a packet that is paid and must be created: `ledger::LedgerRecord::PacketPaid` |
 //! | `packet-expiry` | a packet that has expired (delayed message): `packets::PacketId` |
-//! | `pay-notices-X` | topics with the webhooks for merchants with ids that end in X |
+//! | `webhooks-X` | topics with the webhooks for merchants with ids that end in X |
 //! | `--journal-topic` | the journals of the ledger: `tercet.ledger.v1.JournalReply` |
 //!
 //! A message only names what to process. Users, accounts, amounts and terms are read from the
@@ -41,7 +41,7 @@ pub(crate) const CREDITS: &str = "credits";
 pub(crate) const PACKET_PAID: &str = "packet-paid";
 pub(crate) const PACKET_EXPIRY: &str = "packet-expiry";
 /// Webhooks that a merchant did not accept within a day.
-pub(crate) const DEAD_WEBHOOKS: &str = "pay-notices-dead";
+pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 

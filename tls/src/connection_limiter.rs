@@ -24,7 +24,7 @@ pub struct ConnectionLimits {
     pub is_own_counted: bool,
     /// File descriptors that stay free for everything else. A node stops if it cannot open the next
     /// file of its log.
-    pub descriptors_kept: usize,
+    pub reserved_descriptors: usize,
     /// This listener's share of the remaining descriptors, as numerator and denominator.
     pub share: (usize, usize),
 }
@@ -188,7 +188,9 @@ pub fn descriptors() -> usize {
 
 /// Connections for a listener, given the limit of open files.
 fn connections_max(limits: &ConnectionLimits, descriptors: usize) -> usize {
-    let left = descriptors.saturating_sub(limits.descriptors_kept).max(limits.descriptors_kept / 4);
+    let left = descriptors
+        .saturating_sub(limits.reserved_descriptors)
+        .max(limits.reserved_descriptors / 4);
     let (own, all) = limits.share;
     left.saturating_mul(own).checked_div(all).unwrap_or(left).clamp(1, limits.connections_max)
 }
@@ -203,7 +205,7 @@ mod tests {
             connections_max: 4_096,
             per_address_max: 1_024,
             is_own_counted: true,
-            descriptors_kept: 1_024,
+            reserved_descriptors: 1_024,
             share: (1, 3),
         };
         for (descriptors, connections) in
@@ -220,7 +222,7 @@ mod tests {
                 connections_max,
                 per_address_max,
                 is_own_counted: true,
-                descriptors_kept: 0,
+                reserved_descriptors: 0,
                 share: (1, 1),
             };
             let limiter = ConnectionLimiter::new("test", &limits).with_eviction();
@@ -256,7 +258,7 @@ mod tests {
             connections_max: 8,
             per_address_max: 2,
             is_own_counted: true,
-            descriptors_kept: 0,
+            reserved_descriptors: 0,
             share: (1, 1),
         };
         let (limiter, listener) = (

@@ -7,11 +7,11 @@ use tls::{ConnectionLimits, ConnectionTimeouts};
 
 /// Connections at each of the three addresses, in total and for one client address; and file
 /// descriptors that are reserved for the log, the storage and the other nodes.
-pub(crate) const ROOM: ConnectionLimits = ConnectionLimits {
+pub(crate) const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     connections_max: 4_096,
     per_address_max: 1_024,
     is_own_counted: true,
-    descriptors_kept: 1_024,
+    reserved_descriptors: 1_024,
     share: (1, 3),
 };
 /// A connection is closed when its client reads nothing for this long.
@@ -69,7 +69,7 @@ pub(crate) const HTTP_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub(crate) const TCP_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 const _: () = assert!(GRPC_LONG_CALLS_MAX + 256 <= GRPC_STREAMS_MAX);
-const _: () = assert!(ROOM.per_address_max < ROOM.connections_max);
+const _: () = assert!(CONNECTION_LIMITS.per_address_max < CONNECTION_LIMITS.connections_max);
 const _: () = assert!(GRPC_CALL_MAX.as_millis() > proto::limits::WAIT_MS_MAX as u128 + 3_000);
 const _: () = assert!(GRPC_ANSWER_BYTES_MAX > 8 * proto::limits::WIRE_BYTES_MAX);
 const _: () = assert!(

@@ -217,10 +217,10 @@ impl Account {
         Fen(self.balance.0.saturating_sub(held))
     }
 
-    /// Checks that `amount` can be debited. Refuses: `EscrowShort`, `InsufficientFunds`.
+    /// Checks that `amount` can be debited. Refuses: `InsufficientEscrow`, `InsufficientFunds`.
     pub(crate) fn check_available(&self, amount: Fen) -> Result<(), Refusal> {
         match &self.body {
-            AccountBody::Escrow { .. } if self.balance < amount => Err(Refusal::EscrowShort),
+            AccountBody::Escrow { .. } if self.balance < amount => Err(Refusal::InsufficientEscrow),
             AccountBody::Customer(_) if self.available() < amount => {
                 Err(Refusal::InsufficientFunds)
             }
@@ -240,7 +240,7 @@ impl Account {
         }
     }
 
-    /// The balance after a debit. Refuses: `EscrowShort`, `InsufficientFunds`, `BalanceLimit`.
+    /// The balance after a debit. Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
     pub(crate) fn debited(&self, amount: Fen) -> Result<Fen, Refusal> {
         self.check_available(amount)?;
         self.balance.minus(amount).ok_or(Refusal::BalanceLimit)

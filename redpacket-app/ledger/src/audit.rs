@@ -19,7 +19,7 @@ use crate::account::{Account, AccountBody, AccountKey};
 use crate::buckets;
 use crate::discrepancy::Discrepancy;
 use crate::escrow::PaidPacketRow;
-use crate::hold::{HeldMoney, HoldAccounts};
+use crate::hold::{ActiveHold, HoldAccounts};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{
     AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId,
@@ -353,7 +353,7 @@ impl Auditor<'_> {
     /// Each hold has its deadline row, and is counted in both accounts.
     fn check_holds(&mut self) -> Result<(), LoadError> {
         let mut failed = None;
-        scan_all(self.rows, rows::HOLD, &mut |hold: TransferId, held: HeldMoney| {
+        scan_all(self.rows, rows::HOLD, &mut |hold: TransferId, held: ActiveHold| {
             increment(&mut self.counts.holds);
             match self.rows.get(rows::deadline(held.deadline, hold).as_slice()) {
                 Ok(Some(_)) => {}

@@ -221,7 +221,7 @@ impl Transaction<'_> {
 
     /// Books a payment into the clearing account of the other group, and puts it into the outbox.
     ///
-    /// Refuses: `EscrowShort`, `InsufficientFunds`, `BalanceLimit`.
+    /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
     pub(crate) fn send_payment(
         &mut self,
         payment: &OutgoingPayment,

@@ -27,7 +27,7 @@ use crate::transfer::check_code;
 /// A hold that has not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
-pub struct HeldMoney {
+pub struct ActiveHold {
     /// The account that will pay.
     pub debit: AccountId,
     /// The account that will be paid.
@@ -45,7 +45,7 @@ pub struct HeldMoney {
     pub memo: u128,
 }
 
-impl HeldMoney {
+impl ActiveHold {
     /// The account that a posting credits: the customer, or the clearing account of another group.
     #[must_use]
     pub const fn credit_key(&self) -> AccountKey {
@@ -77,7 +77,7 @@ impl Transaction<'_> {
         }
         let deadline = self.context.now.plus(hold_ms);
         let to_group = Some(to_group).filter(|group| *group != self.context.group);
-        let held = HeldMoney { debit, credit, to_group, money, deadline, code, memo };
+        let held = ActiveHold { debit, credit, to_group, money, deadline, code, memo };
         let credit_key = held.credit_key();
         let (payer, payee) =
             self.transfer_slots(AccountKey::Customer(debit), credit_key, money.currency)?;
@@ -152,7 +152,7 @@ impl Transaction<'_> {
     pub(crate) fn tick(&mut self, due: &[DueHold]) -> u32 {
         let mut ended: u32 = 0;
         for DueHold { hold, debit, credit } in due {
-            let Some(held) = self.get::<HeldMoney>(rows::hold(*hold)) else { continue };
+            let Some(held) = self.get::<ActiveHold>(rows::hold(*hold)) else { continue };
             let is_same = held.debit == *debit && held.credit_key() == *credit;
             if is_same && held.deadline <= self.context.now {
                 self.end_hold(*hold, &held);
@@ -168,13 +168,13 @@ impl Transaction<'_> {
         hold: TransferId,
         debit: AccountId,
         credit: AccountKey,
-    ) -> Result<HeldMoney, Refusal> {
+    ) -> Result<ActiveHold, Refusal> {
         let slot = self.result_slot(IdempotencyKey::Client(hold));
         let stored = self.stored_result(&slot).map(|stored| stored.effect);
         if !matches!(stored, Some(Effect::Held | Effect::Posted(_))) {
             return Err(Refusal::HoldUnknown);
         }
-        let held: Option<HeldMoney> = self.get(rows::hold(hold));
+        let held: Option<ActiveHold> = self.get(rows::hold(hold));
         let held = held.filter(|held| self.context.now < held.deadline);
         let held = held.ok_or(Refusal::HoldEnded)?;
         if held.debit != debit || held.credit_key() != credit {
@@ -183,7 +183,7 @@ impl Transaction<'_> {
         Ok(held)
     }
 
-    fn end_hold(&mut self, hold: TransferId, held: &HeldMoney) {
+    fn end_hold(&mut self, hold: TransferId, held: &ActiveHold) {
         let (debit, credit) = (AccountKey::Customer(held.debit), held.credit_key());
         if let (Some(mut payer), Some(mut payee)) = (self.account(debit), self.account(credit)) {
             release(held, &mut payer, &mut payee);
@@ -195,7 +195,7 @@ impl Transaction<'_> {
         self.delete_hold(hold, held);
     }
 
-    fn delete_hold(&mut self, hold: TransferId, held: &HeldMoney) {
+    fn delete_hold(&mut self, hold: TransferId, held: &ActiveHold) {
         self.delete(rows::hold(hold));
         self.delete(rows::deadline(held.deadline, hold));
         let money = held.money;
@@ -205,7 +205,7 @@ impl Transaction<'_> {
 }
 
 /// Removes a hold from the fields of both accounts. A clearing account has no such fields.
-fn release(held: &HeldMoney, payer: &mut Account, payee: &mut Account) {
+fn release(held: &ActiveHold, payer: &mut Account, payee: &mut Account) {
     if let Some(customer) = payer.customer_mut() {
         customer.held = Fen(customer.held.0.saturating_sub(held.money.amount.0));
         customer.holds = customer.holds.saturating_sub(1);

@@ -67,7 +67,7 @@ pub use command::{Command, DueHold};
 pub use cross_shard::{LedgerRecord, ORDER_EVENTS, PaymentId};
 pub use discrepancy::Discrepancy;
 pub use escrow::PaidPacket;
-pub use hold::HeldMoney;
+pub use hold::ActiveHold;
 pub use idempotency::{Fingerprint, IdempotencyKey, StoredTransfer};
 pub use ids::{
     AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, shard_for,

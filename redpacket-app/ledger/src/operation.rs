@@ -351,7 +351,7 @@ pub struct PostHold {
     pub hold: TransferId,
     /// Its debit account.
     pub debit: AccountId,
-    /// The account that is credited: [`crate::HeldMoney::credit_key`].
+    /// The account that is credited: [`crate::ActiveHold::credit_key`].
     pub credit: AccountKey,
     /// The amount; `None`: all of it.
     pub amount: Option<Fen>,
@@ -368,7 +368,7 @@ pub struct VoidHold {
     pub hold: TransferId,
     /// Its debit account.
     pub debit: AccountId,
-    /// The account that would be credited: [`crate::HeldMoney::credit_key`].
+    /// The account that would be credited: [`crate::ActiveHold::credit_key`].
     pub credit: AccountKey,
 }
 
@@ -397,7 +397,7 @@ pub struct PayPacket {
 /// succeeds.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `GroupInvalid`, `PacketUnknown`,
-/// `CurrencyMismatch`, `PayerDiffers`, `EscrowShort`.
+/// `CurrencyMismatch`, `PayerDiffers`, `InsufficientEscrow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct CreditShare {
     /// The share.
@@ -416,7 +416,7 @@ pub struct CreditShare {
 /// once.
 ///
 /// Refuses: `AlreadyRefunded`, `AmountNotPositive`, `AmountTooLarge`, `PacketUnknown`,
-/// `CurrencyMismatch`, `PayerDiffers`, `EscrowShort`, `BalanceLimit`.
+/// `CurrencyMismatch`, `PayerDiffers`, `InsufficientEscrow`, `BalanceLimit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct RefundPacket {
     /// The packet.

@@ -110,7 +110,7 @@ refusals! {
     /// The account has too many pending credits.
     TooManyPendingCredits = 32, "the account has too many pending credits";
     /// The escrow holds less than the amount.
-    EscrowShort = 33, "the packet's escrow holds less than the amount";
+    InsufficientEscrow = 33, "the packet's escrow holds less than the amount";
     /// The available balance (without reserved money) is too low.
     InsufficientFunds = 34, "the available balance is too low";
     /// The balance, with incoming holds, would exceed the account's own limit.

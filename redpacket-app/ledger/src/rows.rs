@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | 0x10 | account key | `Account` |
 //! | 0x11 | idempotency key, the last six bits zero | see `buckets.rs` |
-//! | 0x12 | hold | `HeldMoney` |
+//! | 0x12 | hold | `ActiveHold` |
 //! | 0x13 | deadline, hold | `HoldAccounts` |
 //! | 0x14 | first journal number | `HashedPage` |
 //! | 0x15 | packet | `PaidPacketRow` |

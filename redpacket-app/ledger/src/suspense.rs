@@ -64,7 +64,7 @@ impl Transaction<'_> {
     /// Moves money from `debit` to its account or to the suspense account, and removes its pending
     /// credit.
     ///
-    /// Refuses: `EscrowShort`, `BalanceLimit` (of the ledger's own accounts).
+    /// Refuses: `InsufficientEscrow`, `BalanceLimit` (of the ledger's own accounts).
     pub(crate) fn settle(&mut self, credit: &IncomingCredit, debit: Account) -> OperationResult {
         let IncomingCredit { posting, source, payment_id, account } = *credit;
         let effect = match self.check_credit(credit) {

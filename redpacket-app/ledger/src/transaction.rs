@@ -191,7 +191,7 @@ impl<'a> Transaction<'a> {
     /// Books `posting`. The caller passes both accounts with all other changes; only the balances
     /// are set here.
     ///
-    /// Refuses: `EscrowShort`, `InsufficientFunds`, `BalanceLimit`.
+    /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
     pub(crate) fn post(
         &mut self,
         posting: &Posting,
@@ -271,7 +271,7 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Both balances after a posting. Refuses: `EscrowShort`, `InsufficientFunds`, `BalanceLimit`.
+/// Both balances after a posting. Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
 fn balances_after(
     posting: &Posting,
     debit: &Account,

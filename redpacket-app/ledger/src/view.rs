@@ -3,7 +3,7 @@
 use machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountKey};
-use crate::hold::HeldMoney;
+use crate::hold::ActiveHold;
 use crate::idempotency::{IdempotencyKey, StoredTransfer};
 use crate::ids::{AccountId, JournalNumber, OrderId, PendingCreditKey, TransferId};
 use crate::journal::{JournalEntry, JournalPage};
@@ -91,7 +91,7 @@ impl<'a> LedgerView<'a> {
     }
 
     /// A hold that has not ended.
-    pub fn hold(&self, hold: TransferId) -> Result<Option<HeldMoney>, LoadError> {
+    pub fn hold(&self, hold: TransferId) -> Result<Option<ActiveHold>, LoadError> {
         self.get(rows::hold(hold))
     }
 

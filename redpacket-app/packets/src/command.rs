@@ -92,7 +92,7 @@ pub enum Command {
         terms: Box<PacketTerms>,
     },
     /// Claims a share. Refuses: `PacketUnknown`, `UserUnknown`; then, for a user without a share,
-    /// `NotYours`, `WrongPassword`, `SoldOut`, `Expired`.
+    /// `NotRecipient`, `WrongPassword`, `SoldOut`, `Expired`.
     #[layout(tag = 5)]
     OpenPacket(OpenPacket),
     /// Marks that the credit of a share is in the queue. Refuses: `ClaimUnknown`.

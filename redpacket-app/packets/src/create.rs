@@ -32,7 +32,7 @@ pub(crate) struct OrderPacket(pub(crate) PacketId);
 /// Checks the terms of a packet, without its users and chats.
 ///
 /// Refuses, in this order: `GreetingTooLong`, `CoverTooLong`, `BadShares`, `TooManyShares`,
-/// `ShareBelowOneFen`, `ShareAboveLimit`, `BadTotal`, `BadLife`, `SenderIsRecipient`.
+/// `ShareBelowOneFen`, `ShareAboveLimit`, `BadTotal`, `BadLifetime`, `SenderIsRecipient`.
 pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
     if terms.greeting.len() > GREETING_BYTES_MAX {
         return Err(Refusal::GreetingTooLong);
@@ -55,7 +55,7 @@ pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
     }
     check_total(terms.total, terms.shares, terms.kind.is_lucky())?;
     if !(LIFE_MS_MIN..=LIFE_MS_MAX).contains(&terms.life_ms) {
-        return Err(Refusal::BadLife);
+        return Err(Refusal::BadLifetime);
     }
     if terms.kind == (PacketType::Direct { recipient: terms.sender }) {
         return Err(Refusal::SenderIsRecipient);

@@ -18,7 +18,7 @@ use crate::rows;
 use crate::user::{User, year_of};
 
 /// Opens a packet. Refuses: `PacketUnknown`, `UserUnknown`; then, for a user without a share,
-/// `NotYours`, `WrongPassword`, `SoldOut`, `Expired`.
+/// `NotRecipient`, `WrongPassword`, `SoldOut`, `Expired`.
 pub(crate) fn open(
     context: &mut CommandContext<'_>,
     command: &OpenPacket,
@@ -34,7 +34,7 @@ pub(crate) fn open(
     let chat = packet.terms.kind.chat().filter(|chat| command.chat == Some(*chat));
     let is_member = chat.is_some_and(|chat| context.is_member(chat, command.user));
     if !packet.terms.kind.admits(command.user, is_member) {
-        return Err(Refusal::NotYours);
+        return Err(Refusal::NotRecipient);
     }
     if packet.terms.password.is_some() && packet.terms.password != command.password {
         return Err(Refusal::WrongPassword);

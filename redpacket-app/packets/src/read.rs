@@ -70,7 +70,7 @@ pub struct YearView {
 
 /// Whether `user` could open `packet` at `now`. Reserves nothing.
 ///
-/// Refuses, as an open: `PacketUnknown`, `UserUnknown`, `NotYours`, `SoldOut`, `Expired`.
+/// Refuses, as an open: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
 pub fn grab(
     source: &dyn RowSource,
     id: PacketId,
@@ -100,7 +100,7 @@ pub fn grab(
         None => false,
     };
     if !packet.terms.kind.admits(user, is_member) {
-        return Ok(GrabResult::Refused(Refusal::NotYours));
+        return Ok(GrabResult::Refused(Refusal::NotRecipient));
     }
     if let Err(refusal) = progress.check_available(&packet, now) {
         return Ok(GrabResult::Refused(refusal));

@@ -65,7 +65,7 @@ refusals! {
     /// The total cannot be divided into equal shares.
     BadTotal = 11, "the total cannot be divided into equal shares";
     /// The lifetime is zero or too long.
-    BadLife = 12, "the lifetime of the packet is zero or too long";
+    BadLifetime = 12, "the lifetime of the packet is zero or too long";
     /// The sender of a direct packet is its recipient.
     SenderIsRecipient = 13, "a direct packet cannot be sent to its sender";
     /// The user is not registered.
@@ -77,7 +77,7 @@ refusals! {
     /// The chat has the maximum number of members.
     ChatFull = 17, "the chat is full";
     /// The user is not a recipient of the packet.
-    NotYours = 18, "the packet is for other users";
+    NotRecipient = 18, "the packet is for other users";
     /// The password is missing or wrong.
     WrongPassword = 19, "the password is wrong";
     /// All shares are claimed. Final.

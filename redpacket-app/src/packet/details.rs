@@ -19,7 +19,7 @@ pub(crate) struct PacketDetails {
     pub(crate) names: Vec<String>,
 }
 
-/// Reads a packet that `user` may see. Refuses: `PacketUnknown`, `NotYours`.
+/// Reads a packet that `user` may see. Refuses: `PacketUnknown`, `NotRecipient`.
 pub(crate) async fn read_details(
     shards: &Arc<ShardMap>,
     packet: PacketId,
@@ -28,7 +28,7 @@ pub(crate) async fn read_details(
     let shard = shards.packet_for(packet);
     let read = || shard.read_linearizable(move |state| details(state.rows, packet, user));
     match read().await?? {
-        Err(Refusal::NotYours) => {
+        Err(Refusal::NotRecipient) => {
             repair_copies_for_packet(shards, packet, user).await?;
             Ok(read().await???)
         }
@@ -48,7 +48,7 @@ fn details(
         None => false,
     };
     if !(is_in_chat || terms.sender == user || terms.kind.admits(user, is_in_chat)) {
-        return Ok(Err(Refusal::NotYours));
+        return Ok(Err(Refusal::NotRecipient));
     }
     let mut users = vec![terms.sender];
     users.extend(view.holders());

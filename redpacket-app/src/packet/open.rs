@@ -190,7 +190,7 @@ pub(super) async fn read_grab_linearizable(
     let shard = shards.packet_for(packet);
     let read = || shard.read_linearizable(move |state| grab(state.rows, packet, user, state.now));
     match read().await?? {
-        GrabResult::Refused(Refusal::UserUnknown | Refusal::NotYours) => {
+        GrabResult::Refused(Refusal::UserUnknown | Refusal::NotRecipient) => {
             repair_copies_for_packet(shards, packet, user).await?;
             Ok(read().await??)
         }

@@ -1,7 +1,7 @@
 //! Webhooks: signed POST requests that notify a merchant of payments and refunds.
 //!
 //! ```text
-//!  outbox record ─> signed ─> topic pay-notices-X ─> the merchant's subscription ─> POST, with retries
+//!  outbox record ─> signed ─> topic webhooks-X ─> the merchant's subscription ─> POST, with retries
 //! ```
 //!
 //! The body contains an id, a time and a signature, as the Standard Webhooks specification has them
@@ -45,7 +45,7 @@ struct WebhookEvent {
 /// The topic of a merchant's webhooks: one of sixteen, because the subscriptions of a topic are
 /// limited.
 fn topic(merchant: AccountId) -> String {
-    format!("pay-notices-{:x}", merchant.0 & 0xf)
+    format!("webhooks-{:x}", merchant.0 & 0xf)
 }
 
 fn routing_key(merchant: AccountId) -> String {
@@ -190,7 +190,7 @@ mod tests {
         let paid_event = event(&paid()).expect("it concerns a merchant");
         assert_eq!(
             (paid_event.merchant, topic(paid_event.merchant).as_str()),
-            (AccountId(0x1f), "pay-notices-f")
+            (AccountId(0x1f), "webhooks-f")
         );
         let payload: Value =
             serde_json::from_str(&paid_event.payload).expect("the payload is JSON");

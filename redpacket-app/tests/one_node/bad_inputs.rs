@@ -117,7 +117,7 @@ async fn invalid_http_requests_are_refused_without_effect() {
     let (node, channel) = start(&["--open-registration"]).await;
     let (token, taken) = fixture(&channel).await;
     let user = http_api::id;
-    let command = |who: u128, packet: u128, password: &str| json!({ "user": user(who), "packet": user(packet), "password": password });
+    let command = |user_number: u128, packet: u128, password: &str| json!({ "user": user(user_number), "packet": user(packet), "password": password });
     let send = |order: u128, change: Value| {
         let mut body = json!({ "user": user(SENDER), "order": user(order), "kind": "lucky", "chat": user(CHAT), "total_fen": 100, "shares": 2 });
         for (name, value) in change.as_object().into_iter().flatten() {

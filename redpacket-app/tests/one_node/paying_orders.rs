@@ -37,9 +37,9 @@ fn packet_needs_the_payment_password_if_there_is_one() {
         node.post("/api/join", &json!({ "user": user(2), "chat": user(9) }), None).status,
         200
     );
-    let send = |who: u128, order: u128, password: &str| {
+    let send = |user_number: u128, order: u128, password: &str| {
         let packet = json!({
-            "user": user(who), "order": user(order), "kind": "lucky", "chat": user(9), "total_fen": 100, "shares": 1,
+            "user": user(user_number), "order": user(order), "kind": "lucky", "chat": user(9), "total_fen": 100, "shares": 1,
             "pay_password": password,
         });
         node.post("/api/send", &packet, None)

@@ -103,7 +103,7 @@ async fn queue_that_cannot_be_created_does_not_block_others() {
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
     let _node = Node::spawn(&["--open-registration", "--queue", &address]);
     let has_all = |queues: &BTreeSet<String>| {
-        ["credits", "packet-paid", "packet-expiry", "pay-notices-dead"]
+        ["credits", "packet-paid", "packet-expiry", "webhooks-dead"]
             .iter()
             .all(|queue| queues.contains(*queue))
     };

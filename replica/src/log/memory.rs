@@ -77,7 +77,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Damages each `nth` committed entry until [`Self::mend`].
+    /// Damages each `nth` committed entry until [`Self::repair`].
     pub(crate) fn rot(&self, nth: u64) {
         let image = self.synced.lock();
         let mut damaged = self.damaged.lock();
@@ -89,7 +89,7 @@ impl MemoryDisk {
     }
 
     /// Repairs all damage.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn repair(&self) {
         self.damaged.lock().clear();
     }
 
@@ -194,7 +194,7 @@ impl MemoryLog {
         mut fsync: impl FnMut() -> Duration + Send + 'static,
     ) -> Self {
         // A node with a damaged log does not start, which is not what simulations test.
-        disk.mend();
+        disk.repair();
         disk.synced.lock().values_mut().for_each(|group| group.pending_rows.clear());
         let current = Arc::new(Mutex::new(disk.synced.lock().clone()));
         let (jobs, mut queue) = mpsc::unbounded_channel::<LogJob>();

@@ -184,7 +184,7 @@ impl<M: Machine> SimulatedCluster<M> {
         if let Some(node) = self.nodes.get(&node) {
             node.is_log_failing.store(false, Ordering::Relaxed);
             node.are_rows_failing.store(false, Ordering::Relaxed);
-            node.disk.mend();
+            node.disk.repair();
         }
     }
 

@@ -255,7 +255,7 @@ fn documented_grants_cover_all_queues_of_the_app() {
         source.lines().filter(|line| line.contains("const ") && line.contains(": &str = \""));
     let queues: Vec<&str> = queues.filter_map(|line| line.split('"').nth(1)).collect();
     assert!(queues.contains(&"credits") && queues.len() >= 4, "{queues:?}");
-    for queue in queues.into_iter().chain(["pay-notices-f"]) {
+    for queue in queues.into_iter().chain(["webhooks-f"]) {
         let covers = |grant: &&str| {
             grant.strip_suffix('*').map_or(*grant == queue, |prefix| queue.starts_with(prefix))
         };

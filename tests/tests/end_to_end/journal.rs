@@ -138,7 +138,8 @@ fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
     for (operation, outcome, count) in
         [("RestrictAccount", "done", 2), ("CloseAccount", "refused", 1)]
     {
-        let entry = format!("verb=\"{operation}\" on=\"{account}\" outcome=\"{outcome}\"");
+        let entry =
+            format!("operation=\"{operation}\" subject=\"{account}\" outcome=\"{outcome}\"");
         assert_eq!(log.matches(&entry).count(), count, "{entry}: {log}");
     }
 }

@@ -57,8 +57,8 @@ fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
     ];
     let mut corrected = broken;
     let mut ladder = Vec::new();
-    for (mend, refusal) in corrections {
-        mend(&mut corrected);
+    for (correct, refusal) in corrections {
+        correct(&mut corrected);
         ladder.push((corrected.clone(), refusal));
     }
     corrected.dead_letter = None;

@@ -28,8 +28,8 @@ use tonic::transport::Server;
 use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
 use crate::api::limits::{
-    GRPC_HEADER_BYTES_MAX, GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX, GRPC_OPEN_BYTES_MAX,
-    GRPC_RESETS_WAITING_MAX, GRPC_STREAMS_MAX, GRPC_TIMEOUTS, ROOM,
+    CONNECTION_LIMITS, GRPC_HEADER_BYTES_MAX, GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX,
+    GRPC_OPEN_BYTES_MAX, GRPC_RESETS_WAITING_MAX, GRPC_STREAMS_MAX, GRPC_TIMEOUTS,
 };
 use crate::service::QueueService;
 
@@ -57,7 +57,7 @@ pub(crate) async fn serve_grpc(
     let incoming = Incoming::new(
         listener,
         service.node().tls_listeners().grpc.clone(),
-        ConnectionLimiter::new("grpc", &ROOM).with_eviction(),
+        ConnectionLimiter::new("grpc", &CONNECTION_LIMITS).with_eviction(),
         GRPC_TIMEOUTS,
     );
     let connections = unfold(incoming, async |mut incoming| {

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 use super::ResponseSlot;
 use super::http_stream::HttpStream;
-use crate::api::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, ROOM};
+use crate::api::limits::{CONNECTION_LIMITS, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 
 /// The address of the client, as an extension of each request.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct PeerAddress(pub(crate) IpAddr);
 
 /// Runs until the process ends.
 pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router: Router) {
-    let gate = ConnectionLimiter::new("http", &ROOM);
+    let gate = ConnectionLimiter::new("http", &CONNECTION_LIMITS);
     while let Some((stream, place)) = gate.next(&listener).await {
         let (acceptor, router) = (acceptor.clone(), router.clone());
         tokio::spawn(async move {

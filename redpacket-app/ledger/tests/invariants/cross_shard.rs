@@ -506,7 +506,7 @@ proptest! {
                 Move::Send { source, account, fen } => {
                     let number = numbers.next().expect("endless");
                     let answer = pair.send(source, number, account, fen);
-                    prop_assert!(matches!(answer, Ok(Effect::Sent(_)) | Err(Refusal::EscrowShort)));
+                    prop_assert!(matches!(answer, Ok(Effect::Sent(_)) | Err(Refusal::InsufficientEscrow)));
                 }
                 Move::CrossShardTransfer { source, account, fen } => {
                     let id = u128::from(numbers.next().expect("endless")) + 1_000;

@@ -75,7 +75,10 @@ fn shares_are_credited_and_the_rest_is_refunded_once() {
         booked(6),
         "a credit may come after the refund"
     );
-    assert_eq!(shard.one(credit(share(1, 4), ANN, SHOP, HERE, 1)), refused(Refusal::EscrowShort));
+    assert_eq!(
+        shard.one(credit(share(1, 4), ANN, SHOP, HERE, 1)),
+        refused(Refusal::InsufficientEscrow)
+    );
     assert_eq!((shard.balance(ANN), shard.balance(BEN), shard.balance(SHOP)), (800, 100, 100));
     assert_eq!(shard.customer(ANN).customer().map(|customer| customer.packets), Some(0));
     shard.check();

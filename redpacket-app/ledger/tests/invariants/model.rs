@@ -281,7 +281,7 @@ impl Model {
             return Err(Refusal::PayerDiffers);
         }
         if *left < amount.0 {
-            return Err(Refusal::EscrowShort);
+            return Err(Refusal::InsufficientEscrow);
         }
         *left -= amount.0;
         Ok(())

@@ -465,9 +465,9 @@ proptest! {
     ) {
         let mut pair = ShardPair::new();
         pair.at(HERE).one(fund(5, BEN, 400)).expect("funded");
-        for (id, (kind, number, who, fen)) in (1_000_u128..).zip(items) {
-            let payer = if who % 2 == 0 { ANN } else { BEN };
-            let home = if who < 2 { HERE } else { THERE };
+        for (id, (kind, number, payer_number, fen)) in (1_000_u128..).zip(items) {
+            let payer = if payer_number % 2 == 0 { ANN } else { BEN };
+            let home = if payer_number < 2 { HERE } else { THERE };
             // Orders 1 to 3 belong to the merchant here, 4 and 5 to the one there. All are for 60
             // fen.
             let at = if number < 4 { HERE } else { THERE };
@@ -478,7 +478,7 @@ proptest! {
                 0 | 1 => shard(&mut pair, at, place(number, SHOP, 60)),
                 2..=4 => {
                     let fen = if fen == 7 { 61 } else { 60 };
-                    shard(&mut pair, home, pay_order(100 + 10 * number + who, number, payer, (SHOP, at), fen));
+                    shard(&mut pair, home, pay_order(100 + 10 * number + payer_number, number, payer, (SHOP, at), fen));
                 }
                 5 => {
                     let paid = pair.at(at).view().order(OrderId(number)).expect("rows decode");

@@ -129,7 +129,7 @@ impl Model {
             PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => true,
         };
         if !is_admitted {
-            return Err(Refusal::NotYours);
+            return Err(Refusal::NotRecipient);
         }
         if sent.is_sold_out() {
             return Err(Refusal::SoldOut);

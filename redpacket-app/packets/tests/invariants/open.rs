@@ -76,8 +76,8 @@ fn a_packet_with_equal_shares_has_no_luckiest_user() {
 fn only_named_users_can_open_an_exclusive_packet() {
     let mut group = TestGroup::with_users(4);
     let packet = group.send(exclusive(1, &[2, 3], 200));
-    assert_eq!(group.open(packet, 4), Err(packets::Refusal::NotYours));
-    assert_eq!(group.open(packet, 1), Err(packets::Refusal::NotYours));
+    assert_eq!(group.open(packet, 4), Err(packets::Refusal::NotRecipient));
+    assert_eq!(group.open(packet, 1), Err(packets::Refusal::NotRecipient));
     assert_eq!(group.open(packet, 3).map(|credit| credit.fen), Ok(Fen(100)));
     assert_eq!(group.open(packet, 2).map(|credit| credit.fen), Ok(Fen(100)));
     group.check();

@@ -19,7 +19,7 @@ fn an_orphaned_payment_is_refunded_once_even_if_its_record_arrives_late() {
 
     let late = Command::CreatePacket { packet, terms: Box::new(lost) };
     assert_eq!(group.expect_refusal(&late), Refusal::AlreadyExists);
-    assert_eq!(group.open(packet, 2), Err(Refusal::NotYours), "the intended recipient");
+    assert_eq!(group.open(packet, 2), Err(Refusal::NotRecipient), "the intended recipient");
     assert_eq!(group.open(packet, SENDER.0), Err(Refusal::Expired), "the sender");
     let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
     assert!(view.packet.terms.is_orphaned());

@@ -84,8 +84,8 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
         (create(lucky(9, i64::MAX, 100)), Refusal::ShareAboveLimit),
         (create(equal(100, 3)), Refusal::BadTotal),
         (create(exclusive(9, &[2, 3], 101)), Refusal::BadTotal),
-        (create(PacketTerms { life_ms: 0, ..lucky(9, 9, 9) }), Refusal::BadLife),
-        (create(PacketTerms { life_ms: LIFE_MS_MAX + 1, ..lucky(9, 9, 9) }), Refusal::BadLife),
+        (create(PacketTerms { life_ms: 0, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
+        (create(PacketTerms { life_ms: LIFE_MS_MAX + 1, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
         (create(direct(9, 1, 100)), Refusal::SenderIsRecipient),
         (create(direct(9, 99, 100)), Refusal::UserUnknown),
         (create(PacketTerms { sender: missing_user, ..lucky(9, 9, 9) }), Refusal::UserUnknown),
@@ -130,11 +130,11 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         (put_login(missing_user.0, login("eve", 1)), Refusal::UserUnknown),
         (put_login(1, login("ann", 3)), Refusal::LoginChanged),
         (put_login(2, login("ann", 1)), Refusal::UsernameTaken),
-        (open(id(1), 5), Refusal::NotYours),
-        (open_in(1, 2, None), Refusal::NotYours),
-        (open_in(1, 2, Some(ChatId(9))), Refusal::NotYours),
-        (open_in(5, 3, None), Refusal::NotYours),
-        (open_in(5, 1, None), Refusal::NotYours),
+        (open(id(1), 5), Refusal::NotRecipient),
+        (open_in(1, 2, None), Refusal::NotRecipient),
+        (open_in(1, 2, Some(ChatId(9))), Refusal::NotRecipient),
+        (open_in(5, 3, None), Refusal::NotRecipient),
+        (open_in(5, 1, None), Refusal::NotRecipient),
         (open(id(4), 2), Refusal::WrongPassword),
         (open(id(2), 3), Refusal::SoldOut),
         (open(id(3), 3), Refusal::Expired),
@@ -215,7 +215,7 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         (Refusal::ShareBelowOneFen, |terms| terms.total = Fen(60_001)),
         (Refusal::ShareAboveLimit, |terms| terms.total = Fen(100)),
         (Refusal::BadTotal, |terms| terms.total = Fen(99)),
-        (Refusal::BadLife, |terms| terms.life_ms = LIFE_MS_DEFAULT),
+        (Refusal::BadLifetime, |terms| terms.life_ms = LIFE_MS_DEFAULT),
         (Refusal::UserUnknown, |terms| terms.sender = UserId(5)),
         (Refusal::ChatUnknown, |terms| terms.kind = PacketType::GroupEqual { chat: CHAT }),
     ];
@@ -242,7 +242,7 @@ fn an_open_returns_the_refusal_with_the_lowest_number() {
     assert!(matches!(group.run(&attempt(2, 1)), Reply::Opened(_)));
     group.advance(1);
     assert_eq!(group.expect_refusal(&attempt(99, 0)), Refusal::UserUnknown);
-    assert_eq!(group.expect_refusal(&attempt(5, 0)), Refusal::NotYours);
+    assert_eq!(group.expect_refusal(&attempt(5, 0)), Refusal::NotRecipient);
     assert_eq!(group.expect_refusal(&attempt(3, 0)), Refusal::WrongPassword);
     assert_eq!(group.expect_refusal(&attempt(3, 1)), Refusal::SoldOut);
     assert!(

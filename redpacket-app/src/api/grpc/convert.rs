@@ -75,7 +75,9 @@ fn code(refusal: Refusal) -> Code {
             Code::NotFound
         }
         Refusal::Packets(P::AlreadyExists | P::UsernameTaken) => Code::AlreadyExists,
-        Refusal::Packets(P::NotMember | P::NotYours | P::WrongPassword) => Code::PermissionDenied,
+        Refusal::Packets(P::NotMember | P::NotRecipient | P::WrongPassword) => {
+            Code::PermissionDenied
+        }
         Refusal::Packets(P::ChatFull) => Code::ResourceExhausted,
         Refusal::Packets(refusal) if refusal <= P::SenderIsRecipient => Code::InvalidArgument,
         Refusal::Ledger(

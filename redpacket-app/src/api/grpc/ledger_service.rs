@@ -33,12 +33,13 @@ fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
 
 /// Writes an administrative call to the audit log: target `audit`, one line a call, with the name
 /// of the program.
-fn audited<T>(who: &str, verb: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
-    let on: String = id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
+fn audited<T>(caller: &str, operation: &str, id: &[u8], reply: Reply<T>) -> Reply<T> {
+    let subject: String =
+        id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
     let failed = reply.as_ref().err();
-    let (outcome, why) =
+    let (outcome, error) =
         (failed.map_or("done", |status| outcome_of(status).name()), failed.map(Status::message));
-    tracing::info!(target: "audit", who, verb, on, outcome, why);
+    tracing::info!(target: "audit", caller, operation, subject, outcome, error);
     reply
 }
 

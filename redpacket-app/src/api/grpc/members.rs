@@ -93,8 +93,8 @@ impl Members for ApiService {
         let call = request.into_inner();
         let (group, replica) = (GroupId(call.group), &self.app()?.replica);
         let skipped = replica.skip_entry(group, call.index).await;
-        let why = skipped.as_ref().err().map(ToString::to_string);
-        tracing::info!(target: "audit", verb = "SkipEntry", group = group.0, index = call.index, why);
+        let error = skipped.as_ref().err().map(ToString::to_string);
+        tracing::info!(target: "audit", operation = "SkipEntry", group = group.0, index = call.index, error);
         skipped.map_err(|error| failed(replica, group, &error))?;
         Ok(Response::new(SkipEntryReply {}))
     }

@@ -78,6 +78,6 @@ async fn members_of_the_directory_can_send_see_and_open_in_every_group() {
     assert!(matches!(grabbed, Ok(GrabResult::Available { shares: 2, .. })), "{grabbed:?}");
     read_details(&shards, packet, reader).await.expect("a member sees the packet");
     let refused = read_grab_linearizable(&shards, packet, stranger).await;
-    assert_eq!(refused, Ok(GrabResult::Refused(Refusal::NotYours)));
-    assert_eq!(read_details(&shards, packet, stranger).await, Err(Refusal::NotYours.into()));
+    assert_eq!(refused, Ok(GrabResult::Refused(Refusal::NotRecipient)));
+    assert_eq!(read_details(&shards, packet, stranger).await, Err(Refusal::NotRecipient.into()));
 }
