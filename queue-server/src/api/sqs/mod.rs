@@ -76,6 +76,8 @@ pub(crate) struct Sqs {
     keys: Arc<KeyRing>,
     has_tls: bool,
     buffers: BodyBuffers,
+    /// For bodies that come without a key id. They cannot use up the memory of signed requests.
+    unsigned_buffers: BodyBuffers,
     unread: Budget,
 }
 
@@ -90,8 +92,14 @@ struct ResponseFormat {
 impl Sqs {
     /// `has_tls`: whether the HTTP address uses TLS.
     pub(crate) fn new(service: QueueService, keys: Arc<KeyRing>, has_tls: bool) -> Self {
-        let buffers = BodyBuffers::new(REQUEST_BYTES_MAX);
-        Self { service, keys, has_tls, buffers, unread: Budget::new(HTTP_ANSWER_BYTES_MAX) }
+        Self {
+            service,
+            keys,
+            has_tls,
+            buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
+            unsigned_buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
+            unread: Budget::new(HTTP_ANSWER_BYTES_MAX),
+        }
     }
 
     /// Serves the requests of AWS clients, and passes all others to `others`.
@@ -291,7 +299,7 @@ async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -
         return others.run(Request::from_parts(parts, body)).await;
     }
     // Only the form shows whether this is CMQ or an unsigned query.
-    let body = match sqs.buffers.read(peer(&parts), body).await {
+    let body = match sqs.unsigned_buffers.read(peer(&parts), body).await {
         Ok(RequestBody { bytes, held, .. }) => {
             let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
             if has("Action") && !has("SecretId") {
