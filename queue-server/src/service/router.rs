@@ -92,9 +92,16 @@ impl Router {
         Err(ServiceError::Moved { group: None })
     }
 
-    /// Refuses: `GroupNotFound`.
+    /// Refuses: `GroupNotFound`. Errors: `NotLeader`, this node is starting and has not opened the
+    /// group yet.
     pub(super) fn group(&self, group: GroupId) -> ServiceResult<Group<QueueMachine>> {
-        Ok(self.0.group(group).ok_or(ServiceRefusal::GroupNotFound)?)
+        self.0.group(group).ok_or_else(|| {
+            if self.0.group_ids().contains(&group) {
+                ServiceError::NotLeader { leader: None }
+            } else {
+                ServiceRefusal::GroupNotFound.into()
+            }
+        })
     }
 
     pub(super) fn directory(&self) -> ServiceResult<&Group<DirectoryMachine>> {
@@ -164,4 +171,18 @@ fn find(directory: &DirectoryMachine, kind: NameKind, name: &str) -> Option<(Que
 pub(super) fn unexpected(reply: &DirectoryReply) -> ServiceError {
     tracing::error!(?reply, "the directory returned an unexpected reply");
     ServiceError::unknown("the directory returned an unexpected reply")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_starting_node_refuses_only_groups_that_do_not_exist() {
+        let (node, _) = TestNode::starting();
+        let error = |group| node.service.router().group(GroupId(group)).err();
+        assert_eq!(error(1), Some(ServiceError::NotLeader { leader: None }));
+        assert_eq!(error(2), Some(ServiceRefusal::GroupNotFound.into()));
+    }
 }

@@ -20,8 +20,8 @@ pub(crate) struct TestNode {
 }
 
 impl TestNode {
-    /// Starts a node and waits until it serves. It needs a runtime with several threads.
-    pub(crate) async fn start() -> Self {
+    /// A node that accepts calls but has not opened its groups yet.
+    pub(super) fn starting() -> (Self, Config) {
         let data = tempfile::tempdir().expect("a temporary folder can be made");
         let folder = data.path().display().to_string();
         let flags = ["--node", "1", "--member", "1=127.0.0.1:1", "--data", &folder];
@@ -34,12 +34,19 @@ impl TestNode {
         let replica =
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
         let node = Arc::new(Node::new(&config, Arc::new(replica), listeners));
+        (Self { service: QueueService::new(node), _data: data }, config)
+    }
+
+    /// Starts a node and waits until it serves. It needs a runtime with several threads.
+    pub(crate) async fn start() -> Self {
+        let (started, config) = Self::starting();
+        let node = started.service.node();
         node.open_groups(&config).await.expect("the groups open");
         let until = Instant::now() + Duration::from_secs(20);
         while !node.not_ready_reasons().is_empty() {
             assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());
             sleep(Duration::from_millis(10)).await;
         }
-        Self { service: QueueService::new(node), _data: data }
+        started
     }
 }

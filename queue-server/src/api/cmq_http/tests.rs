@@ -354,6 +354,7 @@ async fn an_error_names_what_is_wrong_with_its_code() {
     let key = format!("Action=PublishMessage&topicName=t&msgBody=m&routingKey={dots}");
     let six = |name: &str| (1..=6).map(|n| format!("&{name}.{n}=a")).collect::<String>();
     let subscribe = "Action=Subscribe&topicName=t&subscriptionName=s&protocol=http&endpoint=";
+    let bad_subscription = "(10580)subscription name format error";
     let binding = format!("{subscribe}http://h&bindingKey.1={}", "a".repeat(65));
     let out_of_range =
         |name: &str| format!("(10350)parameter {name} value or length is out of range");
@@ -405,12 +406,11 @@ async fn an_error_names_what_is_wrong_with_its_code() {
         ),
         ("Action=BatchReceiveMessage&queueName=q&numOfMsg=17", 4000, &out_of_range("numOfMsg")),
         ("Action=DeleteMessage&queueName=q&receiptHandle=x", 4000, "(10470)receiptHandle error"),
-        ("Action=GetTopicAttributes&topicName=1t", 4000, "(10620)topic name format error"),
-        (
-            "Action=Unsubscribe&topicName=t&subscriptionName=-",
-            4000,
-            "(10580)subscription name format error",
-        ),
+        // CMQ's stricter rules apply only to new names, since other protocols may create `1t`.
+        ("Action=CreateTopic&topicName=1t", 4000, "(10620)topic name format error"),
+        ("Action=Subscribe&topicName=t&subscriptionName=-", 4000, bad_subscription),
+        ("Action=GetTopicAttributes&topicName=t!", 4000, "(10620)topic name format error"),
+        ("Action=Unsubscribe&topicName=t&subscriptionName=s!", 4000, bad_subscription),
         (&tag, 4000, &out_of_range("msgTag")),
         (&key, 4000, "(10691)too many delimeters"),
         (

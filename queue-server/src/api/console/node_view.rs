@@ -127,7 +127,7 @@ mod tests {
         });
         check(&[lead(), quarantined], "degraded", &["node 2 is quarantined: lost its log"]);
         let empty = NodeView { node: 2, grpc: String::new(), status: Ok(StatusReply::default()) };
-        check(&[lead(), empty], "degraded", &["group 1: node 2 has no replica of it"]);
+        check(&[lead(), empty], "degraded", &["group 1: node 2 has no replica"]);
         let spare = NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
         check(&[lead(), follow(2), spare], "healthy", &[]);
     }
