@@ -98,7 +98,7 @@ export async function usePasskey({ ann }) {
   await ann.press("Remove");
   await ann.fill({ Password: PASSWORD });
   await ann.press("Remove this passkey");
-  await ann.sees("Passkey removed");
+  await ann.sawToast("Passkey removed");
   await ann.signOut();
   await ann.press("Sign in with a passkey");
   await ann.sees("The passkey was not accepted");
@@ -167,7 +167,7 @@ export async function recoverAccount({ ann, tablet, recoveryCode }) {
   await tablet.follow("Change password");
   await tablet.fill({ Password: "a new password", "New password": PASSWORD });
   await tablet.press("Save");
-  await tablet.sees("Password changed");
+  await tablet.sawToast("Password changed");
   await tablet.page.context().close();
   await ann.signIn("ann");
   await ann.isOn("Wallet");

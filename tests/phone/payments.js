@@ -67,7 +67,7 @@ export async function payOnceDespiteLostResponses({ ben, chat }) {
   const repeated = ben.page.waitForRequest("**/api/send");
   await ben.enterPin();
   orders.add((await repeated).postDataJSON().order);
-  await ben.sees("Red packet sent");
+  await ben.sawToast("Red packet sent");
   assert.equal(orders.size, 1);
   await ben.hasBalance(balance - 40);
   await ben.page.unrouteAll({ behavior: "wait" });
@@ -95,13 +95,13 @@ export async function topUpAndWithdraw({ ann }) {
     await ann.enterPin();
   };
   await transfer("Top up", "5");
-  await ann.sees("Top-up successful");
+  await ann.sawToast("Top-up successful");
   await ann.hasBalance(balance + 500);
   await transfer("Withdraw", "9999");
   await ann.sees("Your balance is too low");
   await ann.press("Close");
   await transfer("Withdraw", "7.5");
-  await ann.sees("Withdrawal successful");
+  await ann.sawToast("Withdrawal successful");
   await ann.hasBalance(balance - 250);
 }
 

@@ -45,12 +45,17 @@ export class Phone {
       viewport: SCREEN,
       locale: "en-US",
       reducedMotion: "reduce",
-      deviceScaleFactor: process.env.TERCET_PICTURES ? 2 : 1,
       // Requests that pass a service worker cannot be intercepted.
       serviceWorkers: "block",
       ...options,
     });
     context.setDefaultTimeout(TIMEOUT_MS);
+    await context.addInitScript(() => {
+      const toasts = (Object(window).toasts = new Set());
+      const record = () => toasts.add(document.querySelector(".toast")?.textContent);
+      const changes = { subtree: true, childList: true, characterData: true };
+      new MutationObserver(record).observe(document, changes);
+    });
     const phone = new Phone(await context.newPage());
     await phone.page.goto(url);
     return phone;
@@ -81,6 +86,10 @@ export class Phone {
   card = (greeting) => this.page.locator(".card", { hasText: greeting });
   choose = (label, text) => this.page.getByLabel(label).selectOption({ label: text });
   storage = () => this.page.evaluate(() => ({ ...localStorage }));
+
+  /** A toast disappears after seconds, so the page records them all. */
+  sawToast = (text) =>
+    eventually(() => this.page.evaluate((text) => Object(window).toasts.has(text), text), true);
 
   async fill(values) {
     for (const [label, value] of Object.entries(values)) {
@@ -167,6 +176,8 @@ export class Phone {
   }
 
   async balance() {
+    // A payment navigates when its sheet closes.
+    await this.page.getByRole("dialog").waitFor({ state: "detached" });
     await this.go("wallet");
     return toFen(await this.page.locator(".balance .amount").innerText());
   }

@@ -8,7 +8,7 @@ import { activePayment, serverSettings, useStore, userState } from "./state.js";
 import { t } from "./text.js";
 import { Field, Form, Icon, InputError, Loading, Row, Screen, useLoad } from "./ui.js";
 
-/** The event stream may be stale behind a partition, so a waiting credit is polled too. */
+/** The event stream may be stale behind a partition, so waiting credits and open orders are polled. */
 const POLL_MS = 5000;
 
 export function Wallet() {
@@ -69,7 +69,7 @@ export const Withdraw = () => html`<${Transfer} type="withdraw" />`;
 
 export function PayOrder({ args: [id] }) {
   const changes = [useStore(activePayment), useStore(userState)?.balance?.balance_fen];
-  const { data, error } = useLoad(() => get("/api/pay", { order: id }), changes);
+  const { data, error } = useLoad(() => get("/api/pay", { order: id }), changes, ({ order }) => (order.state === "open" ? POLL_MS : 0));
   const order = error?.outcome === "refused" ? null : data?.order;
   const pay = () => {
     const { amount_fen: fen, subject } = order;
