@@ -304,7 +304,7 @@ mod tests {
         let table = [
             (serving(), true),
             (GroupStatus { repairing: reason(), ..serving() }, true),
-            (GroupStatus { parked: reason(), committed: u64::MAX, ..serving() }, true),
+            (GroupStatus { halted: reason(), committed: u64::MAX, ..serving() }, true),
             (GroupStatus { leader: None, ..serving() }, false),
             (GroupStatus { committed: READY_LAG_MAX + 1, ..serving() }, false),
         ];

@@ -247,11 +247,11 @@ export async function catchUpAfterOffline({ ann, ben, chat }) {
 }
 
 /** The wallet cannot accept the credit, so it waits until an operator books it. */
-export async function waitForSuspendedCredit({ ann, ben, chat, tercet }) {
+export async function waitForSuspendedCredit({ ben, chen, chat, tercet }) {
   const { user } = JSON.parse((await ben.storage()).session);
   const balance = await ben.balance();
   await tercet("account", "set-limit", user, "1.00");
-  await sendByApi(ann, chat, { total_fen: 1688, greeting: "Peace and health" });
+  await sendByApi(chen, chat, { total_fen: 1688, greeting: "Peace and health" });
   await ben.go(`chat/${chat}`);
   await ben.card("Peace and health").click();
   await ben.press("Open the red packet");

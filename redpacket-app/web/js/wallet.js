@@ -69,7 +69,11 @@ export const Withdraw = () => html`<${Transfer} type="withdraw" />`;
 
 export function PayOrder({ args: [id] }) {
   const changes = [useStore(activePayment), useStore(userState)?.balance?.balance_fen];
-  const { data, error } = useLoad(() => get("/api/pay", { order: id }), changes, ({ order }) => (order.state === "open" ? POLL_MS : 0));
+  const { data, error } = useLoad(
+    () => get("/api/pay", { order: id }),
+    changes,
+    ({ order }) => (order.state === "open" ? POLL_MS : 0),
+  );
   const order = error?.outcome === "refused" ? null : data?.order;
   const pay = () => {
     const { amount_fen: fen, subject } = order;
