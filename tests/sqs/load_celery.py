@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import boto3
 from celery import Celery
 from kombu import Exchange, Queue
 
@@ -39,27 +40,34 @@ def record(task, text):
         results.write(text.format(worker=task.request.hostname.split("@")[0]) + "\n")
 
 
-def wait_for(expected):
-    deadline = time.monotonic() + 90
-    while missing := expected - set(RESULTS.read_text().splitlines()):
-        assert time.monotonic() < deadline, f"tasks that did not run: {sorted(missing)}"
-        time.sleep(0.1)
+def wait_for(what, find_missing):
+    deadline = time.monotonic() + 120
+    while missing := find_missing():
+        assert time.monotonic() < deadline, f"missing {what}: {missing}"
+        time.sleep(0.2)
+
+
+def wait_for_tasks(expected):
+    wait_for("tasks", lambda: expected - set(RESULTS.read_text().splitlines()))
 
 
 def produce():
-    with app.connection_for_write() as connection:
-        for queue in app.conf.task_queues:
-            queue.bind(connection).declare()
+    # A worker subscribes its queue when it starts to consume.
+    sns = boto3.client("sns")
+    topic = sns.create_topic(Name=everyone.name)["TopicArn"]
+    subscribed = lambda: sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
+    wait_for("subscriptions", lambda: len(WORKERS) - len(subscribed()))
+    to_everyone = {"exchange": everyone, "routing_key": "all", "declare": [everyone]}
     expected = set()
     for number in itertools.count():
         record.delay(f"task {number}")
-        record.apply_async([f"fan-out {number} {{worker}}"], exchange=everyone, routing_key="all")
+        record.apply_async([f"fan-out {number} {{worker}}"], **to_everyone)
         expected |= {f"task {number}", *(f"fan-out {number} {name}" for name in WORKERS)}
         if number == 0:
-            wait_for(expected)
+            wait_for_tasks(expected)
         print("progress", flush=True)
         if select.select([sys.stdin], [], [], 0.1)[0]:
-            return wait_for(expected)
+            return wait_for_tasks(expected)
 
 
 def main():
