@@ -24,6 +24,7 @@ app = Celery("load_celery", broker=f"sqs://{key}@{urlsplit(os.environ['AWS_ENDPO
 everyone = Exchange("everyone", type="fanout")
 app.conf.update(
     broker_transport_options={
+        "client-config": {"retries": {"max_attempts": 10}},
         "is_secure": False,
         "supports_fanout": True,
         "visibility_timeout": 5,

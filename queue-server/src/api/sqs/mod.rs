@@ -31,6 +31,7 @@ mod tests;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -46,9 +47,10 @@ use proto::credentials::Credentials;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tls::Budget;
+use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
-use self::actions::SqsCall;
+use self::actions::{CALL_MAX, SqsCall};
 use self::errors::{SqsError, SqsErrorKind, SqsResult};
 use self::queue_attributes::MESSAGE_BYTES_MAX;
 pub(crate) use self::queues::sqs_queue_request;
@@ -68,6 +70,7 @@ const RECEIVE_BYTES_MAX: usize = 16 * 1024;
 /// The region in ARNs if the request names none.
 const DEFAULT_REGION: &str = "us-east-1";
 const REGION_BYTES_MAX: usize = 64;
+const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SNS_VERSION: &str = "2010-03-31";
 
 /// The state of the API.
@@ -158,6 +161,7 @@ impl Sqs {
         }
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
         let region = region.filter(|region| (1..=REGION_BYTES_MAX).contains(&region.len()));
+        self.wait_for_start().await;
         let signature = match self.check_claims(claimed, parts) {
             Ok(signature) => signature,
             Err(error) => {
@@ -217,6 +221,16 @@ impl Sqs {
             Box::pin(call.run_sns(&format.action)).instrument(span).await
         } else {
             Box::pin(call.run(&format.action)).instrument(span).await
+        }
+    }
+
+    /// A node accepts connections before its groups are open. Immediate errors would use up the
+    /// three attempts that SDKs make by default.
+    async fn wait_for_start(&self) {
+        let (node, deadline) = (self.service.node(), Instant::now() + CALL_MAX);
+        let is_open = || node.group_ids().into_iter().all(|id| node.group(id).is_some());
+        while !is_open() && Instant::now() < deadline {
+            sleep(START_POLL_INTERVAL).await;
         }
     }
 
