@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use proto::queue::v1::QueueAttributes;
 use queue_core::{Right, is_queue_name};
 use serde_json::Value;
@@ -144,7 +145,7 @@ impl SqsCall<'_> {
 
     /// As [`Self::read`], the attributes of a queue.
     pub(super) async fn attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
-        Ok(within(CALL_MAX, Box::pin(self.service.queue_attributes(queue))).await?)
+        Ok(within(CALL_MAX, self.service.queue_attributes(queue).boxed()).await?)
     }
 }
 

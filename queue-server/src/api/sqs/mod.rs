@@ -42,7 +42,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use proto::credentials::Credentials;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -218,9 +218,9 @@ impl Sqs {
         let traceparent = proto::traces::header(&parts.headers);
         let span = proto::remote_span!(traceparent, "sqs.call", otel.kind = "server");
         if format.protocol == SqsProtocol::Sns {
-            Box::pin(call.run_sns(&format.action)).instrument(span).await
+            call.run_sns(&format.action).boxed().instrument(span).await
         } else {
-            Box::pin(call.run(&format.action)).instrument(span).await
+            call.run(&format.action).boxed().instrument(span).await
         }
     }
 

@@ -6,6 +6,7 @@ use proto::limits::WAIT_MS_MAX;
 use proto::queue::v1::{Message, ReceiveRequest};
 use queue_core::{Refusal, split_partition_name};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::actions::{CALL_MAX, SqsCall, is_fifo, within};
 use super::errors::SqsResult;
@@ -16,6 +17,9 @@ use super::message_attributes::{
 use super::queue_attributes::{VISIBILITY_S_MAX, WAIT_S_MAX};
 use super::request::SqsParams;
 use super::send::parse_token;
+use crate::service::{ServiceError, ServiceResult};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl SqsCall<'_> {
     /// If the client disconnects, this future is dropped and the service returns the messages.
@@ -40,13 +44,37 @@ impl SqsCall<'_> {
             lease_ms,
             idempotency_key: attempt.unwrap_or_default().to_owned(),
         };
-        let limit = CALL_MAX + Duration::from_millis(wait_ms.unwrap_or(WAIT_MS_MAX).into());
-        let messages = match within(limit, self.service.call(self.caller, request)).await {
+        let messages = match self.receive_with_retries(request).await {
             Err(error) if is_fifo(queue) && error == Refusal::TooManyLeased.into() => Vec::new(),
-            received => received?.messages,
+            received => received?,
         };
         let tree = |message| self.message_tree(queue, message, &system_names, &names);
         Ok(json!({"Messages": messages.into_iter().map(tree).collect::<Value>()}))
+    }
+
+    /// Repeats a receive across a change of leader, as an SDK would. Celery's workers poll without
+    /// one and exit on a server error. Messages of a lost reply return when their leases end.
+    async fn receive_with_retries(
+        &self,
+        mut request: ReceiveRequest,
+    ) -> ServiceResult<Vec<Message>> {
+        let mut deadline = None;
+        loop {
+            let wait = Duration::from_millis(request.wait_ms.unwrap_or(WAIT_MS_MAX).into());
+            let call = self.service.call(self.caller, request.clone());
+            match within(CALL_MAX + wait, call).await {
+                Ok(reply) => return Ok(reply.messages),
+                Err(error @ ServiceError::Refused { .. }) => return Err(error),
+                Err(error)
+                    if Instant::now() >= *deadline.get_or_insert(Instant::now() + CALL_MAX) =>
+                {
+                    return Err(error);
+                }
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+            // Another long poll could exceed the client's timeout.
+            request.wait_ms = Some(0);
+        }
     }
 
     fn message_tree(
