@@ -40,10 +40,12 @@ pub struct EventPage {
 /// The state of a message, as far as its events show it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TracedState {
-    /// Delayed, parked or half.
+    /// Delayed or half.
     Waiting,
     Visible(u64),
     Leased(u64),
+    /// Released, and not visible again yet.
+    Parked(u64),
     Retained(u64),
     Gone,
 }
@@ -194,9 +196,13 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
             TracedState::Visible(event.detail)
         }
         (Kind::Received, TracedState::Visible(seq)) => TracedState::Leased(seq),
-        (Kind::Acked, TracedState::Leased(seq)) if event.detail == 1 => TracedState::Retained(seq),
-        (Kind::Delayed | Kind::HalfSent, _)
-        | (Kind::Released | Kind::Failed, TracedState::Leased(_)) => TracedState::Waiting,
+        // A late ack finds the message visible or parked.
+        (
+            Kind::Acked,
+            TracedState::Leased(seq) | TracedState::Visible(seq) | TracedState::Parked(seq),
+        ) if event.detail == 1 => TracedState::Retained(seq),
+        (Kind::Delayed | Kind::HalfSent, _) => TracedState::Waiting,
+        (Kind::Released | Kind::Failed, TracedState::Leased(seq)) => TracedState::Parked(seq),
         (
             Kind::DeadLettered
             | Kind::Redriven
@@ -218,7 +224,10 @@ fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<Tra
     match (event.kind, state) {
         (
             EventKind::Purged,
-            TracedState::Waiting | TracedState::Visible(_) | TracedState::Retained(_),
+            TracedState::Waiting
+            | TracedState::Parked(_)
+            | TracedState::Visible(_)
+            | TracedState::Retained(_),
         ) => Some(TracedState::Gone),
         (EventKind::Expired, TracedState::Visible(seq))
             if seq < event.detail && is_same_lane(seq) =>

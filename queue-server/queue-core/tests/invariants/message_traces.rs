@@ -8,6 +8,7 @@ use queue_core::{
     NewMessage, PeekState, QueueId, Reply, SearchCursor, SearchFilter, TransactionPolicy,
 };
 
+use crate::settlements::settle;
 use crate::test_group::{GROUP, START, TestGroup, message, policy};
 use EventKind::{
     Acked, Arrived, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired, Extended, Failed,
@@ -113,6 +114,21 @@ fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
             vec![Sent, Delayed, Purged],
         ]
     );
+}
+
+#[test]
+fn rewind_after_a_late_ack_is_traced() {
+    for delay_ms in [0, 5_000] {
+        let (mut test, queue) = TestGroup::with_queue(Attributes { rewind_s: 60, ..traced() });
+        test.send(queue, &[("late", 0)]);
+        let delivery = test.receive(queue, 1, 1_000)[0];
+        test.release(queue, delivery.receipt, delay_ms, false);
+        assert_eq!(settle(&mut test, queue, delivery, queue_core::SettleAction::AckLate), None);
+        let positions = test.machine().rewind_positions(&test.store, queue, START, None);
+        let positions = positions.expect("rows can be read");
+        test.run(&Command::Rewind { queue, to: START, positions });
+        assert!(kinds(&test, delivery.id).ends_with(&[Acked, Rewound]), "delay {delay_ms} ms");
+    }
 }
 
 #[test]
