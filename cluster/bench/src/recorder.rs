@@ -95,8 +95,10 @@ impl Recorder {
     /// Counts operations without a latency.
     pub fn count(&self, operations: u64) {
         let mut counts = self.0.lock();
-        counts.operations += operations;
-        counts.last_operation = Instant::now();
+        if operations > 0 {
+            counts.operations += operations;
+            counts.last_operation = Instant::now();
+        }
     }
 
     /// A call failed.

@@ -149,10 +149,14 @@ impl Scenario {
             users = SimulatedUsers::register(&cluster, size, connections, &mut rng) => users?,
             interrupted = interruption() => return Err(interrupted),
         };
+        let popular = match self.hot_requests {
+            0 => None,
+            _ => Some(PopularPacket::create_chat(&users, &mut rng).await?),
+        };
         let (stop, stopped) = watch::channel(false);
         let load = async {
             let result = tokio::select! {
-                result = Box::pin(self.measure(&cluster, &users, rng)) => result,
+                result = Box::pin(self.measure(&cluster, &users, popular, rng)) => result,
                 interrupted = interruption() => Err(interrupted),
             };
             stop.send_replace(true);
@@ -194,12 +198,9 @@ impl Scenario {
         &self,
         cluster: &ClusterFile,
         users: &Arc<SimulatedUsers>,
+        popular: Option<PopularPacket>,
         mut rng: StdRng,
     ) -> Result<ScenarioResult, Error> {
-        let popular = match self.hot_requests {
-            0 => None,
-            _ => Some(PopularPacket::create_chat(users, &mut rng).await?),
-        };
         let (profile, recorders) = (self.profile(), Arc::new(StageRecorders::default()));
         let (start, stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
         let call = |intended: Instant| {
@@ -311,7 +312,7 @@ impl PopularPacket {
         let members: Vec<Id> = users.all().take(POPULAR_MEMBERS).collect();
         let chat = SimulatedChat { id: rng.random(), members };
         let sender = chat.members.first().copied().unwrap_or_default();
-        let created = create_chat(users.client(sender), "Everybody", &chat).await;
+        let created = create_chat(&users.control_client()?, "Everybody", &chat).await;
         created.map_err(Error::call("create a chat"))?;
         let offer = PacketOffer {
             order: rng.random(),
@@ -327,7 +328,7 @@ impl PopularPacket {
 
     /// Sends the packet, and makes the requests for it. Returns errors of its shares.
     async fn request(&self, users: &SimulatedUsers, requests: u32) -> Result<Vec<String>, Error> {
-        let sender = users.client(self.offer.sender);
+        let sender = users.control_client()?;
         let packet = sender.send(&self.offer).await.map_err(Error::call("send a packet"))?;
         users.add_packet(&self.offer);
         let all: Vec<Id> = users.all().collect();

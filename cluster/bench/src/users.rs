@@ -249,10 +249,15 @@ impl SimulatedUsers {
         self.model.lock().add_packet(offer, true);
     }
 
+    /// A client for set-up and checks. Its timeout outlasts an overload, unlike that of the users.
+    pub(crate) fn control_client(&self) -> Result<PacketClient, Error> {
+        self.clients[0].with_timeout(0, CALL_TIMEOUT)
+    }
+
     /// Compares all account statements with the reference model, and runs the servers' audit. Waits
     /// a limited time for missing credits.
     pub(crate) async fn check(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
-        let client = self.clients[0].with_timeout(0, CALL_TIMEOUT)?;
+        let client = self.control_client()?;
         let mut differences = StatementDifferences::default();
         let unanswered = std::mem::take(&mut *self.unanswered.lock());
         let opened = stream::iter(unanswered).map(|(user, packet)| {
