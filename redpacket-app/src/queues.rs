@@ -74,7 +74,7 @@ impl Queues {
         Ok(Self { client, credits, reminders })
     }
 
-    /// Creates a queue unless it exists. Retries until `stop`.
+    /// Creates a queue, or restores the retention of an existing one. Retries until `stop`.
     ///
     /// Each queue is created separately: they may be in different groups, and one without a leader
     /// must not delay the others.
@@ -95,9 +95,16 @@ impl Queues {
             ..QueueAttributes::default()
         };
         match self.client.create_queue(queue, attributes).await {
-            // The refusal may mean that the queue exists already.
+            // The refusal may mean that the queue exists already. With a shorter retention it
+            // could drop a credit.
             Err(refused @ Error::Refused { .. }) => {
-                self.client.get_queue(queue).await.map(|_| ()).map_err(|_| refused)
+                let found = self.client.get_queue(queue).await.map_err(|_| refused)?;
+                let retention_s = Some(QUEUE_RETENTION_S);
+                if found.attributes.unwrap_or_default().retention_s != retention_s {
+                    let change = QueueAttributes { retention_s, ..QueueAttributes::default() };
+                    self.client.set_queue_attributes(queue, change).await?;
+                }
+                Ok(())
             }
             created => created.map(|_| ()),
         }
