@@ -18,6 +18,7 @@ from kombu import Exchange, Queue
 
 WORKERS = ["one", "two"]
 RESULTS = Path("celery-results")
+workers = {}
 
 key = f"{os.environ['AWS_ACCESS_KEY_ID']}:{os.environ['AWS_SECRET_ACCESS_KEY']}"
 app = Celery("load_celery", broker=f"sqs://{key}@{urlsplit(os.environ['AWS_ENDPOINT_URL']).netloc}")
@@ -31,6 +32,7 @@ app.conf.update(
         "wait_time_seconds": 1,
     },
     task_queues=[Queue("celery"), *(Queue(f"worker-{name}", everyone) for name in WORKERS)],
+    task_acks_late=True,
     worker_enable_remote_control=False,
 )
 
@@ -45,6 +47,7 @@ def wait_for(what, find_missing):
     deadline = time.monotonic() + 120
     while missing := find_missing():
         assert time.monotonic() < deadline, f"missing {what}: {missing}"
+        supervise()
         time.sleep(0.2)
 
 
@@ -66,29 +69,33 @@ def produce():
         expected |= {f"task {number}", *(f"fan-out {number} {name}" for name in WORKERS)}
         if number == 0:
             wait_for_tasks(expected)
+        supervise()
         print("progress", flush=True)
         if select.select([sys.stdin], [], [], 0.1)[0]:
             return wait_for_tasks(expected)
 
 
-def main():
-    RESULTS.write_text("")
+def supervise():
+    """Starts each worker that is not running.
+
+    With kombu 5.7.0 a worker exits if its connection breaks during a receive, with any server.
+    """
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent)}
     command = [sys.executable, "-m", "celery", "--quiet", "-A", "load_celery", "worker", "-c1"]
-    workers = [
-        subprocess.Popen(
-            [*command, "-n", f"{name}@test", "-Q", f"celery,worker-{name}"],
-            env=environment,
-            stdout=sys.stderr,
-        )
-        for name in WORKERS
-    ]
+    for name in WORKERS:
+        if name not in workers or workers[name].poll() is not None:
+            options = ["-n", f"{name}@test", "-Q", f"celery,worker-{name}"]
+            workers[name] = subprocess.Popen(command + options, env=environment, stdout=sys.stderr)
+
+
+def main():
+    RESULTS.write_text("")
     try:
         produce()
     finally:
-        for worker in workers:
+        for worker in workers.values():
             worker.terminate()
-        for worker in workers:
+        for worker in workers.values():
             try:
                 worker.wait(30)
             except subprocess.TimeoutExpired:
