@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use machine::{GroupId, Machine};
 use openraft::impls::BasicNode;
 use openraft::{Config as RaftConfig, Raft, SnapshotPolicy};
@@ -147,24 +148,28 @@ impl GroupSetup {
         ]
     }
 
-    /// Not generic over the state machine, so that openraft is compiled only once.
-    async fn start_raft(
+    /// Not generic and not `async`, so that openraft's core is compiled only once: the body of an
+    /// `async fn` is compiled in every crate that awaits it.
+    #[inline(never)]
+    fn start_raft(
         &self,
         state: Arc<dyn Applier>,
         log: &GroupLog,
         leadership: &Leadership,
-    ) -> Result<Raft<Config, ApplyLoop>, StartError> {
+    ) -> BoxFuture<'static, Result<Raft<Config, ApplyLoop>, StartError>> {
         let (transport, catch_up) = (Arc::clone(&self.transport), Arc::clone(&self.catch_up));
         let (last_index, purge_limit, heartbeat_acks) =
             (log.last_index(), log.purge_limit(), leadership.heartbeat_acks());
         let peers =
             Peers { group: self.id, transport, last_index, purge_limit, catch_up, heartbeat_acks };
-        let (config, apply_loop) =
-            (Arc::new(self.raft_config()?), ApplyLoop::new(state, log.clone()));
-        let raft = Raft::build(self.node, config, peers, log.clone(), apply_loop).await;
-        let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
-        raft.run();
-        Ok(raft)
+        let (node, config, log) = (self.node, self.raft_config(), log.clone());
+        Box::pin(async move {
+            let (config, apply_loop) = (Arc::new(config?), ApplyLoop::new(state, log.clone()));
+            let raft = Raft::build(node, config, peers, log, apply_loop).await;
+            let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+            raft.run();
+            Ok(raft)
+        })
     }
 
     fn raft_config(&self) -> Result<RaftConfig, StartError> {
