@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::time::Instant;
 
 use serde::Serialize;
 
@@ -26,6 +27,9 @@ pub struct ResourceCosts {
     /// Processor time of all servers. Units: milliseconds per 1,000 operations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_cpu_ms_per_1000: Option<f64>,
+    /// Mean load of one server. Units: percent of a core.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_cpu_percent: Option<f64>,
     /// Processor time of this process. Units: milliseconds per 1,000 operations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_cpu_ms_per_1000: Option<f64>,
@@ -43,6 +47,7 @@ pub struct ResourceCosts {
 /// The servers and this process at the start of a phase.
 #[derive(Clone, Debug)]
 pub struct CostMeasurement {
+    started: Instant,
     servers: Vec<u32>,
     servers_before: Option<ProcessUsage>,
     client_before: Option<ProcessUsage>,
@@ -76,6 +81,7 @@ impl CostMeasurement {
     #[must_use]
     pub fn start(servers: &[u32]) -> Self {
         Self {
+            started: Instant::now(),
             servers: servers.to_vec(),
             servers_before: ProcessUsage::of(servers),
             client_before: ProcessUsage::of(&[std::process::id()]),
@@ -97,8 +103,13 @@ impl CostMeasurement {
             let bytes = now.written_bytes.checked_sub(before.written_bytes)?;
             Some(per_operation(bytes / now.processes))
         };
+        let percent = |(now, before): (ProcessUsage, ProcessUsage)| {
+            let cpu_secs = now.cpu_ms_since(&before)? as f64 / 1000.0 / now.processes as f64;
+            Some(100.0 * cpu_secs / self.started.elapsed().as_secs_f64())
+        };
         ResourceCosts {
             server_cpu_ms_per_1000: both.and_then(cpu_ms),
+            server_cpu_percent: both.and_then(percent),
             client_cpu_ms_per_1000: client.and_then(cpu_ms),
             written_bytes_per_operation: both.and_then(written),
             resident_mib: now.map(|now| now.resident_kib / 1024),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tercet::error::Error;
 use tercet_bench::load::LoadShape;
+use tercet_bench::process::CostMeasurement;
 use tercet_bench::queue::{QueueClient, QueueLoad, QueueLoadShape};
 use tercet_bench::recorder::PhaseResult;
 use tokio::time::sleep;
@@ -18,6 +19,9 @@ use crate::servers::{Placement, Servers, System};
 /// A load, or a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Point {
+    /// No client.
+    #[value(name = "idle")]
+    Idle,
     /// One message in flight.
     #[value(name = "1")]
     One,
@@ -47,12 +51,17 @@ pub(crate) enum Point {
 /// Time before and after a fault. The slowest system elects a leader within nine seconds.
 const BEFORE_FAULT: Duration = Duration::from_secs(4);
 const AFTER_FAULT: Duration = Duration::from_secs(15);
+/// Servers have finished their start after this time.
+const BEFORE_IDLE: Duration = Duration::from_secs(5);
+/// The kernel counts processor time in steps of 10 ms, so an idle server is watched for longer.
+const IDLE_TIME: Duration = Duration::from_secs(20);
 /// Consumers that receive nothing for this time have drained the queue.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 impl Point {
     /// All points, in the order of a run.
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
+        Self::Idle,
         Self::One,
         Self::Few,
         Self::Many,
@@ -66,6 +75,7 @@ impl Point {
     /// The name in results and on the command line.
     pub(crate) const fn name(self) -> &'static str {
         match self {
+            Self::Idle => "idle",
             Self::One => "1",
             Self::Few => "64",
             Self::Many => "1024",
@@ -83,7 +93,7 @@ impl Point {
 
     fn shape(self, size: u32) -> QueueLoadShape {
         let (clients, window, batch, rate) = match self {
-            Self::One => (1, 1, 1, 0),
+            Self::Idle | Self::One => (1, 1, 1, 0),
             Self::Few => (4, 16, 1, 0),
             Self::Many | Self::Backlog => (4, 256, 1, 0),
             Self::Batch => (4, 2, 128, 0),
@@ -137,6 +147,12 @@ async fn measure_with<C: QueueClient>(
     let mut load = QueueLoad::new(connect(servers, place)?, shape, servers.pids().to_vec());
     let timer = || sleep(Duration::from_secs(arguments.secs));
     match point {
+        Point::Idle => {
+            sleep(BEFORE_IDLE).await;
+            let costs = CostMeasurement::start(servers.pids());
+            sleep(IDLE_TIME).await;
+            report(PhaseResult { costs: costs.finish(0), ..PhaseResult::event("idle") });
+        }
         Point::OpenLoop => report(load.end_to_end(timer(), IDLE_MAX).await.0),
         Point::One | Point::Few | Point::Many | Point::Batch => {
             report(load.send("send", timer()).await);

@@ -7,7 +7,7 @@ use crate::Measured;
 use crate::points::Point;
 use crate::servers::System;
 
-/// Operations per second and the median latency of each phase, or its duration.
+/// For each phase: operations per second and the median latency, its duration, or the idle load.
 pub(crate) fn medians(systems: &[System], measured: &[Measured]) -> String {
     let mut rows: BTreeMap<(Point, &str), BTreeMap<System, Vec<&Measured>>> = BTreeMap::new();
     for one in measured {
@@ -24,6 +24,11 @@ pub(crate) fn medians(systems: &[System], measured: &[Measured]) -> String {
                 let median = |figure: fn(&Measured) -> f64| {
                     median(repeats.iter().map(|one| figure(one)).collect())
                 };
+                if *point == Point::Idle {
+                    let load =
+                        |one: &Measured| one.result.costs.server_cpu_percent.unwrap_or(f64::NAN);
+                    return format!("{:.2} % of a core", median(load));
+                }
                 let per_s = median(|one| one.result.per_s);
                 if per_s == 0.0 {
                     return format!("{:.2} s", median(|one| one.result.secs));
