@@ -120,6 +120,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Prometheus sends this token. Without the secret, the node serves no metrics.
+            - name: TERCET_METRICS_TOKEN
+              valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: tercet-app-session, key: key}}
           ports:
@@ -218,6 +221,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Prometheus sends this token. Without the secret, the node serves no metrics.
+            - name: TERCET_METRICS_TOKEN
+              valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: tercet-app-session, key: key}}
           ports:
@@ -316,6 +322,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Prometheus sends this token. Without the secret, the node serves no metrics.
+            - name: TERCET_METRICS_TOKEN
+              valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: tercet-app-session, key: key}}
           ports:

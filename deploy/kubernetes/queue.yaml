@@ -10,6 +10,8 @@
 #      tercet cert issue q1 --ca ca --node 1 --host tercet-queue-1-0.tercet-queue-nodes --host tercet-queue
 #      kubectl create secret generic tercet-queue-1-tls --from-file=q1
 #      kubectl create secret generic tercet-operator --from-file=key=operator.key
+#      openssl rand -hex 32 > metrics.token
+#      kubectl create secret generic tercet-metrics --from-file=token=metrics.token
 # 2. When the pods are ready, create a key pair for the operators, and one for each pod.
 #      admin() { kubectl exec tercet-queue-1-0 -- tercet "$@" --server tercet-queue:7101 --certs /etc/tercet/tls --key /run/tercet/operator.key; }
 #      admin key create --grant '*=manage,send,receive' > admin.key
@@ -133,6 +135,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Prometheus sends this token. Without the secret, the node serves no metrics.
+            - name: TERCET_METRICS_TOKEN
+              valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
           ports:
             - {name: grpc, containerPort: 7101}
             - {name: http, containerPort: 7201}
@@ -244,6 +249,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Prometheus sends this token. Without the secret, the node serves no metrics.
+            - name: TERCET_METRICS_TOKEN
+              valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
           ports:
             - {name: grpc, containerPort: 7101}
             - {name: http, containerPort: 7201}
@@ -355,6 +363,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Prometheus sends this token. Without the secret, the node serves no metrics.
+            - name: TERCET_METRICS_TOKEN
+              valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
           ports:
             - {name: grpc, containerPort: 7101}
             - {name: http, containerPort: 7201}

@@ -30,6 +30,7 @@ pub struct Config {
     #[arg(long)]
     pub grpc: SocketAddr,
     /// Address for HTTP: the APIs of SQS and CMQ, health, readiness, metrics and the console.
+    /// Metrics need the bearer token in TERCET_METRICS_TOKEN.
     #[arg(long)]
     pub http: SocketAddr,
     /// Address for CMQ's TCP protocol.

@@ -9,6 +9,7 @@ use machine::GroupId;
 use replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, system_wall_clock,
 };
+use telemetry::MetricsAccess;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -113,6 +114,8 @@ pub(crate) async fn serve(
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
+    let metrics_access =
+        MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     tracing::debug!(descriptors = tls::descriptors(), "limit of open files");
     let Listeners { grpc, http, tcp } = listeners;
     let replica = Arc::new(RaftNode::open(replica_config(&config, &tls_listeners))?);
@@ -136,7 +139,8 @@ pub(crate) async fn serve(
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
     tokio::spawn(serve_tcp(tcp, tls_listeners.tcp.clone(), cmq, keys));
-    let mut pages = sqs.in_front_of(http_router(service.clone()).merge(cmq_http).merge(console));
+    let pages = http_router(service.clone(), metrics_access);
+    let mut pages = sqs.in_front_of(pages.merge(cmq_http).merge(console));
     // With --plain a proxy forwards requests to other host names.
     if config.http.ip().is_loopback() && !config.plain {
         pages = refuse_cross_site(pages);

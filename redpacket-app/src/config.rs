@@ -38,7 +38,8 @@ pub struct Config {
     /// Address for gRPC: phones, programs and the other nodes.
     #[arg(long)]
     pub grpc: SocketAddr,
-    /// Address for HTTP: the phone page, health checks and metrics.
+    /// Address for HTTP: the phone page, health checks and metrics. Metrics need the bearer token
+    /// in TERCET_METRICS_TOKEN.
     #[arg(long)]
     pub http: SocketAddr,
     /// Address at which browsers reach the phone page, such as `https://pay.example.com`. Passkeys

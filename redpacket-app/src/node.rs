@@ -91,6 +91,8 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     }
     let variable = std::env::var(keys::SECRET_VARIABLE).ok();
     let secrets = config.secrets(variable).map_err(NodeError::Config)?;
+    let metrics_access =
+        telemetry::MetricsAccess::from_env(config.open_registration).map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
     tokio::spawn(tls.identity.clone().watch());
     let replica = Arc::new(open(&config, &tls)?);
@@ -111,8 +113,12 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     ));
     // Behind a proxy (`--plain`) requests for other host names are valid.
     let is_local = config.http.ip().is_loopback() && !config.plain;
-    let mut http =
-        tokio::spawn(api::http::serve((http, is_local), tls.http.clone(), Arc::clone(&cell)));
+    let mut http = tokio::spawn(api::http::serve(
+        (http, is_local),
+        tls.http.clone(),
+        Arc::clone(&cell),
+        metrics_access,
+    ));
 
     let shards = tokio::select! {
         joined = join_groups(&config, &replica) => Arc::new(joined?),

@@ -10,12 +10,14 @@
 //! Clients create spans too, so the macros for spans are in [`proto::traces`].
 
 mod exporter;
+mod metrics_access;
 mod metrics_page;
 mod node_metrics;
 mod proposal_spans;
 mod subscriber;
 
 pub use exporter::{SpanCounts, is_tracing, span_counts};
+pub use metrics_access::MetricsAccess;
 pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, group_label, seconds};
 pub use proposal_spans::Proposal;
 pub use subscriber::{LogFormat, TelemetryArgs, TelemetryError, start_log};

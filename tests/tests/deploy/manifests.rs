@@ -20,20 +20,25 @@ struct Manifest {
     /// The server binary.
     program: &'static str,
     /// The secrets that node N uses, in order. Optional ones end with a question mark.
-    secrets: [&'static str; 3],
+    secrets: [&'static str; 4],
 }
 
 const MANIFESTS: [Manifest; 2] = [
     Manifest {
         name: "queue",
         program: "queue-server",
-        secrets: ["tercet-operator?", "tercet-queue-N-key?", "tercet-queue-N-tls"],
+        secrets: [
+            "tercet-metrics?",
+            "tercet-operator?",
+            "tercet-queue-N-key?",
+            "tercet-queue-N-tls",
+        ],
     },
     // The session key is passed in the environment, not mounted.
     Manifest {
         name: "app",
         program: "redpacket-app",
-        secrets: ["tercet-app-session", "tercet-app-N-key", "tercet-app-N-tls"],
+        secrets: ["tercet-metrics?", "tercet-app-session", "tercet-app-N-key", "tercet-app-N-tls"],
     },
 ];
 

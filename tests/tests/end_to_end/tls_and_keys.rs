@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const QUEUE: &str = "orders";
+const METRICS_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// The operator's credentials for a cluster that requires certificates and key pairs.
 struct Operator {
@@ -132,7 +133,8 @@ async fn connect_error(config: ClientConfig) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     let cluster = LocalCluster::empty();
-    cluster.run_ok(&["dev", "up", "--tls", "--keys", "--app"]);
+    let env = [("TERCET_METRICS_TOKEN", METRICS_TOKEN)];
+    cluster.run_ok_with_env(&["dev", "up", "--tls", "--keys", "--app"], &env);
     let operator = Operator::new(&cluster);
     let client =
         Client::connect(operator.config(Some(operator.certs("operator")))).await.expect("connect");
@@ -144,7 +146,7 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     for node in ["1", "2", "3"] {
         // Only the killed node cannot receive a signal.
         if !cluster.run(&["dev", "kill", node, "--signal", "CONT"]).status.success() {
-            cluster.run_ok(&["dev", "start", node]);
+            cluster.run_ok_with_env(&["dev", "start", node], &env);
         }
     }
 
@@ -274,12 +276,24 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
         let ended = stream.read_to_end(&mut response).await;
         assert!(ended.is_err() && response.is_empty(), "{listener}: {ended:?} {response:?}");
     }
-    let address = file["queue"][0]["http"].as_str().expect("address");
-    let metrics = http_get(&connector, address, "/metrics", "").await;
-    assert!(
-        metrics.contains("tercet_tls_certificate_expires_seconds{certificate=\"authority\"} ")
-            && metrics.contains("tercet_tls_refused_total{listener=\"http\"} ")
-    );
+    for (server, prefix) in [("queue", "tercet"), ("app", "tercet_app")] {
+        let address = file[server][0]["http"].as_str().expect("address");
+        check_metrics(&connector, address, prefix).await;
+    }
+}
+
+/// The metrics need their token, also with a certificate, and include those of TLS.
+async fn check_metrics(connector: &Connector, address: &str, prefix: &str) {
+    let refused = http_get(connector, address, "/metrics", "").await;
+    assert!(refused.starts_with("HTTP/1.1 401 ") && !refused.contains(prefix), "{refused}");
+    let authorization = format!("Authorization: Bearer {METRICS_TOKEN}\r\n");
+    let metrics = http_get(connector, address, "/metrics", &authorization).await;
+    for series in [
+        "tls_certificate_expires_seconds{certificate=\"authority\"} ",
+        "tls_refused_total{listener=\"http\"} ",
+    ] {
+        assert!(metrics.contains(&format!("{prefix}_{series}")), "{metrics}");
+    }
 }
 
 /// The response to a GET request.

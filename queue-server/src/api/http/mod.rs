@@ -8,11 +8,12 @@ mod response_body;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use telemetry::MetricsAccess;
 
 #[cfg(test)]
 pub(crate) use self::listen::serve as serve_connection;
@@ -22,11 +23,11 @@ pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
 use crate::service::QueueService;
 
 /// The routes of a queue node's HTTP address.
-pub(crate) fn http_router(service: QueueService) -> Router {
+pub(crate) fn http_router(service: QueueService, access: MetricsAccess) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(metrics).with_state((service.clone(), access)))
         .with_state(service)
 }
 
@@ -48,6 +49,12 @@ async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reasons.join("\n")))
 }
 
-async fn metrics(State(service): State<QueueService>) -> impl IntoResponse {
-    ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service))
+async fn metrics(
+    State((service, access)): State<(QueueService, MetricsAccess)>,
+    headers: HeaderMap,
+) -> Response {
+    if let Err(text) = access.check(headers.get(AUTHORIZATION).and_then(|it| it.to_str().ok())) {
+        return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], text).into_response();
+    }
+    ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service)).into_response()
 }

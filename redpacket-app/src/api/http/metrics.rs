@@ -3,20 +3,28 @@
 //! A scrape reads no rows: all counts are in memory.
 
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
 use machine::GroupId;
-use telemetry::{CONTENT_TYPE, Labels, MetricsPage, group_label, seconds};
+use telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, group_label, seconds};
 
 use crate::app::{App, AppCell};
 
 /// The page in Prometheus' text format.
-pub(super) async fn show(State(cell): State<AppCell>) -> impl IntoResponse {
+pub(super) async fn show(
+    State((cell, access)): State<(AppCell, MetricsAccess)>,
+    headers: HeaderMap,
+) -> Response {
+    let authorization = headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
+    if let Err(text) = access.check(authorization) {
+        let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
+        return (StatusCode::UNAUTHORIZED, challenge, text).into_response();
+    }
     let (status, text) = match cell.get() {
         Some(app) => (StatusCode::OK, render(app)),
         None => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
     };
-    (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], text)
+    (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
 }
 
 fn render(app: &App) -> String {

@@ -19,6 +19,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get, post};
 use proto::traces;
+use telemetry::MetricsAccess;
 use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
@@ -31,6 +32,7 @@ pub(crate) async fn serve(
     (listener, is_local): (TcpListener, bool),
     acceptor: tls::Acceptor,
     cell: AppCell,
+    metrics_access: MetricsAccess,
 ) -> Result<(), String> {
     let calls =
         calls().into_iter().fold(Router::new(), |router, (_, path, call)| router.route(path, call));
@@ -45,7 +47,7 @@ pub(crate) async fn serve(
     let mut router = Router::new()
         .route("/healthz", get(async || "alive\n"))
         .route("/readyz", get(ready))
-        .route("/metrics", get(metrics::show))
+        .route("/metrics", get(metrics::show).with_state((cell.clone(), metrics_access)))
         .with_state(cell)
         .merge(assets::router())
         .merge(phone);

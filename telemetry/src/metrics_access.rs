@@ -1,0 +1,89 @@
+//! Authentication for `/metrics`, which shares its listener with SQS clients and phones.
+//!
+//! Prometheus has a token of its own, because key pairs, certificates and the credentials of
+//! programs allow more than reading. The peer's address is not used: behind a proxy, all requests
+//! come from loopback.
+
+use std::fmt;
+use std::hint::black_box;
+
+const TOKEN_VARIABLE: &str = "TERCET_METRICS_TOKEN";
+const TOKEN_BYTES_MIN: usize = 32;
+
+/// Decides which requests may read the metrics.
+#[derive(Clone)]
+pub struct MetricsAccess {
+    token: Option<String>,
+    is_local_cluster: bool,
+}
+
+/// Hides the token.
+impl fmt::Debug for MetricsAccess {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("MetricsAccess").finish_non_exhaustive()
+    }
+}
+
+impl MetricsAccess {
+    /// Reads the token from `TERCET_METRICS_TOKEN`. Without one, only a local cluster serves its
+    /// metrics, because every caller has all permissions there. Errors: text for the operator.
+    pub fn from_env(is_local_cluster: bool) -> Result<Self, String> {
+        Self::new(&std::env::var(TOKEN_VARIABLE).unwrap_or_default(), is_local_cluster)
+    }
+
+    fn new(token: &str, is_local_cluster: bool) -> Result<Self, String> {
+        let token = Some(token.trim().to_owned()).filter(|token| !token.is_empty());
+        if token.as_ref().is_some_and(|token| token.len() < TOKEN_BYTES_MIN) {
+            return Err(format!(
+                "{TOKEN_VARIABLE} needs at least {TOKEN_BYTES_MIN} bytes; create a token with: \
+                 openssl rand -hex 32"
+            ));
+        }
+        Ok(Self { token, is_local_cluster })
+    }
+
+    /// Checks the `Authorization` header of a request. Errors: text for a response with status 401.
+    pub fn check(&self, authorization: Option<&str>) -> Result<(), &'static str> {
+        let given = authorization.and_then(|header| header.strip_prefix("Bearer "));
+        match &self.token {
+            Some(token) if given.is_some_and(|given| is_equal(given, token)) => Ok(()),
+            Some(_) => Err("send the metrics token as: Authorization: Bearer TOKEN\n"),
+            None if self.is_local_cluster => Ok(()),
+            None => Err("metrics are disabled; start the node with TERCET_METRICS_TOKEN\n"),
+        }
+    }
+}
+
+/// Its time does not depend on the position of the first difference.
+fn is_equal(given: &str, token: &str) -> bool {
+    let pairs = given.bytes().zip(token.bytes());
+    let difference = pairs.fold(0, |bits: u8, (left, right)| black_box(bits | (left ^ right)));
+    given.len() == token.len() && difference == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+
+    #[test]
+    fn metrics_need_the_token_unless_a_local_cluster_has_none() {
+        let bearer = format!("Bearer {TOKEN}");
+        for (token, is_local_cluster, header, is_allowed) in [
+            (TOKEN, false, Some(bearer.clone()), true),
+            (TOKEN, false, Some(bearer.replace('0', "1")), false),
+            (TOKEN, false, Some(format!("{bearer}0")), false),
+            (TOKEN, false, Some("Bearer ".to_owned()), false),
+            (TOKEN, false, None, false),
+            (TOKEN, true, None, false),
+            ("", false, Some("Bearer ".to_owned()), false),
+            ("", false, None, false),
+            ("", true, None, true),
+        ] {
+            let access = MetricsAccess::new(token, is_local_cluster).expect("the token is valid");
+            assert_eq!(access.check(header.as_deref()).is_ok(), is_allowed, "{token} {header:?}");
+        }
+        assert!(MetricsAccess::new("short", false).is_err());
+    }
+}
