@@ -25,6 +25,9 @@ pub(crate) const ANSWER_BYTES_COUNTED: usize = 4 * 1024;
 pub(crate) const HTTP_HEADERS_MAX: Duration = Duration::from_secs(30);
 /// HTTP: bytes of a request's first line and headers. A GET has its parameters there.
 pub(crate) const HTTP_HEADER_BYTES_MAX: usize = 256 * 1024;
+/// SQS, and CMQ over HTTP: bytes of the body of a long poll, which keeps its part of the budget for
+/// bodies while it waits.
+pub(crate) const HTTP_LONG_POLL_BYTES_MAX: usize = 16 * 1024;
 
 /// gRPC: time for the first bytes of a connection, the preface of HTTP/2.
 pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts =

@@ -78,6 +78,12 @@ impl BodyBuffers {
         whole.unwrap_or(Err(BodyReadError::Incomplete))
     }
 
+    /// Bytes of the budget that are in use.
+    #[cfg(test)]
+    pub(crate) fn held_bytes(&self) -> usize {
+        HELD_BYTES_MAX - self.budget.available_permits()
+    }
+
     /// Drops the body of a refused request as it arrives, for a short time.
     pub(crate) async fn discard(&self, body: Body) {
         let _ = timeout(DISCARD_MAX, drain(body.into_data_stream(), self.bytes_max)).await;

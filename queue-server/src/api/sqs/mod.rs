@@ -60,13 +60,11 @@ use self::signature::{ALGORITHM, SigV4, header};
 use super::http::{
     BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
 };
-use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX};
+use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX, HTTP_LONG_POLL_BYTES_MAX};
 use crate::service::{Caller, KeyRing, QueueService};
 
 /// Bytes of a request. JSON encoders may write six bytes for one of a message.
 const REQUEST_BYTES_MAX: usize = 6 * MESSAGE_BYTES_MAX as usize + 64 * 1024;
-/// Bytes of a ReceiveMessage. A long poll keeps its part of the budget for bodies while it waits.
-const RECEIVE_BYTES_MAX: usize = 16 * 1024;
 /// The region in ARNs if the request names none.
 const DEFAULT_REGION: &str = "us-east-1";
 const REGION_BYTES_MAX: usize = 64;
@@ -196,9 +194,9 @@ impl Sqs {
             params.non_empty("Action")?.ok_or_else(missing)?.clone_into(&mut format.action);
             tree
         };
-        if format.action == "ReceiveMessage" && bytes.len() > RECEIVE_BYTES_MAX {
+        if format.action == "ReceiveMessage" && bytes.len() > HTTP_LONG_POLL_BYTES_MAX {
             return Err(SqsError::invalid(format!(
-                "A ReceiveMessage request can have at most {RECEIVE_BYTES_MAX} bytes."
+                "A ReceiveMessage request can have at most {HTTP_LONG_POLL_BYTES_MAX} bytes."
             )));
         }
         drop(bytes);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
+use axum::middleware::from_fn_with_state;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use queue_core::{Grant, Refusal};
@@ -15,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use super::errors::SqsError;
 use super::response::SqsProtocol;
 use super::signature::{SigV4, format_timestamp};
-use super::{REQUEST_BYTES_MAX, Sqs};
+use super::{HTTP_LONG_POLL_BYTES_MAX, REQUEST_BYTES_MAX, Sqs, dispatch};
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, ServiceError, ServiceRefusal, pair};
 
@@ -144,6 +145,7 @@ async fn invalid_calls_get_the_status_type_and_code_of_aws() {
         ),
         (("CreateQueue", json!({"QueueName": "q.fifo"})), invalid()),
         (("ReceiveMessage", json!({"WaitTimeSeconds": 21})), invalid()),
+        (("ReceiveMessage", json!({"Padding": "x".repeat(HTTP_LONG_POLL_BYTES_MAX)})), invalid()),
         (("SendMessage", json!({"MessageBody": "x".repeat(REQUEST_BYTES_MAX)})), invalid()),
         (
             ("SendMessage", json!({"MessageBody": null})),
@@ -311,4 +313,22 @@ async fn unsigned_queries_are_separated_from_cmq_and_served_in_dev_mode() {
     assert!(as_json.json()["ListQueuesResponse"]["ListQueuesResult"]["queueUrls"].is_array());
     let any_key = api.call(("any", "key"), "GetQueueAttributes", json!({"QueueUrl": "q"})).await;
     assert_eq!((any_key.status, any_key.body.as_str()), (200, "{}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_body_for_cmq_counts_until_it_is_read_and_not_against_signed_requests() {
+    let node = TestNode::start().await;
+    let sqs = Arc::new(Sqs::new(node.service.clone(), Arc::new(keys()), false));
+    let observed = Arc::clone(&sqs);
+    let cmq = Router::new().fallback(move |body: Body| async move {
+        let before = observed.unsigned_buffers.held_bytes();
+        let signed = observed.buffers.held_bytes();
+        axum::body::to_bytes(body, usize::MAX).await.expect("the body is complete");
+        let after = observed.unsigned_buffers.held_bytes();
+        json!({"before": before, "after": after, "signed": signed}).to_string()
+    });
+    let api = SqsTestApi { router: cmq.layer(from_fn_with_state(sqs, dispatch)), _node: node };
+    let form = "Action=SendMessage&SecretId=x";
+    let held = api.send(post("/", &[], form)).await.json();
+    assert_eq!(held, json!({"before": form.len(), "after": 0, "signed": 0}));
 }
