@@ -122,6 +122,11 @@ impl Action {
         found.copied().ok_or_else(|| codes::ACTION.about(name))
     }
 
+    /// Whether it may wait for messages.
+    pub(super) fn is_long_poll(self) -> bool {
+        matches!(self.name, "ReceiveMessage" | "BatchReceiveMessage" | "QueryTransaction")
+    }
+
     /// Replaces the names in the parameters by the exact ones, checks the permission on these, and
     /// runs the action.
     pub(super) async fn execute(

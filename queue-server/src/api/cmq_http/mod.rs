@@ -48,7 +48,7 @@ use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
 use super::http::{
     BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
 };
-use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX};
+use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX, HTTP_LONG_POLL_BYTES_MAX};
 use crate::service::{Caller, KeyRing};
 
 /// The state of the API.
@@ -89,7 +89,7 @@ impl CmqHttp {
             .with_state(Arc::new(self))
     }
 
-    /// Errors, in this order: method, form, action, key, signature, time.
+    /// Errors, in this order: method, form, action, size, key, signature, time.
     fn authenticate(&self, parts: &Parts, body: &[u8]) -> CmqResult<SignedCall> {
         CmqError::unless(
             matches!(parts.method, Method::GET | Method::POST),
@@ -98,6 +98,9 @@ impl CmqHttp {
         let pairs = form::parse(parts.uri.query().unwrap_or_default().as_bytes(), body)?;
         let params = Params::new(&pairs);
         let action = Action::named(params.text("Action").ok_or(codes::NO_ACTION)?)?;
+        if action.is_long_poll() && body.len() > HTTP_LONG_POLL_BYTES_MAX {
+            return Err(codes::OUT_OF_RANGE.about("request"));
+        }
         if self.keys.accepts_any_key() {
             let caller = Caller::keyless("dev").with_protocol("cmq-http");
             return Ok(SignedCall { action, pairs, caller, name: None });

@@ -19,7 +19,7 @@ use tls::Budget;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
-use super::{CmqHttp, now_s};
+use super::{CmqHttp, HTTP_LONG_POLL_BYTES_MAX, now_s};
 use crate::api::cmq::Cmq;
 use crate::api::http::{PeerAddress, ResponseBody, ResponseSlot, serve_connection};
 use crate::service::test_node::TestNode;
@@ -359,10 +359,13 @@ async fn an_error_names_what_is_wrong_with_its_code() {
     let out_of_range =
         |name: &str| format!("(10350)parameter {name} value or length is out of range");
     let lacks = |name: &str| format!("(10390)lacked of required parameter {name}");
+    let padding = "x".repeat(HTTP_LONG_POLL_BYTES_MAX);
+    let large_poll = format!("Action=ReceiveMessage&queueName=q&padding={padding}");
     let table = [
         ("queueName=q", 4000, "(10280)action is not existed"),
         ("Action=Dance", 4000, "(10430)action name Dance is not existed"),
         ("Action=DeleteQueue", 4000, &lacks("queueName")),
+        (large_poll.as_str(), 4000, &out_of_range("request")),
         ("Action=CreateQueue&queueName=1q", 4000, "(10020)queue name format error"),
         (
             "Action=CreateQueue&queueName=q&maxMsgHeapNum=999999",
