@@ -124,11 +124,12 @@ impl Cmq {
         found.map_err(|error| error_of(&error, NameKind::Topic))
     }
 
-    /// Returns the ids of the messages, in their order.
+    /// Returns the ids of the messages, in their order. An empty `idempotency_key` is none.
     pub(crate) async fn send(
         &self,
         caller: &Caller,
         messages: OutgoingMessages,
+        idempotency_key: &str,
     ) -> CmqResult<Vec<u64>> {
         let OutgoingMessages { queue, bodies, delay_s, is_half } = messages;
         check_queue(&queue)?;
@@ -139,7 +140,8 @@ impl Cmq {
             ..NewMessage::default()
         };
         let messages = bodies.into_iter().map(message).collect();
-        let call = SendRequest { queue, messages, ..SendRequest::default() };
+        let idempotency_key = idempotency_key.to_owned();
+        let call = SendRequest { request: None, queue, messages, idempotency_key };
         Ok(self.call(caller, NameKind::Queue, call).await?.ids)
     }
 

@@ -29,6 +29,8 @@ pub(super) struct ActionCall<'a> {
     pub(super) params: Params<'a>,
     pub(super) cmq: &'a Cmq,
     pub(super) caller: &'a Caller,
+    /// The same for all requests with one signature, or empty.
+    pub(super) idempotency_key: &'a str,
     pub(super) client: Connected,
 }
 
@@ -134,6 +136,7 @@ impl Action {
         cmq: &Cmq,
         caller: &Caller,
         mut pairs: Vec<Parameter>,
+        idempotency_key: &str,
         client: Connected,
     ) -> CmqResult<Fields> {
         for name in [self.on].into_iter().chain(self.target()) {
@@ -146,7 +149,9 @@ impl Action {
         if self.on == "topicName" && self.right == Some(Right::Manage) {
             match_subscription(cmq, caller, &mut pairs).await?;
         }
-        ActionCall { params: Params::new(&pairs), cmq, caller, client }.run(self).await
+        ActionCall { params: Params::new(&pairs), cmq, caller, idempotency_key, client }
+            .run(self)
+            .await
     }
 
     /// Checks the permission before the other parameters are read. The TCP SDK requests a route

@@ -36,7 +36,7 @@ impl ActionCall<'_> {
         let delay = delay.ok().filter(|delay| *delay <= DELAY_S_MAX);
         let delay_s = delay.and_then(|delay| u32::try_from(delay).ok()).ok_or(codes::DELAY)?;
         let messages = OutgoingMessages { queue: queue.to_owned(), bodies, delay_s, is_half };
-        self.cmq.send(self.caller, messages).await
+        self.cmq.send(self.caller, messages, self.idempotency_key).await
     }
 
     pub(super) async fn receive_message(&self) -> CmqResult<Fields> {

@@ -41,7 +41,7 @@ use self::actions::Action;
 use self::answers::Fields;
 use self::form::Parameter;
 use self::params::Params;
-use self::replay_cache::{CLOCKS_APART_S_MAX, Replay, ReplayCache};
+use self::replay_cache::{CLOCKS_APART_S_MAX, Replay, ReplayCache, RequestKey};
 use self::signature::Signed;
 pub(crate) use self::signature::is_mac;
 use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
@@ -66,7 +66,7 @@ struct SignedCall {
     pairs: Vec<Parameter>,
     caller: Caller,
     /// Identifies a repeat, if the action changes something.
-    name: Option<replay_cache::RequestKey>,
+    name: Option<RequestKey>,
 }
 
 impl CmqHttp {
@@ -122,8 +122,7 @@ impl CmqHttp {
         check_time(timestamp)?;
         let caller = Caller::with_key(&self.keys, credentials).map_err(|_| codes::SIGNATURE)?;
         let caller = caller.with_protocol("cmq-http");
-        let name =
-            action.is_change.then(|| replay_cache::RequestKey::new(id, &signature, timestamp));
+        let name = action.is_change.then(|| RequestKey::new(id, &signature, timestamp));
         Ok(SignedCall { action, pairs, caller, name })
     }
 
@@ -131,6 +130,7 @@ impl CmqHttp {
     /// get the response.
     async fn run(&self, call: SignedCall, request_id: String) -> Bytes {
         let refused = |error: CmqError| text(Err(error), &request_id);
+        let key = call.name.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
         let run = match self.replay_cache.begin(call.name, now_s()) {
             Replay::First(run) => run,
             Replay::Again(answer) => {
@@ -152,7 +152,7 @@ impl CmqHttp {
         let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
         let SignedCall { action, pairs, caller, .. } = call;
         tokio::spawn(async move {
-            let outcome = action.execute(&cmq, &caller, pairs, client).instrument(span).await;
+            let outcome = action.execute(&cmq, &caller, pairs, &key, client).instrument(span).await;
             run.end(&text(outcome, &id));
         });
         let answer = wait(answer).await;

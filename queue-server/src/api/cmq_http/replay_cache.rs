@@ -4,12 +4,15 @@
 //! its connection. Both get the response to the first request, which is applied once. The responses
 //! have a limit in bytes: the oldest are dropped first. Their signatures stay, and a repeat is
 //! refused.
+//!
+//! Each node has its own cache. A send also carries an idempotency key, which is replicated.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use queue_core::limits::IDEMPOTENCY_WINDOW_S;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
@@ -19,6 +22,9 @@ pub(super) const CLOCKS_APART_S_MAX: u64 = 120;
 const SIGNATURES_MAX: usize = 1 << 20;
 /// Bytes of the responses in the cache.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+// An idempotency key outlives the signature from which it was derived.
+const _: () = assert!(2 * CLOCKS_APART_S_MAX < IDEMPOTENCY_WINDOW_S as u64);
 
 /// Identifies a request.
 #[derive(Clone, Debug)]
@@ -38,6 +44,11 @@ impl RequestKey {
         hash.iter_mut().zip(digest.finalize()).for_each(|(to, from)| *to = from);
         let until_s = timestamp_s.saturating_add(CLOCKS_APART_S_MAX);
         Self { caller: caller.into(), hash, until_s }
+    }
+
+    /// The idempotency key with which a send is applied once, at any node.
+    pub(super) fn idempotency_key(&self) -> String {
+        format!("{:032x}", u128::from_be_bytes(self.hash))
     }
 }
 

@@ -29,6 +29,8 @@ const HOST: &str = "127.0.0.1:8080";
 
 struct Api {
     router: axum::Router,
+    /// The same queues with another replay cache, as at another node.
+    other_router: axum::Router,
     _node: TestNode,
 }
 
@@ -49,8 +51,9 @@ impl Api {
         ]);
         let tcp_addresses = vec!["127.0.0.1:7301".to_owned()];
         let cmq = Cmq { service: node.service.clone(), tcp_addresses };
-        let router = CmqHttp::new(cmq, Arc::new(keys.limited(calls_per_s))).router();
-        Self { router, _node: node }
+        let keys = Arc::new(keys.limited(calls_per_s));
+        let router = || CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
+        Self { router: router(), other_router: router(), _node: node }
     }
 
     /// Sends a request. Every response has the status 200 and three fields.
@@ -555,7 +558,7 @@ async fn both_methods_and_both_paths_are_served_to_signed_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_is_applied_once_under_one_signature_and_only_in_its_time() {
-    let api = Api::start().await;
+    let mut api = Api::start().await;
     api.check(&[("Action=CreateQueue&queueName=q", json!({}))]).await;
     let send = |pairs: &str| {
         let pairs = format!("Action=SendMessage&queueName=q&msgBody=x&SecretId=AKIDx&{pairs}");
@@ -566,6 +569,8 @@ async fn a_request_is_applied_once_under_one_signature_and_only_in_its_time() {
         let body = send(&format!("Nonce={nonce}&Timestamp={}", now_s()));
         let (one, two) = (api.send("POST", "/", &body).await, api.send("POST", "/", &body).await);
         assert_eq!((&one["code"], &one), (&json!(0), &two));
+        std::mem::swap(&mut api.router, &mut api.other_router);
+        assert_eq!(api.send("POST", "/", &body).await, one, "at another node");
         // The signature does not cover what begins with '@' in a POST.
         let more = api.send("POST", "/", &format!("{body}&msgTag.1=@more")).await;
         assert_eq!((more, api.visible("q").await), (one, messages), "nonce {nonce}");

@@ -106,7 +106,8 @@ impl ClientCalls {
     ) -> CmqResult<Envelope> {
         messages.queue = self.authorize(Right::Send, NameKind::Queue, &messages.queue).await?;
         check_bodies(&messages.bodies)?;
-        Ok(Envelope { msgids: self.cmq.send(&self.caller, messages).await?, ..reply_to(request) })
+        let msgids = self.cmq.send(&self.caller, messages, "").await?;
+        Ok(Envelope { msgids, ..reply_to(request) })
     }
 
     async fn pull(&self, request: &Envelope) -> CmqResult<Envelope> {
