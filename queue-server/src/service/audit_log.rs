@@ -4,7 +4,7 @@
 //! | field | holds |
 //! |---|---|
 //! | caller | id of the key pair; without one `certificate` and its name, or `loopback` |
-//! | operation | the rpc, or CMQ's action |
+//! | operation | the rpc, or the action of SQS or CMQ |
 //! | subject | name of the queue, topic or key; group and node |
 //! | outcome | `done`, `refused`, `not-applied`, `unknown` |
 //! | error | text of the failure |

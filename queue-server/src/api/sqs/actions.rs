@@ -12,16 +12,34 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{ACCOUNT, arn};
 use super::request::SqsParams;
 use crate::service::{
-    Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
+    AuditEntry, Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation,
+    ServiceResult,
 };
 
 /// Time for a call to the service, apart from a long poll. SDKs wait 30 s or more.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
 
+/// Administrative changes that check a permission before they call the service. The service does
+/// not see such a refusal, so [`SqsCall::authorize`] writes it to the audit log.
+const AUDITED_ACTIONS: [&str; 11] = [
+    "AddPermission",
+    "CancelMessageMoveTask",
+    "CreateQueue",
+    "DeleteQueue",
+    "DeleteTopic",
+    "PurgeQueue",
+    "RemovePermission",
+    "SetQueueAttributes",
+    "StartMessageMoveTask",
+    "TagQueue",
+    "UntagQueue",
+];
+
 /// An authenticated call.
 pub(super) struct SqsCall<'a> {
     pub(super) service: &'a QueueService,
     pub(super) caller: &'a Caller,
+    pub(super) action: &'a str,
     pub(super) params: SqsParams<'a>,
     /// Scheme, host and port as the caller sees them.
     pub(super) endpoint: &'a str,
@@ -76,7 +94,8 @@ queue_actions! {
 }
 
 impl SqsCall<'_> {
-    pub(super) async fn run(&self, action: &str) -> SqsResult<Value> {
+    pub(super) async fn run(&self) -> SqsResult<Value> {
+        let action = self.action;
         match action {
             "CreateQueue" if self.path_queue.is_none() => self.create_queue().await,
             "ListQueues" if self.path_queue.is_none() => self.list_queues().await,
@@ -120,7 +139,13 @@ impl SqsCall<'_> {
             Some(right) => (RequiredPermission::one(right, name), format!("the {right:?}")),
             None => (RequiredPermission::AnyOn(name), "a".to_owned()),
         };
-        self.caller.authorize(&needed).map_err(|error| match SqsError::from(error) {
+        let authorized = self.caller.authorize(&needed);
+        if authorized.is_err()
+            && let Some(action) = AUDITED_ACTIONS.into_iter().find(|action| *action == self.action)
+        {
+            AuditEntry::new(self.caller.name(), action, name.to_owned()).finish(&authorized, None);
+        }
+        authorized.map_err(|error| match SqsError::from(error) {
             SqsError { kind: kind @ SqsErrorKind::AccessDenied, .. } => kind.because(format!(
                 "Access to the resource {name} is denied. The key pair {} needs {} permission on \
                  it; see: tercet key grant",

@@ -206,6 +206,7 @@ impl Sqs {
         let call = SqsCall {
             service: &self.service,
             caller: &caller,
+            action: &format.action,
             params: SqsParams(&tree),
             endpoint: &self.endpoint(parts),
             region: region.unwrap_or(DEFAULT_REGION),
@@ -216,9 +217,9 @@ impl Sqs {
         let traceparent = proto::traces::header(&parts.headers);
         let span = proto::remote_span!(traceparent, "sqs.call", otel.kind = "server");
         if format.protocol == SqsProtocol::Sns {
-            call.run_sns(&format.action).boxed().instrument(span).await
+            call.run_sns().boxed().instrument(span).await
         } else {
-            call.run(&format.action).boxed().instrument(span).await
+            call.run().boxed().instrument(span).await
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
-use queue_core::{Refusal, is_queue_name};
+use queue_core::{Refusal, Right, is_queue_name};
 use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_fifo};
@@ -32,8 +32,8 @@ const SUBJECT: &str = "Subject";
 const RAW: &str = "RawMessageDelivery";
 
 impl SqsCall<'_> {
-    pub(super) async fn run_sns(&self, action: &str) -> SqsResult<Value> {
-        let result = match action {
+    pub(super) async fn run_sns(&self) -> SqsResult<Value> {
+        let result = match self.action {
             "CreateTopic" => self.create_topic().await,
             "DeleteTopic" => self.delete_topic().await,
             "ListTopics" => self.list_topics().await,
@@ -45,7 +45,7 @@ impl SqsCall<'_> {
             "SetSubscriptionAttributes" => self.set_subscription_attributes().await,
             "Publish" => self.publish().await,
             "PublishBatch" => self.publish_batch().await,
-            _ => Err(SqsError::invalid_action(action)),
+            action => Err(SqsError::invalid_action(action)),
         };
         // The service has one error for a missing queue and a missing topic.
         let missing = || SqsErrorKind::ResourceNotFound.because("Topic does not exist");
@@ -92,6 +92,7 @@ impl SqsCall<'_> {
     /// Removes the subscriptions first. A missing topic is no error.
     async fn delete_topic(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
+        self.authorize(Some(Right::Manage), &topic)?;
         let deleted = async {
             // More subscriptions than a topic can have.
             let limit = 1_000;

@@ -1,7 +1,8 @@
 //! The API on a real node, at the level of HTTP: authentication, routing and every error. The tests
 //! in `tests/sqs` cover the actions with AWS's own clients.
 
-use std::sync::Arc;
+use std::fmt::Debug;
+use std::sync::{Arc, mpsc};
 
 use axum::Router;
 use axum::body::Body;
@@ -12,6 +13,8 @@ use hyper_util::service::TowerToHyperService;
 use queue_core::{Grant, Refusal};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tracing::field::Field;
+use tracing::{Event, Metadata, Subscriber, span};
 
 use super::errors::SqsError;
 use super::response::SqsProtocol;
@@ -50,6 +53,36 @@ impl SqsTestResponse {
         let code = code.and_then(|code| code.strip_suffix(";Sender"));
         format!("{} {} {}", self.status, json_type.unwrap_or("-"), code.unwrap_or("-"))
     }
+}
+
+/// Sends each entry of the audit log to a channel.
+struct AuditRecorder(mpsc::Sender<String>);
+
+impl Subscriber for AuditRecorder {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target() == "audit"
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let mut fields = Vec::new();
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            fields.push(format!("{field}={value:?}"));
+        });
+        // The recorder outlives its test.
+        let _ = self.0.send(fields.join(" "));
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+
+    fn enter(&self, _: &span::Id) {}
+
+    fn exit(&self, _: &span::Id) {}
 }
 
 fn keys() -> KeyRing {
@@ -243,6 +276,23 @@ async fn only_signed_requests_of_permitted_keys_are_served() {
         listed.json(),
         json!({"QueueUrls": [format!("https://{HOST}/000000000000/orders")]})
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_changes_are_audited() {
+    let (sender, entries) = mpsc::channel();
+    tracing::subscriber::set_global_default(AuditRecorder(sender)).expect("no other test sets one");
+    let api = SqsTestApi::start(keys()).await;
+    let params = json!({"QueueUrl": "audited", "QueueName": "audited"});
+    for action in ["CreateQueue", "ReceiveMessage", "PurgeQueue"] {
+        assert_eq!(api.call(SENDER, action, params.clone()).await.status, 403, "{action}");
+    }
+    let entries: Vec<_> = entries.try_iter().filter(|it| it.contains("\"audited\"")).collect();
+    assert_eq!(entries.len(), 2, "{entries:?}");
+    for (entry, action) in entries.iter().zip(["CreateQueue", "PurgeQueue"]) {
+        let expected = format!(r#"operation="{action}" subject="audited" outcome="refused""#);
+        assert!(entry.contains(&expected), "{entry}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
