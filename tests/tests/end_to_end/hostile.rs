@@ -205,6 +205,14 @@ async fn incomplete_requests_and_clients_that_never_read_time_out() {
             b"POST / HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nff\r\nAc"
                 .to_vec(),
         ),
+        (
+            "console: half a body, with the local key pair",
+            &http,
+            b"POST /console/api/queue/create HTTP/1.1\r\nhost: localhost\r\n\
+              origin: http://localhost\r\nauthorization: Basic QUtJRGxvY2FsOmxvY2Fs\r\n\
+              content-type: application/json\r\ncontent-length: 99\r\n\r\n{"
+                .to_vec(),
+        ),
         ("http: another protocol", &http, settings.clone()),
         ("http: noise", &http, vec![0xfe; 3_000]),
         ("tcp: nothing", &tcp, Vec::new()),

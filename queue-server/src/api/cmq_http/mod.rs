@@ -19,7 +19,6 @@ mod signature;
 mod tests;
 mod topic_actions;
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -45,9 +44,7 @@ use self::replay_cache::{CLOCKS_APART_S_MAX, Replay, ReplayCache, RequestKey};
 use self::signature::Signed;
 pub(crate) use self::signature::is_mac;
 use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
-use super::http::{
-    BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
-};
+use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
 use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX, HTTP_LONG_POLL_BYTES_MAX};
 use crate::service::{Caller, KeyRing};
 
@@ -204,9 +201,7 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let request_id = rand::random::<u64>().to_string();
     let (parts, body) = request.into_parts();
     let slot = parts.extensions.get::<ResponseSlot>().cloned().unwrap_or_default();
-    let peer =
-        parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0);
-    let whole = api.buffers.read(peer, body).await.map_err(|error| match error {
+    let whole = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
         BodyReadError::AddressLimit => codes::THROTTLED.because(&error.to_string()),
         BodyReadError::TooLarge | BodyReadError::Incomplete => codes::UNREADABLE.about("request"),
     });

@@ -26,14 +26,15 @@ mod topics;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Path, Request, State};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::extract::{Path, Request, State};
+use axum::http::{HeaderValue, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 
 pub(crate) use self::request::Console;
 use self::request::ConsoleRequest;
+use super::http::peer_ip;
 
 impl Console {
     /// The routes of the console. Every change is a POST.
@@ -71,7 +72,6 @@ impl Console {
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
             .route("/vendor/preact.js", get(async || assets::preact()))
             .nest("/console/api", api)
-            .route_layer(DefaultBodyLimit::max(limits::REQUEST_BYTES_MAX))
             .route_layer(from_fn_with_state(Arc::new(self), authenticate))
     }
 }
@@ -89,18 +89,15 @@ async fn authenticate(
 ) -> Response {
     let credentials = console.access.check(request.method(), request.headers());
     let mut response = match credentials {
-        Ok(credentials) => match ConsoleRequest::new(console, credentials) {
+        Ok(credentials) => match ConsoleRequest::new(Arc::clone(&console), credentials) {
             Ok(console_request) => {
                 request.extensions_mut().insert(Arc::new(console_request));
-                next.run(request).await
+                read_body_and_run(&console, request, next).await
             }
             Err(error) => error.into_response(),
         },
         Err(denied) => denied.into_response(),
     };
-    if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
-        response = error::ConsoleError::invalid("the request is too large").into_response();
-    }
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -108,4 +105,16 @@ async fn authenticate(
     // The state changes all the time, and another release has another page.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
+}
+
+/// The extractors of the handlers have neither a deadline nor a memory budget.
+async fn read_body_and_run(console: &Console, request: Request, next: Next) -> Response {
+    let (parts, body) = request.into_parts();
+    match console.buffers.read(peer_ip(&parts), body).await {
+        Ok(body) => {
+            let (bytes, _held) = body.into_checked();
+            next.run(Request::from_parts(parts, bytes.into())).await
+        }
+        Err(error) => error::ConsoleError::invalid(&error.to_string()).into_response(),
+    }
 }

@@ -12,8 +12,9 @@ use tokio::time::timeout;
 
 use super::access::AccessControl;
 use super::error::ConsoleError;
-use super::limits::CALL_TIMEOUT;
+use super::limits::{CALL_TIMEOUT, REQUEST_BYTES_MAX};
 use super::peers::{NodeClients, NodeConnections};
+use crate::api::http::BodyBuffers;
 use crate::config::Config;
 use crate::service::{Caller, KeyRing, QueueService, ServiceError, ServiceOperation};
 
@@ -27,6 +28,7 @@ pub(crate) struct Console {
     pub(super) service: QueueService,
     pub(super) access: AccessControl,
     keys: Arc<KeyRing>,
+    pub(super) buffers: BodyBuffers,
     pub(super) connections: Arc<NodeConnections>,
     /// Nodes of the payment app, which audit the money.
     pub(super) apps: Vec<String>,
@@ -62,6 +64,7 @@ impl Console {
             access: AccessControl::new(is_local, is_encrypted, Arc::clone(&keys)),
             service,
             keys,
+            buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
             connections: Arc::new(connections),
             apps: config.apps.clone(),
             snapshot: Mutex::default(),

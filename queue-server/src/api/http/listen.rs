@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use axum::Router;
+use axum::http::request::Parts;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -23,6 +24,11 @@ use crate::api::limits::{CONNECTION_LIMITS, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_
 /// The address of the client, as an extension of each request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerAddress(pub(crate) IpAddr);
+
+/// The [`PeerAddress`] of a request.
+pub(crate) fn peer_ip(parts: &Parts) -> IpAddr {
+    parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0)
+}
 
 /// Runs until the process ends.
 pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router: Router) {

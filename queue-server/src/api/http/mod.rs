@@ -16,8 +16,8 @@ use axum::routing::get;
 use telemetry::MetricsAccess;
 
 #[cfg(test)]
-pub(crate) use self::listen::serve as serve_connection;
-pub(crate) use self::listen::{PeerAddress, serve_http};
+pub(crate) use self::listen::{PeerAddress, serve as serve_connection};
+pub(crate) use self::listen::{peer_ip, serve_http};
 pub(crate) use self::request_body::{BodyBuffers, BodyReadError, RequestBody};
 pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
 use crate::service::QueueService;

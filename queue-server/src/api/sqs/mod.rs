@@ -29,7 +29,6 @@ mod tags;
 #[cfg(test)]
 mod tests;
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,9 +56,7 @@ pub(crate) use self::queues::sqs_queue_request;
 use self::request::{FormPairs, SqsParams, has_parameter, json_tree, parse_form, query_tree};
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, SigV4, header};
-use super::http::{
-    BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
-};
+use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
 use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX, HTTP_LONG_POLL_BYTES_MAX};
 use crate::service::{Caller, KeyRing, QueueService};
 
@@ -168,7 +165,7 @@ impl Sqs {
             }
         };
 
-        let body = self.buffers.read(peer(parts), body).await.map_err(body_error)?;
+        let body = self.buffers.read(peer_ip(parts), body).await.map_err(body_error)?;
         format.is_body_read = true;
         let body_hash = format!("{:x}", Sha256::digest(&body.bytes));
         let caller = match &signature {
@@ -312,7 +309,7 @@ async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -
         return others.run(Request::from_parts(parts, body)).await;
     }
     // Only the form shows whether this is CMQ or an unsigned query.
-    let body = match sqs.unsigned_buffers.read(peer(&parts), body).await {
+    let body = match sqs.unsigned_buffers.read(peer_ip(&parts), body).await {
         Ok(RequestBody { bytes, held, .. }) => {
             let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
             if has("Action") && !has("SecretId") {
@@ -353,10 +350,6 @@ fn idempotency_key(parts: &Parts, caller: &Caller, body_hash: &str) -> String {
 /// The first value of a header to which each proxy appends one.
 fn forwarded<'a>(parts: &'a Parts, name: &str) -> &'a str {
     header(parts, name).split(',').next().unwrap_or_default().trim()
-}
-
-fn peer(parts: &Parts) -> IpAddr {
-    parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0)
 }
 
 fn body_error(error: BodyReadError) -> SqsError {
