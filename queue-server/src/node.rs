@@ -150,13 +150,16 @@ impl Node {
         reasons
     }
 
-    /// The groups that are halted on this node, with the reasons.
+    /// The groups that are halted on this node, as lines for `/readyz`.
     pub(crate) fn halted_groups(&self) -> Vec<String> {
-        let halted = self.replica.status().into_iter().filter(is_halted);
-        halted
-            .map(|it| format!("group {} has halted: {}", it.group.0, it.halted.unwrap_or_default()))
-            .collect()
+        self.replica.status().iter().filter_map(halt_notice).collect()
     }
+}
+
+/// Omits the reason: `/readyz` is public, and the message of a panic may contain any data.
+fn halt_notice(group: &GroupStatus) -> Option<String> {
+    let id = group.group.0;
+    is_halted(group).then(|| format!("group {id} has halted; see: tercet cluster status"))
 }
 
 fn is_halted(group: &GroupStatus) -> bool {
@@ -183,6 +186,14 @@ fn not_ready_reason(group: &GroupStatus) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_public_notice_of_a_halt_omits_its_reason() {
+        let halted = Some("the state machine panicked: queue payroll".to_owned());
+        let group = GroupStatus { group: GroupId(1), halted, ..GroupStatus::default() };
+        let notice = halt_notice(&group);
+        assert_eq!(notice.as_deref(), Some("group 1 has halted; see: tercet cluster status"));
+    }
 
     #[test]
     fn a_node_stays_ready_while_a_group_is_repaired_or_halted() {
