@@ -351,6 +351,17 @@ async fn topics_deliver_to_subscribed_queues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_poll_with_a_large_body_is_refused() {
+    let api = Api::start().await;
+    let padding = "x".repeat(HTTP_LONG_POLL_BYTES_MAX);
+    for action in ["ReceiveMessage", "BatchReceiveMessage", "QueryTransaction"] {
+        let pairs = format!("Action={action}&queueName=q&numOfMsg=1&padding={padding}");
+        let answer = api.call("AKIDx", &pairs).await;
+        assert_eq!(answer["message"], "(10350)parameter request value or length is out of range");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_error_names_what_is_wrong_with_its_code() {
     let (long, dots) = ("a".repeat(17), ".".repeat(16));
     let tag = format!("Action=PublishMessage&topicName=t&msgBody=m&msgTag.1={long}");
@@ -362,13 +373,10 @@ async fn an_error_names_what_is_wrong_with_its_code() {
     let out_of_range =
         |name: &str| format!("(10350)parameter {name} value or length is out of range");
     let lacks = |name: &str| format!("(10390)lacked of required parameter {name}");
-    let padding = "x".repeat(HTTP_LONG_POLL_BYTES_MAX);
-    let large_poll = format!("Action=ReceiveMessage&queueName=q&padding={padding}");
     let table = [
         ("queueName=q", 4000, "(10280)action is not existed"),
         ("Action=Dance", 4000, "(10430)action name Dance is not existed"),
         ("Action=DeleteQueue", 4000, &lacks("queueName")),
-        (large_poll.as_str(), 4000, &out_of_range("request")),
         ("Action=CreateQueue&queueName=1q", 4000, "(10020)queue name format error"),
         (
             "Action=CreateQueue&queueName=q&maxMsgHeapNum=999999",
