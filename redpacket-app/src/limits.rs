@@ -173,6 +173,9 @@ pub(crate) const DEVICE_NAME_CHARS_MAX: usize = 48;
 pub(crate) const USERNAME_BYTES: RangeInclusive<usize> = 3..=32;
 /// Length of an account's password.
 pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
+/// Usernames with a count of sign-in attempts, in each ledger shard. A new count evicts a given one
+/// with a probability of one in this number.
+pub(crate) const SIGN_IN_COUNT_SLOTS: u32 = 1 << 20;
 /// Attempts to write a login that other requests change at the same time.
 pub(crate) const LOGIN_WRITE_ATTEMPTS_MAX: usize = 8;
 /// Maximum age of the cached time that is used to check whether a session has ended.

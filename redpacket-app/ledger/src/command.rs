@@ -165,6 +165,7 @@ impl Operation {
             }
             Self::BeginPasswordCheck(check) | Self::ClearPasswordChecks(check) => {
                 add(rows::password_attempts(check));
+                check.slot.map(rows::password_slot).into_iter().for_each(add);
             }
             Self::CreditShare(credit) => credit_keys(credit, &mut add),
             Self::RefundPacket(refund) => {

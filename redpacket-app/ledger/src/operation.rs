@@ -239,6 +239,9 @@ pub struct PasswordCheck {
     /// What the password is for. Each scope has its own count, so guesses in one scope do not lock
     /// the others.
     pub scope: u128,
+    /// If this attempt begins a count, the count takes this slot and evicts the count in it.
+    /// `None`: the count is never evicted. Ignored when a count is cleared.
+    pub slot: Option<u32>,
 }
 
 /// Sets the hash of an account's payment password.

@@ -7,6 +7,12 @@
 //! ```text
 //!  BeginPasswordCheck ─> compare the hash ──match──> ClearPasswordChecks
 //! ```
+//!
+//! Anybody can begin a count by inventing a username. Such a count occupies a slot, which the server
+//! draws at random from a fixed range. So their number is bounded, and a caller cannot choose the
+//! count that is evicted.
+//!
+//! Invariant: a count names a slot if and only if that slot names the count.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};
@@ -41,7 +47,13 @@ struct PasswordAttempts {
     /// Machine time of the last attempt.
     #[layout(with = varint)]
     last: TimestampMs,
+    slot: Option<u32>,
 }
+
+/// The row of a slot: the attempt that began its count.
+#[derive(Layout)]
+#[layout(version = 1)]
+struct SlotOwner(PasswordCheck);
 
 impl PasswordAttempts {
     /// Machine time from which the next attempt is allowed.
@@ -76,17 +88,32 @@ impl Transaction<'_> {
 
     pub(crate) fn begin_password_check(&mut self, check: &PasswordCheck) -> OperationResult {
         let (key, now) = (rows::password_attempts(check), self.context.now);
-        let attempts: PasswordAttempts = self.get(key).unwrap_or_default();
+        let attempts: PasswordAttempts = self.get(key).unwrap_or_else(|| self.begin_count(check));
         if now < attempts.next_allowed() {
             return Err(Refusal::PasswordLocked);
         }
         let count = attempts.count.saturating_add(1);
-        self.put(key, PasswordAttempts { count, last: now }.to_bytes());
+        self.put(key, PasswordAttempts { count, last: now, ..attempts }.to_bytes());
         Ok(Effect::Counted)
     }
 
+    /// Takes the slot of a new count.
+    fn begin_count(&mut self, check: &PasswordCheck) -> PasswordAttempts {
+        if let Some(key) = check.slot.map(rows::password_slot) {
+            if let Some(SlotOwner(evicted)) = self.get::<SlotOwner>(key) {
+                self.delete(rows::password_attempts(&evicted));
+            }
+            self.put(key, SlotOwner(*check).to_bytes());
+        }
+        PasswordAttempts { slot: check.slot, ..PasswordAttempts::default() }
+    }
+
     pub(crate) fn clear_password_checks(&mut self, check: &PasswordCheck) -> Effect {
-        self.delete(rows::password_attempts(check));
+        let key = rows::password_attempts(check);
+        if let Some(slot) = self.get::<PasswordAttempts>(key).and_then(|attempts| attempts.slot) {
+            self.delete(rows::password_slot(slot));
+        }
+        self.delete(key);
         Effect::Counted
     }
 }

@@ -16,6 +16,7 @@
 //! | 0x1b | account | `PasswordHash` |
 //! | 0x1c | account, scope | `PasswordAttempts` |
 //! | 0x1d | merchant, time of placing, order | empty |
+//! | 0x1e | slot | `SlotOwner` |
 //! | 0x1f | | `State` |
 
 use bytes::Bytes;
@@ -41,6 +42,7 @@ pub(crate) const ORDER: u8 = 0x1a;
 pub(crate) const PASSWORD_HASH: u8 = 0x1b;
 pub(crate) const PASSWORD_ATTEMPTS: u8 = 0x1c;
 const MERCHANT_ORDER: u8 = 0x1d;
+const PASSWORD_SLOT: u8 = 0x1e;
 pub(crate) const STATE: u8 = 0x1f;
 /// The pages of the journal: each new one has the highest key.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
@@ -141,6 +143,12 @@ pub(crate) fn password_hash(account: AccountId) -> RowKey {
 pub(crate) fn password_attempts(check: &PasswordCheck) -> RowKey {
     let mut key = by_id(PASSWORD_ATTEMPTS, check.account.0);
     key.u128(check.scope);
+    key
+}
+
+pub(crate) fn password_slot(slot: u32) -> RowKey {
+    let mut key = RowKey::tagged(PASSWORD_SLOT);
+    key.u32(slot);
     key
 }
 

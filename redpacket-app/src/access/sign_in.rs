@@ -18,7 +18,7 @@ use crate::access::session::UserSession;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, after_done};
 use crate::ids::{derive_id, wallet_of};
-use crate::limits::{ACCOUNT_PASSWORD_CHARS, USERNAME_BYTES};
+use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 
 /// Scope of the attempts at an account's password. Scope 0 is that of payment passwords.
 const ACCOUNT_PASSWORD: u128 = 1;
@@ -208,15 +208,17 @@ pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(),
     }
 }
 
-/// Sign-ins are counted by username, so that unknown usernames lock like existing ones.
+/// Sign-ins are counted by username, so that unknown usernames lock like existing ones. Both
+/// kinds take a slot, so eviction does not tell them apart either.
 fn attempts_of(username: &str) -> PasswordCheck {
     let account = AccountId(derive_id(&[b"username", username.as_bytes()]));
-    PasswordCheck { account, scope: ACCOUNT_PASSWORD }
+    let slot = Some(rand::random_range(0..SIGN_IN_COUNT_SLOTS));
+    PasswordCheck { account, scope: ACCOUNT_PASSWORD, slot }
 }
 
 /// A separate counter for signed-in users, so that failed sign-ins by others cannot lock them out.
 const fn attempts_when_signed_in(user: UserId) -> PasswordCheck {
-    PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD }
+    PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD, slot: None }
 }
 
 /// The username in lower case. Refuses: `UsernameInvalid`.
@@ -263,6 +265,15 @@ mod tests {
         ] {
             assert_eq!(parse_username(text).ok().as_deref(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn attempts_of_a_username_have_one_count_and_a_random_slot() {
+        let checks = [(); 4].map(|()| attempts_of("ann"));
+        assert!(checks.iter().all(|check| check.account == checks[0].account));
+        let slots = checks.map(|check| check.slot.expect("strangers can begin this count"));
+        assert!(slots.iter().all(|slot| *slot < SIGN_IN_COUNT_SLOTS));
+        assert!(slots.iter().any(|slot| *slot != slots[0]));
     }
 
     #[test]

@@ -128,7 +128,7 @@ impl PaymentPasswords {
 
 /// The key of the attempt counter that payments and password changes share.
 const fn attempts_of(user: UserId) -> PasswordCheck {
-    PasswordCheck { account: wallet_of(user), scope: 0 }
+    PasswordCheck { account: wallet_of(user), scope: 0, slot: None }
 }
 
 /// Refuses: `PasswordWeak`, `PasswordCommon`.
