@@ -164,13 +164,26 @@ export async function recoverAccount({ ann, tablet, recoveryCode }) {
   await tablet.fill({ Password: "a new password", "Payment password": "246802" });
   await tablet.press("Create a new code");
   assert.notEqual(await tablet.saveRecoveryCode(), newCode);
-  await tablet.follow("Change password");
-  await tablet.fill({ Password: "a new password", "New password": PASSWORD });
-  await tablet.press("Save");
-  await tablet.sawToast("Password changed");
   await tablet.page.context().close();
-  await ann.signIn("ann");
+  await ann.signIn("ann", "a new password");
   await ann.isOn("Wallet");
+}
+
+export async function changePassword({ ann }) {
+  await ann.go("passkeys");
+  await ann.fill({ Password: "a new password" });
+  await ann.press("Add a passkey");
+  await ann.button("Remove").waitFor();
+  await ann.go("password");
+  await ann.sees("removes all passkeys");
+  await ann.fill({ Password: "a new password", "New password": PASSWORD });
+  await ann.press("Save");
+  await ann.sawToast("Password changed");
+  await ann.signOut();
+  await ann.press("Sign in with a passkey");
+  await ann.sees("The passkey was not accepted");
+  await ann.signIn("ann");
+  await ann.isOn("Chats");
 }
 
 export async function installAndStartOffline({ browser, url }) {

@@ -39,6 +39,7 @@ const STEPS = [
   accounts.usePasskey,
   accounts.endSessions,
   accounts.recoverAccount,
+  accounts.changePassword,
   accounts.installAndStartOffline,
   packets.waitForSuspendedCredit,
   packets.waitWhileTheLedgerLeaderIsDown,

@@ -143,8 +143,8 @@ pub(crate) async fn confirm(app: &App, user: UserId, password: &str) -> Result<L
     Ok(login)
 }
 
-/// Changes the password, and ends all sessions but `current`. Refuses: as [`confirm`];
-/// `AccountPasswordWeak`.
+/// Changes the password, ends all sessions but `current`, and removes all passkeys: a thief of the
+/// former password may have added one. Refuses: as [`confirm`]; `AccountPasswordWeak`.
 pub(crate) async fn change_password(
     app: &App,
     (user, current): (UserId, Option<u128>),
@@ -159,6 +159,7 @@ pub(crate) async fn change_password(
             check_unchanged(login, &confirmed.password_hash)?;
         }
         login.password_hash = hash.clone();
+        login.passkeys.clear();
         login.sessions.retain(|session| Some(session.id) == current);
         Ok(())
     });
