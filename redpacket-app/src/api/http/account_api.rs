@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use axum::extract::State;
 use axum::http::HeaderMap;
+use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json};
 use packets::UserId;
 use serde::Deserialize;
@@ -66,31 +67,34 @@ pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
     Ok(Json(json!({ "origin": origin, "can_top_up": app.check_funding(1, None).is_ok() })))
 }
 
-pub(super) async fn sign_up(
-    State(api): State<ApiService>,
-    address: ClientAddress,
-    JsonBody(form): JsonBody<SignInForm>,
-) -> JsonReply {
-    let app = api.app()?;
-    signed_in(app, sign_in::sign_up(app, &form, ip(address)).await?).await
+/// The calls that begin a session with a [`SignInForm`].
+#[derive(Clone, Copy)]
+pub(super) enum FormAction {
+    SignUp,
+    SignIn,
+    Recover,
 }
 
-pub(super) async fn sign_in(
-    State(api): State<ApiService>,
-    address: ClientAddress,
-    JsonBody(form): JsonBody<SignInForm>,
-) -> JsonReply {
-    let app = api.app()?;
-    signed_in(app, sign_in::sign_in(app, &form, ip(address)).await?).await
-}
+impl FormAction {
+    pub(super) fn route(self) -> MethodRouter<ApiService> {
+        post(
+            move |State(api): State<ApiService>,
+                  address: ClientAddress,
+                  JsonBody(form): JsonBody<SignInForm>| {
+                self.submit(api, form, ip(address))
+            },
+        )
+    }
 
-pub(super) async fn recover(
-    State(api): State<ApiService>,
-    address: ClientAddress,
-    JsonBody(form): JsonBody<SignInForm>,
-) -> JsonReply {
-    let app = api.app()?;
-    signed_in(app, sign_in::recover(app, &form, ip(address)).await?).await
+    async fn submit(self, api: ApiService, form: SignInForm, address: Option<IpAddr>) -> JsonReply {
+        let app = api.app()?;
+        let session = match self {
+            Self::SignUp => sign_in::sign_up(app, &form, address).await?,
+            Self::SignIn => sign_in::sign_in(app, &form, address).await?,
+            Self::Recover => sign_in::recover(app, &form, address).await?,
+        };
+        signed_in(app, session).await
+    }
 }
 
 pub(super) async fn begin_passkey_sign_in(State(api): State<ApiService>) -> JsonReply {
