@@ -291,7 +291,8 @@ pub(crate) const GRPC_BODY_MAX: Duration = Duration::from_secs(30);
 pub(crate) const GRPC_HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The share of that memory for one certificate or address.
 pub(crate) const GRPC_CALLER_HELD_BYTES_MAX: usize = GRPC_HELD_BYTES_MAX / 4;
-/// The same for all other callers, such as phones.
+/// The same for users and merchants, and once more for callers without credentials. The HTTP API
+/// has budgets of the same sizes.
 pub(crate) const GRPC_OPEN_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub(crate) const GRPC_OPEN_ADDRESS_HELD_BYTES_MAX: usize = GRPC_OPEN_HELD_BYTES_MAX / 16;
 /// Retry-after time of a call that is rejected for this reason.

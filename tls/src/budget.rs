@@ -75,12 +75,13 @@ impl Budget {
 
 impl BudgetPermit {
     /// An empty permit.
-    pub(crate) fn none(budget: &Budget) -> Self {
+    #[must_use]
+    pub fn none(budget: &Budget) -> Self {
         Self { budget: budget.clone(), bytes: 0 }
     }
 
     /// Takes more bytes. Returns false, and takes none, if the budget is exhausted.
-    pub(crate) fn grow(&mut self, bytes: usize) -> bool {
+    pub fn grow(&mut self, bytes: usize) -> bool {
         let is_taken = self.budget.take(bytes);
         self.bytes += if is_taken { bytes } else { 0 };
         is_taken

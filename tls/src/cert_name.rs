@@ -3,7 +3,8 @@
 //! ```text
 //!  2.queue.node.tercet      node 2 of the queue server
 //!  2.app.node.tercet        node 2 of the payment server
-//!  ops.client.tercet        a client
+//!  shop.client.tercet       a client
+//!  operator.client.tercet   a client that may also administer the payment server
 //! ```
 //!
 //! They have the form of DNS names, which every TLS library can verify, but are never resolved.
@@ -35,6 +36,15 @@ impl CertName {
     #[must_use]
     pub fn node(service: &str, number: u64) -> Self {
         Self::Node { service: service.to_owned(), number }
+    }
+
+    /// The name of the operator's client certificate.
+    pub const OPERATOR: &'static str = "operator";
+
+    /// Whether it names an operator: the client `operator` or `operator-NAME`.
+    #[must_use]
+    pub fn is_operator(&self) -> bool {
+        matches!(self, Self::Client(name) if name.split('-').next() == Some(Self::OPERATOR))
     }
 
     /// The DNS name.

@@ -42,7 +42,7 @@ pub(crate) enum CertCommand {
     /// itself.
     #[command(after_help = "Examples:
   tercet cert issue q2 --ca ca --node 2 --host 10.0.0.2
-  tercet cert issue ops --ca ca --client ops")]
+  tercet cert issue ops --ca ca --client operator")]
     Issue {
         /// Directory for ca.crt, tls.crt and tls.key.
         directory: PathBuf,
@@ -109,7 +109,8 @@ pub(crate) struct SubjectOptions {
     /// Number of an app node.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     app: Option<u64>,
-    /// Name of a client: lower-case letters, digits and hyphens.
+    /// Name of a client: lower-case letters, digits and hyphens. To administer the payment app, it
+    /// must be operator or begin with operator-.
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
 }
@@ -177,7 +178,7 @@ pub(crate) fn init_local(directory: &ClusterDir) -> Result<(), Error> {
     if !authority::is_complete(&authority) {
         Authority::init(&authority, AUTHORITY_DAYS)?;
     }
-    let operator = CertName::Client("operator".to_owned());
+    let operator = CertName::Client(CertName::OPERATOR.to_owned());
     renewal::issue_local(directory, &directory.operator_certs(), &operator)
 }
 

@@ -61,11 +61,23 @@ impl SessionTokens {
         user: UserId,
         now: TimestampMs,
     ) -> Result<Option<UserSession>, RequestError> {
+        match self.authenticate(token, now)? {
+            Some(session) if session.user != user => Err(RequestError::BadToken),
+            session => Ok(session),
+        }
+    }
+
+    /// As [`Self::check`], for any user, so it needs no request body.
+    pub(crate) fn authenticate(
+        &self,
+        token: Option<&str>,
+        now: TimestampMs,
+    ) -> Result<Option<UserSession>, RequestError> {
         let Some(token) = token else {
             return if self.is_open { Ok(None) } else { Err(RequestError::BadToken) };
         };
         match self.decode(token) {
-            Some(session) if session.user == user && now < session.ends => Ok(Some(session)),
+            Some(session) if now < session.ends => Ok(Some(session)),
             _ if self.programs.find(token).is_some() => Ok(None),
             _ => Err(RequestError::BadToken),
         }

@@ -2,7 +2,7 @@
 //! webhooks.
 //!
 //! ```text
-//!  key     = base64url( generation u32 | HMAC over merchant and generation )
+//!  key     = base64url( merchant u128 | generation u32 | HMAC over both )
 //!  secret  = "whsec_" base64( HMAC over merchant and generation ), with another key of the cluster
 //! ```
 //!
@@ -120,6 +120,15 @@ impl MerchantKeys {
         Ok((current.saturating_sub(1)..=current).rev().map(key).collect())
     }
 
+    /// The merchant and generation of a key that this cluster has signed. It may have been renewed
+    /// since. Refuses: `BadToken`.
+    pub(crate) fn authenticate(
+        &self,
+        key: Option<&str>,
+    ) -> Result<(AccountId, KeyGeneration), RequestError> {
+        key.and_then(|key| decode_key(&self.call_key, key)).ok_or(RequestError::BadToken)
+    }
+
     /// Whether `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors: `NotApplied`.
     pub(crate) async fn check(
         &self,
@@ -127,8 +136,10 @@ impl MerchantKeys {
         merchant: AccountId,
     ) -> Result<(), Failure> {
         let invalid = || Failure::from(RequestError::BadToken);
-        let generation =
-            key.and_then(|key| generation_of(&self.call_key, merchant, key)).ok_or_else(invalid)?;
+        let (owner, generation) = self.authenticate(key)?;
+        if owner != merchant {
+            return Err(invalid());
+        }
         // A key of a later generation comes from a node that is ahead of this one.
         let current = match self.local_generation(merchant)? {
             local if local < generation => KeyGeneration::of(self.row(merchant).await?.as_ref()),
@@ -143,18 +154,19 @@ fn call_key(
     merchant: AccountId,
     KeyGeneration(generation): KeyGeneration,
 ) -> String {
-    let generation = generation.to_be_bytes();
-    let signature = signing_key.sign(&[&merchant.0.to_be_bytes(), &generation]);
-    URL_SAFE_NO_PAD.encode([&generation[..], &signature].concat())
+    let (merchant, generation) = (merchant.0.to_be_bytes(), generation.to_be_bytes());
+    let signature = signing_key.sign(&[&merchant, &generation]);
+    URL_SAFE_NO_PAD.encode([&merchant[..], &generation, &signature].concat())
 }
 
-/// The generation of a merchant's key; `None`: the key is invalid.
-fn generation_of(signing_key: &HmacKey, merchant: AccountId, key: &str) -> Option<KeyGeneration> {
+/// The merchant and generation of a key; `None`: the key is invalid.
+fn decode_key(signing_key: &HmacKey, key: &str) -> Option<(AccountId, KeyGeneration)> {
     let bytes = URL_SAFE_NO_PAD.decode(key).ok()?;
-    let (generation, signature) = bytes.split_first_chunk::<4>()?;
-    signing_key
-        .verifies(&[&merchant.0.to_be_bytes(), generation], signature)
-        .then(|| KeyGeneration(u32::from_be_bytes(*generation)))
+    let (merchant, rest) = bytes.split_first_chunk::<16>()?;
+    let (generation, signature) = rest.split_first_chunk::<4>()?;
+    signing_key.verifies(&[&merchant[..], &generation[..]], signature).then(|| {
+        (AccountId(u128::from_be_bytes(*merchant)), KeyGeneration(u32::from_be_bytes(*generation)))
+    })
 }
 
 #[cfg(test)]
@@ -165,16 +177,17 @@ mod tests {
     fn key_is_valid_for_one_merchant_and_one_generation() {
         let ours = ClusterKeys::derived_from(b"ours");
         let theirs = ClusterKeys::derived_from(b"theirs");
-        let (one, two) = (AccountId(1), AccountId(2));
-        let key = call_key(&ours.merchants, one, KeyGeneration(3));
-        assert_eq!(generation_of(&ours.merchants, one, &key), Some(KeyGeneration(3)));
-        assert_eq!(generation_of(&ours.merchants, two, &key), None, "another merchant");
-        assert_eq!(generation_of(&theirs.merchants, one, &key), None, "another cluster");
-        assert_eq!(generation_of(&ours.webhooks, one, &key), None, "another purpose");
-        let mut forged = URL_SAFE_NO_PAD.decode(&key).expect("it is base64");
-        forged[3] += 1;
-        for wrong in [URL_SAFE_NO_PAD.encode(forged).as_str(), "", "AAAA", &key[1..]] {
-            assert_eq!(generation_of(&ours.merchants, one, wrong), None, "{wrong:?}");
+        let key = call_key(&ours.merchants, AccountId(1), KeyGeneration(3));
+        assert_eq!(decode_key(&ours.merchants, &key), Some((AccountId(1), KeyGeneration(3))));
+        assert_eq!(decode_key(&theirs.merchants, &key), None, "another cluster");
+        assert_eq!(decode_key(&ours.webhooks, &key), None, "another purpose");
+        let [merchant, generation] = [15, 19].map(|last_byte| {
+            let mut forged = URL_SAFE_NO_PAD.decode(&key).expect("it is base64");
+            forged[last_byte] += 1;
+            URL_SAFE_NO_PAD.encode(forged)
+        });
+        for wrong in [merchant.as_str(), generation.as_str(), "", "AAAA", &key[1..]] {
+            assert_eq!(decode_key(&ours.merchants, wrong), None, "{wrong:?}");
         }
     }
 

@@ -176,6 +176,41 @@ async fn incomplete_requests_use_limited_memory() {
     }
 }
 
+/// A node that waited for these bodies would answer "not applied" after its deadline.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strangers_are_refused_before_their_body_is_read() {
+    let (node, mut channel) = start(&[]).await;
+    for method in [
+        "tercet.packet.v1.RedPacket/RegisterUser",
+        "tercet.packet.v1.RedPacket/Open",
+        "tercet.pay.v1.Wallet/PayOrder",
+        "tercet.pay.v1.Merchants/RegisterMerchant",
+        "tercet.pay.v1.Merchants/PlaceOrder",
+        "tercet.ledger.v1.Ledger/Transfer",
+    ] {
+        let body =
+            axum::body::Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
+        let call = incomplete_call(&node.grpc, method).map(|_| tonic::body::Body::new(body));
+        poll_fn(|context| GrpcService::poll_ready(&mut channel, context))
+            .await
+            .expect("the connection holds");
+        let reply = GrpcService::call(&mut channel, call).await.expect("the connection holds");
+        let status = Status::from_header_map(reply.headers()).expect("a status");
+        assert_eq!(outcome_of(&status), Outcome::Refused { number: 20_004 }, "{method}");
+    }
+    for path in ["grab", "register", "account/password", "merchant/orders", "merchant/register"] {
+        let mut stream = TcpStream::connect(&node.http).await.expect("the node listens");
+        let head = format!(
+            "POST /api/{path} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer forged\r\n\
+             content-type: application/json\r\ncontent-length: 99\r\n\r\n"
+        );
+        stream.write_all(head.as_bytes()).await.expect("it is sent");
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.expect("a response");
+        assert_eq!(&status, b"HTTP/1.1 401", "{path}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_block_others() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

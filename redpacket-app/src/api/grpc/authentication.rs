@@ -1,13 +1,19 @@
 //! Authentication of all gRPC calls except replication, which checks its callers itself. It happens
-//! before the body is read.
+//! before the body is read. The HTTP API uses the same checks.
 //!
 //! | calls | required |
 //! |---|---|
 //! | `Admin.Status`, health, reflection | nothing |
-//! | of phones and merchants | the token or key of the user or merchant in the request; checked by their services |
-//! | of programs: `Ledger` | a program credential |
-//! | all others, also future ones | a client certificate; without TLS an address of this machine |
+//! | of phones | a session token or a program credential |
+//! | of merchants | a merchant's key |
+//! | `Ledger`, registering users and merchants | a program credential |
+//! | `Admin.Audit` | as below, or the certificate of a queue node, for its console |
+//! | all others, also future ones | the certificate of an operator or an app node; without TLS an address of this machine |
+//!
+//! The services then check that a token or key is still in use, and that it belongs to the user or
+//! merchant in the request.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -20,11 +26,14 @@ use proto::ledger::v1::ledger_server;
 use proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused};
 use proto::packet::v1::red_packet_server;
 use proto::pay::v1::{merchants_server, wallet_server};
-use tls::{BodyError, BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget, is_loopback};
+use tls::{
+    BodyError, BodyLimits, Budget, CertName, LimitedBody, PeerInfo, SharedBudget, is_loopback,
+};
 use tonic::{Code, Status};
 
-use super::convert::{bearer, ledger_status};
+use super::convert::{bearer, packet_status};
 use super::service::ApiService;
+use crate::failure::Failure;
 use crate::limits::{
     GRPC_BODY_MAX, GRPC_CALLER_HELD_BYTES_MAX, GRPC_HELD_BYTES_MAX,
     GRPC_OPEN_ADDRESS_HELD_BYTES_MAX, GRPC_OPEN_HELD_BYTES_MAX, GRPC_RETRY_AFTER,
@@ -35,11 +44,17 @@ const _: () = assert!(GRPC_CALLER_HELD_BYTES_MAX > 2 * proto::limits::WIRE_BYTES
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
+pub(in crate::api) enum Access {
     /// Everyone.
     Open,
+    /// Signed-in users, and programs.
+    User,
+    /// Merchants.
+    Merchant,
     /// Programs.
     Program,
+    /// Operators and queue nodes.
+    Auditor,
     /// Operators.
     Operator,
 }
@@ -50,67 +65,97 @@ impl Access {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         match (service, method) {
             ("grpc.health.v1.Health" | "grpc.reflection.v1.ServerReflection", _)
-            | ("tercet.admin.v1.Admin", "Status")
-            | (
-                red_packet_server::SERVICE_NAME
-                | wallet_server::SERVICE_NAME
-                | merchants_server::SERVICE_NAME,
-                _,
-            ) => Self::Open,
-            (ledger_server::SERVICE_NAME, _) => Self::Program,
+            | ("tercet.admin.v1.Admin", "Status") => Self::Open,
+            (ledger_server::SERVICE_NAME, _)
+            | (red_packet_server::SERVICE_NAME, "RegisterUser")
+            | (merchants_server::SERVICE_NAME, "RegisterMerchant") => Self::Program,
+            (red_packet_server::SERVICE_NAME | wallet_server::SERVICE_NAME, _) => Self::User,
+            (merchants_server::SERVICE_NAME, _) => Self::Merchant,
+            ("tercet.admin.v1.Admin", "Audit") => Self::Auditor,
             _ => Self::Operator,
         }
     }
 }
 
 /// Authenticates calls, and limits the size of their bodies.
-pub(super) struct Authentication {
+pub(in crate::api) struct Authentication {
     api: ApiService,
     /// Whether the port has no TLS.
     is_plain: bool,
     /// Memory for incomplete bodies of programs and operators.
     bodies: SharedBudget,
-    /// Memory for all others.
+    /// Memory for those of users and merchants.
+    customer_bodies: SharedBudget,
+    /// Memory for those of callers without credentials.
     open_bodies: SharedBudget,
 }
 
 impl Authentication {
-    pub(super) fn new(api: ApiService, is_plain: bool) -> Self {
+    pub(in crate::api) fn new(api: ApiService, is_plain: bool) -> Self {
+        let small =
+            || SharedBudget::new(GRPC_OPEN_HELD_BYTES_MAX, GRPC_OPEN_ADDRESS_HELD_BYTES_MAX);
         Self {
             api,
             is_plain,
             bodies: SharedBudget::new(GRPC_HELD_BYTES_MAX, GRPC_CALLER_HELD_BYTES_MAX),
-            open_bodies: SharedBudget::new(
-                GRPC_OPEN_HELD_BYTES_MAX,
-                GRPC_OPEN_ADDRESS_HELD_BYTES_MAX,
-            ),
+            customer_bodies: small(),
+            open_bodies: small(),
         }
     }
 
+    /// Checks the credentials, and protects the connection from eviction if they are valid.
     /// Refuses: `BadToken`, `PERMISSION_DENIED`. Errors: not applied, the node is starting.
-    fn check(&self, access: Access, headers: &HeaderMap, peer: &PeerInfo) -> Result<(), Status> {
-        match access {
-            Access::Open => Ok(()),
-            Access::Program => {
-                let token =
-                    headers.get(AUTHORIZATION).and_then(|value| bearer(value.to_str().ok()?));
-                let checked = self.api.app()?.sessions.check_program(token);
-                checked.map(|_| ()).map_err(ledger_status)
+    pub(in crate::api) fn check(
+        &self,
+        access: Access,
+        headers: &HeaderMap,
+        peer: &PeerInfo,
+    ) -> Result<(), Status> {
+        let token = headers.get(AUTHORIZATION).and_then(|value| bearer(value.to_str().ok()?));
+        let checked: Result<(), Failure> = match access {
+            Access::Open => return Ok(()),
+            Access::User => {
+                let app = self.api.app()?;
+                let now = app.recent_time().map_err(packet_status)?;
+                app.sessions.authenticate(token, now).map(|_| ()).map_err(Failure::from)
             }
-            Access::Operator if is_operator(peer, self.is_plain) => Ok(()),
-            Access::Operator => Err(refused(
-                Code::PermissionDenied,
-                PERMISSION_DENIED,
-                "this call requires an operator's client certificate",
-            )),
-        }
+            Access::Merchant => {
+                self.api.app()?.merchant_keys.authenticate(token).map(|_| ()).map_err(Failure::from)
+            }
+            Access::Program => {
+                self.api.app()?.sessions.check_program(token).map(|_| ()).map_err(Failure::from)
+            }
+            Access::Auditor | Access::Operator if may_operate(access, peer, self.is_plain) => {
+                Ok(())
+            }
+            Access::Auditor | Access::Operator => {
+                return Err(refused(
+                    Code::PermissionDenied,
+                    PERMISSION_DENIED,
+                    "this call requires an operator's client certificate; issue one with: tercet \
+                     cert issue DIR --ca CA --client operator",
+                ));
+            }
+        };
+        checked.map_err(packet_status)?;
+        peer.authenticated();
+        Ok(())
     }
 
-    /// The part of the memory that the caller may use.
-    fn budget(&self, access: Access, peer: &PeerInfo) -> Budget {
-        let bodies = if access == Access::Open { &self.open_bodies } else { &self.bodies };
-        let address = peer.address.map(|address| address.ip());
-        match peer.names.first() {
+    /// The part of the memory that the caller may use: that of its certificate, or else that of its
+    /// address.
+    pub(in crate::api) fn budget(
+        &self,
+        access: Access,
+        name: Option<&CertName>,
+        address: Option<IpAddr>,
+    ) -> Budget {
+        let bodies = match access {
+            Access::Open => &self.open_bodies,
+            Access::User | Access::Merchant => &self.customer_bodies,
+            Access::Program | Access::Auditor | Access::Operator => &self.bodies,
+        };
+        match name {
             Some(name) => bodies.of(&name.to_string()),
             // A local proxy serves many clients.
             None if address.is_some_and(is_loopback) => bodies.whole(),
@@ -119,10 +164,15 @@ impl Authentication {
     }
 }
 
-/// Whether the client is an operator.
-fn is_operator(peer: &PeerInfo, is_plain: bool) -> bool {
+/// Whether the client may make an operator's call.
+fn may_operate(access: Access, peer: &PeerInfo, is_plain: bool) -> bool {
     let is_local = peer.address.is_some_and(|address| is_loopback(address.ip()));
-    !peer.names.is_empty() || (is_plain && is_local)
+    let is_allowed = |name: &CertName| match name {
+        // An app node has full access through replication anyway.
+        CertName::Node { service, .. } => service == "app" || access == Access::Auditor,
+        CertName::Client(_) => name.is_operator(),
+    };
+    peer.names.iter().any(is_allowed) || (is_plain && is_local)
 }
 
 /// Checks a call, and limits the size and time of its body.
@@ -136,12 +186,10 @@ pub(super) async fn authenticate(
     if let Err(status) = authentication.check(access, request.headers(), &peer) {
         return status.into_http();
     }
-    if access != Access::Open {
-        peer.authenticated();
-    }
+    let address = peer.address.map(|address| address.ip());
     // Only reflection has streaming requests, and its calls are short.
     let limits = BodyLimits {
-        budget: authentication.budget(access, &peer),
+        budget: authentication.budget(access, peer.names.first(), address),
         within: GRPC_BODY_MAX,
         is_stream: false,
         answer: body_error,
@@ -165,14 +213,18 @@ mod tests {
     fn unlisted_calls_require_an_operator() {
         for (path, expected) in [
             ("/tercet.admin.v1.Admin/Status", Access::Open),
-            ("/tercet.admin.v1.Admin/Audit", Access::Operator),
+            ("/tercet.admin.v1.Admin/Audit", Access::Auditor),
             ("/tercet.admin.v1.Admin/TransferLeader", Access::Operator),
             ("/tercet.admin.v1.Admin/Added/Status", Access::Operator),
             ("/tercet.admin.v1.Admin/", Access::Operator),
             ("/tercet.admin.v1.Backups/Backup", Access::Operator),
             ("/tercet.admin.v1.Added/Status", Access::Operator),
             ("/tercet.ledger.v1.Ledger/Fund", Access::Program),
-            ("/tercet.packet.v1.RedPacket/Open", Access::Open),
+            ("/tercet.packet.v1.RedPacket/Open", Access::User),
+            ("/tercet.packet.v1.RedPacket/RegisterUser", Access::Program),
+            ("/tercet.pay.v1.Wallet/PayOrder", Access::User),
+            ("/tercet.pay.v1.Merchants/PlaceOrder", Access::Merchant),
+            ("/tercet.pay.v1.Merchants/RegisterMerchant", Access::Program),
             ("/grpc.health.v1.Health/Check", Access::Open),
             ("/", Access::Operator),
             ("", Access::Operator),
@@ -182,16 +234,33 @@ mod tests {
     }
 
     #[test]
-    fn operator_has_a_certificate_or_a_local_address_without_tls() {
-        let client: Arc<[tls::CertName]> = [tls::CertName::Client("ops".to_owned())].into();
-        for (address, names, in_plain, over_tls) in [
-            ("127.0.0.1:1", Arc::default(), true, false),
-            ("10.0.0.1:1", Arc::default(), false, false),
-            ("10.0.0.1:1", client, true, true),
+    fn only_operators_and_app_nodes_may_operate_and_queue_nodes_may_audit() {
+        let client = |name: &str| CertName::Client(name.to_owned());
+        for (name, expected) in [
+            (client("operator"), [true, true]),
+            (client("operator-ann"), [true, true]),
+            (client("operators"), [false, false]),
+            (client("shop-operator"), [false, false]),
+            (CertName::node("app", 1), [true, true]),
+            (CertName::node("queue", 1), [false, true]),
         ] {
-            let peer = PeerInfo { address: address.parse().ok(), names, ..PeerInfo::default() };
-            assert_eq!((is_operator(&peer, true), is_operator(&peer, false)), (in_plain, over_tls));
+            let peer = PeerInfo { names: [name].into(), ..PeerInfo::default() };
+            let allowed =
+                [Access::Operator, Access::Auditor].map(|access| may_operate(access, &peer, false));
+            assert_eq!(allowed, expected, "{:?}", peer.names);
         }
-        assert!(!is_operator(&PeerInfo::default(), true), "unknown peer");
+    }
+
+    #[test]
+    fn without_a_certificate_only_a_local_address_without_tls_may_operate() {
+        for (address, is_plain, expected) in [
+            ("127.0.0.1:1", true, true),
+            ("127.0.0.1:1", false, false),
+            ("10.0.0.1:1", true, false),
+            ("unknown", true, false),
+        ] {
+            let peer = PeerInfo { address: address.parse().ok(), ..PeerInfo::default() };
+            assert_eq!(may_operate(Access::Operator, &peer, is_plain), expected, "{address}");
+        }
     }
 }

@@ -179,9 +179,6 @@ pub(in crate::api) async fn admit<T>(
 ) -> Result<AdmittedRequest, Failure> {
     check_address(app, request)?;
     let session = app.sessions.check(token(request), user, app.recent_time()?)?;
-    if let Some(peer) = request.extensions().get::<tls::PeerInfo>() {
-        peer.authenticated();
-    }
     // Reject sessions cached as ended before the user's rate limit is counted, so that a client
     // that was signed out does not use it up.
     if session.is_some_and(|session| app.logins.is_known_as_ended(&session)) {

@@ -8,7 +8,7 @@
 //! ```
 
 mod admin;
-mod authentication;
+pub(super) mod authentication;
 mod backups;
 pub(super) mod convert;
 pub(super) mod decode;

@@ -12,8 +12,10 @@ mod request;
 mod server;
 mod wallet_api;
 
+use std::sync::Arc;
+
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
@@ -25,8 +27,8 @@ use tracing::Instrument as _;
 
 use self::account_api::FormAction;
 use crate::api::grpc::ApiService;
+use crate::api::grpc::authentication::Authentication;
 use crate::app::AppCell;
-use crate::limits::REQUEST_BYTES_MAX;
 
 /// Serves until it fails. `is_local`: requests from web pages of other sites are refused.
 pub(crate) async fn serve(
@@ -37,14 +39,16 @@ pub(crate) async fn serve(
 ) -> Result<(), String> {
     let calls =
         calls().into_iter().fold(Router::new(), |router, (_, path, call)| router.route(path, call));
+    let api = ApiService::new(cell.clone());
+    let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
+    let calls = calls.route_layer(from_fn_with_state(authentication, request::authenticate));
     // Add tracing before the fallback, so that unknown paths do not become names of spans.
     let calls = if telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
     let phone = calls
         .fallback(request::unknown_call)
         .method_not_allowed_fallback(request::unknown_call)
-        .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
         .layer(from_fn_with_state(cell.clone(), request::check_address))
-        .with_state(ApiService::new(cell.clone()));
+        .with_state(api);
     let mut router = Router::new()
         .route("/healthz", get(async || "alive\n"))
         .route("/readyz", get(ready))
@@ -148,6 +152,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::api::grpc::authentication::Access;
 
     fn contract() -> Value {
         serde_json::from_str(include_str!("../../../web/openapi.json"))
@@ -172,6 +177,16 @@ mod tests {
             calls().iter().map(|(method, path, _)| (*method, *path)).collect::<BTreeSet<_>>(),
             documented
         );
+    }
+
+    #[test]
+    fn only_calls_that_the_contract_declares_public_need_no_credentials() {
+        let contract = contract();
+        for (method, path, _) in calls() {
+            let is_public = contract["paths"][path][method]["security"] == Value::Array(Vec::new());
+            assert_eq!(request::access_of(path) == Access::Open, is_public, "{method} {path}");
+        }
+        assert_eq!(request::access_of("/api/added"), Access::User);
     }
 
     #[test]

@@ -1,15 +1,20 @@
-//! Extractors of the phone API, with its own errors instead of those of the framework.
+//! Authentication and extractors of the HTTP API, with its own errors instead of those of the
+//! framework.
+
+use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::rejection::JsonRejection;
+use axum::body::Body;
 use axum::extract::{ConnectInfo, FromRequest, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use futures::StreamExt as _;
 use packets::UserId;
 use proto::outcome::{Hint, not_applied};
 use serde::de::DeserializeOwned;
+use tls::{BudgetPermit, PeerInfo};
 use tokio::time::timeout;
 
 use super::json::{ErrorResponse, id};
@@ -17,35 +22,77 @@ use super::phone_api::with_token;
 use super::server::PeerAddress;
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
+use crate::api::grpc::authentication::{Access, Authentication};
 use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::decode;
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
-use crate::limits::BODY_MAX;
+use crate::limits::{BODY_MAX, REQUEST_BYTES_MAX};
 
-/// A JSON body. Refuses: `BodyTooLarge`, `BadForm`. Errors: not applied, it did not arrive in time.
+/// The credentials that a path requires. An unlisted one requires a session token.
+pub(super) fn access_of(path: &str) -> Access {
+    match path {
+        "/api/settings"
+        | "/api/sign-up"
+        | "/api/sign-in"
+        | "/api/sign-in/challenge"
+        | "/api/sign-in/passkey"
+        | "/api/recover" => Access::Open,
+        "/api/register" | "/api/merchant/register" => Access::Program,
+        _ if path.starts_with("/api/merchant/") => Access::Merchant,
+        _ => Access::User,
+    }
+}
+
+/// Authenticates a request, and only then reads its body. Refuses: `BadToken`; as [`read_body`].
+/// Errors: not applied, the body did not arrive in time.
+pub(super) async fn authenticate(
+    State(authentication): State<Arc<Authentication>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ErrorResponse> {
+    let (parts, body) = request.into_parts();
+    let access = access_of(parts.uri.path());
+    let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
+    authentication.check(access, &parts.headers, &peer)?;
+    // The share is that of the client's address: a certificate here is usually a proxy's.
+    let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
+    let mut permit = BudgetPermit::none(&authentication.budget(access, None, client));
+    let Ok(body) = timeout(BODY_MAX, read_body(body, &mut permit)).await else {
+        return Err(not_applied("the request did not arrive in time", Hint::default()).into());
+    };
+    let body = Body::from(body?);
+    Ok(next.run(Request::from_parts(parts, body)).await)
+}
+
+/// Reads a body and adds its bytes to `permit`. Refuses: `BodyTooLarge`, `BadForm`. Errors: `Busy`,
+/// the budget is exhausted.
+async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Failure> {
+    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|_| RequestError::BadForm)?;
+        if bytes.len() + chunk.len() > REQUEST_BYTES_MAX {
+            return Err(RequestError::BodyTooLarge.into());
+        }
+        if !permit.grow(chunk.len()) {
+            return Err(Failure::Busy { after_ms: 1000 });
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
+/// A JSON body, which [`authenticate`] has read. Refuses: `BadForm`.
 pub(super) struct JsonBody<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = ErrorResponse;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ErrorResponse> {
-        match timeout(BODY_MAX, Json::<T>::from_request(request, state)).await {
-            Ok(Ok(Json(body))) => Ok(Self(body)),
-            Ok(Err(rejection)) => Err(ErrorResponse(packet_status(request_error(&rejection)))),
-            Err(_) => Err(ErrorResponse(not_applied(
-                "the request did not arrive in time",
-                Hint::default(),
-            ))),
+        match Json::<T>::from_request(request, state).await {
+            Ok(Json(body)) => Ok(Self(body)),
+            Err(_) => Err(RequestError::BadForm.into()),
         }
-    }
-}
-
-fn request_error(rejection: &JsonRejection) -> RequestError {
-    if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE {
-        RequestError::BodyTooLarge
-    } else {
-        RequestError::BadForm
     }
 }
 
@@ -98,4 +145,24 @@ pub(super) async fn admit_user(
 /// Refuses: `CallUnknown`.
 pub(super) async fn unknown_call() -> ErrorResponse {
     ErrorResponse(packet_status(RequestError::CallUnknown))
+}
+
+#[cfg(test)]
+mod tests {
+    use tls::Budget;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn body_is_limited_by_its_size_and_by_the_budget() {
+        let budget = Budget::new(REQUEST_BYTES_MAX + 10);
+        let (mut first, mut second) = (BudgetPermit::none(&budget), BudgetPermit::none(&budget));
+        let body = |bytes: usize| Body::from(vec![b' '; bytes]);
+        let too_large = read_body(body(REQUEST_BYTES_MAX + 1), &mut first).await;
+        assert_eq!(too_large, Err(RequestError::BodyTooLarge.into()));
+        assert!(read_body(body(REQUEST_BYTES_MAX), &mut first).await.is_ok());
+        assert!(matches!(read_body(body(11), &mut second).await, Err(Failure::Busy { .. })));
+        drop(first);
+        assert!(read_body(body(11), &mut second).await.is_ok());
+    }
 }

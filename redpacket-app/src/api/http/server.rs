@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tls::{Acceptor, ConnectionLimiter, Incoming, ServerConnection};
 use tokio::net::TcpListener;
+use tonic::transport::server::Connected as _;
 
 use crate::limits::{
     HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX,
@@ -27,7 +28,7 @@ pub(super) async fn serve(listener: TcpListener, acceptor: Acceptor, router: Rou
     let mut incoming = Incoming::new(
         listener,
         acceptor,
-        ConnectionLimiter::new("http", &HTTP_CONNECTION_LIMITS),
+        ConnectionLimiter::new("http", &HTTP_CONNECTION_LIMITS).with_eviction(),
         HTTP_CONNECTION_TIMEOUTS,
     );
     while let Some(connection) = incoming.next().await {
@@ -39,9 +40,11 @@ async fn serve_connection(connection: ServerConnection, router: Router) {
     // A connection that is already closed has no address, and sends no request.
     let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let peer = PeerAddress(connection.peer().address.unwrap_or(unknown));
+    let info = connection.connect_info();
     let service = TowerToHyperService::new(router);
     let with_peer = service_fn(move |mut request: Request<Body>| {
         request.extensions_mut().insert(ConnectInfo(peer));
+        request.extensions_mut().insert(info.clone());
         service.call(request)
     });
     let served = http1::Builder::new()
