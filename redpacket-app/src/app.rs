@@ -9,6 +9,7 @@ use packets::{PacketTerms, ResultCache, UserId};
 use parking_lot::Mutex;
 use queue_client::Error;
 use replica::{GroupStatus, RaftNode, Role};
+use tls::SharedBudget;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -28,7 +29,8 @@ use crate::audit::{self, check::FullAuditReport};
 use crate::config::Config;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    AUDIT_GRACE_MS, FUND_FEN_MAX, READY_LAG_MAX, SESSION_TIME_AGE_MAX, STREAMS_MAX,
+    AUDIT_GRACE_MS, FUND_FEN_MAX, READY_LAG_MAX, RECONCILIATION_BYTES_MAX,
+    RECONCILIATION_MERCHANT_BYTES_MAX, SESSION_TIME_AGE_MAX, STREAMS_MAX,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::packet::directory::Directory;
@@ -77,6 +79,8 @@ pub(crate) struct App {
     pub(crate) orphaned_payments: OrphanedPayments,
     /// Permits for streams of statements and journals.
     pub(crate) streams: Arc<Semaphore>,
+    /// Memory for the reconciliation files that are being sent, with a share for each merchant.
+    pub(crate) reconciliation_files: SharedBudget,
     pub(crate) started: Instant,
     /// Cached time for checking sessions, and when it was read.
     time: Mutex<Option<(TimestampMs, Instant)>>,
@@ -174,6 +178,10 @@ impl App {
             full_audit: FullAuditStatus::default(),
             orphaned_payments: OrphanedPayments::new(config.orphaned_after_ms),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            reconciliation_files: SharedBudget::new(
+                RECONCILIATION_BYTES_MAX,
+                RECONCILIATION_MERCHANT_BYTES_MAX,
+            ),
             started: Instant::now(),
             time: Mutex::default(),
             resend_after_ms: config.resend_after_ms,

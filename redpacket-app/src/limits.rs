@@ -128,6 +128,11 @@ pub(crate) const WEBHOOKS_IN_FLIGHT_MAX: usize = 16;
 /// Streams of statements and journals. Below the stream limit of a connection, so that other calls
 /// still fit.
 pub(crate) const STREAMS_MAX: usize = 3072;
+/// Memory that a reconciliation file takes while it is sent: one page of rows.
+pub(crate) const RECONCILIATION_FILE_BYTES: usize = 160 * 1024;
+/// Memory for all such files, and the share of one merchant.
+pub(crate) const RECONCILIATION_BYTES_MAX: usize = 256 * RECONCILIATION_FILE_BYTES;
+pub(crate) const RECONCILIATION_MERCHANT_BYTES_MAX: usize = 4 * RECONCILIATION_FILE_BYTES;
 /// Lines of one message of a watched statement.
 pub(crate) const WATCH_LINES_MAX: usize = 100;
 /// Maximum staleness that a read may request: an hour.

@@ -55,7 +55,7 @@ fn place(merchant: u128, number: &str) -> PlaceOrderRequest {
 
 #[tokio::test]
 async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
-    let (_node, channel) = start(&[]).await;
+    let (_node, channel) = start(&["--proxy", "127.0.0.0/8", "--address-rate", "1"]).await;
     let mut merchants = MerchantsClient::new(channel);
     let (one, two) =
         (register(&mut merchants, 0x51, false).await, register(&mut merchants, 0x52, false).await);
@@ -73,6 +73,15 @@ async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
         let placed = merchants.place_order(with(key, place(merchant, "A-1"))).await;
         assert_eq!(refusal(placed), refused, "{what}");
     }
+
+    // The rate limit of an address applies to merchants too.
+    let calls = (0..20).map(|_| {
+        let (mut merchants, mut request) = (merchants.clone(), with(&two.key, place(0x52, "A-1")));
+        request.metadata_mut().insert("x-forwarded-for", "192.0.2.1".parse().expect("ASCII"));
+        async move { merchants.place_order(request).await.map_err(|status| outcome_of(&status)) }
+    });
+    let replies = futures::future::join_all(calls).await;
+    assert!(replies.iter().any(|reply| matches!(reply, Err(Outcome::NotApplied(_)))));
 }
 
 /// The state of an order as `user` sees it. Errors: number of the refusal.

@@ -103,13 +103,15 @@ async fn register(
 }
 
 impl ApiService {
-    /// Checks the merchant's key, and returns the merchant. Refuses: `BadId`, `BadToken`.
+    /// Checks the merchant's key, and returns the merchant. Refuses: `BadId`, `BadToken`. Errors:
+    /// `Busy`, the address has reached its rate limit.
     async fn authorize<T: Sync>(
         &self,
         request: &Request<T>,
         merchant: impl Fn(&T) -> &Bytes + Send,
     ) -> Result<(&Arc<App>, AccountId), Status> {
         let app = self.app()?;
+        convert::check_address(app, request).map_err(packet_status)?;
         let merchant = decode::account(merchant(request.get_ref())).map_err(packet_status)?;
         let key = convert::token(request);
         app.merchant_keys.check(key, merchant).await.map_err(packet_status)?;

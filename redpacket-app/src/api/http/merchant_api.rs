@@ -25,6 +25,7 @@ use super::request::{JsonBody, QueryOf, bearer_token};
 use crate::api::grpc::{ApiService, decode, encode_pay};
 use crate::app::App;
 use crate::failure::Failure;
+use crate::limits::RECONCILIATION_FILE_BYTES;
 use crate::pay::reconciliation::reconciliation_file;
 
 /// The query or body of a call. Each call uses some of the fields.
@@ -158,8 +159,9 @@ pub(super) async fn reconciliation(
 ) -> Result<Response, ErrorResponse> {
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;
-    let permit = Arc::clone(&app.streams).try_acquire_owned();
-    let permit = permit.map_err(|_| Failure::Busy { after_ms: 1000 })?;
+    let permit =
+        app.reconciliation_files.of(&id_digits(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
+    let permit = permit.ok_or(Failure::Busy { after_ms: 1000 })?;
     let file = reconciliation_file(Arc::clone(&app.shards), merchant, &fields.day).await?;
     let file = file.inspect(move |_| {
         let _held_until_the_end = &permit;
