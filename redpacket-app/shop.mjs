@@ -119,8 +119,14 @@ async function orderPage(number) {
   return page(`Order ${escape(number)}`, `${parts.join("")}<p><a href="/">Back to the shop</a>`);
 }
 
+/** Whether a request is for a foreign host name, or was posted by a page of another site. */
+function isCrossSite({ host = "", origin = `http://${host}` }) {
+  return !/^(127\.0\.0\.1|localhost)(:\d+)?$/.test(host) || origin !== `http://${host}`;
+}
+
 /** Returns the status, headers and body of the response. */
 async function route(request, body) {
+  if (isCrossSite(request.headers)) return [403, {}, "requests of other sites are refused\n"];
   const url = new URL(request.url, "http://shop");
   const number = new URLSearchParams(body).get("number") ?? url.searchParams.get("number") ?? "";
   const showOrder = [303, { location: `/order?number=${encodeURIComponent(number)}` }, ""];

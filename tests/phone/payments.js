@@ -126,6 +126,8 @@ export async function buyAtTheShop(world) {
       (await fetch(`${address}webhook`, { method: "POST", body: JSON.stringify(forged) })).status,
       403,
     );
+    const crossSite = { method: "POST", headers: { origin: "https://example.com" } };
+    assert.equal((await fetch(`${address}refund`, crossSite)).status, 403);
 
     // By card, so the balance stays. A wrong password charges nothing.
     const balance = await ann.balance();
