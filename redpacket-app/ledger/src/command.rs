@@ -165,7 +165,9 @@ impl Operation {
             }
             Self::BeginPasswordCheck(check) | Self::ClearPasswordChecks(check) => {
                 add(rows::password_attempts(check));
-                check.slot.map(rows::password_slot).into_iter().for_each(add);
+                if let Some(slot) = check.slot {
+                    add(rows::password_slot(slot));
+                }
             }
             Self::CreditShare(credit) => credit_keys(credit, &mut add),
             Self::RefundPacket(refund) => {

@@ -8,9 +8,9 @@
 //!  BeginPasswordCheck ─> compare the hash ──match──> ClearPasswordChecks
 //! ```
 //!
-//! Anybody can begin a count by inventing a username. Such a count occupies a slot, which the server
-//! draws at random from a fixed range. So their number is bounded, and a caller cannot choose the
-//! count that is evicted.
+//! Anybody can begin a count by inventing a username. Such a count occupies a slot, which the
+//! server draws at random from a fixed range. So their number is bounded, and a caller cannot
+//! choose the count that is evicted.
 //!
 //! Invariant: a count names a slot if and only if that slot names the count.
 
