@@ -168,7 +168,8 @@ impl Client {
         topic: &str,
         messages: Vec<NewPublication>,
     ) -> Result<PublishReply, Error> {
-        let call = PublishRequest { request: None, topic: topic.to_owned(), messages };
+        let call =
+            PublishRequest { topic: topic.to_owned(), messages, ..PublishRequest::default() };
         self.run(call, CallTarget::Topic(topic)).await
     }
 }

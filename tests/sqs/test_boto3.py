@@ -480,6 +480,19 @@ class Topics(Case):
             sns.delete_topic(TopicArn=topic)
         self.refused("NotFound", "Topic", sns.publish, TopicArn=topic, Message="m")
 
+    def test_a_retried_publish_is_delivered_once(self):
+        topic, url = sns.create_topic(Name=unique())["TopicArn"], create()
+        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn(url))
+        retrying = boto3.client("sns", endpoint_url=ENDPOINT)
+        retry_once = lambda attempts, **_: 0 if attempts == 1 else None
+        retrying.meta.events.register_first("needs-retry.sns", retry_once)
+        sent = retrying.publish(TopicArn=topic, Message="a")
+        self.assertGreater(sent["ResponseMetadata"]["RetryAttempts"], 0)
+        last = sns.publish(TopicArn=topic, Message="a")
+        for expected in (sent, last):
+            notification = json.loads(receive_one(url)["Body"])
+            self.assertEqual(notification["MessageId"], expected["MessageId"])
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -27,6 +27,7 @@ use crate::refusal::Refusal;
 use crate::reply::Reply;
 use crate::send::SendCapacity;
 use crate::settle::ReleaseOptions;
+use crate::topic_command::TopicCommand;
 use crate::{advance_ids, dedup, keys, load, work_finder};
 
 impl QueueMachine {
@@ -182,6 +183,9 @@ impl Machine for QueueMachine {
             }
             Command::ReceiveWithKey { queue, key, .. } => {
                 keys.extend(DedupKey::Receive(key.clone()).row_key(*queue));
+            }
+            Command::Topic(TopicCommand::PublishWithKey { topic, key, .. }) => {
+                keys.extend(dedup::publish_row_key(*topic, key));
             }
             _ => {}
         }

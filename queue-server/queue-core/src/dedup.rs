@@ -9,6 +9,9 @@
 //! A window of a day can contain millions of keys, so they are rows. Memory holds their count, and
 //! when the next one may expire. Windows are numbered, so a purge forgets all deduplication ids at
 //! once. It keeps idempotency keys: a repeated send must not bring back a purged message.
+//!
+//! The key of a publish has its row S under the topic's id, so the command alone names that row.
+//! Its row U belongs to the queue of one subscription, whose ticks delete both.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ use machine::{Key, Layout, RowSource, Rows, StoreFailure, TimestampMs};
 
 use crate::command::NewMessage;
 use crate::due_work::WorkOutcome;
-use crate::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 use crate::keys;
 use crate::limits::{
     BATCH_MAX, DEDUP_ID_BYTES_MAX, DEDUP_IDS_PER_QUEUE_MAX, GROUP_BYTES_MAX, IDEMPOTENCY_WINDOW_S,
@@ -40,6 +43,9 @@ pub(crate) enum DedupKey {
     /// The idempotency key of a receive.
     #[layout(tag = 3)]
     Receive(String),
+    /// The idempotency key of a publish.
+    #[layout(tag = 4)]
+    Publish { topic: TopicId, key: String },
 }
 
 /// The stored result that a repeat returns.
@@ -47,6 +53,7 @@ pub(crate) enum DedupKey {
 pub(crate) enum FirstResult {
     #[layout(tag = 1)]
     Message { id: MessageId, sequence: u64 },
+    /// Of a send or a publish.
     #[layout(tag = 2)]
     Send(Reply),
     #[layout(tag = 3)]
@@ -93,13 +100,31 @@ impl DedupKey {
             Self::Message { group, id } => {
                 group.len() <= GROUP_BYTES_MAX && id.len() <= DEDUP_ID_BYTES_MAX
             }
-            Self::Send(key) | Self::Receive(key) => key.len() <= DEDUP_ID_BYTES_MAX,
+            Self::Send(key) | Self::Receive(key) | Self::Publish { key, .. } => {
+                key.len() <= DEDUP_ID_BYTES_MAX
+            }
         }
     }
 
     /// The key of its row. `None`: it is too long to have one.
     pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
-        self.is_valid().then(|| keys::dedup(queue, &self.to_bytes()))
+        let owner = if let Self::Publish { topic, .. } = self { QueueId(topic.0) } else { queue };
+        self.is_valid().then(|| keys::dedup(owner, &self.to_bytes()))
+    }
+}
+
+/// The key of the row that a publish with an idempotency key reads.
+pub(crate) fn publish_row_key(topic: TopicId, key: &str) -> Option<Key> {
+    DedupKey::Publish { topic, key: key.to_owned() }.row_key(QueueId(topic.0))
+}
+
+/// The reply to an earlier publish with this key. Invariant: the command named its row.
+///
+/// The key counts until a tick deletes it, so a new window never replaces one of another queue.
+pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Reply> {
+    match read(&publish_row_key(topic, key)?, rows)?.result {
+        FirstResult::Send(reply) => Some(reply),
+        FirstResult::Message { .. } | FirstResult::Receive { .. } => None,
     }
 }
 
@@ -184,7 +209,9 @@ impl Queue {
         let window_s = self.definition.attributes.dedup_window_s;
         let window_s = match entry.key {
             DedupKey::Message { .. } => window_s,
-            DedupKey::Send(_) | DedupKey::Receive(_) => window_s.max(IDEMPOTENCY_WINDOW_S),
+            DedupKey::Send(_) | DedupKey::Receive(_) | DedupKey::Publish { .. } => {
+                window_s.max(IDEMPOTENCY_WINDOW_S)
+            }
         };
         let number = self.counters.dedup_ids.next_number;
         self.counters.dedup_ids.next_number = number.saturating_add(1);
@@ -231,7 +258,9 @@ impl Queue {
         if has_ended {
             ids.count = ids.count.saturating_sub(1);
             rows.delete(key);
-            rows.delete(keys::dedup(self.id, &entry.key.to_bytes()));
+            if let Some(key) = entry.key.row_key(self.id) {
+                rows.delete(key);
+            }
         }
         WorkOutcome::Done
     }

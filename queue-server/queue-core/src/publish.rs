@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use machine::{Context, Layout, Rows};
 
+use crate::dedup::{DedupEntry, DedupKey, FirstResult, first_publish};
 use crate::event::{EventKind, NewEvent};
 use crate::filter::{check_tags, is_routing_key};
 use crate::ids::{MessageId, QueueId, TopicId};
@@ -77,6 +78,35 @@ impl QueueMachine {
         }
         let readied = matches.iter().map(|(queue, _)| *queue).collect();
         Ok(Reply::Published { ids, copies, readied })
+    }
+
+    /// Refuses: see [`crate::TopicCommand::PublishWithKey`].
+    pub(crate) fn publish_with_key(
+        &mut self,
+        context: &Context,
+        (topic, key): (TopicId, String),
+        messages: &[Publication],
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        if let Some(reply) = first_publish(topic, &key, rows) {
+            let is_same =
+                matches!(&reply, Reply::Published { ids, .. } if ids.len() == messages.len());
+            return Refusal::IdempotencyKeyReused.unless(is_same).map(|()| reply);
+        }
+        let key = DedupKey::Publish { topic, key };
+        Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
+        let found = self.topics.by_id.get(&topic);
+        let oldest = found.and_then(|topic| topic.subscriptions.values().min().copied());
+        if let Some(queue) = oldest.and_then(|queue| self.live(queue)) {
+            queue.check_dedup_room(1)?;
+        }
+        let reply = self.publish(context, topic, messages, rows)?;
+        if let (Some(queue), Reply::Published { ids, .. }) = (oldest, &reply) {
+            let repeat = Reply::Published { ids: ids.clone(), copies: 0, readied: Vec::new() };
+            let entry = DedupEntry { key, result: FirstResult::Send(repeat) };
+            self.change(queue, |queue| queue.remember(entry, context.now, rows));
+        }
+        Ok(reply)
     }
 
     /// Refuses: `QueueFull`, `NumbersExhausted`.

@@ -38,6 +38,9 @@ impl QueueMachine {
             TopicCommand::Publish { topic, messages } => {
                 self.publish(context, topic, &messages, rows)
             }
+            TopicCommand::PublishWithKey { topic, key, messages } => {
+                self.publish_with_key(context, (topic, key), &messages, rows)
+            }
             TopicCommand::Redrive { queue, options } => {
                 self.start_redrive(context, queue, options, rows)
             }

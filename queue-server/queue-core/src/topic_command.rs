@@ -118,6 +118,20 @@ pub enum TopicCommand {
         /// The id of the redrive; empty: the one that runs.
         id: String,
     },
+    /// As `Publish`, unless a publish to the topic with this key is remembered: then the reply has
+    /// the first ids. The oldest subscription holds the key, and forgets it when it is deleted.
+    ///
+    /// Refuses: `DedupIdOutOfRange`, `TooManyDedupIds`, then as `Publish`. If the key is
+    /// remembered: `IdempotencyKeyReused`, the first publish had another number of messages.
+    #[layout(tag = 29)]
+    PublishWithKey {
+        /// The topic.
+        topic: TopicId,
+        /// The idempotency key, at most 128 bytes.
+        key: String,
+        /// The messages in order.
+        messages: Vec<Publication>,
+    },
 }
 
 /// A message to publish.

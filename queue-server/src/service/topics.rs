@@ -192,8 +192,11 @@ impl QueueService {
         counters.count(group.id(), topic.0, CountedRequest::publish(call.messages.len()));
         counters.add(group.id(), topic.0, CountedRequest::PublishBytes, bytes);
         let messages = call.messages.into_iter().map(convert::publication).collect();
-        let command = Command::Topic(TopicCommand::Publish { topic, messages });
-        let applied = propose(group, request, &command).await?;
+        let command = match call.idempotency_key {
+            key if key.is_empty() => TopicCommand::Publish { topic, messages },
+            key => TopicCommand::PublishWithKey { topic, key, messages },
+        };
+        let applied = propose(group, request, &Command::Topic(command)).await?;
         match applied.reply {
             Reply::Published { ids, .. } => Ok(PublishReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),

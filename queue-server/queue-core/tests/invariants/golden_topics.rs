@@ -93,6 +93,10 @@ fn format_of_topic_commands_is_stable() {
             "1b00000002 010100000003 0000000171 01000000016b 0000000176 010000000000000009 00 0101 01000000016f 00000002 00000003 010000000000000007 0100000005 01 0000000169 01",
         ),
         (TopicCommand::StopRedrive { queue: QueueId(2), id: "i".to_owned() }, "1c00000002 0000000169"),
+        (
+            TopicCommand::PublishWithKey { topic: TopicId(1), key: name(), messages: vec![] },
+            "1d00000001 0000000174 00000000",
+        ),
     ]
     .map(|(command, golden)| (Command::Topic(command), golden)));
 }

@@ -1,11 +1,15 @@
-//! Idempotency keys: a repeated send or receive gets the first reply, without a session.
+//! Idempotency keys: a repeated send, publish or receive gets the first reply, without a session.
 
 use queue_core::SettleAction::{Ack, SetLease};
-use queue_core::{Attributes, Command, LeasedMessage, NewMessage, QueueId, Refusal, Reply};
+use queue_core::{
+    Attributes, Command, LeasedMessage, NewMessage, QueueId, Refusal, Reply, TopicAttributes,
+    TopicCommand,
+};
 
 use crate::migrations::{self, FAR, start};
 use crate::settlements::settle;
 use crate::test_group::{TestGroup, message};
+use crate::topics::{create_topic, publication, pushed, subscribe};
 
 fn send(test: &mut TestGroup, queue: QueueId, key: &str, messages: &[NewMessage]) -> Reply {
     test.run(&Command::SendWithKey { queue, key: key.to_owned(), messages: messages.to_vec() })
@@ -37,6 +41,40 @@ fn repeated_send_stores_nothing_for_five_minutes_even_after_a_purge() {
     assert_eq!(test.remains(), 0, "the key is erased");
     send(&mut test, queue, "k", &batch);
     assert_eq!(test.counts(queue), (1, 0, 1));
+}
+
+#[test]
+fn repeated_publish_copies_nothing_for_five_minutes() {
+    let mut test = TestGroup::new();
+    let topic = create_topic(&mut test, "news", TopicAttributes::default());
+    let publish = |test: &mut TestGroup, key: &str, count: usize| {
+        let messages = vec![publication("a", &[]); count];
+        match test.topic(TopicCommand::PublishWithKey { topic, key: key.to_owned(), messages }) {
+            Reply::Published { ids, copies, .. } => Ok((ids, copies)),
+            Reply::Refused(refusal) => Err(refusal),
+            other => panic!("unexpected reply {other:?}"),
+        }
+    };
+    assert_eq!(publish(&mut test, "k", 1), Err(Refusal::NoSubscription));
+    let old = subscribe(&mut test, "news", "old", pushed());
+    let (ids, _) = publish(&mut test, "k", 1).expect("a refusal is not remembered");
+    let new = subscribe(&mut test, "news", "new", pushed());
+    test.pass(299_999);
+    test.tick();
+    assert_eq!(publish(&mut test, "k", 1), Ok((ids, 0)));
+    assert_eq!(publish(&mut test, "k", 2), Err(Refusal::IdempotencyKeyReused));
+    assert_eq!(publish(&mut test, &"k".repeat(129), 1), Err(Refusal::DedupIdOutOfRange));
+    assert_eq!((test.take(old, 9, 1_000).len(), test.take(new, 9, 1_000).len()), (1, 0));
+    test.pass(1);
+    test.tick();
+    assert_eq!(publish(&mut test, "k", 1).map(|(_, copies)| copies), Ok(2));
+
+    for name in ["old", "new"] {
+        test.topic(TopicCommand::Unsubscribe { topic: "news".to_owned(), name: name.to_owned() });
+    }
+    test.pass(1_000);
+    test.tick();
+    assert_eq!(test.remains(), 0, "the key is erased with the subscription");
 }
 
 #[test]

@@ -205,7 +205,7 @@ impl Cmq {
             ..NewPublication::default()
         };
         let messages = bodies.into_iter().map(message).collect();
-        let call = PublishRequest { request: None, topic, messages };
+        let call = PublishRequest { topic, messages, ..PublishRequest::default() };
         Ok(self.call(caller, NameKind::Topic, call).await?.ids)
     }
 

@@ -256,7 +256,8 @@ impl SqsCall<'_> {
     /// As at AWS, messages without a subscriber are accepted and dropped.
     async fn publish_all(&self, messages: Vec<NewPublication>) -> SqsResult<Vec<Value>> {
         let count = messages.len();
-        let request = PublishRequest { request: None, topic: self.topic()?, messages };
+        let (topic, idempotency_key) = (self.topic()?, self.idempotency_key.to_owned());
+        let request = PublishRequest { request: None, topic, messages, idempotency_key };
         let unmatched = [Refusal::NoSubscription, Refusal::NothingMatches];
         let ids: Vec<String> = match ignore(self.call(request).await, &unmatched)? {
             Some(reply) => reply.ids.into_iter().map(message_uuid).collect(),
