@@ -139,7 +139,7 @@ pub use message_trace::{EventPage, MessageTrace};
 pub use metadata::Metadata;
 pub use migration::{IncomingMigration, MigrationPhase, OutgoingMigration};
 pub use migration_batch::{MigratingMessage, MigrationBatch};
-pub use names::{is_queue_name, matches_search, stored_name};
+pub use names::{is_fifo, is_queue_name, matches_search, stored_name};
 pub use partition::{partition_address, partition_name, split_partition_name};
 pub use partition_counts::SetPartitions;
 pub use peek::{MessageView, PeekState};

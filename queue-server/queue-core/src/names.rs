@@ -2,7 +2,7 @@
 
 use crate::limits::NAME_CHARS_MAX;
 
-/// The end of the name of a FIFO queue in SQS. It has no meaning here.
+/// The end of the name of a FIFO queue.
 const FIFO_SUFFIX: &str = ".fifo";
 
 /// Whether `name` is a valid name: 1 to 80 characters, which are ASCII letters, digits, `-` and
@@ -12,6 +12,12 @@ const FIFO_SUFFIX: &str = ".fifo";
 #[must_use]
 pub fn is_queue_name(name: &str) -> bool {
     name.len() <= NAME_CHARS_MAX && is_stem(name.strip_suffix(FIFO_SUFFIX).unwrap_or(name))
+}
+
+/// Whether `name` is that of a FIFO queue. As in SQS, the name alone decides.
+#[must_use]
+pub fn is_fifo(name: &str) -> bool {
+    name.ends_with(FIFO_SUFFIX)
 }
 
 /// Whether a valid name can start with `prefix`.

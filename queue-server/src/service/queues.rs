@@ -4,7 +4,7 @@ use machine::{GroupId, RequestId};
 use proto::queue::v1::*;
 use queue_core::{
     AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine, Refusal, Reply,
-    is_queue_name, split_partition_name, stored_name,
+    is_fifo, is_queue_name, split_partition_name, stored_name,
 };
 use replica::Group;
 
@@ -13,6 +13,9 @@ use super::convert::{blocked_text, changes, counters, wire_attributes};
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{propose, propose_change, request_id};
 use super::partitions::{check_partitions, merge_queue};
+
+/// The deduplication interval of FIFO queues in SQS.
+const FIFO_DEDUP_WINDOW_S: u32 = 300;
 
 /// Reads the attributes of a queue. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -67,7 +70,7 @@ impl QueueService {
     ) -> ServiceResult<CreateQueueReply> {
         let request = request_id(call.request, group.id())?;
         let changes = self.attribute_changes(call.attributes.as_ref()).await?;
-        let attributes = Attributes::default().changed(changes);
+        let attributes = default_attributes(&call.queue).changed(changes);
         let command = Command::CreateQueue { name: call.queue, attributes };
         match propose(group, request, &command).await?.reply {
             Reply::Created { queue } => {
@@ -250,5 +253,15 @@ impl QueueService {
         let request = request_id(call.request, group.id())?;
         propose_change(group, request, &Command::DeleteQueue { name: call.queue }).await?;
         Ok(DeleteQueueReply {})
+    }
+}
+
+/// SQS clients recognize a FIFO queue by its name, so its defaults apply in every protocol.
+fn default_attributes(queue: &str) -> Attributes {
+    let defaults = Attributes::default();
+    if is_fifo(queue) {
+        Attributes { group_batches: true, dedup_window_s: FIFO_DEDUP_WINDOW_S, ..defaults }
+    } else {
+        defaults
     }
 }

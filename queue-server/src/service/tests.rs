@@ -71,6 +71,22 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
+    let node = TestNode::start().await;
+    for (name, dedup_window_s, expected) in
+        [("a", None, (0, false)), ("a.fifo", None, (300, true)), ("b.fifo", Some(60), (60, true))]
+    {
+        node.create(name, QueueAttributes { dedup_window_s, ..Default::default() }, 1).await;
+        let found = node.service.queue_attributes(name).await;
+        assert_eq!(
+            found.map(|it| (it.dedup_window_s(), it.group_batches())),
+            Ok(expected),
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
     let node = TestNode::start().await;
     let entry = |key: &str| (key.to_owned(), "v".to_owned());

@@ -187,11 +187,6 @@ fn is_about_parameters(error: &SqsError) -> bool {
         && error.kind != SqsErrorKind::QueueDoesNotExist
 }
 
-/// The name determines whether a queue is a FIFO queue.
-pub(super) fn is_fifo(queue: &str) -> bool {
-    queue.ends_with(".fifo")
-}
-
 /// Whether `text` can be the id of a batch entry or the label of a permission.
 pub(super) fn is_label(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

@@ -3,10 +3,10 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use proto::queue::v1::*;
-use queue_core::{Refusal, Right};
+use queue_core::{Refusal, Right, is_fifo};
 use serde_json::{Value, json};
 
-use super::actions::{SqsCall, is_fifo};
+use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{decode_json, queue_in_arn, random_uuid, uuid_of};
 

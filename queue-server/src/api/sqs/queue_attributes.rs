@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use proto::queue::v1::*;
-use queue_core::Right;
+use queue_core::{Right, is_fifo};
 use serde_json::{Value, json};
 
-use super::actions::{SqsCall, is_fifo};
+use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::queue_in_arn;
 use super::request::{json_tree, scalar};

@@ -1,25 +1,21 @@
 //! Queues: create, find, list, purge and delete.
 
 use proto::queue::v1::*;
-use queue_core::{Right, is_queue_name};
+use queue_core::{Right, is_fifo, is_queue_name};
 use serde_json::{Value, json};
 
-use super::actions::{SqsCall, is_fifo};
+use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{page_start, page_token};
 use super::queue_attributes::{MESSAGE_BYTES_MAX, parse_bool};
 use super::tags::add_tags;
 
 const PAGE_MAX: u32 = 1_000;
-/// The deduplication interval of FIFO queues.
-const DEDUP_WINDOW_S: u32 = 300;
 
 /// Creates a queue with the defaults of SQS, where they differ from the service's.
 pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
     let attributes = QueueAttributes {
         message_bytes_max: Some(MESSAGE_BYTES_MAX),
-        group_batches: Some(is_fifo(name)),
-        dedup_window_s: is_fifo(name).then_some(DEDUP_WINDOW_S),
         ..QueueAttributes::default()
     };
     CreateQueueRequest { queue: name.into(), attributes: Some(attributes), ..Default::default() }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use proto::limits::WAIT_MS_MAX;
 use proto::queue::v1::{Message, ReceiveRequest};
-use queue_core::{Refusal, split_partition_name};
+use queue_core::{Refusal, is_fifo, split_partition_name};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::actions::{CALL_MAX, SqsCall, is_fifo, within};
+use super::actions::{CALL_MAX, SqsCall, within};
 use super::errors::SqsResult;
 use super::ids::{ACCOUNT, ReceiptHandle, message_uuid, sequence_number};
 use super::message_attributes::{

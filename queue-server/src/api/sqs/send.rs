@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use proto::queue::v1::{NewMessage, SendRequest};
-use queue_core::Refusal;
+use queue_core::{Refusal, is_fifo};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::actions::{SqsCall, is_fifo};
+use super::actions::SqsCall;
 use super::batch::{SqsBatch, check_batch_bytes, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{message_uuid, sequence_number};

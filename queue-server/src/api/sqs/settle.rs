@@ -1,10 +1,10 @@
 //! DeleteMessage and ChangeMessageVisibility, and their batches.
 
 use proto::queue::v1::{SettleAction, SettleRequest, Settlement};
-use queue_core::Refusal;
+use queue_core::{Refusal, is_fifo};
 use serde_json::Value;
 
-use super::actions::{SqsCall, is_fifo};
+use super::actions::SqsCall;
 use super::batch::{SqsBatch, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult, refusal_of};
 use super::ids::ReceiptHandle;

@@ -8,10 +8,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
-use queue_core::{Refusal, Right, is_queue_name};
+use queue_core::{Refusal, Right, is_fifo, is_queue_name};
 use serde_json::{Value, json};
 
-use super::actions::{SqsCall, is_fifo};
+use super::actions::SqsCall;
 use super::batch::{SqsBatch, check_batch_bytes, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::{
