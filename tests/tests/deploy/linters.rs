@@ -6,7 +6,7 @@ use tests::repository::read;
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 11] = [
+const SCRIPTS: [&str; 12] = [
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
@@ -14,6 +14,7 @@ const SCRIPTS: [&str; 11] = [
     "cluster/rocksdb",
     "cluster/setup.sh",
     "deploy/release",
+    "deploy/third-party",
     "fuzz/run",
     "tests/cmq/venv",
     "tests/deploy/install-guide",

@@ -37,6 +37,27 @@ fn the_programs_of_the_tarball_need_only_the_c_library() {
             assert!(is_glibc || Path::new(path).starts_with(folder.path()), "{name}: {path}");
         }
     }
+    check_licences(folder.path());
+}
+
+/// Crates, the C and C++ sources in them, the web pages' libraries and each packed library.
+fn check_licences(prefix: &Path) {
+    let text = fs::read(prefix.join("share/doc/tercet/THIRD-PARTY")).expect("the file is packed");
+    let text = String::from_utf8_lossy(&text);
+    for expected in [
+        "Copyright (c) Tokio Contributors",
+        ": rocksdb/LICENSE.Apache\n",
+        "The LevelDB Authors",
+        ": jemalloc/COPYING\n",
+        "preact: preact.LICENSE\n",
+    ] {
+        assert!(text.contains(expected), "THIRD-PARTY lacks {expected:?}");
+    }
+    for library in fs::read_dir(prefix.join("lib/tercet")).into_iter().flatten() {
+        let name = library.expect("a directory entry").file_name();
+        let name = name.to_string_lossy();
+        assert!(text.contains(&format!("\n{name}")), "THIRD-PARTY lacks {name}");
+    }
 }
 
 #[test]
@@ -51,6 +72,7 @@ fn the_debian_package_is_complete_and_its_app_can_start() {
     check_contents(&package);
     run_ok(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&installed));
     run_ok(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
+    check_licences(&installed.join("usr"));
     check_session_key(&installed, &scripts);
 
     for script in ["postinst", "postrm", "prerm"] {
