@@ -104,6 +104,8 @@ impl Authority {
         let names_text = names.join("\n") + "\n";
         let mut params = CertificateParams::new(names).map_err(|error| failed(&error))?;
         params.distinguished_name.push(DnType::CommonName, subject.to_string());
+        // Strict verifiers require it, such as Python's since 3.13.
+        params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if matches!(subject, CertName::Node { .. }) {
