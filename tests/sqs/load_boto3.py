@@ -1,10 +1,14 @@
 """Sends and consumes with boto3 until stdin closes, then checks that each send arrived once.
 
 A message may be delivered again, but under the same id. A second id for a body is a duplicate.
+
+Arguments, if any, are the addresses to which the endpoint's host name resolves, as IP:PORT.
 """
 
 import collections
 import itertools
+import os
+import socket
 import sys
 import threading
 import time
@@ -13,9 +17,17 @@ from concurrent.futures import ThreadPoolExecutor
 import boto3
 from botocore.config import Config
 
+ADDRESSES = [argument.split(":") for argument in sys.argv[1:]]
+if ADDRESSES:
+    # The nodes of a local cluster share an IP address, so these records differ in their ports.
+    records = [socket.getaddrinfo(*address, type=socket.SOCK_STREAM)[0] for address in ADDRESSES]
+    socket.getaddrinfo = lambda *_, **__: records
+
 # Only the retries of the SDK itself are at work: an error that arrives here fails the test.
 sqs = boto3.client("sqs", config=Config(retries={"max_attempts": 10}))
-url = sqs.create_queue(QueueName="boto3", Attributes={"VisibilityTimeout": "2"})["QueueUrl"]
+name = f"boto3-{os.getpid()}"
+url = sqs.create_queue(QueueName=name, Attributes={"VisibilityTimeout": "2"})["QueueUrl"]
+assert url.startswith(os.environ["AWS_ENDPOINT_URL"] + "/"), url
 sent = {}
 received = collections.defaultdict(set)
 stop = threading.Event()

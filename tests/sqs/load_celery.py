@@ -1,8 +1,10 @@
 """Runs two Celery workers and sends them tasks until stdin closes, then checks that each task ran.
 
 A task on the fan-out exchange, which Celery maps to an SNS topic, must run on both workers.
+A task may run again, but only from the same SQS message: a second id is a duplicate send.
 """
 
+import collections
 import itertools
 import os
 import select
@@ -33,14 +35,28 @@ app.conf.update(
     },
     task_queues=[Queue("celery"), *(Queue(f"worker-{name}", everyone) for name in WORKERS)],
     task_acks_late=True,
+    # A send that Celery itself repeats is a new call of the SDK.
+    task_publish_retry=False,
     worker_enable_remote_control=False,
 )
 
 
 @app.task(name="record", bind=True)
 def record(task, text):
+    text = text.format(worker=task.request.hostname.split("@")[0])
+    message = task.request.properties["delivery_info"]["sqs_message"]
     with RESULTS.open("a") as results:
-        results.write(text.format(worker=task.request.hostname.split("@")[0]) + "\n")
+        results.write(f"{text}:{message['MessageId']}\n")
+
+
+def read_message_ids():
+    """The ids of the SQS messages from which each task ran."""
+    ids = collections.defaultdict(set)
+    # The last line is empty or still being written.
+    for line in RESULTS.read_text().split("\n")[:-1]:
+        text, message_id = line.split(":")
+        ids[text].add(message_id)
+    return ids
 
 
 def wait_for(what, find_missing):
@@ -52,7 +68,7 @@ def wait_for(what, find_missing):
 
 
 def wait_for_tasks(expected):
-    wait_for("tasks", lambda: expected - set(RESULTS.read_text().splitlines()))
+    wait_for("tasks", lambda: expected - set(read_message_ids()))
 
 
 def produce():
@@ -100,6 +116,8 @@ def main():
                 worker.wait(30)
             except subprocess.TimeoutExpired:
                 worker.kill()
+    duplicates = {text: ids for text, ids in read_message_ids().items() if len(ids) > 1}
+    assert not duplicates, f"sent more than once: {duplicates}"
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import base64
 import hashlib
 import json
 import os
+import ssl
 import threading
 import time
 import unittest
@@ -300,7 +301,11 @@ class Messages(Case):
         request = AWSRequest("GET", url, params={"Action": "SendMessage", "MessageBody": "a b+é"})
         credentials = boto3.Session().get_credentials()
         SigV4QueryAuth(credentials, "sqs", "any-region").add_auth(request)
-        with urllib.request.urlopen(request.prepare().url, timeout=DEADLINE_S) as response:
+        tls = ssl.create_default_context(cafile=os.environ.get("AWS_CA_BUNDLE"))
+        # The default since Python 3.13.
+        tls.verify_flags |= ssl.VERIFY_X509_STRICT
+        signed = request.prepare().url
+        with urllib.request.urlopen(signed, timeout=DEADLINE_S, context=tls) as response:
             self.assertIn(b"<SendMessageResult>", response.read())
         self.assertEqual(receive_one(url)["Body"], "a b+é")
 
@@ -421,6 +426,12 @@ class DeadLetters(Case):
         ]:
             policy = {"deadLetterTargetArn": target, "maxReceiveCount": 1}
             self.refused("InvalidParameterValue", text, create, RedrivePolicy=policy)
+
+    def test_a_queue_cannot_be_its_own_target(self):
+        url = create()
+        policy = json.dumps({"deadLetterTargetArn": arn(url), "maxReceiveCount": 1})
+        change = {"QueueUrl": url, "Attributes": {"RedrivePolicy": policy}}
+        self.refused("InvalidParameterValue", "its own", sqs.set_queue_attributes, **change)
 
 
 class Topics(Case):

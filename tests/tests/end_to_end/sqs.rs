@@ -9,15 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tests::local::LocalCluster;
+use tests::local::{LocalCluster, binary, output_text};
 use tests::repository::{python_program, root};
+use tests::single_node::SingleNode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The load balancer loses one of so many replies to sends.
+/// The load balancer loses one of so many replies to sends and publishes.
 const LOSS_INTERVAL: u64 = 20;
+/// `load_boto3.py` resolves this name to all nodes. A node on loopback refuses other host names.
+const DNS_ENDPOINT: &str = "http://localhost:9324";
 
 /// A client program. Its processes end with the test.
 struct ClientProcess {
@@ -27,14 +30,23 @@ struct ClientProcess {
 }
 
 impl ClientProcess {
-    fn start(cluster: &LocalCluster, name: &str, endpoint: &str, command: &mut Command) -> Self {
+    fn start(cluster: &LocalCluster, name: &str, address: &str, command: &mut Command) -> Self {
+        Self::start_with_url(cluster, name, &format!("http://{address}"), command)
+    }
+
+    fn start_with_url(
+        cluster: &LocalCluster,
+        name: &str,
+        url: &str,
+        command: &mut Command,
+    ) -> Self {
         let [stdout, stderr] =
             ["out", "err"].map(|end| cluster.path().join(format!("{name}.{end}")));
         let child = command
-            .env("AWS_ENDPOINT_URL", format!("http://{endpoint}"))
+            .env("AWS_ENDPOINT_URL", url)
             .envs([("AWS_ACCESS_KEY_ID", "AKIDlocal"), ("AWS_SECRET_ACCESS_KEY", "local")])
             .envs([("AWS_REGION", "eu-west-1"), ("AWS_DEFAULT_REGION", "eu-west-1")])
-            .envs([("AWS_CONFIG_FILE", "/dev/null"), ("no_proxy", "127.0.0.1")])
+            .envs([("AWS_CONFIG_FILE", "/dev/null"), ("no_proxy", "127.0.0.1,localhost")])
             .env_remove("AWS_PROFILE")
             .current_dir(cluster.path())
             .process_group(0)
@@ -108,6 +120,24 @@ fn nodes(cluster: &LocalCluster) -> Vec<(String, String)> {
     nodes.iter().map(|node| (text(&node["node"]), text(&node["http"]))).collect()
 }
 
+/// Starts a node that serves HTTPS to clients without a certificate. Returns it and its CA file.
+fn start_tls_node(dir: &Path) -> (SingleNode, PathBuf) {
+    for args in ["cert init ca", "cert issue --ca ca --node 1 --host 127.0.0.1 tls"] {
+        let output = Command::new(binary("tercet")).args(args.split(' ')).current_dir(dir).output();
+        let output = output.expect("run tercet");
+        assert!(output.status.success(), "{args}: {}", output_text(&output));
+    }
+    let certs = dir.join("tls");
+    let args = ["--tls", certs.to_str().expect("UTF-8"), "--tls-open", "http"];
+    let (node, ca_file) = (SingleNode::with_local_key(&args), certs.join("ca.crt"));
+    let mut curl = Command::new("curl");
+    curl.args("-sSf --noproxy * --retry 60 --retry-delay 1 --retry-connrefused".split(' '));
+    curl.arg("--cacert").arg(&ca_file).arg(format!("https://{}/readyz", node.http));
+    let ready = curl.output().expect("run curl");
+    assert!(ready.status.success(), "{}{}", output_text(&ready), node.log());
+    (node, ca_file)
+}
+
 /// A TCP load balancer that prefers the first address.
 async fn balance(listener: TcpListener, addresses: Vec<String>, sends: Arc<AtomicU64>) {
     while let Ok((client, _)) = listener.accept().await {
@@ -130,8 +160,9 @@ async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(length @ 1..) = from_node.read(&mut buffer).await {
             let reply = &buffer[..length];
-            let is_send = reply.starts_with(b"HTTP/")
-                && String::from_utf8_lossy(reply).contains("MD5OfMessageBody");
+            let text = String::from_utf8_lossy(reply);
+            let is_send = text.starts_with("HTTP/")
+                && (text.contains("MD5OfMessageBody") || text.contains("<PublishResult>"));
             let is_lost =
                 is_send && sends.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOSS_INTERVAL);
             if is_lost || to_client.write_all(reply).await.is_err() {
@@ -170,6 +201,16 @@ fn boto3_uses_every_action_with_both_protocols() {
         Command::new(&python).args(["-c", &readme]),
     );
     assert_eq!(readme.finish(), "hello, world\n");
+
+    let (tls_node, ca_file) = start_tls_node(cluster.path());
+    let mut tls = program(&python, "test_boto3.py");
+    tls.env("AWS_CA_BUNDLE", ca_file).args([
+        "Queues.test_create_find_and_delete",
+        "Messages.test_size_limits",
+        "Messages.test_presigned_get_at_the_queue_url",
+    ]);
+    let url = format!("https://{}", tls_node.http);
+    ClientProcess::start_with_url(&cluster, "tls", &url, &mut tls).finish();
     json.finish();
     query.finish();
 }
@@ -184,15 +225,18 @@ fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() 
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let endpoint = listener.local_addr().expect("its address").to_string();
     let sends = Arc::new(AtomicU64::new(0));
-    runtime.spawn(balance(listener, addresses, Arc::clone(&sends)));
+    runtime.spawn(balance(listener, addresses.clone(), Arc::clone(&sends)));
 
     let python = python.as_str();
-    let mut clients =
-        [(python, "load_boto3.py"), ("node", "load_sdk.js"), (python, "load_celery.py")].map(
-            |(interpreter, file)| {
-                ClientProcess::start(&cluster, file, &endpoint, &mut program(interpreter, file))
-            },
-        );
+    let balanced = [(python, "load_boto3.py"), ("node", "load_sdk.js"), (python, "load_celery.py")]
+        .map(|(interpreter, file)| {
+            ClientProcess::start(&cluster, file, &endpoint, &mut program(interpreter, file))
+        });
+    // One more client has no load balancer, but a DNS name with the three addresses.
+    let mut by_name = program(python, "load_boto3.py");
+    by_name.args(&addresses);
+    let mut clients = Vec::from(balanced);
+    clients.push(ClientProcess::start_with_url(&cluster, "dns", DNS_ENDPOINT, &mut by_name));
     let mut wait_for_progress =
         || clients.iter_mut().for_each(|client| client.wait_for_progress(3));
     wait_for_progress();
