@@ -85,6 +85,8 @@ export async function payOnceDespiteLostResponses({ ben, chat }) {
   assert.ok(!JSON.stringify(await ben.storage()).includes(`"${PIN}`), "the password is not stored");
 }
 
+const TEST_CARD_HINT = "This is a test card. No bank is connected, and no real money moves.";
+
 export async function topUpAndWithdraw({ ann }) {
   const balance = await ann.balance();
   const transfer = async (action, amount) => {
@@ -92,6 +94,7 @@ export async function topUpAndWithdraw({ ann }) {
     await ann.follow(action);
     await ann.fill({ Amount: amount });
     await ann.press(action);
+    await ann.sees(TEST_CARD_HINT);
     await ann.enterPin();
   };
   await transfer("Top up", "5");
@@ -134,6 +137,7 @@ export async function buyAtTheShop(world) {
     await ann.page.goto(link);
     await ann.press("Pay now");
     await ann.choose("Pay with", "Test bank card");
+    await ann.sees(TEST_CARD_HINT);
     await ann.enterPin("000000");
     await ann.sees("The payment password is wrong");
     await ann.press("Close");

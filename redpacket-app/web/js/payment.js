@@ -199,6 +199,8 @@ export function PaymentSheet({ payment }) {
   ];
   if (serverSettings.value.can_top_up) sources.push(["card", t("testCard")]);
   const hasSource = ["packet", "order"].includes(payment.type) && !isStored && !error?.isFinal;
+  const isTransfer = ["topUp", "withdraw"].includes(payment.type);
+  const usesTestCard = serverSettings.value.can_top_up && (isTransfer || source === "card");
   let message = error ? describeError(error) : "";
   if (isStored && !isBusy && error?.outcome !== "refused") message = t("paymentUnknown");
   return html`
@@ -214,6 +216,7 @@ export function PaymentSheet({ payment }) {
       </p>
       <p class="amount">${yuan(payment.fen)}</p>
       ${hasSource && html`<${Select} label=${t("payWith")} value=${source} options=${sources} onChange=${setSource} />`}
+      ${usesTestCard && html`<p class="hint centered">${t("testCardHint")}</p>`}
       <p class="error" role="alert">${message}</p>
       ${
         error?.isFinal

@@ -209,7 +209,14 @@ const TEXTS = {
   payWith: ["Pay with", "支付方式"],
   balance: ["Balance", "零钱"],
   testCard: ["Test bank card", "测试银行卡"],
-  cardChargeKept: ["The amount from your card is in your balance", "从银行卡扣除的金额已存入零钱"],
+  testCardHint: [
+    "This is a test card. No bank is connected, and no real money moves.",
+    "这是测试银行卡，未连接银行，不涉及真实资金。",
+  ],
+  cardChargeKept: [
+    "The amount from the test card is in your balance",
+    "测试银行卡的金额已存入零钱",
+  ],
   paymentUnknown: [
     "This payment is not confirmed yet. Enter your password to check it. You will not pay twice.",
     "这笔付款还没有结果。请输入支付密码再次确认，不会重复扣款。",
