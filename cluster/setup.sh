@@ -8,6 +8,7 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:?HOME is not set}/.cache/ter
 
 # Set to yes by a caller that needs them, before install_tools.
 needs_python=""
+needs_node=""
 needs_browser=""
 needs_packaging=""
 # Packages to install, and the purpose of each.
@@ -149,6 +150,9 @@ find_missing_packages() {
     fi
     if [[ -n "$needs_browser" ]] && ! has curl; then
         need "runs the examples of the guides" curl
+    fi
+    if [[ -n "$needs_node" ]] && ! has node; then
+        need "runs the example shop" nodejs
     fi
     if [[ -n "$needs_browser" ]] && ! { has node && has npm; }; then
         need "drives the browser and checks the web pages" nodejs npm

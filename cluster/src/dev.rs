@@ -125,7 +125,7 @@ pub(crate) enum DevCommand {
         /// Name of the node.
         node: String,
     },
-    /// Stop all nodes. The data stays.
+    /// Stop all nodes, and the demo's shop. The data stays.
     #[command(after_help = "Example: tercet dev down")]
     Down,
 }

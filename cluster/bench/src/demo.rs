@@ -24,6 +24,9 @@ use crate::faults::{FaultResult, LocalFault, inject};
 use crate::payments::{PaymentResults, seconds};
 use crate::users::run_small_load;
 
+/// The example shop. It is compiled in, so that the demo needs no checkout.
+const SHOP_SCRIPT: &str = include_str!("../../../redpacket-app/shop.mjs");
+
 /// Show that payments survive failures: send red packets on a local cluster, stop parts of it.
 ///
 /// Exits with 0 only if payments went through the queue, and every payment arrived exactly once.
@@ -32,7 +35,7 @@ use crate::users::run_small_load;
   tercet-bench demo --keep                      the phone's page stays up: take part
   tercet-bench demo --json demo.json --secs 30 --seed 7")]
 pub(crate) struct Demo {
-    /// Leave the cluster running at the end.
+    /// Leave the cluster running at the end, with an example shop. The shop needs Node.js.
     #[arg(long)]
     keep: bool,
     /// Write the results to this file as JSON.
@@ -67,7 +70,7 @@ impl Demo {
         let path = self.dir.clone().unwrap_or_else(|| temporary(seed));
         let folder = ClusterDir::create(&DirOption { path })?;
         let result = tokio::select! {
-            result = Box::pin(run_on(&folder, self.secs, seed)) => result,
+            result = Box::pin(run_on(&folder, self.secs, seed, self.keep)) => result,
             interrupted = interruption() => Err(interrupted),
         };
         let is_kept = self.keep && result.is_ok();
@@ -75,10 +78,10 @@ impl Demo {
         if !is_kept && !matches!(result, Err(Error::ClusterRunning { .. })) {
             clean_up(&folder, self.dir.is_none()).await;
         }
-        let (report, cluster) = result?;
+        let (report, pages) = result?;
         output::out(&format!("\n{}", report.text()));
         if is_kept {
-            let (dir, pages) = (folder.path().display(), pages(&cluster));
+            let dir = folder.path().display();
             output::out(&format!(
                 "\n{pages}\nThe cluster keeps running. Stop it with: tercet dev down --dir {dir}"
             ));
@@ -110,26 +113,40 @@ async fn clean_up(folder: &ClusterDir, is_temporary: bool) {
     }
 }
 
+/// Starts the example shop and returns its URL. The demo continues without it if that fails.
+async fn start_shop(folder: &ClusterDir) -> Option<String> {
+    let result = local::start_shop(folder, SHOP_SCRIPT).await;
+    if let Err(error) = &result {
+        output::note(&format!("The shop did not start (it needs Node.js 18.17 or later): {error}"));
+    }
+    result.ok()
+}
+
 /// Addresses of the web pages.
-fn pages(cluster: &ClusterFile) -> String {
+fn pages(cluster: &ClusterFile, shop_url: Option<&str>) -> String {
     let http =
         |nodes: &[NodeEntry]| nodes.first().map(|node| node.http.clone()).unwrap_or_default();
     let (phone, console) = (http(&cluster.app), http(&cluster.queue));
     // Browsers allow no passkeys on an IP address.
     let phone = phone.replace("127.0.0.1", "localhost");
-    format!("Phone's page: http://{phone}/\nQueue console: http://{console}/console")
+    let shop = shop_url.map(|url| format!("Tea shop: {url}\n")).unwrap_or_default();
+    format!("Phone's page: http://{phone}/\n{shop}Queue console: http://{console}/console")
 }
 
+/// Returns the results, and the addresses of the web pages.
 async fn run_on(
     folder: &ClusterDir,
     secs: u64,
     seed: u64,
-) -> Result<(DemoReport, ClusterFile), Error> {
+    has_shop: bool,
+) -> Result<(DemoReport, String), Error> {
     output::note("Starting three queue servers and three payment servers on this machine");
     let cluster =
         local::up(folder, &LocalClusterOptions { app: true, ..LocalClusterOptions::default() })
             .await?;
-    output::out(&pages(&cluster));
+    let shop_url = if has_shop { start_shop(folder).await } else { None };
+    let pages = pages(&cluster, shop_url.as_deref());
+    output::out(&pages);
     let faults = async {
         let start = Instant::now();
         let at = |percent: u64| sleep_until(start + Duration::from_millis(secs * 10 * percent));
@@ -151,7 +168,7 @@ async fn run_on(
         Ok::<_, Error>((paused, [queue, ledger]))
     };
     let (payments, (paused, kills)) = Box::pin(run_small_load(&cluster, seed, faults)).await?;
-    Ok((DemoReport { seed, payments, paused, kills }, folder.cluster()?))
+    Ok((DemoReport { seed, payments, paused, kills }, pages))
 }
 
 impl DemoReport {

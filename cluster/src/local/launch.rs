@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::io::{FdFlags, fcntl_setfd};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use crate::cert;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
@@ -29,8 +29,6 @@ pub(super) fn launch(
     let binary = binary(kind)?;
     let (data, log) = (directory.data(&entry.node), directory.log(&entry.node));
     fs::create_dir_all(&data).map_err(Error::on(&data))?;
-    let stdout = File::options().create(true).append(true).open(&log).map_err(Error::on(&log))?;
-    let stderr = stdout.try_clone().map_err(Error::on(&log))?;
     let key = Some(directory.operator_key()).filter(|key| key.exists());
     let security = Security { certs: cert::node_certificates(directory, kind, entry)?, key };
     let mut command = Command::new(&binary);
@@ -38,23 +36,33 @@ pub(super) fn launch(
     if let Some(backup) = std::env::var_os(RESTORE).filter(|backup| !backup.is_empty()) {
         command.env(RESTORE, std::path::absolute(&backup).map_err(Error::on(Path::new(&backup)))?);
     }
+    command.args(arguments(cluster, kind, entry, &security)).arg("--data").arg(&data);
+    let child = spawn(&mut command, directory, &log)?;
+    child.id().ok_or_else(|| Error::NotReady {
+        node: entry.node.clone(),
+        what: "ended at once".to_owned(),
+        tail: tail(&log),
+    })
+}
+
+/// Starts a process that outlives this command, and appends its output to `log`.
+pub(super) fn spawn(
+    command: &mut Command,
+    directory: &ClusterDir,
+    log: &Path,
+) -> Result<Child, Error> {
+    let stdout = File::options().create(true).append(true).open(log).map_err(Error::on(log))?;
+    let stderr = stdout.try_clone().map_err(Error::on(log))?;
+    let program = PathBuf::from(command.as_std().get_program());
     close_inherited_on_exec().map_err(Error::on(Path::new("/proc/self/fd")))?;
-    let child = command
-        .args(arguments(cluster, kind, entry, &security))
-        .arg("--data")
-        .arg(&data)
+    command
         .current_dir(directory.path())
         .stdin(Stdio::null())
         .stdout(stdout)
         .stderr(stderr)
         .process_group(0)
         .spawn()
-        .map_err(Error::on(&binary))?;
-    child.id().ok_or_else(|| Error::NotReady {
-        node: entry.node.clone(),
-        what: "ended at once".to_owned(),
-        tail: tail(&log),
-    })
+        .map_err(Error::on(&program))
 }
 
 /// Closes the inherited file descriptors of this command in new processes. Otherwise a node

@@ -9,6 +9,7 @@ mod launch;
 mod ports;
 mod process;
 mod ready;
+mod shop;
 
 use std::fs;
 use std::str::FromStr;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::launch::{binary, tail as log_tail};
 use self::process::Process;
 pub(crate) use self::process::parse_signal;
+pub use self::shop::start_shop;
 use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
@@ -243,10 +245,11 @@ async fn retry_until_exited<T, S: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Stops all nodes. Returns how many were running.
+/// Stops all nodes, and the example shop. Returns how many nodes were running.
 pub async fn stop_all(directory: &ClusterDir) -> Result<usize, Error> {
     let _lock = directory.lock()?;
     let cluster = directory.cluster()?;
+    shop::stop_shop(directory).await;
     Ok(stop_nodes(directory, &cluster, Signal::TERM).await)
 }
 

@@ -1,6 +1,6 @@
 //! The process of a node. A process id is reused after the process has ended, so a process is the
 //! node only if its command line has the server's binary and the node's data directory. No other
-//! process gets a signal.
+//! process gets a signal. The example shop is recognized by the path of its script instead.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -31,8 +31,12 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn of(directory: &ClusterDir, kind: NodeKind, entry: &NodeEntry) -> Self {
-        let data = directory.data(&entry.node);
-        Self { node: entry.node.clone(), pid: entry.pid, binary: kind.binary(), data }
+        Self::new(&entry.node, entry.pid, kind.binary(), directory.data(&entry.node))
+    }
+
+    /// The process `pid`, as long as it runs `binary` with the argument `data`.
+    pub(super) fn new(name: &str, pid: u32, binary: &'static str, data: PathBuf) -> Self {
+        Self { node: name.to_owned(), pid, binary, data }
     }
 
     /// Whether it runs, and is the node.
@@ -101,13 +105,12 @@ impl Process {
     }
 }
 
-/// Whether a command line, with arguments ended by NUL, is that of `binary` with the data directory
+/// Whether a command line, with arguments ended by NUL, is that of `binary` with the argument
 /// `data`.
 fn is_node(line: &[u8], binary: &str, data: &Path) -> bool {
     let mut words = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
     let program = words.next().and_then(|program| Path::new(program).file_name());
-    let mut values = words.skip_while(|word| *word != OsStr::new("--data")).skip(1);
-    program == Some(OsStr::new(binary)) && values.next().is_some_and(|word| Path::new(word) == data)
+    program == Some(OsStr::new(binary)) && words.any(|word| Path::new(word) == data)
 }
 
 /// Whether a line of `/proc/PID/stat` is that of a living process of `binary`.

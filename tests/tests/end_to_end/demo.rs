@@ -40,6 +40,14 @@ fn demo_credits_queued_payments_exactly_once() {
     let page = text.lines().next().and_then(|line| line.strip_prefix("Phone's page: http://"));
     let page = page.expect("the first line has the page's address").trim_end_matches('/');
     assert!(is_up(page), "the page is down despite --keep");
+
+    // The shop's home page lists the merchant's orders, so it works only with a valid key.
+    let shop = text.lines().nth(1).and_then(|line| line.strip_prefix("Tea shop: http://"));
+    let shop = shop.unwrap_or_else(|| panic!("the shop's address is missing: {text}{stderr}"));
+    let shop = shop.trim_end_matches('/');
+    assert!(is_up(shop), "the shop is down despite --keep");
+    cluster.run_ok(&["dev", "down"]);
+    assert!(TcpStream::connect(shop).is_err(), "the shop runs after the cluster has stopped");
 }
 
 #[test]
