@@ -3,7 +3,7 @@
 #
 # Each node is a StatefulSet of one pod with its own certificate, and its own key pair for the
 # app's queues. The key that signs session tokens is the same on every node. Create these secrets
-# before you apply this file; `admin` is the function in queue.yaml.
+# and the config map before you apply this file; `admin` is the function in queue.yaml.
 #
 #   tercet cert issue a1 --ca ca --app 1 --host tercet-app-1-0.tercet-app-nodes --host tercet-app
 #   kubectl create secret generic tercet-app-1-tls --from-file=a1
@@ -11,6 +11,10 @@
 #     --grant 'webhooks-*=manage,send,receive' > a1.key
 #   kubectl create secret generic tercet-app-1-key --from-file=key=a1.key
 #   openssl rand -hex 32 | tr -d '\n' | kubectl create secret generic tercet-app-session --from-file=key=/dev/stdin
+#   kubectl create configmap tercet-app --from-literal=origin=https://pay.example.com
+#
+# The origin is the address that browsers show. Passkeys and the payment links of orders need it,
+# and a change of its host name invalidates all passkeys.
 #
 # Phones do not trust the cluster's certificate authority. Put an ingress with a public certificate
 # in front, which connects to tercet-app:7501 by TLS. Pass its network to the nodes with --proxy,
@@ -112,7 +116,7 @@ spec:
               # tercet-app-1-0.tercet-app-nodes and tercet-app. Probes and the phones' proxy
               # have no certificate, so HTTP requires none.
               exec redpacket-app --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 1 --data /var/lib/tercet \
-                --grpc "$IP:7401" --http "$IP:7501" \
+                --grpc "$IP:7401" --http "$IP:7501" --origin "$ORIGIN" \
                 --member "1=$(app 1)" --member "2=$(app 2)" --member "3=$(app 3)" \
                 --queue "$(queue 1)" --queue "$(queue 2)" --queue "$(queue 3)"
           env:
@@ -125,6 +129,8 @@ spec:
               valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: tercet-app-session, key: key}}
+            - name: ORIGIN
+              valueFrom: {configMapKeyRef: {name: tercet-app, key: origin}}
           ports:
             - {name: grpc, containerPort: 7401}
             - {name: http, containerPort: 7501}
@@ -213,7 +219,7 @@ spec:
               # tercet-app-2-0.tercet-app-nodes and tercet-app. Probes and the phones' proxy
               # have no certificate, so HTTP requires none.
               exec redpacket-app --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 2 --data /var/lib/tercet \
-                --grpc "$IP:7401" --http "$IP:7501" \
+                --grpc "$IP:7401" --http "$IP:7501" --origin "$ORIGIN" \
                 --member "1=$(app 1)" --member "2=$(app 2)" --member "3=$(app 3)" \
                 --queue "$(queue 1)" --queue "$(queue 2)" --queue "$(queue 3)"
           env:
@@ -226,6 +232,8 @@ spec:
               valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: tercet-app-session, key: key}}
+            - name: ORIGIN
+              valueFrom: {configMapKeyRef: {name: tercet-app, key: origin}}
           ports:
             - {name: grpc, containerPort: 7401}
             - {name: http, containerPort: 7501}
@@ -314,7 +322,7 @@ spec:
               # tercet-app-3-0.tercet-app-nodes and tercet-app. Probes and the phones' proxy
               # have no certificate, so HTTP requires none.
               exec redpacket-app --tls /etc/tercet/tls --tls-open http --queue-key /etc/tercet/key/key --node 3 --data /var/lib/tercet \
-                --grpc "$IP:7401" --http "$IP:7501" \
+                --grpc "$IP:7401" --http "$IP:7501" --origin "$ORIGIN" \
                 --member "1=$(app 1)" --member "2=$(app 2)" --member "3=$(app 3)" \
                 --queue "$(queue 1)" --queue "$(queue 2)" --queue "$(queue 3)"
           env:
@@ -327,6 +335,8 @@ spec:
               valueFrom: {secretKeyRef: {name: tercet-metrics, key: token, optional: true}}
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: tercet-app-session, key: key}}
+            - name: ORIGIN
+              valueFrom: {configMapKeyRef: {name: tercet-app, key: origin}}
           ports:
             - {name: grpc, containerPort: 7401}
             - {name: http, containerPort: 7501}

@@ -150,7 +150,10 @@ fn servers_accept_the_command_lines_of_the_pods() {
             assert!(start.contains(&server) && start.contains("--tls "), "{start}");
             let mut pod = Command::new("sh");
             assert_accepts_flags(
-                pod.args(["-c", &start]).env("IP", "10.0.0.1").env("TERCET_SESSION_KEY", "x"),
+                pod.args(["-c", &start])
+                    .env("IP", "10.0.0.1")
+                    .env("TERCET_SESSION_KEY", "x")
+                    .env("ORIGIN", "https://pay.example.com"),
             );
         }
     }
