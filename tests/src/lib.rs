@@ -5,3 +5,4 @@ pub mod local;
 pub mod raw_grpc;
 pub mod repository;
 pub mod single_node;
+pub mod skipped;

@@ -94,7 +94,7 @@ fn systemd_units_use_existing_flags_and_have_the_required_keys() {
 #[test]
 fn systemd_analyze_accepts_the_units() {
     if !is_installed("systemd-analyze") {
-        eprintln!("skipped: systemd-analyze is not installed");
+        tests::skipped::report_skip("systemd-analyze is not installed");
         return;
     }
     let folder = tempfile::tempdir().expect("create a temporary directory");

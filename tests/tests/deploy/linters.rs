@@ -38,7 +38,7 @@ fn hadolint_accepts_the_containerfile() {
 #[test]
 fn kubeconform_accepts_the_manifests() {
     let Ok(schemas) = std::env::var(SCHEMAS) else {
-        eprintln!("skipped: set {SCHEMAS} to a directory of schemas for kubeconform");
+        tests::skipped::report_skip(&format!("{SCHEMAS} names no directory of schemas"));
         return;
     };
     let files = ["deploy/kubernetes/queue.yaml", "deploy/kubernetes/app.yaml"];

@@ -63,7 +63,7 @@ fn check_licences(prefix: &Path) {
 #[test]
 fn the_debian_package_is_complete_and_its_app_can_start() {
     if !is_installed("dpkg-deb") {
-        eprintln!("skipped: dpkg-deb is missing");
+        tests::skipped::report_skip("dpkg-deb is missing");
         return;
     }
     let folder = tempfile::tempdir_in("/var/tmp").expect("a temporary directory");

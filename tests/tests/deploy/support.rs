@@ -30,7 +30,7 @@ pub(crate) fn lint(program: &str, args: &[&str]) {
     if is_installed(program) {
         run_ok(Command::new(program).args(args));
     } else {
-        eprintln!("skipped, because it is not installed: {program} {}", args.join(" "));
+        tests::skipped::report_skip(&format!("{program} is not installed"));
     }
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn parsed(path: &str) -> Option<Vec<Value>> {
     let output = Command::new("python3").arg(script).arg(root().join(path)).output();
     let output = output.ok().filter(|output| output.status.code() != Some(3));
     let Some(output) = output else {
-        eprintln!("skipped parsing {path}: python3 with yaml is not installed");
+        tests::skipped::report_skip(&format!("parsing {path} needs python3 with yaml"));
         return None;
     };
     assert!(output.status.success(), "{path}: {}", String::from_utf8_lossy(&output.stderr));

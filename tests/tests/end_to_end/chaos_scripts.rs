@@ -62,7 +62,7 @@ fn delayed_replication_traffic_leaves_the_cluster_healthy() {
     if setup.status.code() == Some(2) {
         let error = String::from_utf8_lossy(&setup.stderr).into_owned();
         assert!(error.contains("needs root and a kernel with nftables"), "{setup:?}");
-        eprintln!("skipped: {error}");
+        tests::skipped::report_skip(&error);
         return;
     }
     assert!(setup.status.success(), "{setup:?}");

@@ -172,7 +172,7 @@ fn the_command_finds_the_server_on_its_default_ports() {
         unshare.current_dir(directory.path()).output()
     };
     if !run("ip link set lo up").is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: this machine allows no network namespace");
+        tests::skipped::report_skip("this machine allows no network namespace");
         return;
     }
     let output = run(DEFAULT_PORTS).expect("unshare runs");

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use tests::local::{binary, temp_dir};
 use tests::repository::root;
+use tests::skipped::report_skip;
 
 /// Exit code of the script on a machine that allows no such namespaces.
 const SKIPPED: i32 = 77;
@@ -19,5 +20,9 @@ fn the_install_guide_works_as_written() {
     let mut guide = Command::new(root().join("tests/deploy/install-guide"));
     guide.arg(String::from_utf8_lossy(&built.stdout).trim()).arg(directory.path());
     let status = guide.status().expect("the script runs");
-    assert!(status.success() || status.code() == Some(SKIPPED), "the guide failed: {status}");
+    if status.code() == Some(SKIPPED) {
+        report_skip("docs/install.md needs root, and namespaces with overlays and bridges");
+        return;
+    }
+    assert!(status.success(), "the guide failed: {status}");
 }

@@ -1,0 +1,42 @@
+//! Checks that this machine cannot run. Test runners hide the output of a passed test, so
+//! `tests/run` collects them in a file and lists them at its end.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+
+/// Environment variable with the path of that file.
+const LIST_VARIABLE: &str = "SKIPPED_CHECKS_FILE";
+
+/// Reports that the current test skips a check.
+pub fn report_skip(reason: &str) {
+    eprintln!("skipped: {reason}");
+    if let Some(list) = std::env::var_os(LIST_VARIABLE) {
+        append(Path::new(&list), reason);
+    }
+}
+
+fn append(list: &Path, reason: &str) {
+    // The test harness names each thread after its test.
+    let thread = std::thread::current();
+    let line = format!("{}: {}\n", thread.name().unwrap_or("a test"), reason.trim());
+    let mut file = File::options().create(true).append(true).open(list).expect("open the list");
+    // One write, because tests run in parallel.
+    file.write_all(line.as_bytes()).expect("append to the list");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_skip_is_a_line_in_the_list_of_the_run_script() {
+        let list = tempfile::NamedTempFile::new().expect("create a temporary file");
+        append(list.path(), "no root\n");
+        append(list.path(), "no linter");
+        let text = std::fs::read_to_string(list.path()).expect("read the list");
+        let reasons: Vec<_> = text.lines().filter_map(|line| line.rsplit(": ").next()).collect();
+        assert_eq!(reasons, ["no root", "no linter"]);
+        assert!(crate::repository::read("tests/run").contains(&format!("export {LIST_VARIABLE}")));
+    }
+}
