@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use proto::ledger::v1::{
-    BillLine, BillRequest, CloseAccountRequest, GetAccountReply, GetAccountRequest,
+    StatementLine, StatementRequest, CloseAccountRequest, GetAccountReply, GetAccountRequest,
     RestrictAccountRequest,
 };
 
@@ -162,20 +162,20 @@ async fn statement(
     ledger: &LedgerCalls,
     account: u128,
     options: &PostingOptions,
-) -> Result<Vec<BillLine>, LedgerError> {
+) -> Result<Vec<StatementLine>, LedgerError> {
     let (mut lines, mut cursor, mut left) = (Vec::new(), 0, options.count);
     loop {
-        let request = BillRequest {
+        let request = StatementRequest {
             account: id_bytes(account),
             cursor,
             limit: left.min(PAGE),
             from_ms: options.since.unwrap_or_default(),
             before_ms: options.until.unwrap_or_default(),
             oldest_first: options.oldest_first,
-            ..BillRequest::default()
+            ..StatementRequest::default()
         };
         let page = ledger.call("account statement", &request, |mut client, request| async move {
-            client.bill(request).await
+            client.statement(request).await
         });
         let page = page.await?;
         left = left.saturating_sub(u32::try_from(page.lines.len()).unwrap_or(u32::MAX));
@@ -209,10 +209,10 @@ fn account_record(number: u128, account: &GetAccountReply) -> Record {
         .with("journal", account.journal)
 }
 
-fn posting_record(line: &BillLine) -> Record {
+fn posting_record(line: &StatementLine) -> Record {
     Record::default()
         .with_time("booked_ms", line.booked_ms)
-        .with("kind", word(line.kind().as_str_name(), "BILL_KIND_"))
+        .with("kind", word(line.kind().as_str_name(), "STATEMENT_LINE_KIND_"))
         .with_money("amount_fen", line.amount_fen)
         .with_money("balance_fen", line.balance_fen)
         .with("other", hex(&line.other))
@@ -235,7 +235,7 @@ fn word(name: &str, prefix: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::ledger::v1::{AccountKind, BillKind};
+    use proto::ledger::v1::{AccountKind, StatementLineKind};
 
     use super::*;
 
@@ -261,8 +261,8 @@ mod tests {
 
     #[test]
     fn a_posting_has_an_amount_and_the_balance_after_it() {
-        let kind = BillKind::Withdrawn.into();
-        let line = BillLine { kind, amount_fen: -5, balance_fen: 9, ..BillLine::default() };
+        let kind = StatementLineKind::Withdrawn.into();
+        let line = StatementLine { kind, amount_fen: -5, balance_fen: 9, ..StatementLine::default() };
         let record = posting_record(&line);
         assert_eq!(record.json()["kind"], "withdrawn");
         assert_eq!((record.text("amount_fen"), record.text("balance_fen")), ("-0.05", "0.09"));

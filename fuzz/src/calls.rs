@@ -68,13 +68,13 @@ fn decode_all(bytes: &Bytes) {
         assert_eq!(decode::order(&Bytes::new(), &request.number, |_| OrderId(1)), Ok(place.order));
         propose([(false, Operation::PlaceOrder(place))]);
     }
-    if let Ok(request) = BillRequest::decode(bytes.clone()) {
+    if let Ok(request) = StatementRequest::decode(bytes.clone()) {
         let _ = (
             decode::account(&request.account),
             decode::limit(request.limit, limits::LEDGER_PAGE_MAX as usize),
         );
         assert!(
-            request.kinds().filter_map(|kind| decode::bill_kind(kind).ok()).count()
+            request.kinds().filter_map(|kind| decode::line_kind(kind).ok()).count()
                 <= request.kinds.len()
         );
     }

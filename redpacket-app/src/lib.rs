@@ -8,7 +8,7 @@
 //! ```text
 //!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐
 //!                          ├─> packet ─ grab, open, lists ┼─> shards: ledger 1.., packets 101.. (three replicas each)
-//!                          └─> tenpay ─ balances, bills ──┘
+//!                          └─> tenpay ─ statements ───────┘
 //!  workers: outbox ─> queues "packet-paid", "credits", "packet-expiry" ─> consumers ─> the same roles
 //! ```
 //!

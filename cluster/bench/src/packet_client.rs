@@ -12,7 +12,7 @@ pub(crate) use app_client::Id;
 use parking_lot::Mutex;
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{
-    BillLine, BillRequest, Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest,
+    StatementLine, StatementRequest, Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest,
     JoinChatRequest, ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest,
     SendPacketRequest,
 };
@@ -22,7 +22,7 @@ use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// Lines of one page of an account statement; the API allows no more.
-const BILL_PAGE: u32 = 100;
+const STATEMENT_PAGE_LINES: u32 = 100;
 
 /// A packet as its sender offers it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,13 +173,13 @@ impl PacketClient {
     }
 
     /// A user's whole account statement, newest line first.
-    pub(crate) async fn statement(&self, user: Id) -> Result<Vec<BillLine>, CallError> {
+    pub(crate) async fn statement(&self, user: Id) -> Result<Vec<StatementLine>, CallError> {
         let (mut lines, mut cursor) = (Vec::new(), 0);
         loop {
             let page = self.endpoints.call(self.timeout, |channel| {
-                let request = BillRequest { user: bytes(user), cursor, limit: BILL_PAGE };
+                let request = StatementRequest { user: bytes(user), cursor, limit: STATEMENT_PAGE_LINES };
                 let request = self.signed(user, request);
-                async move { RedPacketClient::new(channel).bill(request).await }
+                async move { RedPacketClient::new(channel).statement(request).await }
             });
             let page = page.await?;
             lines.extend(page.lines);

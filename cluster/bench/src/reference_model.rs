@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use proto::packet::v1::{BillKind, BillLine, Claim, CreditState};
+use proto::packet::v1::{StatementLineKind, StatementLine, Claim, CreditState};
 
 use crate::packet_client::{Id, PacketOffer, hex};
 
 /// A posting is named by its kind and by the order (packet sent) or the packet (share received).
-type PostingKey = (BillKind, Id);
+type PostingKey = (StatementLineKind, Id);
 
 /// A posting that a statement must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,13 +76,13 @@ impl StatementDifferences {
 impl ReferenceModel {
     /// A user was registered with an opening balance.
     pub(crate) fn add_user(&mut self, user: Id, fen: i64) {
-        self.insert(user, (BillKind::Funded, Id::default()), ExpectedPosting::certain(fen));
+        self.insert(user, (StatementLineKind::Funded, Id::default()), ExpectedPosting::certain(fen));
     }
 
     /// A user sent a packet. `is_certain` is `false` if no answer came.
     pub(crate) fn add_packet(&mut self, offer: &PacketOffer, is_certain: bool) {
         let posting = ExpectedPosting { is_certain, ..ExpectedPosting::certain(-offer.total_fen) };
-        self.insert(offer.sender, (BillKind::PacketSent, offer.order), posting);
+        self.insert(offer.sender, (StatementLineKind::PacketSent, offer.order), posting);
     }
 
     /// A user opened a share.
@@ -92,7 +92,7 @@ impl ReferenceModel {
             is_queued: claim.credit() == CreditState::Waiting,
             ..ExpectedPosting::certain(claim.fen)
         };
-        self.insert(user, (BillKind::ShareReceived, packet), posting);
+        self.insert(user, (StatementLineKind::ShareReceived, packet), posting);
     }
 
     fn insert(&mut self, user: Id, key: PostingKey, posting: ExpectedPosting) {
@@ -120,8 +120,8 @@ impl ReferenceModel {
         }
         for ((kind, _), posting) in self.0.values().flatten() {
             match kind {
-                BillKind::PacketSent => totals.packets += usize::from(posting.is_certain),
-                BillKind::ShareReceived => {
+                StatementLineKind::PacketSent => totals.packets += usize::from(posting.is_certain),
+                StatementLineKind::ShareReceived => {
                     totals.shares += 1;
                     totals.shares_fen += posting.fen;
                     totals.queued += usize::from(posting.is_queued);
@@ -133,18 +133,18 @@ impl ReferenceModel {
     }
 
     /// Compares a user's statement, newest line first, with the expected postings.
-    pub(crate) fn compare(&self, user: Id, statement: &[BillLine]) -> StatementDifferences {
+    pub(crate) fn compare(&self, user: Id, statement: &[StatementLine]) -> StatementDifferences {
         let mut found = StatementDifferences::default();
         let expected = self.0.get(&user).cloned().unwrap_or_default();
         let (mut missing, mut refunds) = (expected.clone(), BTreeMap::new());
         for line in statement {
             let id = match line.kind() {
-                BillKind::Funded => Id::default(),
-                BillKind::PacketSent => to_id(&line.transfer),
+                StatementLineKind::Funded => Id::default(),
+                StatementLineKind::PacketSent => to_id(&line.transfer),
                 _ => to_id(&line.packet),
             };
             let name = describe(user, (line.kind(), id), line.amount_fen);
-            if line.kind() == BillKind::PacketRefunded {
+            if line.kind() == StatementLineKind::PacketRefunded {
                 // The model has no record of packets that expired with shares left. The audit
                 // checks those refunds.
                 if refunds.insert(id, line.amount_fen).is_some() {
@@ -192,10 +192,10 @@ fn to_id(bytes: &[u8]) -> Id {
 
 fn describe(user: Id, (kind, id): PostingKey, fen: i64) -> String {
     let what = match kind {
-        BillKind::Funded => "opening balance".to_owned(),
-        BillKind::PacketSent => format!("payment of order {}", hex(&id)),
-        BillKind::ShareReceived => format!("share of packet {}", hex(&id)),
-        BillKind::PacketRefunded => format!("refund of packet {}", hex(&id)),
+        StatementLineKind::Funded => "opening balance".to_owned(),
+        StatementLineKind::PacketSent => format!("payment of order {}", hex(&id)),
+        StatementLineKind::ShareReceived => format!("share of packet {}", hex(&id)),
+        StatementLineKind::PacketRefunded => format!("refund of packet {}", hex(&id)),
         other => format!("{} {}", other.as_str_name(), hex(&id)),
     };
     format!("account {}: {what}, {fen} fen", hex(&user))
@@ -234,39 +234,39 @@ mod tests {
     }
 
     /// A statement from its postings, oldest first.
-    fn statement(postings: &[(BillKind, Id, i64)]) -> Vec<BillLine> {
+    fn statement(postings: &[(StatementLineKind, Id, i64)]) -> Vec<StatementLine> {
         let mut balance_fen = 0;
         let mut lines = Vec::new();
         for (kind, id, amount_fen) in postings {
             balance_fen += amount_fen;
             lines.insert(
                 0,
-                BillLine {
+                StatementLine {
                     kind: (*kind).into(),
                     amount_fen: *amount_fen,
                     balance_fen,
                     transfer: id.to_vec().into(),
                     packet: id.to_vec().into(),
                     booked_ms: 25,
-                    ..BillLine::default()
+                    ..StatementLine::default()
                 },
             );
         }
         lines
     }
 
-    type ExpectedLine = (BillKind, Id, i64);
+    type ExpectedLine = (StatementLineKind, Id, i64);
 
-    const FUNDED: ExpectedLine = (BillKind::Funded, [0; 16], 1000);
-    const SENT: ExpectedLine = (BillKind::PacketSent, ORDER, -100);
-    const RECEIVED: ExpectedLine = (BillKind::ShareReceived, PACKET, 60);
-    const REFUNDED: ExpectedLine = (BillKind::PacketRefunded, PACKET, 40);
+    const FUNDED: ExpectedLine = (StatementLineKind::Funded, [0; 16], 1000);
+    const SENT: ExpectedLine = (StatementLineKind::PacketSent, ORDER, -100);
+    const RECEIVED: ExpectedLine = (StatementLineKind::ShareReceived, PACKET, 60);
+    const REFUNDED: ExpectedLine = (StatementLineKind::PacketRefunded, PACKET, 40);
 
     #[test]
     fn differences_are_missing_duplicate_or_other_postings() {
-        let unanswered = (BillKind::PacketSent, UNANSWERED, -100);
-        let unknown = (BillKind::ShareReceived, ORDER, 60);
-        let less = (BillKind::ShareReceived, PACKET, 59);
+        let unanswered = (StatementLineKind::PacketSent, UNANSWERED, -100);
+        let unknown = (StatementLineKind::ShareReceived, ORDER, 60);
+        let less = (StatementLineKind::ShareReceived, PACKET, 59);
         // statement, missing, duplicate, other
         let table: [(&[ExpectedLine], usize, usize, usize); 9] = [
             (&[FUNDED, SENT, RECEIVED], 0, 0, 0),

@@ -92,7 +92,7 @@ const NAMES: [(u32, &str); 12] = [
     (7, "only ended packets are refunded, once, and with the amount that was left"),
     (8, "the payment of each packet is in its escrow, credited or refunded"),
     (9, "every claim is booked or queued within the time of a retry"),
-    (10, "lists and bills match the packets and the journal"),
+    (10, "lists and statements match the packets and the journal"),
     (11, "each packet has one luckiest share: the largest, and of equal ones the first"),
     (12, "every acknowledged transfer is stored, and no refused one"),
 ];

@@ -123,7 +123,7 @@ impl Accounts {
 
     /// A page of an account's statement, from a state with bounded staleness. Refuses:
     /// `AccountUnknown`.
-    pub(crate) async fn bill(
+    pub(crate) async fn statement(
         &self,
         account: ledger::AccountId,
         query: &StatementQuery,

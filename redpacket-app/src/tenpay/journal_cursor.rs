@@ -61,7 +61,7 @@ impl JournalCursor {
 
 /// Waits until the journal has advanced, and returns the new lines of an account's statement. There
 /// may be none.
-pub(crate) async fn next_bill_lines(
+pub(crate) async fn next_statement_lines(
     shard: &LedgerShard,
     account: ledger::AccountId,
     cursor: &mut JournalCursor,

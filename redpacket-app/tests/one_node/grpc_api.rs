@@ -6,7 +6,7 @@ use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{
-    AccountKind, BalanceAtRequest, BatchRequest, BillKind, BillRequest, CloseAccountRequest,
+    AccountKind, BalanceAtRequest, BatchRequest, StatementLineKind, StatementRequest, CloseAccountRequest,
     FollowJournalRequest, FundRequest, GetAccountRequest, GetPaymentLimitsRequest,
     GetTransferRequest, HoldRequest, LimitPaymentsRequest, OpenAccountRequest, PostRequest,
     RestrictAccountRequest, TransferRequest, TransferState, VoidRequest, WatchAccountRequest,
@@ -421,7 +421,7 @@ fn shard_of(account: u128) -> machine::GroupId {
 }
 
 #[tokio::test]
-async fn bills_and_journals_are_filtered_and_streamed() {
+async fn statements_and_journals_are_filtered_and_streamed() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let mut ledger_client = LedgerClient::new(channel);
     let (ann, ben, _) = three_accounts(&mut ledger_client).await;
@@ -438,17 +438,17 @@ async fn bills_and_journals_are_filtered_and_streamed() {
     }
     assert_eq!(seen, (1..=40).map(|number| (10, 1_000 + 10 * number)).collect::<Vec<_>>());
 
-    let bill = BillRequest { account: id(ann), limit: 100, ..BillRequest::default() };
-    let of_kind = BillRequest { kinds: vec![BillKind::Funded.into()], ..bill.clone() };
-    let funded = ledger_client.bill(of_kind).await.expect("shown").into_inner().lines;
+    let statement = StatementRequest { account: id(ann), limit: 100, ..StatementRequest::default() };
+    let of_kind = StatementRequest { kinds: vec![StatementLineKind::Funded.into()], ..statement.clone() };
+    let funded = ledger_client.statement(of_kind).await.expect("shown").into_inner().lines;
     assert_eq!(funded.iter().map(|line| line.amount_fen).collect::<Vec<_>>(), [1_000]);
-    let early = BillRequest {
+    let early = StatementRequest {
         before_ms: first.booked_ms,
         oldest_first: true,
         stale_ms_max: 60_000,
-        ..bill
+        ..statement
     };
-    assert_eq!(ledger_client.bill(early).await.expect("shown").into_inner().lines, funded);
+    assert_eq!(ledger_client.statement(early).await.expect("shown").into_inner().lines, funded);
     let at = BalanceAtRequest { account: id(ann), before_ms: first.booked_ms };
     assert_eq!(ledger_client.balance_at(at).await.expect("shown").into_inner().balance_fen, 1_000);
 

@@ -8,7 +8,7 @@ use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{BillRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
+use proto::packet::v1::{StatementRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
 use proto::pay::v1::merchants_client::MerchantsClient;
 use proto::pay::v1::risk_server::{Risk, RiskServer};
 use proto::pay::v1::wallet_client::WalletClient;
@@ -139,8 +139,8 @@ impl Fixture {
     }
 
     /// Number of lines of the payer's statement, and the balance after the last one.
-    async fn bill(&mut self) -> (usize, i64) {
-        let lines = self.phone.bill(BillRequest { user: id(PAYER), cursor: 0, limit: 0 }).await;
+    async fn statement(&mut self) -> (usize, i64) {
+        let lines = self.phone.statement(StatementRequest { user: id(PAYER), cursor: 0, limit: 0 }).await;
         let lines = lines.expect("a wallet").into_inner().lines;
         (lines.len(), lines.first().map_or(0, |line| line.balance_fen))
     }
@@ -156,7 +156,7 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     let risky = fixture.order(3 * UNCHECKED_FEN).await;
     assert_eq!(fixture.pay(&risky).await, Err(TOO_RISKY));
     assert_eq!(
-        fixture.bill().await,
+        fixture.statement().await,
         (1, 10 * UNCHECKED_FEN),
         "nothing was booked but the first money"
     );
@@ -187,7 +187,7 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     );
     let small = fixture.order(UNCHECKED_FEN).await;
     assert_eq!(fixture.pay(&small).await, Ok(()), "a small one goes on");
-    assert_eq!(fixture.bill().await, (3, 7 * UNCHECKED_FEN));
+    assert_eq!(fixture.statement().await, (3, 7 * UNCHECKED_FEN));
     let audit =
         AdminClient::new(channel).audit(AuditRequest {}).await.expect("audited").into_inner();
     assert!(audit.ok, "{:?}", audit.items);
@@ -216,7 +216,7 @@ async fn packets_are_assessed_once_and_a_refused_one_is_not_paid() {
     for _ in 0..2 {
         fixture.phone.send_packet(packet(0x200, 100)).await.expect("sent");
     }
-    assert_eq!(fixture.bill().await, (2, 10 * UNCHECKED_FEN - 100));
+    assert_eq!(fixture.statement().await, (2, 10 * UNCHECKED_FEN - 100));
     let assessed = |order, amount_fen| AssessRequest {
         user: id(PAYER),
         merchant: bytes::Bytes::new(),

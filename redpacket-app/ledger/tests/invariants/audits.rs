@@ -168,7 +168,7 @@ fn lost_rows_of_an_account_are_found() {
     let deadline = |rows: &Rows| {
         rows.keys().find(|key| key.first() == Some(&0x13)).cloned().expect("a hold waits")
     };
-    let bill = |rows: &Rows| {
+    let statement = |rows: &Rows| {
         rows.keys().find(|key| key.first() == Some(&0x16)).cloned().expect("a statement has lines")
     };
     let what = |found: &[Discrepancy]| -> Vec<String> {
@@ -185,7 +185,7 @@ fn lost_rows_of_an_account_are_found() {
     assert_eq!(what(&found), ["deadlines", "held", "holds", "incoming", "holds", "holds"]);
     let found = discrepancies(|rows| drop(rows.remove(&deadline(rows))));
     assert_eq!(what(&found), ["hold 3 has no deadline", "deadlines"]);
-    let found = discrepancies(|rows| drop(rows.remove(&bill(rows))));
+    let found = discrepancies(|rows| drop(rows.remove(&statement(rows))));
     assert_eq!(what(&found), ["statement entries", "statement lines"]);
     let found =
         discrepancies(|rows| drop(rows.remove(&key(0x17, &pending_key(BEN, THERE, share(9, 1))))));

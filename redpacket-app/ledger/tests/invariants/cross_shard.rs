@@ -338,11 +338,11 @@ fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
         ),
         (0, 0)
     );
-    let bill = pair.at(HERE).view().statement(
+    let statement = pair.at(HERE).view().statement(
         ledger::AccountId(ANN),
         &StatementQuery { limit: 4, ..StatementQuery::default() },
     );
-    let codes: Vec<u16> = bill
+    let codes: Vec<u16> = statement
         .expect("statement rows decode")
         .lines
         .iter()

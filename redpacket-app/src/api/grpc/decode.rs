@@ -125,23 +125,23 @@ pub(crate) fn batch_steps(request: &BatchRequest) -> Decoded<Vec<(bool, Transfer
 }
 
 /// Refuses: `BadField`.
-pub(crate) fn bill_kind(kind: wire::BillKind) -> Decoded<EntryKind> {
+pub(crate) fn line_kind(kind: wire::StatementLineKind) -> Decoded<EntryKind> {
     EntryKind::ALL
         .into_iter()
-        .find(|known| wire_bill_kind(*known) == kind)
+        .find(|known| wire_line_kind(*known) == kind)
         .ok_or(RequestError::BadField)
 }
 
-pub(crate) const fn wire_bill_kind(kind: EntryKind) -> wire::BillKind {
+pub(crate) const fn wire_line_kind(kind: EntryKind) -> wire::StatementLineKind {
     match kind {
-        EntryKind::Funded => wire::BillKind::Funded,
-        EntryKind::Withdrawn => wire::BillKind::Withdrawn,
-        EntryKind::Transfer => wire::BillKind::Transfer,
-        EntryKind::Packet => wire::BillKind::Packet,
-        EntryKind::Credit => wire::BillKind::Credit,
-        EntryKind::Refund => wire::BillKind::Refund,
-        EntryKind::Reversal => wire::BillKind::Returned,
-        EntryKind::Payment => wire::BillKind::Payment,
+        EntryKind::Funded => wire::StatementLineKind::Funded,
+        EntryKind::Withdrawn => wire::StatementLineKind::Withdrawn,
+        EntryKind::Transfer => wire::StatementLineKind::Transfer,
+        EntryKind::Packet => wire::StatementLineKind::Packet,
+        EntryKind::Credit => wire::StatementLineKind::Credit,
+        EntryKind::Refund => wire::StatementLineKind::Refund,
+        EntryKind::Reversal => wire::StatementLineKind::Returned,
+        EntryKind::Payment => wire::StatementLineKind::Payment,
     }
 }
 

@@ -7,11 +7,11 @@ use ledger::{
 };
 use machine::{GroupId, TimestampMs};
 use proto::ledger::v1::{
-    AccountKind, BillLine, Posting, SuspenseItem, TransferRequest, TransferResult,
+    AccountKind, StatementLine, Posting, SuspenseItem, TransferRequest, TransferResult,
 };
 
 use super::convert::wire_id;
-use super::decode::wire_bill_kind;
+use super::decode::wire_line_kind;
 use super::encode_packet::transfer_id;
 use crate::shard_map::ShardMap;
 
@@ -71,11 +71,11 @@ pub(super) fn suspense_item(number: JournalNumber, credit: &ledger::SuspenseItem
     }
 }
 
-pub(super) fn bill_line(account: ledger::AccountId, line: &ledger::StatementLine) -> BillLine {
+pub(super) fn statement_line(account: ledger::AccountId, line: &ledger::StatementLine) -> StatementLine {
     let entry = &line.entry;
     let other =
         if entry.debit == AccountKey::Customer(account) { entry.credit } else { entry.debit };
-    BillLine {
+    StatementLine {
         number: line.number.0,
         transfer: transfer_id(entry.key),
         other: account_id(other),
@@ -85,7 +85,7 @@ pub(super) fn bill_line(account: ledger::AccountId, line: &ledger::StatementLine
         memo: memo(entry.memo),
         booked_ms: entry.at.0,
         journal: line.number.0,
-        kind: wire_bill_kind(line.kind).into(),
+        kind: wire_line_kind(line.kind).into(),
     }
 }
 

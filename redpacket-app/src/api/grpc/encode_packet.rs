@@ -11,7 +11,7 @@ use packets::{
 };
 use proto::packet::v1 as wire;
 use proto::packet::v1::{
-    BillKind, BillLine, BillReply, Claim, CreditState, GetPacketReply, OrderReply, OrderState,
+    StatementLineKind, StatementLine, StatementReply, Claim, CreditState, GetPacketReply, OrderReply, OrderState,
     Packet, PacketKind, PacketState, Received, YearTotals,
 };
 
@@ -158,27 +158,27 @@ pub(super) fn order(status: &PacketOrderStatus) -> OrderReply {
     }
 }
 
-pub(super) fn bill(page: &ledger::StatementPage) -> BillReply {
-    BillReply {
-        lines: page.lines.iter().map(bill_line).collect(),
+pub(super) fn statement(page: &ledger::StatementPage) -> StatementReply {
+    StatementReply {
+        lines: page.lines.iter().map(statement_line).collect(),
         next: page.next.map_or(0, |number| number.0),
     }
 }
 
-fn bill_line(line: &Line) -> BillLine {
+fn statement_line(line: &Line) -> StatementLine {
     let (kind, packet) = match line.entry.key {
-        IdempotencyKey::Order(_) => (BillKind::PacketSent, escrow_of(line)),
+        IdempotencyKey::Order(_) => (StatementLineKind::PacketSent, escrow_of(line)),
         IdempotencyKey::Credit(share) | IdempotencyKey::IncomingShare(_, share) => {
-            (BillKind::ShareReceived, Some(share.packet))
+            (StatementLineKind::ShareReceived, Some(share.packet))
         }
-        IdempotencyKey::Refund(packet) => (BillKind::PacketRefunded, Some(packet)),
+        IdempotencyKey::Refund(packet) => (StatementLineKind::PacketRefunded, Some(packet)),
         _ if line.kind == ledger::EntryKind::Payment => (payment_kind(line), None),
         IdempotencyKey::Client(_) => (own_kind(line), None),
         IdempotencyKey::IncomingTransfer(..)
         | IdempotencyKey::Reversal(..)
-        | IdempotencyKey::IncomingReversal(..) => (BillKind::Transfer, None),
+        | IdempotencyKey::IncomingReversal(..) => (StatementLineKind::Transfer, None),
     };
-    BillLine {
+    StatementLine {
         number: line.number.0,
         kind: kind.into(),
         amount_fen: line.change.0,
@@ -193,23 +193,23 @@ fn escrow_of(line: &Line) -> Option<ledger::PacketId> {
     if let ledger::AccountKey::Escrow(packet) = line.entry.credit { Some(packet) } else { None }
 }
 
-const fn payment_kind(line: &Line) -> BillKind {
+const fn payment_kind(line: &Line) -> StatementLineKind {
     if line.entry.code == ledger::REFUND_CODE {
-        BillKind::OrderRefunded
+        StatementLineKind::OrderRefunded
     } else {
-        BillKind::OrderPaid
+        StatementLineKind::OrderPaid
     }
 }
 
-const fn own_kind(line: &Line) -> BillKind {
+const fn own_kind(line: &Line) -> StatementLineKind {
     match (line.entry.debit, line.entry.credit) {
-        (ledger::AccountKey::Issue(_), _) => BillKind::Funded,
-        (_, ledger::AccountKey::Issue(_)) => BillKind::Withdrawn,
+        (ledger::AccountKey::Issue(_), _) => StatementLineKind::Funded,
+        (_, ledger::AccountKey::Issue(_)) => StatementLineKind::Withdrawn,
         (
             ledger::AccountKey::Customer(_),
             ledger::AccountKey::Customer(_) | ledger::AccountKey::Clearing(..),
-        ) => BillKind::Transfer,
-        _ => BillKind::Unspecified,
+        ) => StatementLineKind::Transfer,
+        _ => StatementLineKind::Unspecified,
     }
 }
 

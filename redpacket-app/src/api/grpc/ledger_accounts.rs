@@ -8,7 +8,7 @@ use ledger::{
 };
 use machine::TimestampMs;
 use proto::ledger::v1::{
-    BalanceAtReply, BalanceAtRequest, BillReply, BillRequest, CloseAccountReply,
+    BalanceAtReply, BalanceAtRequest, StatementReply, StatementRequest, CloseAccountReply,
     CloseAccountRequest, GetAccountReply, GetAccountRequest, OpenAccountReply, OpenAccountRequest,
     RestrictAccountReply, RestrictAccountRequest,
 };
@@ -119,7 +119,7 @@ pub(super) async fn balance_at(
     Ok(BalanceAtReply { balance_fen: balance.0 })
 }
 
-pub(super) async fn bill(app: &App, request: &BillRequest) -> Result<BillReply, Failure> {
+pub(super) async fn statement(app: &App, request: &StatementRequest) -> Result<StatementReply, Failure> {
     let account = decode::account(&request.account)?;
     let time = |ms: u64| (ms > 0).then_some(TimestampMs(ms));
     let query = StatementQuery {
@@ -130,13 +130,13 @@ pub(super) async fn bill(app: &App, request: &BillRequest) -> Result<BillReply, 
         },
         from: time(request.from_ms),
         before: time(request.before_ms),
-        kinds: request.kinds().map(decode::bill_kind).collect::<Result<_, _>>()?,
+        kinds: request.kinds().map(decode::line_kind).collect::<Result<_, _>>()?,
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
         limit: decode::limit(request.limit, LEDGER_PAGE_MAX as usize)?,
     };
-    let page = app.accounts.bill(account, &query, staleness(request.stale_ms_max)?).await?;
-    Ok(BillReply {
-        lines: page.lines.iter().map(|line| encode::bill_line(account, line)).collect(),
+    let page = app.accounts.statement(account, &query, staleness(request.stale_ms_max)?).await?;
+    Ok(StatementReply {
+        lines: page.lines.iter().map(|line| encode::statement_line(account, line)).collect(),
         next: page.next.map_or(0, |number| number.0),
     })
 }

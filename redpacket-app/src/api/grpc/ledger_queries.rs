@@ -25,7 +25,7 @@ use crate::app::App;
 use crate::failure::{Failure, RequestError};
 use crate::limits::LEDGER_PAGE_MAX;
 use crate::shard_map::LedgerShard;
-use crate::tenpay::journal_cursor::{JournalCursor, next_bill_lines};
+use crate::tenpay::journal_cursor::{JournalCursor, next_statement_lines};
 
 /// Retry-after time if there are too many streams.
 const STREAM_RETRY_AFTER_MS: u64 = 1000;
@@ -116,11 +116,11 @@ pub(super) async fn watch_account(
     let lines = unfold(Some((shard, cursor, permit)), move |state| async move {
         let (shard, mut cursor, permit) = state?;
         loop {
-            match next_bill_lines(&shard, account, &mut cursor).await {
+            match next_statement_lines(&shard, account, &mut cursor).await {
                 Ok(page) if page.lines.is_empty() => {}
                 Ok(page) => {
                     let lines =
-                        page.lines.iter().map(|line| encode::bill_line(account, line)).collect();
+                        page.lines.iter().map(|line| encode::statement_line(account, line)).collect();
                     return Some((Ok(WatchAccountReply { lines }), Some((shard, cursor, permit))));
                 }
                 Err(failure) => return Some((Err(ledger_status(failure)), None)),

@@ -6,7 +6,7 @@ use futures::stream::BoxStream;
 use ledger::Operation;
 use proto::ledger::v1::ledger_server::Ledger;
 use proto::ledger::v1::{
-    BalanceAtReply, BalanceAtRequest, BatchReply, BatchRequest, BillReply, BillRequest,
+    BalanceAtReply, BalanceAtRequest, BatchReply, BatchRequest, StatementReply, StatementRequest,
     CloseAccountReply, CloseAccountRequest, FollowJournalRequest, FundRequest, GetAccountReply,
     GetAccountRequest, GetPaymentLimitsReply, GetPaymentLimitsRequest, GetTransferReply,
     GetTransferRequest, HoldReply, HoldRequest, JournalReply, JournalRequest, LimitPaymentsReply,
@@ -143,8 +143,8 @@ impl Ledger for ApiService {
         reply(accounts::balance_at(self.app_for_program(&request)?, request.get_ref()).await)
     }
 
-    async fn bill(&self, request: Request<BillRequest>) -> Reply<BillReply> {
-        reply(accounts::bill(self.app_for_program(&request)?, request.get_ref()).await)
+    async fn statement(&self, request: Request<StatementRequest>) -> Reply<StatementReply> {
+        reply(accounts::statement(self.app_for_program(&request)?, request.get_ref()).await)
     }
 
     async fn watch_account(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use packets::{ChatId, OrderId, UserId};
 use proto::packet::v1::red_packet_server::RedPacket;
 use proto::packet::v1::{
-    BalanceReply, BalanceRequest, BillReply, BillRequest, CreateChatReply, CreateChatRequest,
+    BalanceReply, BalanceRequest, StatementReply, StatementRequest, CreateChatReply, CreateChatRequest,
     GetPacketReply, GetPacketRequest, GrabReply, GrabRequest, JoinChatReply, JoinChatRequest,
     ListChatReply, ListChatRequest, ListReceivedReply, ListReceivedRequest, ListSentReply,
     ListSentRequest, OpenReply, OpenRequest, OrderReply, OrderRequest, RegisterUserReply,
@@ -194,16 +194,16 @@ impl RedPacket for ApiService {
         }))
     }
 
-    async fn bill(&self, request: Request<BillRequest>) -> Reply<BillReply> {
+    async fn statement(&self, request: Request<StatementRequest>) -> Reply<StatementReply> {
         let app = self.app()?;
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        let BillRequest { cursor, limit, .. } = request.into_inner();
+        let StatementRequest { cursor, limit, .. } = request.into_inner();
         let limit = decode::limit(limit, packets::limits::PAGE_ITEMS_MAX).map_err(packet_status)?;
         let cursor = (cursor > 0).then_some(ledger::JournalNumber(cursor));
         let query = ledger::StatementQuery { cursor, limit, ..ledger::StatementQuery::default() };
-        let page = app.accounts.bill(wallet_of(user), &query, Duration::ZERO).await;
-        reply(page.map(|page| encode::bill(&page)))
+        let page = app.accounts.statement(wallet_of(user), &query, Duration::ZERO).await;
+        reply(page.map(|page| encode::statement(&page)))
     }
 
     async fn order(&self, request: Request<OrderRequest>) -> Reply<OrderReply> {

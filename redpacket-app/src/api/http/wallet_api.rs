@@ -81,7 +81,7 @@ pub(super) async fn statement(
         limit: decode::limit(filter.limit, PAGE_ITEMS_MAX)?,
         ..StatementQuery::default()
     };
-    let page = app.accounts.bill(wallet_of(user), &query, Duration::ZERO).await?;
+    let page = app.accounts.statement(wallet_of(user), &query, Duration::ZERO).await?;
     let mut lines = Vec::with_capacity(page.lines.len());
     for line in &page.lines {
         let subject = subject_of(&app.shards, line)?;
