@@ -365,7 +365,7 @@ fn role(group: &GroupStatus) -> &'static str {
 
 fn machine(group: &GroupStatus) -> &'static str {
     match group.kind() {
-        GroupKind::Meta => "meta",
+        GroupKind::Directory => "directory",
         GroupKind::Queue => "queue",
         GroupKind::Ledger => "ledger",
         GroupKind::Packets => "packets",

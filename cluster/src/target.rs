@@ -232,7 +232,7 @@ fn add(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
     let is_queue = status
         .groups
         .iter()
-        .any(|group| matches!(group.kind(), GroupKind::Meta | GroupKind::Queue));
+        .any(|group| matches!(group.kind(), GroupKind::Directory | GroupKind::Queue));
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     for member in status.groups.iter().flat_map(|group| &group.members) {
         known.insert(member.node.clone(), member.grpc.clone());

@@ -197,7 +197,7 @@ impl Config {
     #[must_use]
     pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
-        if group == GroupId::META { nodes } else { initial_members(&nodes, group.0, self.copies) }
+        if group == GroupId::DIRECTORY { nodes } else { initial_members(&nodes, group.0, self.copies) }
     }
 
     /// The addresses of CMQ's TCP protocol for clients.

@@ -55,7 +55,7 @@ impl Node {
 
     /// Opens the directory and every group of queues, whether this node is a member or not.
     pub(crate) async fn open_groups(&self, config: &Config) -> Result<(), StartError> {
-        let directory = self.replica.add_group::<DirectoryMachine>(GroupId::META).await?;
+        let directory = self.replica.add_group::<DirectoryMachine>(GroupId::DIRECTORY).await?;
         // This runs once.
         let _ = self.directory.set(directory);
         for id in (1..=config.groups).map(GroupId) {
@@ -169,7 +169,7 @@ fn not_ready_reason(group: &GroupStatus) -> Option<String> {
     let id = group.group.0;
     if is_halted(group) {
         None
-    } else if group.is_non_member && group.group == GroupId::META {
+    } else if group.is_non_member && group.group == GroupId::DIRECTORY {
         Some("this node is not a member of the cluster".to_owned())
     } else if group.role == Role::Stopped || group.leader.is_none() {
         Some(format!("group {id} has no leader"))
@@ -209,7 +209,7 @@ mod tests {
         for (group, expected) in table {
             assert_eq!(not_ready_reason(&group).as_deref(), expected, "{group:?}");
         }
-        let outside = GroupStatus { group: GroupId::META, is_non_member: true, ..serving() };
+        let outside = GroupStatus { group: GroupId::DIRECTORY, is_non_member: true, ..serving() };
         assert_eq!(
             not_ready_reason(&outside).as_deref(),
             Some("this node is not a member of the cluster")

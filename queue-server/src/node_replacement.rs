@@ -121,7 +121,7 @@ fn plan(
     up: &BTreeSet<String>,
 ) -> Vec<ReplicaMove> {
     let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        groups.clone().into_iter().partition(|(group, _)| *group == GroupId::META.0);
+        groups.clone().into_iter().partition(|(group, _)| *group == GroupId::DIRECTORY.0);
     // The failed node stays a learner of the directory, so that it can return as a standby.
     directory.retain(|_, members| members.voters.contains(failed));
     [directory, queues].into_iter().flat_map(|it| Placement(it).evacuate(failed, up)).collect()
@@ -175,7 +175,7 @@ fn to_member_change(
             Some(MemberChange::Add { node, address: nodes.get(&node)?.clone() })
         }
         MembershipChange::Promote(node) => Some(MemberChange::Promote { node: id(node)? }),
-        MembershipChange::Remove(node) if group == GroupId::META.0 => {
+        MembershipChange::Remove(node) if group == GroupId::DIRECTORY.0 => {
             Some(MemberChange::Demote { node: id(node)? })
         }
         MembershipChange::Remove(node) => Some(MemberChange::Remove { node: id(node)? }),

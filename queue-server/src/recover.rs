@@ -62,7 +62,7 @@ async fn run_and_print(command: &Recover) -> u8 {
 
 async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartError> {
     let inspection = Inspection::read(&command.data, FeatureLevel::LATEST)?;
-    if !inspection.groups.iter().any(|it| it.group == GroupId::META) {
+    if !inspection.groups.iter().any(|it| it.group == GroupId::DIRECTORY) {
         return Err(StartError::Recover(format!(
             "{} is not the data folder of a queue node; check --data",
             command.data.display()
@@ -82,7 +82,7 @@ async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartErro
     let mut recovery = Recovery::begin(&command.data, FeatureLevel::LATEST)?;
     for id in recovery.groups() {
         match id {
-            GroupId::META => recovery.recover::<DirectoryMachine>(id, false).await?,
+            GroupId::DIRECTORY => recovery.recover::<DirectoryMachine>(id, false).await?,
             id => recovery.recover::<QueueMachine>(id, false).await?,
         }
     }

@@ -27,7 +27,7 @@ pub(crate) async fn restore(
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let expected: Vec<u32> = (GroupId::META.0..=config.groups).collect();
+    let expected: Vec<u32> = (GroupId::DIRECTORY.0..=config.groups).collect();
     let groups =
         backup.groups(ServerKind::Queue, &expected).map_err(invalid)?.iter().map(|group| {
             let (id, backup, copy) = (GroupId(group.group), Arc::clone(&backup), group.clone());
@@ -36,7 +36,7 @@ pub(crate) async fn restore(
                 initial_members: Some(config.initial_members(id)),
                 hash: from_hex(&group.hash).unwrap_or_default(),
                 machine: match id {
-                    GroupId::META => RestoreHooks::of::<DirectoryMachine>(),
+                    GroupId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
                     _ => RestoreHooks::of::<QueueMachine>(),
                 },
                 put: Box::new(move |target| {

@@ -62,7 +62,7 @@ async fn run(command: &Recover) -> u8 {
 
 async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     let survey = Inspection::read(&command.data, FeatureLevel::LATEST)?;
-    if survey.groups.iter().any(|of| of.group == GroupId::META) {
+    if survey.groups.iter().any(|of| of.group == GroupId::DIRECTORY) {
         return Err(StartError::Recover("this is not the data of a payment server".to_owned()));
     }
     if !command.yes {

@@ -129,7 +129,7 @@ impl OutboxSink for Groups {
 
     fn nodes(&self) -> BTreeMap<u64, String> {
         let members = self
-            .find(GroupId::META)
+            .find(GroupId::DIRECTORY)
             .map(|directory| directory.status().members)
             .unwrap_or_default();
         members.into_iter().map(|(node, address, _)| (node, address)).collect()
@@ -476,7 +476,7 @@ impl RaftNode {
         within: Duration,
     ) -> Result<Bytes, TransportError> {
         self.transport.register_peer(to.node, &to.address);
-        let payload = Request::ForwardedCall { payload }.encode(GroupId::META);
+        let payload = Request::ForwardedCall { payload }.encode(GroupId::DIRECTORY);
         call(&*self.transport, ConnectionClass::ForwardedCall, &to.address, payload, within).await
     }
 
@@ -515,7 +515,7 @@ impl Drop for RaftNode {
 async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dyn Transport) {
     let calls = peers.iter().map(|(peer, address)| {
         transport.register_peer(*peer, address);
-        let hello = Request::Hello { node }.encode(GroupId::META);
+        let hello = Request::Hello { node }.encode(GroupId::DIRECTORY);
         call(transport, ConnectionClass::Control, address, hello, ANNOUNCE_TIMEOUT)
     });
     join_all(calls).await;

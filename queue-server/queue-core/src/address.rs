@@ -54,7 +54,7 @@ impl QueueAddress {
 /// Whether `group` may hold queues: it is not the directory's group, and its number fits a message
 /// id.
 pub(crate) fn check_group(group: Option<GroupId>) -> Result<(), Refusal> {
-    let fits = |group: GroupId| group != GroupId::META && group.0 >> GROUP_BITS == 0;
+    let fits = |group: GroupId| group != GroupId::DIRECTORY && group.0 >> GROUP_BITS == 0;
     Refusal::GroupOutOfRange.unless(group.is_none_or(fits))
 }
 

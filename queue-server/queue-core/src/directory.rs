@@ -1,5 +1,5 @@
 //! The directory: which group holds a queue or topic, and which keys may use it. It is the state
-//! machine of the meta group.
+//! machine of the directory group.
 //!
 //! A name keeps its location even without a queue of this name, since only its group can decide
 //! whether the queue exists. So a create that was interrupted, and a delete during a create, cannot
@@ -265,7 +265,7 @@ mod tests {
             (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
@@ -274,7 +274,7 @@ mod tests {
                 panic!("unexpected reply to {command:?}")
             };
             assert_eq!(location.map(|location| location.group.0), expected, "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+            let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let spellings = |kind, name| host.machine().spellings(kind, name);
@@ -305,13 +305,13 @@ mod tests {
             (DirectoryCommand::Key(revoke), Ok(())),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+            let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
             if index == 10 {
                 let pair = host.machine().key_pair("AKIDa").expect("key exists");
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn grant_changes_only_the_given_patterns() {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let change = |pattern, rights| {
             let (id, grants) = ("AKIDa".to_owned(), grant(pattern, rights));
             DirectoryCommand::Key(KeyCommand::Grant { id, grants })
@@ -392,7 +392,7 @@ mod tests {
             assert_eq!(DirectoryReply::from_bytes(&reply.to_bytes()), Ok(reply));
         }
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let rotate = DirectoryCommand::Key(KeyCommand::Rotate {
             id: id(),
             secret: secret("t"),

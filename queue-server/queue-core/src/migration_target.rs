@@ -223,7 +223,7 @@ impl QueueMachine {
         self.remove_redirect(&name, rows);
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);
         let epoch = context.now.max(migration.requested.plus(1)).0;
-        let to = Destination { group: GroupId::META, stream: outbox_stream(&name) };
+        let to = Destination { group: GroupId::DIRECTORY, stream: outbox_stream(&name) };
         let location = QueueLocation { group: context.group, epoch };
         rows.post(to, LocationUpdate { name, location }.to_bytes());
     }

@@ -105,12 +105,12 @@ mod tests {
             (set("orders", 2), DirectoryReply::Partitions(2)),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         store.run(&mut host, LogIndex(1), TimestampMs(1), &assign("orders")).expect("valid");
         for (index, (command, expected)) in (2..).zip(table) {
             let reply = store.run(&mut host, LogIndex(index), TimestampMs(index), &command);
             assert_eq!(reply.expect("command is valid"), expected, "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+            let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let row = store.rows().find(|(key, _)| key.first() == Some(&ROW));
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn partitions_have_locations_of_their_own() {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let reply = store.run(&mut host, LogIndex(1), TimestampMs(1), &assign("orders.1"));
         assert!(matches!(reply, Ok(DirectoryReply::Location(Ok(_)))), "{reply:?}");
         assert!(host.machine().location("orders.1").is_some());

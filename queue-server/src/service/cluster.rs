@@ -241,7 +241,7 @@ impl QueueService {
         change: MemberChange,
     ) -> ServiceResult<()> {
         let id = group.0;
-        if group == GroupId::META {
+        if group == GroupId::DIRECTORY {
             return self.change_member_locally(id, change).await;
         }
         match change {
@@ -320,7 +320,7 @@ fn outbox(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {
 }
 
 fn group_status(status: ReplicaStatus) -> GroupStatus {
-    let is_meta = status.group == GroupId::META;
+    let is_directory = status.group == GroupId::DIRECTORY;
     let voters = status.voters;
     let member = |(node, grpc, matched_index): (u64, String, Option<u64>)| Member {
         node: node.to_string(),
@@ -330,7 +330,7 @@ fn group_status(status: ReplicaStatus) -> GroupStatus {
     };
     GroupStatus {
         group: status.group.0,
-        kind: (if is_meta { GroupKind::Meta } else { GroupKind::Queue }).into(),
+        kind: (if is_directory { GroupKind::Directory } else { GroupKind::Queue }).into(),
         role: match status.role {
             replica::Role::Leader => Role::Leader,
             replica::Role::Follower => Role::Follower,

@@ -169,7 +169,7 @@ impl QueueService {
         OpenSessionRequest { group }: OpenSessionRequest,
     ) -> ServiceResult<OpenSessionReply> {
         let (id, owner) = (GroupId(group), caller.session_owner());
-        let session = if id == GroupId::META {
+        let session = if id == GroupId::DIRECTORY {
             self.router().directory()?.open_session(owner).await
         } else {
             self.router().group(id)?.open_session(owner).await

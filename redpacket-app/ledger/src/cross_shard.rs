@@ -170,7 +170,7 @@ pub(crate) fn record_keys(record: &Bytes, keys: &mut Vec<Key>) {
 
 /// Checks that a group can hold customers' accounts. Refuses: `GroupInvalid`.
 pub(crate) fn check_group(group: GroupId) -> Result<(), Refusal> {
-    if [GroupId::META, GroupId::OUTSIDE].contains(&group) {
+    if [GroupId::DIRECTORY, GroupId::OUTSIDE].contains(&group) {
         Err(Refusal::GroupInvalid)
     } else {
         Ok(())

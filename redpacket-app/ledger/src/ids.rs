@@ -66,7 +66,7 @@ pub(crate) mod memo {
     }
 }
 
-/// The group of `groups` (in any order) that holds `account`; the meta group if `groups` is empty.
+/// The group of `groups` (in any order) that holds `account`; the directory group if `groups` is empty.
 ///
 /// Invariant: the result never changes for the same groups. When a group is added, accounts move
 /// only to that group. Source: rendezvous hashing (Thaler, Ravishankar 1996).
@@ -76,7 +76,7 @@ pub fn shard_for(account: AccountId, groups: &[GroupId]) -> GroupId {
     let (high, low) = bytes.split_at(8);
     let folded = fold(low).wrapping_add(mix(fold(high)));
     let weight = |group: &GroupId| (mix(folded ^ mix(u64::from(group.0).wrapping_add(1))), *group);
-    groups.iter().map(weight).max().map_or(GroupId::META, |(_, group)| group)
+    groups.iter().map(weight).max().map_or(GroupId::DIRECTORY, |(_, group)| group)
 }
 
 fn fold(bytes: &[u8]) -> u64 {

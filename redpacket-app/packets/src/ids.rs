@@ -92,7 +92,7 @@ pub const fn refund_id(packet: PacketId) -> TransferId {
 pub fn group_for(packet: PacketId, groups: &[GroupId]) -> GroupId {
     let best = groups.iter().copied().max_by_key(|group| (weight(packet, *group), *group));
     assert!(best.is_some(), "there are no groups for packets");
-    best.unwrap_or(GroupId::META)
+    best.unwrap_or(GroupId::DIRECTORY)
 }
 
 fn weight(packet: PacketId, group: GroupId) -> u64 {

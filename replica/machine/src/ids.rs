@@ -53,7 +53,7 @@ pub struct GroupId(pub u32);
 
 impl GroupId {
     /// The group with the directory of queues.
-    pub const META: Self = Self(0);
+    pub const DIRECTORY: Self = Self(0);
     /// Outbox target for records that leave the cluster. The process that leads the group sends
     /// them.
     pub const OUTSIDE: Self = Self(u32::MAX);

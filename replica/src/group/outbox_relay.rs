@@ -53,7 +53,7 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
         deliver: SystemCommand,
     ) -> BoxFuture<'_, Result<DeliveryReply, String>>;
 
-    /// The current nodes of the cluster: the members of [`GroupId::META`].
+    /// The current nodes of the cluster: the members of [`GroupId::DIRECTORY`].
     fn nodes(&self) -> BTreeMap<u64, String> {
         BTreeMap::new()
     }

@@ -551,7 +551,7 @@ fn migration_is_refused_in_precedence() {
 /// The records for the directory.
 fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
     let streams =
-        test.host.outbox_status().into_iter().filter(|status| status.target.group == GroupId::META);
+        test.host.outbox_status().into_iter().filter(|status| status.target.group == GroupId::DIRECTORY);
     let deliver = |status: machine::OutboxStatus| {
         let records = test
             .host
@@ -579,7 +579,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
         [([&first, &second], GROUP), ([&second, &first], GROUP), ([&first, &first], FAR)]
     {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let (name, groups) = ("orders".to_owned(), vec![GROUP]);
         let place = AssignLocation { kind: NameKind::Queue, name, groups, beside: String::new() };
         store
@@ -596,7 +596,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
         let place = host.machine().location("orders").expect("it has a position");
         assert_eq!(place.group, expected);
         assert!(place.epoch > 1, "commands with the old id are refused");
-        let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+        let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
         assert_eq!(reloaded.machine(), host.machine());
     }
 }

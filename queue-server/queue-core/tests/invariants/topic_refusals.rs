@@ -28,8 +28,8 @@ fn name(text: &str) -> String {
     text.to_owned()
 }
 
-fn meta(queue: &str) -> QueueAddress {
-    QueueAddress { group: Some(GroupId::META), queue: name(queue) }
+fn in_directory_group(queue: &str) -> QueueAddress {
+    QueueAddress { group: Some(GroupId::DIRECTORY), queue: name(queue) }
 }
 
 fn use_up_ids(test: &mut TestGroup) {
@@ -90,13 +90,13 @@ fn ladder(filter: FilterKind) -> Vec<(SubscriptionAttributes, Refusal)> {
         FilterKind::Routing => (".".repeat(16), Refusal::BindingKeysOutOfRange),
     };
     let worst = SubscriptionAttributes {
-        endpoint: SubscriptionEndpoint::Queue(meta("not a name")),
+        endpoint: SubscriptionEndpoint::Queue(in_directory_group("not a name")),
         filters: vec![bad_filter],
         dead_letter: Some(address("nobody")),
         ..pushed()
     };
     let dead_letter_queue =
-        SubscriptionAttributes { dead_letter: Some(meta("dead")), ..worst.clone() };
+        SubscriptionAttributes { dead_letter: Some(in_directory_group("dead")), ..worst.clone() };
     let groups = SubscriptionAttributes {
         endpoint: SubscriptionEndpoint::Queue(address("not a name")),
         dead_letter: Some(address("dead")),
@@ -287,17 +287,17 @@ fn redrive_and_stop_are_refused_in_precedence() {
     let stop = |queue| TopicCommand::StopRedrive { queue, id: String::new() };
     refused(
         &mut test,
-        redrive(QueueId(99), order(header(""), meta("orders"), 0)),
+        redrive(QueueId(99), order(header(""), in_directory_group("orders"), 0)),
         Refusal::QueueMissing,
     );
     refused(
         &mut test,
-        redrive(queue, order(header(""), meta("orders"), 0)),
+        redrive(queue, order(header(""), in_directory_group("orders"), 0)),
         Refusal::HeadersOutOfRange,
     );
     refused(
         &mut test,
-        redrive(queue, order(header("h"), meta("orders"), 0)),
+        redrive(queue, order(header("h"), in_directory_group("orders"), 0)),
         Refusal::GroupOutOfRange,
     );
     refused(&mut test, redrive(queue, order(None, address("orders"), 0)), Refusal::RateOutOfRange);

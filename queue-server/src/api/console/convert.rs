@@ -25,7 +25,7 @@ pub(super) const fn role_name(role: Role) -> &'static str {
 
 pub(super) const fn kind_name(kind: GroupKind) -> &'static str {
     match kind {
-        GroupKind::Meta => "directory",
+        GroupKind::Directory => "directory",
         GroupKind::Queue => "queues",
         GroupKind::Ledger => "ledger",
         GroupKind::Packets => "packets",

@@ -52,7 +52,7 @@ impl NodeConnections {
     /// The members of the directory's group; until they are known, the initial ones.
     pub(super) fn members(&self, node: &Node) -> BTreeMap<u64, String> {
         let directory =
-            node.replica().status().into_iter().find(|status| status.group == GroupId::META);
+            node.replica().status().into_iter().find(|status| status.group == GroupId::DIRECTORY);
         let members = directory.map(|status| status.members).unwrap_or_default();
         if members.is_empty() {
             return self.initial_members.clone();

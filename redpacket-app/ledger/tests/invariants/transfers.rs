@@ -217,7 +217,7 @@ fn accounts_move_only_to_a_new_shard() {
         counts[usize::try_from(after.0).expect("few groups")] += 1;
     }
     assert!(counts[1..].iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
-    assert_eq!(shard_for(ledger::AccountId(1), &[]), GroupId::META);
+    assert_eq!(shard_for(ledger::AccountId(1), &[]), GroupId::DIRECTORY);
     let pinned: Vec<u32> = (0..12).map(|n| shard_for(ledger::AccountId(n), &groups).0).collect();
     assert_eq!(pinned, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
 }
