@@ -137,7 +137,7 @@ impl ClusterView {
                 .with("behind", behind(&committed, group))
                 .with("snapshot", group.snapshot_index)
                 .with("leader", group.leader.as_str())
-                .with("format", group.feature_level)
+                .with("feature_level", group.feature_level)
                 .with("parked", group.halted.as_str())
                 .with("repairing", group.repairing.as_str())
                 .with("read_only", group.read_only)

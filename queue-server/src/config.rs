@@ -87,8 +87,8 @@ pub struct Config {
     pub restore: Option<PathBuf>,
     /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
     /// tests an upgrade.
-    #[arg(long, env = "TERCET_FORMAT", hide = true)]
-    pub format: Option<u32>,
+    #[arg(long, env = "TERCET_MAX_FEATURE_LEVEL", hide = true)]
+    pub max_feature_level: Option<u32>,
     /// gRPC address of a node of the payment app, for the audit in the console. Once per node.
     #[arg(long = "app")]
     pub apps: Vec<String>,
@@ -176,7 +176,7 @@ impl Config {
     /// The newest feature level of this process.
     #[must_use]
     pub fn max_feature_level(&self) -> FeatureLevel {
-        self.format.map_or(FeatureLevel::LATEST, FeatureLevel)
+        self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
     /// All configured addresses of queue nodes and app nodes.

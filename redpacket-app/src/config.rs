@@ -149,8 +149,8 @@ pub struct Config {
     pub restore: Option<PathBuf>,
     /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
     /// tests an upgrade.
-    #[arg(long, env = "TERCET_FORMAT", hide = true)]
-    pub format: Option<u32>,
+    #[arg(long, env = "TERCET_MAX_FEATURE_LEVEL", hide = true)]
+    pub max_feature_level: Option<u32>,
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
@@ -259,7 +259,7 @@ impl Config {
     /// The highest feature level that this process supports.
     #[must_use]
     pub fn known_format(&self) -> FeatureLevel {
-        self.format.map_or(FeatureLevel::LATEST, FeatureLevel)
+        self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
     pub(crate) fn ledger_group_ids(&self) -> impl Iterator<Item = GroupId> + use<> {
