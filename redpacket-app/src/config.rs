@@ -159,7 +159,7 @@ pub struct Config {
     #[arg(long, env = "TERCET_RESEND_AFTER_MS", default_value_t = packets::limits::CREDIT_RETRY_MS)]
     pub resend_after_ms: u64,
     /// Milliseconds after which the payment for a packet that was never created is refunded.
-    #[arg(long, env = "TERCET_ORPHANED_AFTER_MS", default_value_t = packets::limits::LIFE_MS_MAX)]
+    #[arg(long, env = "TERCET_ORPHANED_AFTER_MS", default_value_t = packets::limits::MAX_LIFETIME_MS)]
     pub orphaned_after_ms: u64,
 }
 

@@ -211,7 +211,7 @@ export async function sendToChosenPeople({ ann, ben, chen, chat }) {
 export async function refundExpiredPacket({ ann, chat }) {
   const balance = await ann.balance();
   await ann.go(`chat/${chat}`);
-  await sendByApi(ann, chat, { total_fen: 123, greeting: "Short-lived", life_ms: 1000 });
+  await sendByApi(ann, chat, { total_fen: 123, greeting: "Short-lived", lifetime_ms: 1000 });
   await ann.sees("Your red packet expired. ¥1.23 came back to you");
   await ann.card("Short-lived").click();
   await ann.sees("This packet has expired");

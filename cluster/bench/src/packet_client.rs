@@ -40,7 +40,7 @@ pub(crate) struct PacketOffer {
     /// Its shares.
     pub(crate) shares: u32,
     /// How long it can be opened; 0 = 24 hours.
-    pub(crate) life_ms: u64,
+    pub(crate) lifetime_ms: u64,
 }
 
 /// Calls the API for any number of users.
@@ -119,7 +119,7 @@ impl PacketClient {
             total_fen: offer.total_fen,
             shares: offer.shares,
             greeting: "Good luck in the new year".to_owned(),
-            life_ms: offer.life_ms,
+            lifetime_ms: offer.lifetime_ms,
             ..SendPacketRequest::default()
         };
         let sent = self.endpoints.call(self.timeout, |channel| {

@@ -224,7 +224,7 @@ mod tests {
                 chat: [3; 16],
                 total_fen: 100,
                 shares: 2,
-                life_ms: 0,
+                lifetime_ms: 0,
             };
             model.add_packet(&offer, is_certain);
         }

@@ -321,7 +321,7 @@ impl PopularPacket {
             chat: chat.id,
             total_fen: POPULAR_FEN,
             shares: POPULAR_SHARES,
-            life_ms: 0,
+            lifetime_ms: 0,
         };
         Ok(Self { chat, offer })
     }
@@ -398,7 +398,7 @@ mod tests {
             chat: [9; 16],
             total_fen: POPULAR_FEN,
             shares: 2,
-            life_ms: 0,
+            lifetime_ms: 0,
         };
         let chat = SimulatedChat { id: [9; 16], members: vec![[1; 16], [2; 16]] };
         let popular = PopularPacket { chat, offer };

@@ -31,8 +31,8 @@ const BALANCE_FEN: i64 = 1_000_000;
 /// Packets that users look at; older ones are forgotten.
 const RECENT_PACKETS: usize = 400;
 /// One in this many packets expires soon, so that the rest of its money goes back to the sender.
-const SHORT_LIFE_ONE_IN: u32 = 8;
-const SHORT_LIFE_MS: u64 = 3_000;
+const SHORT_LIFETIME_ONE_IN: u32 = 8;
+const SHORT_LIFETIME_MS: u64 = 3_000;
 /// Pause before accounts with missing credits are read again.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -147,7 +147,7 @@ impl SimulatedUsers {
             // Equal shares must be whole fen.
             total_fen: i64::from(shares) * rng.random_range(10..=400),
             shares,
-            life_ms: if rng.random_ratio(1, SHORT_LIFE_ONE_IN) { SHORT_LIFE_MS } else { 0 },
+            lifetime_ms: if rng.random_ratio(1, SHORT_LIFETIME_ONE_IN) { SHORT_LIFETIME_MS } else { 0 },
         };
         // One more than there are shares: the last one finds the packet empty.
         let openers = usize::try_from(shares).unwrap_or(usize::MAX).saturating_add(1);

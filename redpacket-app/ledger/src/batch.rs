@@ -9,7 +9,7 @@ use crate::transaction::Transaction;
 
 impl Transaction<'_> {
     /// Applies an operation, or returns the stored result if it is a repeat.
-    pub(crate) fn apply(&mut self, operation: &Operation, is_first_try: bool) -> OperationResult {
+    pub(crate) fn apply(&mut self, operation: &Operation, is_first_attempt: bool) -> OperationResult {
         let Some(key) = operation.idempotency_key() else { return self.execute(operation) };
         let slot = self.result_slot(key);
         if let Some(result) = self.first_result(&slot, operation) {
@@ -19,7 +19,7 @@ impl Transaction<'_> {
         match result {
             Ok(effect) => self.store_effect(&slot, operation, effect),
             Err(Refusal::InsufficientFunds)
-                if is_first_try && self.payer_has_pending_credits(operation) =>
+                if is_first_attempt && self.payer_has_pending_credits(operation) =>
             {
                 return Err(Refusal::CreditsPending);
             }
@@ -77,7 +77,7 @@ impl Transaction<'_> {
                 self.apply_chain(chain, is_open, &mut results);
                 rest = after;
             } else {
-                results.push(self.apply(&first.operation, first.is_first_try));
+                results.push(self.apply(&first.operation, first.is_first_attempt));
                 rest = rest.split_at(1).1;
             }
         }
@@ -98,7 +98,7 @@ impl Transaction<'_> {
             self.begin_chain();
             let start = results.len();
             for (position, item) in chain.iter().enumerate() {
-                match self.apply(&item.operation, item.is_first_try) {
+                match self.apply(&item.operation, item.is_first_attempt) {
                     Ok(effect) => results.push(Ok(effect)),
                     Err(refusal) => {
                         failed = Some((position, refusal));

@@ -174,7 +174,7 @@ pub struct BatchItem {
     /// Set if the server will retry after booking the payer's pending credits. Insufficient funds
     /// with pending credits are then refused as `CreditsPending`. No client receives that refusal,
     /// so it is not stored.
-    pub is_first_try: bool,
+    pub is_first_attempt: bool,
     /// The operation.
     pub operation: Operation,
 }
@@ -183,7 +183,7 @@ impl BatchItem {
     /// An unlinked item with a final result.
     #[must_use]
     pub const fn single(operation: Operation) -> Self {
-        Self { is_linked: false, is_first_try: false, operation }
+        Self { is_linked: false, is_first_attempt: false, operation }
     }
 }
 
@@ -475,7 +475,7 @@ pub struct PlaceOrder {
     /// The amount.
     pub money: Money,
     /// How long the order can be paid, in milliseconds of machine time.
-    pub life_ms: u64,
+    pub lifetime_ms: u64,
     /// The merchant's order number.
     pub number: Bytes,
     /// What is sold.

@@ -141,20 +141,20 @@ impl Order {
 
 impl Transaction<'_> {
     pub(crate) fn place_order(&mut self, place: &PlaceOrder) -> OperationResult {
-        let PlaceOrder { order, merchant, money, life_ms, ref number, ref subject } = *place;
+        let PlaceOrder { order, merchant, money, lifetime_ms, ref number, ref subject } = *place;
         if let Some(known) = self.get::<Order>(rows::order(order)) {
             let is_same = known.merchant == merchant
                 && known.money == money
                 && known.number == *number
                 && known.subject == *subject
-                && known.deadline == known.placed.plus(life_ms);
+                && known.deadline == known.placed.plus(lifetime_ms);
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::IdReused) };
         }
         money.amount.check_amount()?;
         if number.len() > ORDER_NUMBER_BYTES_MAX || subject.len() > ORDER_SUBJECT_BYTES_MAX {
             return Err(Refusal::DetailsTooLarge);
         }
-        if life_ms == 0 || life_ms > ORDER_MS_MAX {
+        if lifetime_ms == 0 || lifetime_ms > ORDER_MS_MAX {
             return Err(Refusal::HoldTimeInvalid);
         }
         let account = self.open_customer(merchant)?;
@@ -169,7 +169,7 @@ impl Transaction<'_> {
             merchant,
             money,
             placed,
-            deadline: placed.plus(life_ms),
+            deadline: placed.plus(lifetime_ms),
             number: number.clone(),
             subject: subject.clone(),
             state: OrderState::Open,

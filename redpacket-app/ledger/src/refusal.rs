@@ -150,7 +150,7 @@ refusals! {
     /// The ledger itself uses the transfer code.
     CodeReserved = 52, "the transfer code is reserved";
     /// As [`Self::InsufficientFunds`], but pending credits may cover the payment: see
-    /// [`crate::BatchItem::is_first_try`].
+    /// [`crate::BatchItem::is_first_attempt`].
     CreditsPending = 53, "the available balance is too low until pending credits are booked";
     /// The next attempt at the payment password is not allowed yet.
     PasswordLocked = 54, "too many wrong payment passwords: wait before the next attempt";

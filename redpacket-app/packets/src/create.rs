@@ -15,7 +15,7 @@ use crate::expiry::close;
 use crate::fen::Fen;
 use crate::ids::PacketId;
 use crate::limits::{
-    COVER_BYTES_MAX, GREETING_BYTES_MAX, LIFE_MS_MAX, LIFE_MS_MIN, SHARE_FEN_MAX, SHARE_FEN_MIN,
+    COVER_BYTES_MAX, GREETING_BYTES_MAX, MAX_LIFETIME_MS, MIN_LIFETIME_MS, SHARE_FEN_MAX, SHARE_FEN_MIN,
     SHARES_MAX, TOTAL_FEN_MAX,
 };
 use crate::machine::CommandContext;
@@ -54,7 +54,7 @@ pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
         return Err(Refusal::TooManyShares);
     }
     check_total(terms.total, terms.shares, terms.kind.is_lucky())?;
-    if !(LIFE_MS_MIN..=LIFE_MS_MAX).contains(&terms.life_ms) {
+    if !(MIN_LIFETIME_MS..=MAX_LIFETIME_MS).contains(&terms.lifetime_ms) {
         return Err(Refusal::BadLifetime);
     }
     if terms.kind == (PacketType::Direct { recipient: terms.sender }) {
@@ -180,7 +180,7 @@ pub(crate) fn refund_orphaned_payment(
         greeting: String::new(),
         cover: String::new(),
         password: None,
-        life_ms: 0,
+        lifetime_ms: 0,
     };
     let packet = insert(context, id, terms, user);
     close(context, id, &packet, &mut PacketProgress::new(total));

@@ -19,11 +19,11 @@ pub const NAME_BYTES_MAX: usize = 64;
 pub const CHAT_MEMBERS_MAX: u32 = 500;
 
 /// Default lifetime of a packet: 24 hours.
-pub const LIFE_MS_DEFAULT: u64 = 24 * 3_600_000;
+pub const DEFAULT_LIFETIME_MS: u64 = 24 * 3_600_000;
 /// Maximum lifetime of a packet.
-pub const LIFE_MS_MAX: u64 = LIFE_MS_DEFAULT;
+pub const MAX_LIFETIME_MS: u64 = DEFAULT_LIFETIME_MS;
 /// Minimum lifetime of a packet.
-pub const LIFE_MS_MIN: u64 = 1;
+pub const MIN_LIFETIME_MS: u64 = 1;
 /// Time after which an unbooked credit is queued again.
 pub const CREDIT_RETRY_MS: u64 = 60_000;
 
@@ -50,8 +50,8 @@ pub const VIOLATIONS_MAX: usize = 100;
 const _: () = assert!(SHARE_FEN_MIN >= 1 && SHARE_FEN_MIN < SHARE_FEN_MAX);
 // The lowest byte of a transfer id is the number of a share (from 1), or 0xff for the refund.
 const _: () = assert!(SHARES_MAX >= 1 && SHARES_MAX < 0xff);
-const _: () = assert!(LIFE_MS_MIN >= 1 && LIFE_MS_DEFAULT <= LIFE_MS_MAX);
-const _: () = assert!(CREDIT_RETRY_MS < LIFE_MS_DEFAULT);
+const _: () = assert!(MIN_LIFETIME_MS >= 1 && DEFAULT_LIFETIME_MS <= MAX_LIFETIME_MS);
+const _: () = assert!(CREDIT_RETRY_MS < DEFAULT_LIFETIME_MS);
 // CreatePacket reads a row for each named user and a few more. Tick reads two rows per packet.
 const _: () = assert!(SHARES_MAX as usize + 8 <= machine::limits::ROWS_PER_COMMAND_MAX);
 const _: () = assert!(2 * TICK_PACKETS_MAX <= machine::limits::ROWS_PER_COMMAND_MAX);

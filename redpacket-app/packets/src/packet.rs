@@ -102,7 +102,7 @@ pub struct PacketTerms {
     /// The password that is needed to open the packet.
     pub password: Option<PacketPasswordHash>,
     /// Time from creation to expiry.
-    pub life_ms: u64,
+    pub lifetime_ms: u64,
 }
 
 impl PacketTerms {
@@ -110,7 +110,7 @@ impl PacketTerms {
     /// lifetime of zero.
     #[must_use]
     pub const fn is_orphaned(&self) -> bool {
-        self.life_ms == 0
+        self.lifetime_ms == 0
     }
 }
 
@@ -128,7 +128,7 @@ impl Packet {
     /// The time from which the packet cannot be opened.
     #[must_use]
     pub const fn expires(&self) -> TimestampMs {
-        self.created.plus(self.terms.life_ms)
+        self.created.plus(self.terms.lifetime_ms)
     }
 }
 

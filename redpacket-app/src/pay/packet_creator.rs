@@ -162,8 +162,8 @@ impl PacketCreator {
                 tracing::error!(packet = packet.bits(), %failure, "cannot create a paid packet");
             }
         })?;
-        let life_ms = expires.since(created);
-        reminder_result(packet, self.queues.schedule_expiry(packet, life_ms).await)
+        let lifetime_ms = expires.since(created);
+        reminder_result(packet, self.queues.schedule_expiry(packet, lifetime_ms).await)
     }
 }
 

@@ -222,7 +222,7 @@ mod tests {
                 greeting: String::new(),
                 cover: String::new(),
                 password: None,
-                life_ms: 1,
+                lifetime_ms: 1,
             };
             assert_eq!(limits.check(&terms), expected, "{total} fen in {shares} shares");
         }

@@ -137,7 +137,7 @@ impl PendingCredits {
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
         let group = self.shards.ledger_group(payer);
-        let first = BatchItem { is_first_try: true, ..BatchItem::single(operation.clone()) };
+        let first = BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
         let reply = self.ledger_writer.execute_steps(group, vec![first], COMMAND_DEADLINE).await?;
         if reply.answers.first() != Some(&Err(ledger::Refusal::CreditsPending)) {
             return Ok(reply);
@@ -240,7 +240,7 @@ mod tests {
             greeting: String::new(),
             cover: String::new(),
             password: None,
-            life_ms: 1000,
+            lifetime_ms: 1000,
         };
         let mut store = MemoryStore::default();
         let mut host: Host<PacketsMachine> =

@@ -71,7 +71,7 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         ..packet(FOREIGN)
     };
     let secret = SendPacketRequest { password: "year".to_owned(), ..packet(PROTECTED) };
-    for sent in [packet(HALF), SendPacketRequest { life_ms: 1, ..packet(EXPIRED) }, foreign, secret]
+    for sent in [packet(HALF), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
     {
         phone.send_packet(sent).await.expect("sent");
     }
@@ -289,7 +289,7 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         number: "A-1".to_owned(),
         amount_fen,
         subject: "tea".to_owned(),
-        life_ms: 0,
+        lifetime_ms: 0,
     };
     let placed = merchants.place_order(keyed(&keys[0], place(300))).await.expect("placed");
     let order = placed.into_inner().order;

@@ -49,7 +49,7 @@ fn place(merchant: u128, number: &str) -> PlaceOrderRequest {
         number: number.to_owned(),
         amount_fen: 300,
         subject: "tea".to_owned(),
-        life_ms: 0,
+        lifetime_ms: 0,
     }
 }
 

@@ -172,7 +172,7 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
         number: "A-1".to_owned(),
         amount_fen: 300,
         subject: "tea".to_owned(),
-        life_ms: 0,
+        lifetime_ms: 0,
     };
     let mut place = Request::new(place);
     place.metadata_mut().insert("authorization", format!("Bearer {key}").parse().expect("ASCII"));

@@ -106,7 +106,7 @@ impl Fixture {
             number: fen.to_string(),
             amount_fen: fen,
             subject: "tea".to_owned(),
-            life_ms: 0,
+            lifetime_ms: 0,
         };
         let mut place = Request::new(place);
         place

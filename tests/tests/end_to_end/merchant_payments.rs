@@ -176,13 +176,13 @@ impl<'a> Shop<'a> {
         request
     }
 
-    async fn place(&self, number: &str, amount_fen: i64, life_ms: u64) -> Result<Order, u16> {
+    async fn place(&self, number: &str, amount_fen: i64, lifetime_ms: u64) -> Result<Order, u16> {
         let request = PlaceOrderRequest {
             merchant: id(self.merchant),
             number: number.to_owned(),
             amount_fen,
             subject: "tea".to_owned(),
-            life_ms,
+            lifetime_ms,
         };
         let attempt = |node: Channel| {
             let request = self.with_key(request.clone());

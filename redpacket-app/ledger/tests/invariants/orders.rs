@@ -66,9 +66,9 @@ fn shard() -> Shard {
 /// Another merchant.
 const KIOSK: u128 = 7;
 
-fn with_life(operation: Operation, life_ms: u64) -> Operation {
+fn with_lifetime(operation: Operation, lifetime_ms: u64) -> Operation {
     let Operation::PlaceOrder(mut body) = operation else { return operation };
-    body.life_ms = life_ms;
+    body.lifetime_ms = lifetime_ms;
     Operation::PlaceOrder(body)
 }
 
@@ -124,12 +124,12 @@ fn refused_order_operations_change_nothing() {
     use Refusal as R;
     let table = [
         (place(1, SHOP, 301), R::IdReused),
-        (with_life(place(1, SHOP, 300), 1), R::IdReused),
+        (with_lifetime(place(1, SHOP, 300), 1), R::IdReused),
         (place(9, NOBODY, 0), R::AmountNotPositive),
         (with_long_number(place(9, NOBODY, AMOUNT_FEN_MAX + 1)), R::AmountTooLarge),
-        (with_life(with_long_number(place(9, NOBODY, 1)), 0), R::DetailsTooLarge),
-        (with_life(place(9, NOBODY, 1), 0), R::HoldTimeInvalid),
-        (with_life(place(9, NOBODY, 1), ORDER_MS_MAX + 1), R::HoldTimeInvalid),
+        (with_lifetime(with_long_number(place(9, NOBODY, 1)), 0), R::DetailsTooLarge),
+        (with_lifetime(place(9, NOBODY, 1), 0), R::HoldTimeInvalid),
+        (with_lifetime(place(9, NOBODY, 1), ORDER_MS_MAX + 1), R::HoldTimeInvalid),
         (place(9, NOBODY, 1), R::AccountUnknown),
         (place(9, EVE, 1), R::AccountClosed),
         (place(9, DAN, 1), R::CurrencyMismatch),

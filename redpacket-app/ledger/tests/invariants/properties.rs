@@ -196,7 +196,7 @@ proptest! {
 
     #[test]
     fn commands_survive_encoding(items in prop::collection::vec((operations(), any::<bool>()), 1..20)) {
-        let item = |(operation, is_linked)| BatchItem { is_linked, is_first_try: !is_linked, operation };
+        let item = |(operation, is_linked)| BatchItem { is_linked, is_first_attempt: !is_linked, operation };
         let items: Vec<BatchItem> = items.into_iter().map(item).collect();
         let command = Command::Batch(items);
         let bytes = command.to_bytes();

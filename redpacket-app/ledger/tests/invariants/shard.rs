@@ -375,7 +375,7 @@ pub(crate) fn place(order: u128, merchant: u128, fen: i64) -> Operation {
         order: OrderId(order),
         merchant: AccountId(merchant),
         money: Money::cny(fen),
-        life_ms: 60_000,
+        lifetime_ms: 60_000,
         number: Bytes::from(order.to_string()),
         subject: Bytes::from_static(b"tea"),
     })

@@ -67,10 +67,10 @@ fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
 }
 
 #[test]
-fn a_first_try_is_final_only_without_pending_credits() {
+fn a_first_attempt_is_final_only_without_pending_credits() {
     let mut shard = Shard::with_accounts(HERE);
     let first = |operation| {
-        Command::Batch(vec![BatchItem { is_first_try: true, ..BatchItem::single(operation) }])
+        Command::Batch(vec![BatchItem { is_first_attempt: true, ..BatchItem::single(operation) }])
     };
     let one = |answer| ReplyBody::Batch(vec![answer]);
     let (short, pending) = (Refusal::InsufficientFunds, Refusal::CreditsPending);

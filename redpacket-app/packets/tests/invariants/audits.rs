@@ -14,8 +14,8 @@ type RowMap = BTreeMap<Bytes, Bytes>;
 fn group() -> TestGroup {
     let mut group = TestGroup::with_users(3);
     group.run(&register(UserId(4)));
-    let over = group.send(PacketTerms { life_ms: 1, ..lucky(1, 50, 5) });
-    let refunded = group.send(PacketTerms { life_ms: 1, ..direct(2, 2, 7) });
+    let over = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 50, 5) });
+    let refunded = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
     group.open(over, 2).expect("a share is left");
     group.advance(1);
     group.run(&Command::Tick { packets: vec![over, refunded] });

@@ -1,7 +1,7 @@
 //! Expiry and refunds of packets.
 
 use machine::{Machine, TimestampMs};
-use packets::limits::{LIFE_MS_DEFAULT, TICK_PACKETS_MAX};
+use packets::limits::{DEFAULT_LIFETIME_MS, TICK_PACKETS_MAX};
 use packets::lists::ListCursor;
 use packets::{
     Command, Fen, PacketId, PacketPhase, PacketSummary, Refund, Refusal, Reply, audit, read, sweep,
@@ -22,7 +22,7 @@ fn an_open_at_the_expiry_is_refused_with_or_without_a_tick() {
     for with_tick in [false, true] {
         let mut group = TestGroup::with_users(3);
         let packet = group.send(lucky(1, 300, 3));
-        group.advance(LIFE_MS_DEFAULT - 1);
+        group.advance(DEFAULT_LIFETIME_MS - 1);
         assert!(group.open(packet, 2).is_ok(), "before the expiry");
         assert_eq!(due(&group), None);
         group.advance(1);
@@ -52,7 +52,7 @@ fn both_triggers_return_the_same_refund() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(lucky(1, 300, 3));
     let claimed = group.open(packet, 2).expect("a share is left").fen;
-    group.advance(LIFE_MS_DEFAULT);
+    group.advance(DEFAULT_LIFETIME_MS);
     let (payer, fen, ended) = (account(SENDER), Fen(300).minus(claimed), group.now);
     let refund = Refund { packet, payer, fen, ended, is_undone: false };
     let closed = Reply::Closed(vec![refund]);
@@ -77,7 +77,7 @@ fn a_sold_out_packet_never_expires() {
     let packet = group.send(lucky(1, 100, 1));
     group.open(packet, 2).expect("a share is left");
     let ended = group.now;
-    group.advance(LIFE_MS_DEFAULT);
+    group.advance(DEFAULT_LIFETIME_MS);
     assert_eq!(due(&group), None);
     assert_eq!(group.open(packet, 3), Err(Refusal::SoldOut));
     let nothing =
@@ -94,7 +94,7 @@ fn a_tick_closes_a_limited_number_of_packets() {
     for number in 1..=count {
         group.send(lucky(number, 100, 1));
     }
-    group.advance(LIFE_MS_DEFAULT);
+    group.advance(DEFAULT_LIFETIME_MS);
     let mut closed = Vec::new();
     while let Some(tick) = due(&group) {
         match group.run(&tick) {
@@ -120,7 +120,7 @@ fn the_audit_calculates_the_escrow_balance() {
     assert_eq!(escrow(&group), Fen(300));
     group.run(&Command::MarkCredited { packet, share: 1 });
     assert_eq!(escrow(&group), Fen(300).minus(first));
-    group.advance(LIFE_MS_DEFAULT);
+    group.advance(DEFAULT_LIFETIME_MS);
     group.run(&Command::CloseExpired { packet });
     assert_eq!(escrow(&group), Fen(300).minus(first));
     group.run(&Command::MarkRefunded { packet });
@@ -134,7 +134,7 @@ fn the_lifetime_begins_with_the_log_entry() {
     let mut group = TestGroup::with_users(1);
     let created = group.now;
     let mut terms = lucky(1, 100, 1);
-    terms.life_ms = 5;
+    terms.lifetime_ms = 5;
     let packet = group.send(terms);
     let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
     assert_eq!((created, view.packet.expires()), (START, TimestampMs(START.0 + 5)));

@@ -88,7 +88,7 @@ fn replies_have_golden_bytes() {
 fn rows_have_golden_bytes() {
     let mut group = TestGroup::with_users(2);
     let sold = group.send(lucky(1, 2, 2));
-    let over = group.send(PacketTerms { life_ms: 1, ..direct(2, 2, 7) });
+    let over = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
     for user in 1..=2 {
         group.open(sold, user).expect("a share is left");
     }

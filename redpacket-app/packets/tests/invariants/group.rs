@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
-use packets::limits::LIFE_MS_DEFAULT;
+use packets::limits::DEFAULT_LIFETIME_MS;
 use packets::{
     AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
     OrphanedPayment, PacketId, PacketPasswordHash, PacketTerms, PacketType, PacketsMachine,
@@ -129,7 +129,7 @@ pub(crate) fn terms(number: u128, kind: PacketType, total: i64, shares: u16) -> 
         greeting: "good luck".to_owned(),
         cover: String::new(),
         password: None,
-        life_ms: LIFE_MS_DEFAULT,
+        lifetime_ms: DEFAULT_LIFETIME_MS,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use machine::MemoryStore;
-use packets::limits::{LIFE_MS_DEFAULT, PAGE_ITEMS_MAX};
+use packets::limits::{DEFAULT_LIFETIME_MS, PAGE_ITEMS_MAX};
 use packets::lists::{self, ListCursor, ListPage};
 use packets::read;
 use packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
@@ -194,7 +194,7 @@ fn every_change_of_a_users_lists_changes_a_row_with_an_id_from_them() {
             );
         },
         &|group| {
-            group.advance(LIFE_MS_DEFAULT);
+            group.advance(DEFAULT_LIFETIME_MS);
             assert!(matches!(
                 group.run(&Command::Tick { packets: vec![one, other] }),
                 Reply::Closed(_)

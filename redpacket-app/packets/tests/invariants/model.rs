@@ -28,7 +28,7 @@ struct ModelPacket {
 
 impl ModelPacket {
     fn expires(&self) -> TimestampMs {
-        self.created.plus(self.terms.life_ms)
+        self.created.plus(self.terms.lifetime_ms)
     }
 
     fn left(&self) -> Fen {
@@ -89,7 +89,7 @@ impl Model {
         now: TimestampMs,
     ) -> Result<Reply, Refusal> {
         let created =
-            |created: TimestampMs| Reply::Created { created, expires: created.plus(terms.life_ms) };
+            |created: TimestampMs| Reply::Created { created, expires: created.plus(terms.lifetime_ms) };
         if let Some(known) =
             self.packets.iter().find(|sent| sent.id == id || sent.terms.order == terms.order)
         {
@@ -199,7 +199,7 @@ impl Model {
             greeting: String::new(),
             cover: String::new(),
             password: None,
-            life_ms: 0,
+            lifetime_ms: 0,
         };
         self.packets.push(ModelPacket {
             id,

@@ -44,7 +44,7 @@ fn a_repeated_open_always_returns_the_same_share() {
     assert!(group.open(packet, 3).is_ok());
     assert_eq!(group.run(&open(packet, 2)), first, "sold out");
     assert_eq!(group.run(&Command::MarkCredited { packet, share: 1 }), Reply::Done);
-    group.advance(2 * packets::limits::LIFE_MS_MAX);
+    group.advance(2 * packets::limits::MAX_LIFETIME_MS);
     assert_eq!(group.run(&open(packet, 2)), first, "expired and credited");
     group.check();
 }
@@ -86,7 +86,7 @@ fn only_named_users_can_open_an_exclusive_packet() {
 #[test]
 fn a_packet_that_expired_with_shares_left_has_no_luckiest_user() {
     let mut group = TestGroup::with_users(2);
-    let packet = group.send(PacketTerms { life_ms: 1, ..lucky(1, 300, 3) });
+    let packet = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 300, 3) });
     group.open(packet, 2).expect("a share is left");
     group.advance(1);
     group.run(&Command::CloseExpired { packet });

@@ -1,7 +1,7 @@
 //! Refunds of payments without a packet.
 
 use machine::Machine;
-use packets::limits::LIFE_MS_DEFAULT;
+use packets::limits::DEFAULT_LIFETIME_MS;
 use packets::{Command, Fen, PacketId, Refund, Refusal, Reply, read, sweep};
 
 use crate::group::{SENDER, TestGroup, account, lucky, orphaned_payment};
@@ -45,7 +45,7 @@ fn an_existing_packet_is_not_changed() {
     let packet = group.send(lucky(1, 300, 3));
     let created = group.now;
     group.advance(5);
-    let there = Reply::Created { created, expires: created.plus(LIFE_MS_DEFAULT) };
+    let there = Reply::Created { created, expires: created.plus(DEFAULT_LIFETIME_MS) };
     assert_eq!(group.run(&Command::RefundOrphanedPayment(orphaned_payment(1, 300))), there);
     assert!(group.open(packet, 2).is_ok());
     group.check();

@@ -22,7 +22,7 @@ fn packet() -> impl Strategy<Value = PacketId> {
 
 fn any_terms() -> impl Strategy<Value = PacketTerms> {
     let whole = (1_u128..=5, 1_i64..=9, 1_u16..=4, 1_u64..=400);
-    (whole, 0_u8..4).prop_map(|((number, each, shares, life_ms), kind)| {
+    (whole, 0_u8..4).prop_map(|((number, each, shares, lifetime_ms), kind)| {
         let total = each * i64::from(shares);
         let terms = match kind {
             0 => direct(number, 2 + number % 3, total),
@@ -30,7 +30,7 @@ fn any_terms() -> impl Strategy<Value = PacketTerms> {
             2 => terms(number, PacketType::GroupEqual { chat: CHAT }, total, shares),
             _ => lucky(number, total + each % 3, shares),
         };
-        PacketTerms { life_ms, ..terms }
+        PacketTerms { lifetime_ms, ..terms }
     })
 }
 

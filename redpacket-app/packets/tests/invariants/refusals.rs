@@ -1,7 +1,7 @@
 //! Every refusal, and the commands that cause it.
 
 use packets::limits::{
-    CHAT_MEMBERS_MAX, COVER_BYTES_MAX, GREETING_BYTES_MAX, LIFE_MS_DEFAULT, LIFE_MS_MAX,
+    CHAT_MEMBERS_MAX, COVER_BYTES_MAX, GREETING_BYTES_MAX, DEFAULT_LIFETIME_MS, MAX_LIFETIME_MS,
     NAME_BYTES_MAX, TOTAL_FEN_MAX,
 };
 use packets::{
@@ -19,7 +19,7 @@ use crate::group::{
 fn group() -> TestGroup {
     let mut group = TestGroup::with_users(4);
     group.run(&register(UserId(5)));
-    group.send(PacketTerms { life_ms: 1, ..lucky(3, 100, 2) });
+    group.send(PacketTerms { lifetime_ms: 1, ..lucky(3, 100, 2) });
     group.advance(1);
     group.send(lucky(1, 300, 3));
     let sold = group.send(lucky(2, 100, 1));
@@ -84,8 +84,8 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
         (create(lucky(9, i64::MAX, 100)), Refusal::ShareAboveLimit),
         (create(equal(100, 3)), Refusal::BadTotal),
         (create(exclusive(9, &[2, 3], 101)), Refusal::BadTotal),
-        (create(PacketTerms { life_ms: 0, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
-        (create(PacketTerms { life_ms: LIFE_MS_MAX + 1, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
+        (create(PacketTerms { lifetime_ms: 0, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
+        (create(PacketTerms { lifetime_ms: MAX_LIFETIME_MS + 1, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
         (create(direct(9, 1, 100)), Refusal::SenderIsRecipient),
         (create(direct(9, 99, 100)), Refusal::UserUnknown),
         (create(PacketTerms { sender: missing_user, ..lucky(9, 9, 9) }), Refusal::UserUnknown),
@@ -203,7 +203,7 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         sender: UserId(99),
         greeting: long.clone(),
         cover: long,
-        life_ms: 0,
+        lifetime_ms: 0,
         ..terms(1, PacketType::GroupEqual { chat: ChatId(9) }, 0, 0)
     };
     let fix: [(Refusal, Fix); 11] = [
@@ -215,7 +215,7 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         (Refusal::ShareBelowOneFen, |terms| terms.total = Fen(60_001)),
         (Refusal::ShareAboveLimit, |terms| terms.total = Fen(100)),
         (Refusal::BadTotal, |terms| terms.total = Fen(99)),
-        (Refusal::BadLifetime, |terms| terms.life_ms = LIFE_MS_DEFAULT),
+        (Refusal::BadLifetime, |terms| terms.lifetime_ms = DEFAULT_LIFETIME_MS),
         (Refusal::UserUnknown, |terms| terms.sender = UserId(5)),
         (Refusal::ChatUnknown, |terms| terms.kind = PacketType::GroupEqual { chat: CHAT }),
     ];
@@ -233,7 +233,7 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
 fn an_open_returns_the_refusal_with_the_lowest_number() {
     let mut group = group();
     let mut sold = PacketTerms { password: Some(password(1)), ..lucky(20, 100, 1) };
-    sold.life_ms = 1;
+    sold.lifetime_ms = 1;
     let packet = group.send(sold);
     let attempt = |user, byte| {
         let password = Some(password(byte));

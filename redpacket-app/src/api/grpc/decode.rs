@@ -158,10 +158,10 @@ pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
         greeting: request.greeting,
         cover: request.cover,
         password: password(&request.password),
-        life_ms: if request.life_ms == 0 {
-            packets::limits::LIFE_MS_DEFAULT
+        lifetime_ms: if request.lifetime_ms == 0 {
+            packets::limits::DEFAULT_LIFETIME_MS
         } else {
-            request.life_ms
+            request.lifetime_ms
         },
     })
 }
@@ -223,7 +223,7 @@ pub(crate) fn place(
         order: id_of(number),
         merchant,
         money: Money::cny(request.amount_fen),
-        life_ms: if request.life_ms == 0 { ORDER_MS_DEFAULT } else { request.life_ms },
+        lifetime_ms: if request.lifetime_ms == 0 { ORDER_MS_DEFAULT } else { request.lifetime_ms },
         number: Bytes::copy_from_slice(number.as_bytes()),
         subject: Bytes::copy_from_slice(request.subject.as_bytes()),
     })

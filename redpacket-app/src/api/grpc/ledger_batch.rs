@@ -64,7 +64,7 @@ struct ShardBatch {
 async fn execute(
     app: &App,
     transfers: Vec<LinkedTransfer>,
-    is_first_try: bool,
+    is_first_attempt: bool,
 ) -> Result<Vec<DatedAnswer>, Failure> {
     let count = transfers.len();
     if count == 0 || count > ledger::limits::BATCH_ITEMS_MAX {
@@ -84,7 +84,7 @@ async fn execute(
         let batch = batches.entry(group).or_insert_with(new);
         batch.indexes.push(index);
         let operation = encode::transfer_operation(&app.shards, group, transfer);
-        batch.steps.push(BatchItem { is_linked, is_first_try, operation });
+        batch.steps.push(BatchItem { is_linked, is_first_attempt, operation });
     }
     if batches.len() == 1
         && let Some((group, batch)) = batches.pop_first()

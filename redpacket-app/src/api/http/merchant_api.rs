@@ -37,7 +37,7 @@ pub(super) struct MerchantFields {
     number: String,
     amount_fen: i64,
     subject: String,
-    life_ms: u64,
+    lifetime_ms: u64,
     refund: String,
     cursor: String,
     limit: u32,
@@ -87,9 +87,9 @@ pub(super) async fn place_order(
     headers: HeaderMap,
     JsonBody(fields): JsonBody<MerchantFields>,
 ) -> JsonReply {
-    let MerchantFields { merchant, number, amount_fen, subject, life_ms, .. } = fields;
+    let MerchantFields { merchant, number, amount_fen, subject, lifetime_ms, .. } = fields;
     let request =
-        PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, life_ms };
+        PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, lifetime_ms };
     let order = api.place_order(with_token(&headers, request)).await?;
     order_with_link(api.app()?, order.get_ref())
 }

@@ -65,7 +65,7 @@ pub(super) struct NewPacket {
     greeting: String,
     cover: String,
     password: String,
-    life_ms: u64,
+    lifetime_ms: u64,
     pay_password: String,
 }
 
@@ -143,7 +143,7 @@ pub(super) async fn send(
         greeting: new.greeting,
         cover: new.cover,
         password: new.password,
-        life_ms: new.life_ms,
+        lifetime_ms: new.lifetime_ms,
         pay_password: new.pay_password,
     };
     let reply = api.send_packet(with_token(&headers, request)).await?.into_inner();

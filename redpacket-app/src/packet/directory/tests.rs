@@ -66,7 +66,7 @@ async fn members_of_the_directory_can_send_see_and_open_in_every_group() {
         greeting: String::new(),
         cover: String::new(),
         password: None,
-        life_ms: 3_600_000,
+        lifetime_ms: 3_600_000,
     });
     let (shard, create) = (shards.packet_for(packet), Command::CreatePacket { packet, terms });
     assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));

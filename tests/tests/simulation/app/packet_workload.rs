@@ -70,7 +70,7 @@ fn random_terms(client: &mut AppClient, order: packets::OrderId) -> PacketTerms 
         greeting: String::new(),
         cover: String::new(),
         password: None,
-        life_ms: rng.random_range(500..5_000),
+        lifetime_ms: rng.random_range(500..5_000),
     }
 }
 
