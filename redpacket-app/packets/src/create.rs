@@ -116,7 +116,7 @@ fn insert(
     rows.put(rows::progress(id), PacketProgress::new(terms.total).to_bytes());
     rows.put(rows::timed(rows::EXPIRY, packet.expires(), id), Bytes::new());
     rows.put(rows::listed(rows::SENT, terms.sender.0, packet.created, id), Bytes::new());
-    rows.put(rows::shown(&packet, id), Bytes::new());
+    rows.put(rows::recipient_list_entry(&packet, id), Bytes::new());
     packet
 }
 

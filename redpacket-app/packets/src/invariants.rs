@@ -103,7 +103,7 @@ pub(crate) fn check_indexes(
         (rows::timed(rows::EXPIRY, view.packet.expires(), id), phase == PacketPhase::Live),
         (rows::timed(rows::REFUND, progress.ended, id), phase == PacketPhase::RefundPending),
         (rows::listed(rows::SENT, terms.sender.0, created, id), true),
-        (rows::shown(&view.packet, id), true),
+        (rows::recipient_list_entry(&view.packet, id), true),
     ];
     if let Some(user) = view.luckiest() {
         expected.push((rows::luckiest(user, year_of(progress.ended), id), true));
@@ -183,9 +183,9 @@ pub(crate) fn check_row_counts(
         let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };
         report.check(None, row_count(source, tag)? == count, (invariant, what));
     }
-    let shown = row_count(source, rows::OFFERED)?.saturating_add(row_count(source, rows::SHOWN)?);
+    let listed = row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has another packet";
-    report.check(None, shown == counts.packets, (Invariant::Lists, what));
+    report.check(None, listed == counts.packets, (Invariant::Lists, what));
     Ok(())
 }
 

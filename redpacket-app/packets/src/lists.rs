@@ -77,23 +77,23 @@ pub fn sent(
 }
 
 /// Direct packets for `user`, opened or not, by time of creation.
-pub fn offered(
+pub fn direct_to(
     source: &dyn RowSource,
     user: UserId,
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    packets(source, &rows::prefix(rows::OFFERED, user.0), after, limit)
+    packets(source, &rows::prefix(rows::DIRECT_TO, user.0), after, limit)
 }
 
 /// Packets in `chat`, by time of creation.
-pub fn shown(
+pub fn of_chat(
     source: &dyn RowSource,
     chat: ChatId,
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    packets(source, &rows::prefix(rows::SHOWN, chat.0), after, limit)
+    packets(source, &rows::prefix(rows::OF_CHAT, chat.0), after, limit)
 }
 
 /// Shares claimed by `user`, by time of the claim.

@@ -39,8 +39,8 @@ pub(crate) const UNCREDITED: u8 = 0x31;
 pub(crate) const REFUND: u8 = 0x32;
 pub(crate) const SENT: u8 = 0x40;
 pub(crate) const RECEIVED: u8 = 0x41;
-pub(crate) const OFFERED: u8 = 0x42;
-pub(crate) const SHOWN: u8 = 0x43;
+pub(crate) const DIRECT_TO: u8 = 0x42;
+pub(crate) const OF_CHAT: u8 = 0x43;
 pub(crate) const LUCKIEST: u8 = 0x44;
 pub(crate) const COUNTS: u8 = 0x50;
 
@@ -129,18 +129,18 @@ pub(crate) fn uncredited(since: TimestampMs, packet: PacketId, share: u16) -> Ke
     key!(UNCREDITED, since, packet, share)
 }
 
-/// A row of a list: [`SENT`], [`RECEIVED`], [`OFFERED`] or [`SHOWN`].
+/// A row of a list: [`SENT`], [`RECEIVED`], [`DIRECT_TO`] or [`OF_CHAT`].
 pub(crate) fn listed(tag: u8, owner: u128, at: TimestampMs, packet: PacketId) -> Key {
     key!(tag, owner, at, packet)
 }
 
 /// The row that shows a packet to its recipient or chat.
-pub(crate) fn shown(packet: &Packet, id: PacketId) -> Key {
+pub(crate) fn recipient_list_entry(packet: &Packet, id: PacketId) -> Key {
     let (tag, owner) = match &packet.terms.kind {
-        PacketType::Direct { recipient } => (OFFERED, recipient.0),
+        PacketType::Direct { recipient } => (DIRECT_TO, recipient.0),
         PacketType::GroupEqual { chat }
         | PacketType::GroupLucky { chat }
-        | PacketType::Exclusive { chat, .. } => (SHOWN, chat.0),
+        | PacketType::Exclusive { chat, .. } => (OF_CHAT, chat.0),
     };
     listed(tag, owner, packet.created, id)
 }

@@ -1,4 +1,4 @@
-//! Lists over all packet groups: sent, received and offered packets, packets of a chat, chats and
+//! Lists over all packet groups: sent, received and direct packets, packets of a chat, chats and
 //! their members.
 //!
 //! They are read from local rows and may be slightly old. A cursor consists of a time and a packet,
@@ -50,13 +50,13 @@ pub(crate) fn received(
 }
 
 /// Direct packets for a user, the newest first.
-pub(crate) fn offered(
+pub(crate) fn direct_to(
     shards: &Arc<ShardMap>,
     user: UserId,
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::offered(rows, user, page.after, page.limit)?;
+        let found = lists::direct_to(rows, user, page.after, page.limit)?;
         add_names(rows, found, |item| item.packet.terms.sender)
     })
 }
@@ -84,7 +84,7 @@ pub(crate) fn of_chat(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::shown(rows, chat, page.after, page.limit)?;
+        let found = lists::of_chat(rows, chat, page.after, page.limit)?;
         add_names(rows, found, |item| item.packet.terms.sender)
     })
 }

@@ -39,7 +39,7 @@ pub(crate) fn read_timeline(
 ) -> Result<ListPage<TimelineItem>, Failure> {
     let page = match chat {
         Some(chat) => lists::of_chat(shards, chat, page)?,
-        None => lists::offered(shards, user, page)?,
+        None => lists::direct_to(shards, user, page)?,
     };
     let mut items = Vec::with_capacity(page.items.len());
     for (cursor, (item, sender_name)) in page.items {

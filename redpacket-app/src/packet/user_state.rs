@@ -27,7 +27,7 @@ pub(crate) struct UserState {
     /// The newest packets that the user has sent.
     pub(crate) sent: Vec<ListedItem<PacketItem>>,
     /// The newest direct packets for the user.
-    pub(crate) offered: Vec<ListedItem<PacketItem>>,
+    pub(crate) direct: Vec<ListedItem<PacketItem>>,
     /// The first page of the user's chats, each with its newest packet.
     pub(crate) chats: Vec<(ChatId, Chat, Option<ListedItem<PacketItem>>)>,
 }
@@ -47,7 +47,7 @@ pub(crate) fn read_state(
         balance: accounts.local_balance(wallet_of(user))?,
         received: super::lists::received(shards, user, page)?.items,
         sent: super::lists::sent(shards, user, page)?.items,
-        offered: super::lists::offered(shards, user, page)?.items,
+        direct: super::lists::direct_to(shards, user, page)?.items,
         chats,
     })
 }
@@ -59,7 +59,7 @@ fn newest_packet(
     let mut newest: Option<ListedItem<PacketItem>> = None;
     for shard in shards.packet_shards() {
         let mut page = shard.read_local(|state| {
-            let page = lists::shown(state.rows, chat, None, 1)?;
+            let page = lists::of_chat(state.rows, chat, None, 1)?;
             super::lists::add_names(state.rows, page, |item| item.packet.terms.sender)
         })??;
         if let Some(item) = page.items.pop()
@@ -75,7 +75,7 @@ impl UserState {
     /// The sorted ids of the user, packets and chats in this state. The state depends on these ids
     /// only. The exception is a sender's name, which is refreshed with the next change.
     pub(crate) fn ids(&self, user: UserId) -> Vec<u128> {
-        let packets = self.sent.iter().chain(&self.offered).map(|(at, _)| at);
+        let packets = self.sent.iter().chain(&self.direct).map(|(at, _)| at);
         let packets = packets.chain(self.received.iter().map(|(at, _)| at));
         let newest = self.chats.iter().filter_map(|(.., newest)| newest.as_ref());
         let packets = packets.chain(newest.map(|(at, _)| at)).map(|at| at.packet.bits());

@@ -32,7 +32,7 @@ function ChatRow({ id, picture, name, newest, fallback }) {
 
 export function ChatList() {
   const chats = useChats();
-  const direct = userState.value?.offered[0];
+  const direct = userState.value?.direct[0];
   const add = html`<a class="tool" href="#new-chat" aria-label=${t("newChat")}
     ><${Icon} name="plus"
   /></a>`;

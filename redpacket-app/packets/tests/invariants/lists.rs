@@ -41,7 +41,7 @@ fn pages_contain_each_item_once_and_newest_first() {
         let sent =
             read_all(limit, |after, limit| lists::sent(store, SENDER, after, limit).expect("rows"));
         let shown =
-            read_all(limit, |after, limit| lists::shown(store, CHAT, after, limit).expect("rows"));
+            read_all(limit, |after, limit| lists::of_chat(store, CHAT, after, limit).expect("rows"));
         let received = read_all(limit, |after, limit| {
             lists::received(store, UserId(2), after, limit).expect("rows")
         });
@@ -75,8 +75,8 @@ fn pages_of_several_groups_are_merged() {
 fn a_received_share_shows_the_state_of_its_credit() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(direct(1, 2, 88));
-    let offered = lists::offered(&group.store, UserId(2), None, 9).expect("rows");
-    assert_eq!(offered.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
+    let direct = lists::direct_to(&group.store, UserId(2), None, 9).expect("rows");
+    assert_eq!(direct.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
     group.open(packet, 2).expect("user 2 is the recipient");
     let states = [
         (None, CreditState::Waiting),
@@ -137,23 +137,23 @@ fn members_and_chats_are_listed_by_id() {
 /// The lists of a user as text, and the ids of the user and of everything in the lists.
 fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let sent = lists::sent(store, user, None, 9).expect("rows");
-    let offered = lists::offered(store, user, None, 9).expect("rows");
+    let direct = lists::direct_to(store, user, None, 9).expect("rows");
     let received = lists::received(store, user, None, 9).expect("rows");
     let chats = lists::chats_of(store, user, None, 9).expect("rows");
     let newest = chats
         .iter()
-        .map(|chat| lists::shown(store, *chat, None, 1).expect("rows"))
+        .map(|chat| lists::of_chat(store, *chat, None, 1).expect("rows"))
         .collect::<Vec<_>>();
     let members =
         chats.iter().map(|chat| read::chat(store, *chat).expect("rows")).collect::<Vec<_>>();
 
-    let packets = [&sent, &offered]
+    let packets = [&sent, &direct]
         .into_iter()
         .chain(&newest)
         .flat_map(|page| page.items.iter().map(|(at, _)| at));
     let packets = packets.chain(received.items.iter().map(|(at, _)| at)).map(|at| at.packet.bits());
     let ids = packets.chain(chats.iter().map(|chat| chat.0)).chain([user.0]).collect();
-    (format!("{sent:?} {offered:?} {received:?} {newest:?} {members:?}"), ids)
+    (format!("{sent:?} {direct:?} {received:?} {newest:?} {members:?}"), ids)
 }
 
 /// The ids in the keys of all rows that differ.

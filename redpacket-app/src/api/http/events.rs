@@ -172,7 +172,7 @@ fn encode(state: &UserState) -> Value {
         })),
         "received": received.collect::<Vec<_>>(),
         "sent": state.sent.iter().map(packet).collect::<Vec<_>>(),
-        "offered": state.offered.iter().map(packet).collect::<Vec<_>>(),
+        "direct": state.direct.iter().map(packet).collect::<Vec<_>>(),
         "chats": chats.collect::<Vec<_>>(),
         "chats_next": json::next(&state.chats, |(id, ..)| id.0),
     })
@@ -196,11 +196,11 @@ mod tests {
             balance: None,
             received: vec![],
             sent: vec![],
-            offered: vec![],
+            direct: vec![],
             chats: vec![],
         };
         let empty = json!({
-            "balance": null, "received": [], "sent": [], "offered": [], "chats": [], "chats_next": "",
+            "balance": null, "received": [], "sent": [], "direct": [], "chats": [], "chats_next": "",
         });
         assert_eq!(encode(&state), empty);
     }
