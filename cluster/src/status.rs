@@ -138,7 +138,7 @@ impl ClusterView {
                 .with("snapshot", group.snapshot_index)
                 .with("leader", group.leader.as_str())
                 .with("feature_level", group.feature_level)
-                .with("parked", group.halted.as_str())
+                .with("halted", group.halted.as_str())
                 .with("repairing", group.repairing.as_str())
                 .with("read_only", group.read_only)
         };
@@ -476,7 +476,7 @@ pub(crate) mod tests {
         assert_eq!(json["health"], "degraded");
         assert_eq!(json["reasons"][0], "node 3 is down: cannot be reached");
         let group = &json["nodes"][1]["groups"][0];
-        let fields = ["group", "role", "term", "committed", "applied", "behind", "parked"];
+        let fields = ["group", "role", "term", "committed", "applied", "behind", "halted"];
         let expected = json!([1, "follower", 4, 90, 90, 10, ""]);
         assert_eq!(json!(fields.map(|field| group[field].clone())), expected);
         assert_eq!(json["nodes"][2]["groups"], json!([]));

@@ -138,7 +138,7 @@ pub enum PushAllow {
 impl Config {
     /// Why this configuration is invalid: text for the operator. `None`: it is valid.
     #[must_use]
-    pub fn fault(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         let members = self.members();
         if !members.contains_key(&self.node) {
             return Some(format!(
@@ -296,9 +296,9 @@ mod tests {
                         _ => &mut config.tcp,
                     };
                     *at = address.parse().expect("an address");
-                    let fault = config.fault();
-                    assert_eq!(fault.is_none(), address.starts_with("127"), "{flag} {listener}");
-                    let text = fault.unwrap_or_else(|| format!("{flag} {listener}"));
+                    let problem = config.validation_error();
+                    assert_eq!(problem.is_none(), address.starts_with("127"), "{flag} {listener}");
+                    let text = problem.unwrap_or_else(|| format!("{flag} {listener}"));
                     assert!(text.contains(flag.as_str()) && text.contains(listener), "{text}");
                 }
             }
@@ -314,7 +314,7 @@ mod tests {
             (&["--grpc", "10.0.0.1:1", "--tls", "d", "--plain"], true),
         ] {
             let words = [flags, &["--member", "1=10.0.0.1:1"]].concat();
-            assert_eq!(config(&words).fault().is_none(), is_valid, "{flags:?}");
+            assert_eq!(config(&words).validation_error().is_none(), is_valid, "{flags:?}");
         }
     }
 
@@ -328,7 +328,7 @@ mod tests {
         ] {
             let members = members.iter().flat_map(|member| ["--member", *member]);
             let words: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
-            assert_eq!(config(&words).fault().is_none(), is_valid, "{words:?}");
+            assert_eq!(config(&words).validation_error().is_none(), is_valid, "{words:?}");
         }
     }
 

@@ -79,8 +79,8 @@ pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunE
 /// Boxed: otherwise the whole server is compiled again in the crate that awaits it.
 pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
-        if let Some(fault) = config.fault() {
-            return Err(RunError::Config(fault));
+        if let Some(problem) = config.validation_error() {
+            return Err(RunError::Config(problem));
         }
         let bind = async |address| {
             TcpListener::bind(address).await.map_err(io(format!("listening on {address}")))

@@ -175,7 +175,7 @@ pub enum TlsListener {
 impl Config {
     /// Checks flags that depend on each other. Returns the error for the operator.
     #[must_use]
-    pub fn fault(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         let members = self.member_map();
         if !members.contains_key(&self.node) {
             let node = self.node;
@@ -319,9 +319,9 @@ mod tests {
             (LOCAL, "--share-fen-min 9 --share-fen-max 9", None),
             (LOCAL, "--share-fen-min 9 --share-fen-max 8", Some("--share-fen-min")),
         ] {
-            let fault = parse(&format!("{line} {flags}")).fault();
-            assert_eq!(fault.is_some(), reason.is_some(), "{flags}: {fault:?}");
-            assert!(fault.unwrap_or_default().contains(reason.unwrap_or_default()), "{flags}");
+            let problem = parse(&format!("{line} {flags}")).validation_error();
+            assert_eq!(problem.is_some(), reason.is_some(), "{flags}: {problem:?}");
+            assert!(problem.unwrap_or_default().contains(reason.unwrap_or_default()), "{flags}");
         }
     }
 
@@ -335,7 +335,7 @@ mod tests {
         let negative = format!("{LOCAL} --day-fen-max=-1");
         assert!(Config::try_parse_from(negative.split_whitespace()).is_err());
         let closed = parse(&LOCAL.replace(" --open-registration", ""));
-        assert_eq!((closed.user_rate(), closed.fault()), (USER_RATE, None));
+        assert_eq!((closed.user_rate(), closed.validation_error()), (USER_RATE, None));
     }
 
     #[test]
@@ -353,8 +353,8 @@ mod tests {
             (reachable, reachable, "--tls d --plain", true),
         ] {
             let line = format!("{common} --grpc {grpc} --http {http} {flags}");
-            let fault = parse(&line).fault();
-            assert_eq!(fault.is_none(), is_valid, "{line}: {fault:?}");
+            let problem = parse(&line).validation_error();
+            assert_eq!(problem.is_none(), is_valid, "{line}: {problem:?}");
         }
         let command = <Config as clap::CommandFactory>::command();
         let is_local = |arg: &&clap::Arg| {
@@ -362,7 +362,7 @@ mod tests {
         };
         let flags: Vec<_> =
             command.get_arguments().filter(is_local).filter_map(clap::Arg::get_long).collect();
-        assert_eq!(flags, ["open-registration"], "Config::fault refuses each of them");
+        assert_eq!(flags, ["open-registration"], "Config::validation_error refuses each of them");
     }
 
     #[test]

@@ -86,8 +86,8 @@ pub fn run(
 }
 
 async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), NodeError> {
-    if let Some(fault) = config.fault() {
-        return Err(NodeError::Config(fault));
+    if let Some(problem) = config.validation_error() {
+        return Err(NodeError::Config(problem));
     }
     let variable = std::env::var(keys::SECRET_VARIABLE).ok();
     let secrets = config.secrets(variable).map_err(NodeError::Config)?;
@@ -166,7 +166,7 @@ fn open(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
         scrub: ScrubSchedule::default(),
     })?;
     match config.group_mismatch(&replica.stored_groups().map_err(StartError::from)?) {
-        Some(fault) => Err(NodeError::Config(fault)),
+        Some(problem) => Err(NodeError::Config(problem)),
         None => Ok(replica.with_row_store_memory(ROWS_MEMORY)),
     }
 }

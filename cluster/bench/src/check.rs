@@ -122,11 +122,11 @@ impl MessageCheck {
             longest_gap = load.messages().lock().longest_gap();
         };
         let idle_max = Duration::from_secs(self.drain_secs);
-        let (_, is_dry) = Box::pin(load.end_to_end(until, idle_max)).await;
+        let (_, is_drained) = Box::pin(load.end_to_end(until, idle_max)).await;
         if is_aborted {
             return Err(Error::Interrupted);
         }
-        let counts = load.messages().lock().counts(longest_gap, is_dry);
+        let counts = load.messages().lock().counts(longest_gap, is_drained);
         output::out(&if self.output == Output::Json {
             serde_json::to_string(&counts).unwrap_or_default()
         } else {
@@ -170,9 +170,9 @@ impl MessageCheck {
 
 fn describe(counts: &MessageSummary) -> String {
     let MessageSummary { sent, acknowledged, unknown, consumed, redelivered, .. } = counts;
-    let MessageSummary { lost, doubled, returned, longest_gap_ms, is_dry, .. } = counts;
+    let MessageSummary { lost, doubled, returned, longest_gap_ms, is_drained, .. } = counts;
     let summary = if counts.is_correct() { "every message is accounted for" } else { "ERROR" };
-    let left = if *is_dry { "" } else { "; the queue is not empty" };
+    let left = if *is_drained { "" } else { "; the queue is not empty" };
     format!(
         "{summary}{left}\n  sent {sent}, acknowledged {acknowledged}, no reply {unknown}\n  \
          consumed {consumed}, redelivered {redelivered}\n  \

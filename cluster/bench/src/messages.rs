@@ -59,14 +59,14 @@ pub struct MessageSummary {
     /// The longest time without a confirmed send. Units: milliseconds.
     pub longest_gap_ms: u64,
     /// Whether the queue was empty at the end.
-    pub is_dry: bool,
+    pub is_drained: bool,
 }
 
 impl MessageSummary {
     /// Whether no message was lost, doubled or returned, and none is left.
     #[must_use]
     pub const fn is_correct(&self) -> bool {
-        self.lost == 0 && self.doubled == 0 && self.returned == 0 && self.is_dry
+        self.lost == 0 && self.doubled == 0 && self.returned == 0 && self.is_drained
     }
 }
 
@@ -181,7 +181,7 @@ impl MessageLog {
     /// Counts everything. `longest_gap` is the result of [`Self::longest_gap`] when the last send
     /// ended.
     #[must_use]
-    pub fn counts(&self, longest_gap: Duration, is_dry: bool) -> MessageSummary {
+    pub fn counts(&self, longest_gap: Duration, is_drained: bool) -> MessageSummary {
         let sent = self.sent();
         MessageSummary {
             sent,
@@ -193,7 +193,7 @@ impl MessageLog {
             doubled: self.duplicates,
             returned: self.returned,
             longest_gap_ms: u64::try_from(longest_gap.as_millis()).unwrap_or(u64::MAX),
-            is_dry,
+            is_drained,
         }
     }
 }

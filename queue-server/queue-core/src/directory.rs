@@ -95,8 +95,8 @@ impl DirectoryMachine {
         let names =
             |group: &GroupId| self.locations.values().filter(|it| it.group == *group).count();
         let emptiest = || command.groups.iter().min_by_key(|group| (names(group), group.0));
-        let beside = self.location(&command.beside).map(|location| location.group);
-        let group = beside.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
+        let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
+        let group = colocate_with.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
         if self.locations.len() >= NAMES_MAX {
             return Err(DirectoryRefusal::DirectoryFull);
         }
@@ -210,26 +210,26 @@ mod tests {
 
     use crate::key_pairs::{Grant, KeyCommand, KeyRefusal, Secret};
 
-    fn assign(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
-        assign_command(NameKind::Queue, name, groups, beside)
+    fn assign(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Queue, name, groups, colocate_with)
     }
 
-    fn assign_topic(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
-        assign_command(NameKind::Topic, name, groups, beside)
+    fn assign_topic(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Topic, name, groups, colocate_with)
     }
 
     fn assign_command(
         kind: NameKind,
         name: &str,
         groups: &[u32],
-        beside: &str,
+        colocate_with: &str,
     ) -> DirectoryCommand {
         let groups = groups.iter().copied().map(GroupId).collect();
         DirectoryCommand::AssignLocation(AssignLocation {
             kind,
             name: name.to_owned(),
             groups,
-            beside: beside.to_owned(),
+            colocate_with: colocate_with.to_owned(),
         })
     }
 

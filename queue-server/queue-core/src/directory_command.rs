@@ -37,7 +37,7 @@ pub struct AssignLocation {
     #[layout(max = GROUPS_MAX)]
     pub groups: Vec<GroupId>,
     /// Name of a related queue, such as the dead-letter queue, to use the same group; may be empty.
-    pub beside: String,
+    pub colocate_with: String,
 }
 
 /// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 7.

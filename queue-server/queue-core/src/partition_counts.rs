@@ -78,8 +78,8 @@ mod tests {
 
     fn assign(name: &str) -> DirectoryCommand {
         let groups = vec![GroupId(1), GroupId(2)];
-        let (kind, name, beside) = (NameKind::Queue, name.to_owned(), String::new());
-        DirectoryCommand::AssignLocation(AssignLocation { kind, name, groups, beside })
+        let (kind, name, colocate_with) = (NameKind::Queue, name.to_owned(), String::new());
+        DirectoryCommand::AssignLocation(AssignLocation { kind, name, groups, colocate_with })
     }
 
     fn set(name: &str, partitions: u32) -> DirectoryCommand {

@@ -34,7 +34,7 @@ pub struct RedriveOptions {
     /// Messages per second. `None`: not limited.
     pub rate: Option<u32>,
     /// Only count the messages that match.
-    pub is_dry: bool,
+    pub is_dry_run: bool,
     /// Chosen by the caller; empty: none. A start with the id of a remembered redrive does nothing.
     pub id: String,
     /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
@@ -164,7 +164,7 @@ impl RedriveJob {
 
     /// How many messages may still be moved.
     pub(crate) fn left(&self) -> u64 {
-        let max = self.options.messages_max.filter(|_| !self.options.is_dry).unwrap_or(u64::MAX);
+        let max = self.options.messages_max.filter(|_| !self.options.is_dry_run).unwrap_or(u64::MAX);
         max.saturating_sub(self.moved)
     }
 

@@ -80,7 +80,7 @@ impl WorkFinder<'_> {
                 batch.to = seq;
                 break;
             }
-            let target = job.target(queue.id, &row).filter(|_| !job.options.is_dry);
+            let target = job.target(queue.id, &row).filter(|_| !job.options.is_dry_run);
             let is_remote = target.is_some_and(|target| self.machine.is_remote(target));
             match self.read_body_if(is_remote, row.id)? {
                 BodyForTick::Found(body) => batch.picks.push(RedrivePick { seq, body }),
@@ -304,7 +304,7 @@ impl QueueMachine {
         let attempts = queue.attempts(seq);
         let target = job.target(id, &row).filter(|_| job.matches(id, &row, attempts));
         let Some(target) = target else { return PickOutcome::Skipped { is_match: false } };
-        if job.options.is_dry {
+        if job.options.is_dry_run {
             return PickOutcome::Skipped { is_match: true };
         }
         if job.left() == 0 {

@@ -18,7 +18,7 @@ pub(crate) const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(30);
 /// gRPC and HTTP: smaller responses do not count towards the budgets, because their stream or
 /// connection takes as much memory.
-pub(crate) const ANSWER_BYTES_COUNTED: usize = 4 * 1024;
+pub(crate) const RESPONSE_BYTES_COUNTED: usize = 4 * 1024;
 
 /// HTTP: time for the headers of a request, from the end of the previous one; so it also closes
 /// idle connections.
@@ -55,7 +55,7 @@ pub(crate) const GRPC_OPEN_ADDRESS_HELD_BYTES_MAX: usize = GRPC_OPEN_HELD_BYTES_
 pub(crate) const GRPC_OPEN_BYTES_MAX: usize = 4 * 1024;
 /// gRPC: bytes of responses that their clients have not read yet, including streams. Further calls
 /// fail, and clients repeat them.
-pub(crate) const GRPC_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_GRPC_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 /// gRPC: calls on one connection that the client has cancelled before they were read. Equal to the
 /// limit of concurrent calls, so that a client can cancel all its calls when a node is slow. Beyond
 /// it the client is disconnected.
@@ -64,14 +64,14 @@ pub(crate) const GRPC_RESETS_WAITING_MAX: usize = GRPC_STREAMS_MAX as usize;
 /// SQS, and CMQ over HTTP: bytes of responses that their clients have not read yet, of each API.
 /// Further responses are replaced by an error with an unknown outcome, and received messages are
 /// received again when their leases end.
-pub(crate) const HTTP_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_HTTP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 /// CMQ over TCP: the same. A connection with further responses is closed.
-pub(crate) const TCP_ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_TCP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
 const _: () = assert!(GRPC_LONG_CALLS_MAX + 256 <= GRPC_STREAMS_MAX);
 const _: () = assert!(CONNECTION_LIMITS.per_address_max < CONNECTION_LIMITS.connections_max);
 const _: () = assert!(GRPC_CALL_MAX.as_millis() > proto::limits::WAIT_MS_MAX as u128 + 3_000);
-const _: () = assert!(GRPC_ANSWER_BYTES_MAX > 8 * proto::limits::WIRE_BYTES_MAX);
+const _: () = assert!(MAX_GRPC_RESPONSE_BYTES > 8 * proto::limits::WIRE_BYTES_MAX);
 const _: () = assert!(
     GRPC_HELD_BYTES_MAX > 16 * proto::limits::WIRE_BYTES_MAX
         && GRPC_HELD_BYTES_MAX < u32::MAX as usize

@@ -1,6 +1,6 @@
 //! Key pairs: created, listed, rotated, granted permissions, revoked.
 //!
-//! A secret is shown once, in the reply to the call that made it.
+//! A secret is to_wire_key once, in the reply to the call that made it.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl QueueService {
         let directory = self.router().directory()?;
         let read = |pairs: Vec<Key>| key_page(pairs, &call.after, limit);
         let pairs = directory
-            .read_via_leader(READ_MAX, |view| view.machine.key_pairs().map(shown).collect());
+            .read_via_leader(READ_MAX, |view| view.machine.key_pairs().map(to_wire_key).collect());
         pairs.await.map(read).map_err(ServiceError::not_applied)
     }
 
@@ -77,7 +77,7 @@ fn grants(list: Vec<KeyGrant>) -> Vec<Grant> {
     list.into_iter().map(|grant| Grant { rights: rights(&grant), pattern: grant.pattern }).collect()
 }
 
-fn shown(pair: &KeyPair) -> Key {
+fn to_wire_key(pair: &KeyPair) -> Key {
     let grant = |grant: &Grant| KeyGrant {
         pattern: grant.pattern.clone(),
         send: grant.rights & Right::Send as u8 != 0,

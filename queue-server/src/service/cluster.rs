@@ -287,7 +287,7 @@ impl QueueService {
                 ServiceError::NotApplied { text: error.to_string(), hint }
             }
             MemberError::Unknown(_) => ServiceError::unknown(error),
-            _ => ServiceRefusal::MembersKept.because(error),
+            _ => ServiceRefusal::MembershipChangeRefused.because(error),
         }
     }
 }
@@ -295,7 +295,7 @@ impl QueueService {
 fn node_id(text: &str) -> ServiceResult<u64> {
     let id = text.parse().ok().filter(|id| *id > 0);
     id.ok_or_else(|| {
-        ServiceRefusal::MembersKept
+        ServiceRefusal::MembershipChangeRefused
             .because(format!("invalid node id {text:?}: expected a number from 1"))
     })
 }

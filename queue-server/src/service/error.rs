@@ -83,7 +83,7 @@ pub(crate) enum ServiceRefusal {
     PermissionDenied = 31,
     /// Too few replicas or no majority would be left, or an id is in use.
     #[error("the membership change was refused")]
-    MembersKept = 32,
+    MembershipChangeRefused = 32,
     #[error(
         "message groups and deduplication ids of these messages belong to several partitions of \
          the queue: send those of each partition by themselves"

@@ -40,7 +40,7 @@ pub(super) const LEADER_MAX: Duration = Duration::from_millis(2_500);
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The timeout of a forwarded call, in addition to its own wait.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A rewind of a queue with very many lanes takes several commands.
 pub(super) const REWIND_MAX: Duration = Duration::from_secs(10);
 /// A change of a group's members takes two entries, and the new member must be reached.
@@ -232,7 +232,7 @@ impl QueueService {
             request: call.encode_to_vec().into(),
             traceparent: traces::traceparent().unwrap_or_default(),
         };
-        self.forward(&leader, &forwarded, ANSWER_MAX + call.wait()).await
+        self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).await
     }
 
     /// The group for a call. If the queue has moved, a retry still goes to the group of its request

@@ -53,13 +53,13 @@ impl QueueService {
         let from = group.id();
         let found = group.read(|view| {
             let migration = view.machine.outgoing_migration(&queue)?;
-            Some(shown(from, migration, view.machine.messages_left_to_migrate(&queue)))
+            Some(progress_reply(from, migration, view.machine.messages_left_to_migrate(&queue)))
         });
         Ok(found.await?.unwrap_or_default())
     }
 }
 
-fn shown(from: GroupId, migration: &OutgoingMigration, left: u64) -> GetMoveReply {
+fn progress_reply(from: GroupId, migration: &OutgoingMigration, left: u64) -> GetMoveReply {
     let (phase, declined) = match migration.phase {
         queue_core::MigrationPhase::Requested => (MovePhase::Requested, String::new()),
         queue_core::MigrationPhase::DedupIds => (MovePhase::Windows, String::new()),

@@ -48,8 +48,8 @@ impl QueueService {
         }
         let (queue, partitions) = (call.queue.clone(), call.partitions);
         let policy = call.attributes.as_ref().and_then(|wanted| wanted.dead_letter.as_ref());
-        let beside = policy.map_or("", |policy| policy.queue.as_str());
-        let group = self.router().place(NameKind::Queue, &queue, beside).await?.group.id();
+        let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
+        let group = self.router().place(NameKind::Queue, &queue, colocate_with).await?.group.id();
         request_id(call.request, group)?;
         let created = self.in_group(group, &call).await?;
         if partitions > 1 {

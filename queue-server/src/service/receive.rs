@@ -368,7 +368,7 @@ impl QueueService {
                 other => return Err(other.into()),
             }
         }
-        count_request(CountedRequest::receive_null(most));
+        count_request(CountedRequest::empty_receive(most));
         Ok(Vec::new())
     }
 

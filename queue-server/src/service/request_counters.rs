@@ -53,7 +53,7 @@ impl CountedRequest {
     }
 
     /// The kind of such a receive if it returned no messages.
-    pub(crate) const fn receive_null(messages_max: usize) -> Self {
+    pub(crate) const fn empty_receive(messages_max: usize) -> Self {
         if messages_max == 1 { Self::EmptyReceive } else { Self::EmptyReceiveBatch }
     }
 
@@ -137,7 +137,7 @@ mod tests {
             (CountedRequest::Receive, CountedRequest::ReceiveBatch)
         );
         assert_eq!(
-            (CountedRequest::receive_null(1), CountedRequest::receive_null(2)),
+            (CountedRequest::empty_receive(1), CountedRequest::empty_receive(2)),
             (CountedRequest::EmptyReceive, CountedRequest::EmptyReceiveBatch)
         );
         assert_eq!(

@@ -109,15 +109,15 @@ impl Router {
     }
 
     /// Assigns a group to a new queue or topic, or returns the group that the name already has.
-    /// `beside`: prefers the group of this queue.
+    /// `colocate_with`: prefers the group of this queue.
     pub(super) async fn place(
         &self,
         kind: NameKind,
         name: &str,
-        beside: &str,
+        colocate_with: &str,
     ) -> ServiceResult<Route> {
-        let (name, beside) = (name.to_owned(), beside.to_owned());
-        self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), beside }).await
+        let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
+        self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), colocate_with }).await
     }
 
     /// Assigns a partition to a group with the fewest other partitions. `others`: the groups of the
@@ -133,8 +133,8 @@ impl Router {
         let fewest = groups.iter().map(held).min().unwrap_or(0);
         groups.retain(|group| held(group) == fewest);
         let name = partition_name(queue, partition);
-        let beside = String::new();
-        self.assign(AssignLocation { kind: NameKind::Queue, name, groups, beside }).await
+        let colocate_with = String::new();
+        self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
     }
 
     async fn assign(&self, place: AssignLocation) -> ServiceResult<Route> {

@@ -63,7 +63,7 @@ pub(crate) enum RequestError {
     RefundUnknown = 28,
     /// The change of members was rejected.
     #[error("the members were not changed")]
-    MembersKept = 32,
+    MembershipChangeRefused = 32,
     /// The payment password is easy to guess.
     #[error("this payment password is easy to guess: avoid dates, repeated digits and sequences")]
     PasswordCommon = 34,

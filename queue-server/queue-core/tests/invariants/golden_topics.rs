@@ -43,7 +43,7 @@ fn order() -> RedriveOptions {
         filter,
         messages_max: Some(7),
         rate: Some(5),
-        is_dry: true,
+        is_dry_run: true,
         id: "i".to_owned(),
         fail_if_target_missing: true,
     }

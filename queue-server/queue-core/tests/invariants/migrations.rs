@@ -581,7 +581,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
         let mut store = MemoryStore::default();
         let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let (name, groups) = ("orders".to_owned(), vec![GROUP]);
-        let place = AssignLocation { kind: NameKind::Queue, name, groups, beside: String::new() };
+        let place = AssignLocation { kind: NameKind::Queue, name, groups, colocate_with: String::new() };
         store
             .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(place))
             .expect("a location is assigned");

@@ -215,7 +215,7 @@ impl History {
             }
             Step::PrepareRewind(name, ago) => self.prepare_rewind(*name, now.minus(*ago)),
             Step::ApplyRewind => self.apply_prepared_rewind(),
-            Step::Redrive { to_orders, is_dry, rate } => {
+            Step::Redrive { to_orders, is_dry_run, rate } => {
                 let to = to_orders.then(|| address("orders"));
                 let (filter, messages_max) = (RedriveFilter::default(), None);
                 let order = RedriveOptions {
@@ -223,7 +223,7 @@ impl History {
                     filter,
                     messages_max,
                     rate: *rate,
-                    is_dry: *is_dry,
+                    is_dry_run: *is_dry_run,
                     ..RedriveOptions::default()
                 };
                 self.command_redrive(|queue| TopicCommand::Redrive { queue, options: order });
@@ -441,7 +441,7 @@ impl History {
         }
         let most = job.moved - before.moved;
         let to = job.options.to.as_ref().map(|address| address.queue.as_str());
-        if job.options.is_dry {
+        if job.options.is_dry_run {
             return assert_eq!(most, 0, "a dry run moves nothing");
         }
         let dead_letter_queue = self.model.named(NAMES[DEAD_LETTERS]).expect("the queue exists");

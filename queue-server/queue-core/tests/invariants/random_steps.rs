@@ -47,7 +47,7 @@ pub(crate) enum Step {
     ApplyRewind,
     Redrive {
         to_orders: bool,
-        is_dry: bool,
+        is_dry_run: bool,
         rate: Option<u32>,
     },
     StopRedrive,
@@ -125,7 +125,7 @@ fn moving() -> impl Strategy<Value = Step> {
         5 => (queue.clone(), ago.clone()).prop_map(|(queue, ago)| Step::Rewind(queue, ago)),
         1 => (queue, ago).prop_map(|(queue, ago)| Step::PrepareRewind(queue, ago)),
         2 => Just(Step::ApplyRewind),
-        4 => redrive.prop_map(|(to_orders, is_dry, rate)| Step::Redrive { to_orders, is_dry, rate }),
+        4 => redrive.prop_map(|(to_orders, is_dry_run, rate)| Step::Redrive { to_orders, is_dry_run, rate }),
         1 => Just(Step::StopRedrive),
     ]
 }

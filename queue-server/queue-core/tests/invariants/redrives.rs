@@ -119,24 +119,24 @@ fn redrive_moves_messages_that_match_the_whole_filter() {
         ),
     ];
     for (filter, expected) in table {
-        for is_dry in [true, false] {
+        for is_dry_run in [true, false] {
             let (mut test, [dead, _, _]) = dead_letter_queue();
             let target = test.create("target", Attributes::default());
             start(
                 &mut test,
                 dead,
-                RedriveOptions { filter: filter.clone(), is_dry, ..order(Some("target")) },
+                RedriveOptions { filter: filter.clone(), is_dry_run, ..order(Some("target")) },
             );
             test.tick();
             let it = job(&test, dead);
-            let moved = if is_dry { 0 } else { expected.len() as u64 };
+            let moved = if is_dry_run { 0 } else { expected.len() as u64 };
             assert_eq!(
                 (it.state, it.scanned, it.matched, it.moved),
                 (RedriveState::Done, 3, expected.len() as u64, moved)
             );
             assert_eq!(
                 bodies(&mut test, target),
-                if is_dry { vec![] } else { expected.clone() },
+                if is_dry_run { vec![] } else { expected.clone() },
                 "{filter:?}"
             );
             assert_eq!(test.counts(dead).0, 3 - moved);
@@ -389,7 +389,7 @@ fn redrive_checks_the_filter_again() {
 #[test]
 fn queue_remembers_ten_redrives_by_their_ids() {
     let (mut test, [dead, ..]) = dead_letter_queue();
-    let named = |id: &str| RedriveOptions { id: id.to_owned(), is_dry: true, ..order(None) };
+    let named = |id: &str| RedriveOptions { id: id.to_owned(), is_dry_run: true, ..order(None) };
     let stop = |id: &str| TopicCommand::StopRedrive { queue: dead, id: id.to_owned() };
     let too_long = TopicCommand::Redrive { queue: dead, options: named(&"i".repeat(129)) };
     assert_eq!(test.topic(too_long), Reply::Refused(Refusal::RedriveIdOutOfRange));

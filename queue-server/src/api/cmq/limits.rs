@@ -65,7 +65,7 @@ pub(crate) const ROUTING_KEY_DOTS_MAX: usize = 15;
 pub(crate) const ENDPOINT_BYTES_MAX: usize = 500;
 
 /// Time for an action without its poll: clients wait for the poll and 3 s.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(2_900);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_900);
 
 const _: () = assert!(PARAMS_MAX * PARAM_NAME_BYTES_MAX <= REQUEST_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX < REQUEST_BYTES_MAX);

@@ -91,7 +91,7 @@ impl Cmq {
         kind: NameKind,
         operation: O,
     ) -> CmqResult<O::Reply> {
-        let reply = timeout(ANSWER_MAX, self.service.call(caller, operation)).await;
+        let reply = timeout(RESPONSE_TIMEOUT, self.service.call(caller, operation)).await;
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 
@@ -99,7 +99,7 @@ impl Cmq {
     /// and the service does not: see [`QueueService::match_name`].
     pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
         let (name, partition) = split_partition_name(name);
-        let found = timeout(ANSWER_MAX, self.service.match_name(kind, name)).await;
+        let found = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
         let found =
             found.map_err(|_| codes::THROTTLED.because("the name was not found in time"))?;
         let name = found.map_err(|error| error_of(&error, kind))?;
@@ -112,14 +112,14 @@ impl Cmq {
     /// Errors: `QUEUE_MISSING`.
     pub(crate) async fn check_exists(&self, queue: &str) -> CmqResult<()> {
         check_whole_queue(queue)?;
-        let found = timeout(ANSWER_MAX, self.service.check_queue_exists(queue)).await;
+        let found = timeout(RESPONSE_TIMEOUT, self.service.check_queue_exists(queue)).await;
         let found = found.map_err(|_| codes::UNKNOWN)?;
         found.map_err(|error| error_of(&error, NameKind::Queue))
     }
 
     /// Errors: `TOPIC_MISSING`.
     pub(crate) async fn check_topic_exists(&self, topic: &str) -> CmqResult<()> {
-        let found = timeout(ANSWER_MAX, self.service.check_topic_exists(topic)).await;
+        let found = timeout(RESPONSE_TIMEOUT, self.service.check_topic_exists(topic)).await;
         let found = found.map_err(|_| codes::UNKNOWN)?;
         found.map_err(|error| error_of(&error, NameKind::Topic))
     }
@@ -160,7 +160,7 @@ impl Cmq {
             lease_ms: lease_s.map(|seconds| u64::from(seconds) * 1_000),
             ..ReceiveRequest::default()
         };
-        let within = Duration::from_secs(wait_s.unwrap_or(POLL_S_MAX)) + ANSWER_MAX;
+        let within = Duration::from_secs(wait_s.unwrap_or(POLL_S_MAX)) + RESPONSE_TIMEOUT;
         let gone = async {
             client.ended().await;
             sleep(FINISH_MAX).await;
@@ -264,7 +264,7 @@ impl Cmq {
                     messages_max: CHECKS_MAX,
                     ..QueryHalfRequest::default()
                 };
-                match timeout(ANSWER_MAX, self.service.call(caller, call)).await {
+                match timeout(RESPONSE_TIMEOUT, self.service.call(caller, call)).await {
                     Ok(Ok(reply)) => {
                         let query = |message: &Message| TransactionQuery {
                             queue: queue.clone(),

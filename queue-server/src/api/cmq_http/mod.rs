@@ -48,7 +48,7 @@ use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
 use super::http::{
     BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
 };
-use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX};
+use super::limits::{RESPONSE_BYTES_COUNTED, MAX_HTTP_RESPONSE_BYTES};
 use crate::service::{Caller, KeyRing};
 
 /// The state of the API.
@@ -71,7 +71,7 @@ struct SignedCall {
 
 impl CmqHttp {
     pub(crate) fn new(cmq: Cmq, keys: Arc<KeyRing>) -> Self {
-        let unread = Budget::new(HTTP_ANSWER_BYTES_MAX);
+        let unread = Budget::new(MAX_HTTP_RESPONSE_BYTES);
         Self {
             cmq,
             keys,
@@ -160,7 +160,7 @@ impl CmqHttp {
     /// A response with its permit from the response budget. If the budget is exhausted, the client
     /// gets an error, and the replay cache keeps the response.
     fn response_body(&self, answer: Bytes, request_id: &str, slot: ResponseSlot) -> ResponseBody {
-        let counted = if answer.len() < ANSWER_BYTES_COUNTED { 0 } else { answer.len() };
+        let counted = if answer.len() < RESPONSE_BYTES_COUNTED { 0 } else { answer.len() };
         match self.unread.hold(counted) {
             Some(permit) => ResponseBody::new(answer, Some(permit), slot),
             None => ResponseBody::new(text(Err(codes::UNKNOWN.into()), request_id), None, slot),

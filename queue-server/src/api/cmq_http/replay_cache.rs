@@ -18,7 +18,7 @@ pub(super) const CLOCKS_APART_S_MAX: u64 = 120;
 /// Signatures in the cache. Callers have equal shares, of at most half.
 const SIGNATURES_MAX: usize = 1 << 20;
 /// Bytes of the responses in the cache.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Identifies a request.
 #[derive(Clone, Debug)]
@@ -147,7 +147,7 @@ impl CachedRequests {
         while let Some(oldest) = self.answered.front().copied() {
             let answer = self.requests.get_mut(&oldest).map(|known| &mut known.answer);
             match answer {
-                Some(answer @ CachedResponse::Given(_)) if self.bytes > ANSWER_BYTES_MAX => {
+                Some(answer @ CachedResponse::Given(_)) if self.bytes > MAX_RESPONSE_BYTES => {
                     if let CachedResponse::Given(dropped) =
                         std::mem::replace(answer, CachedResponse::Dropped)
                     {
@@ -236,11 +236,11 @@ mod tests {
     async fn the_oldest_responses_are_evicted_and_their_signatures_kept() {
         let replay_cache = Arc::new(ReplayCache::default());
         for number in 0..3 {
-            first(&replay_cache, "a", number).end(&Bytes::from(vec![b'x'; ANSWER_BYTES_MAX / 2]));
+            first(&replay_cache, "a", number).end(&Bytes::from(vec![b'x'; MAX_RESPONSE_BYTES / 2]));
         }
         assert!(matches!(begin(&replay_cache, "a", 0, NOW), Replay::Answered(None)));
         assert!(matches!(begin(&replay_cache, "a", 2, NOW), Replay::Answered(Some(_))));
-        assert_eq!(replay_cache.0.lock().bytes, ANSWER_BYTES_MAX / 2 * 2);
+        assert_eq!(replay_cache.0.lock().bytes, MAX_RESPONSE_BYTES / 2 * 2);
         replay_cache.0.lock().forget_before(u64::MAX);
         let inner = replay_cache.0.lock();
         assert_eq!((inner.requests.len(), inner.callers.len(), inner.bytes), (0, 0, 0));

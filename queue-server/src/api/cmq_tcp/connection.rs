@@ -25,7 +25,7 @@ use super::frame::{self, ENVELOPE_BYTES_MAX, LOGIN_BYTES_MAX};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
-use crate::api::cmq::{ANSWER_MAX, Cmq, Connected, TransactionQuery, codes};
+use crate::api::cmq::{RESPONSE_TIMEOUT, Cmq, Connected, TransactionQuery, codes};
 use crate::api::limits::STALL_MAX;
 use crate::service::KeyRing;
 
@@ -34,7 +34,7 @@ const CALLS_MAX: usize = 256;
 /// Bytes of the requests of these calls.
 const CALL_BYTES_MAX: usize = 8 * ENVELOPE_BYTES_MAX;
 /// Responses that wait for a client that does not read.
-const ANSWERS_WAITING_MAX: usize = 8;
+const MAX_WAITING_RESPONSES: usize = 8;
 /// Queues for which one connection receives transaction checks.
 const HALF_QUEUES_MAX: usize = 64;
 /// Time for a login.
@@ -74,7 +74,7 @@ where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let (reader, writer) = tokio::io::split(stream);
-    let (answers, waiting) = mpsc::channel(ANSWERS_WAITING_MAX);
+    let (answers, waiting) = mpsc::channel(MAX_WAITING_RESPONSES);
     let (requests, mut incoming) = mpsc::channel(1);
     let limit = Arc::new(AtomicUsize::new(LOGIN_BYTES_MAX));
     let reading = tokio::spawn(read(reader, Arc::clone(&limit), requests));
@@ -148,7 +148,7 @@ impl Connection {
         }
         // This ends the polls. Other calls run to their end.
         drop(connected);
-        let drained = timeout(ANSWER_MAX, async {
+        let drained = timeout(RESPONSE_TIMEOUT, async {
             while let Some(answered) = self.in_flight.next().await {
                 self.settle(answered).await?;
             }

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::connection::serve;
 use crate::api::cmq::Cmq;
-use crate::api::limits::{CONNECTION_LIMITS, TCP_ANSWER_BYTES_MAX};
+use crate::api::limits::{CONNECTION_LIMITS, MAX_TCP_RESPONSE_BYTES};
 use crate::service::KeyRing;
 
 /// Runs until the process ends.
@@ -18,7 +18,7 @@ pub(crate) async fn serve_tcp(
     keys: Arc<KeyRing>,
 ) {
     let (gate, unread) =
-        (ConnectionLimiter::new("tcp", &CONNECTION_LIMITS), Budget::new(TCP_ANSWER_BYTES_MAX));
+        (ConnectionLimiter::new("tcp", &CONNECTION_LIMITS), Budget::new(MAX_TCP_RESPONSE_BYTES));
     while let Some((stream, place)) = gate.next(&listener).await {
         let (acceptor, cmq, keys, unread) =
             (acceptor.clone(), cmq.clone(), Arc::clone(&keys), unread.clone());

@@ -20,7 +20,7 @@ use super::wire::{
 };
 use super::{cmd, frame};
 use crate::api::cmq::Cmq;
-use crate::api::limits::TCP_ANSWER_BYTES_MAX;
+use crate::api::limits::MAX_TCP_RESPONSE_BYTES;
 use crate::service::test_node::TestNode;
 use crate::service::{Caller, KeyRing, ServiceOperation, pair};
 
@@ -83,7 +83,7 @@ struct Client {
 
 impl Client {
     fn new(node: &TestNode) -> Self {
-        Self::with(node, Budget::new(TCP_ANSWER_BYTES_MAX))
+        Self::with(node, Budget::new(MAX_TCP_RESPONSE_BYTES))
     }
 
     fn with(node: &TestNode, unread: Budget) -> Self {

@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::response_buffer;
 use crate::api::budget::{cut_off, room};
 use crate::api::limits::{
-    GRPC_ANSWER_BYTES_MAX, GRPC_BODY_MAX, GRPC_CALL_MAX, GRPC_HELD_BYTES_MAX,
+    MAX_GRPC_RESPONSE_BYTES, GRPC_BODY_MAX, GRPC_CALL_MAX, GRPC_HELD_BYTES_MAX,
     GRPC_KEY_HELD_BYTES_MAX, GRPC_OPEN_ADDRESS_HELD_BYTES_MAX, GRPC_OPEN_HELD_BYTES_MAX,
 };
 use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResult};
@@ -56,7 +56,7 @@ impl CallAuthentication {
                 GRPC_OPEN_HELD_BYTES_MAX,
                 GRPC_OPEN_ADDRESS_HELD_BYTES_MAX,
             ),
-            responses: Budget::new(GRPC_ANSWER_BYTES_MAX),
+            responses: Budget::new(MAX_GRPC_RESPONSE_BYTES),
         }
     }
 

@@ -22,7 +22,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::api::limits::{ANSWER_BYTES_COUNTED, STALL_MAX};
+use crate::api::limits::{RESPONSE_BYTES_COUNTED, STALL_MAX};
 
 /// A buffered response with its permit. It is taken once: by its client, or by its timeout.
 struct Buffered<T>(Arc<Slot<T>>);
@@ -61,7 +61,7 @@ pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
         None => return Response::from_parts(parts, Body::empty()),
     };
     let bytes = first.data_ref().map_or(0, Bytes::len);
-    let counted = if bytes < ANSWER_BYTES_COUNTED { 0 } else { bytes };
+    let counted = if bytes < RESPONSE_BYTES_COUNTED { 0 } else { bytes };
     let Some(holding) = budget.hold(counted) else {
         return unknown("too many responses wait for their clients", Hint::default()).into_http();
     };

@@ -60,7 +60,7 @@ use self::signature::{ALGORITHM, SigV4, header};
 use super::http::{
     BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
 };
-use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX};
+use super::limits::{RESPONSE_BYTES_COUNTED, MAX_HTTP_RESPONSE_BYTES};
 use crate::service::{Caller, KeyRing, QueueService};
 
 /// Bytes of a request. JSON encoders may write six bytes for one of a message.
@@ -101,7 +101,7 @@ impl Sqs {
             has_tls,
             buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
             unsigned_buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
-            unread: Budget::new(HTTP_ANSWER_BYTES_MAX),
+            unread: Budget::new(MAX_HTTP_RESPONSE_BYTES),
         }
     }
 
@@ -123,7 +123,7 @@ impl Sqs {
         let result = self.run(parts, body, &mut format).await;
         let mut encoded = format.protocol.encode(&format.action, result, &request_id);
         let bytes = encoded.body.len();
-        let permit = self.unread.hold(if bytes < ANSWER_BYTES_COUNTED { 0 } else { bytes });
+        let permit = self.unread.hold(if bytes < RESPONSE_BYTES_COUNTED { 0 } else { bytes });
         if permit.is_none() {
             let error = SqsErrorKind::InternalFailure
                 .because("Too many responses are waiting for their clients. Try again.");

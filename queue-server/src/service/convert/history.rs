@@ -64,7 +64,7 @@ pub(crate) fn redrive_order(
         },
         messages_max: (call.messages_max > 0).then_some(call.messages_max),
         rate: (call.rate > 0).then_some(call.rate),
-        is_dry: call.dry_run,
+        is_dry_run: call.dry_run,
         id: call.id.clone(),
         fail_if_target_missing: call.fail_if_target_missing,
     })
@@ -74,7 +74,7 @@ pub(crate) fn redrive(job: &RedriveJob) -> wire::GetRedriveReply {
     wire::GetRedriveReply {
         none: false,
         ended: job.state != RedriveState::Running,
-        dry_run: job.options.is_dry,
+        dry_run: job.options.is_dry_run,
         scanned: job.scanned,
         matched: job.matched,
         moved: job.moved,

@@ -50,7 +50,7 @@ fn failed(replica: &RaftNode, group: GroupId, error: &MemberError) -> Status {
 fn refusal(reason: &str) -> Status {
     refused(
         Code::InvalidArgument,
-        proto::outcome::API_REFUSALS + RequestError::MembersKept as u16,
+        proto::outcome::API_REFUSALS + RequestError::MembershipChangeRefused as u16,
         reason,
     )
 }
