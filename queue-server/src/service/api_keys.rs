@@ -1,6 +1,6 @@
 //! Key pairs: created, listed, rotated, granted permissions, revoked.
 //!
-//! A secret is to_wire_key once, in the reply to the call that made it.
+//! A secret is shown once, in the reply to the call that made it.
 
 use std::time::Duration;
 

@@ -183,9 +183,9 @@ pub(crate) fn check_row_counts(
         let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };
         report.check(None, row_count(source, tag)? == count, (invariant, what));
     }
-    let listed = row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
+    let shown = row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has another packet";
-    report.check(None, listed == counts.packets, (Invariant::Lists, what));
+    report.check(None, shown == counts.packets, (Invariant::Lists, what));
     Ok(())
 }
 

@@ -1,5 +1,7 @@
-//! The accounting service, named after WeChat's payment backend: accounts and the ledger. A credit
-//! is booked immediately if possible; otherwise it is queued and retried.
+//! Accounts and the ledger: the last of the app's four roles (access, pay, packet, tenpay).
+//!
+//! The role is named after Tenpay, the payment backend of WeChat. A credit is booked immediately if
+//! possible; otherwise it is queued and retried.
 
 pub(crate) mod accounts;
 pub(crate) mod batcher;

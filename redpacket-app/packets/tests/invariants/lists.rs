@@ -75,8 +75,8 @@ fn pages_of_several_groups_are_merged() {
 fn a_received_share_shows_the_state_of_its_credit() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(direct(1, 2, 88));
-    let direct = lists::direct_to(&group.store, UserId(2), None, 9).expect("rows");
-    assert_eq!(direct.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
+    let direct_packets = lists::direct_to(&group.store, UserId(2), None, 9).expect("rows");
+    assert_eq!(direct_packets.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
     group.open(packet, 2).expect("user 2 is the recipient");
     let states = [
         (None, CreditState::Waiting),
@@ -137,7 +137,7 @@ fn members_and_chats_are_listed_by_id() {
 /// The lists of a user as text, and the ids of the user and of everything in the lists.
 fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let sent = lists::sent(store, user, None, 9).expect("rows");
-    let direct = lists::direct_to(store, user, None, 9).expect("rows");
+    let direct_packets = lists::direct_to(store, user, None, 9).expect("rows");
     let received = lists::received(store, user, None, 9).expect("rows");
     let chats = lists::chats_of(store, user, None, 9).expect("rows");
     let newest = chats
@@ -147,13 +147,13 @@ fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let members =
         chats.iter().map(|chat| read::chat(store, *chat).expect("rows")).collect::<Vec<_>>();
 
-    let packets = [&sent, &direct]
+    let packets = [&sent, &direct_packets]
         .into_iter()
         .chain(&newest)
         .flat_map(|page| page.items.iter().map(|(at, _)| at));
     let packets = packets.chain(received.items.iter().map(|(at, _)| at)).map(|at| at.packet.bits());
     let ids = packets.chain(chats.iter().map(|chat| chat.0)).chain([user.0]).collect();
-    (format!("{sent:?} {direct:?} {received:?} {newest:?} {members:?}"), ids)
+    (format!("{sent:?} {direct_packets:?} {received:?} {newest:?} {members:?}"), ids)
 }
 
 /// The ids in the keys of all rows that differ.
