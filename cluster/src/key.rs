@@ -73,10 +73,10 @@ pub(crate) enum KeyCommand {
 }
 
 fn grant(text: &str) -> Result<KeyGrant, String> {
-    let (pattern, rights) = text.split_once('=').ok_or("write PATTERN=send,receive,manage")?;
+    let (pattern, permissions) = text.split_once('=').ok_or("write PATTERN=send,receive,manage")?;
     let mut grant = KeyGrant { pattern: pattern.to_owned(), ..KeyGrant::default() };
-    for right in rights.split(',').filter(|_| !rights.is_empty()) {
-        match right {
+    for permission in permissions.split(',').filter(|_| !permissions.is_empty()) {
+        match permission {
             "send" => grant.send = true,
             "receive" => grant.receive = true,
             "manage" => grant.manage = true,
@@ -178,9 +178,9 @@ pub(crate) fn create_operator(file: &Path) -> Result<bool, Error> {
 
 fn key_record(key: &Key) -> Record {
     let grants = key.grants.iter().map(|grant| {
-        let rights = [(grant.send, "send"), (grant.receive, "receive"), (grant.manage, "manage")];
-        let rights = rights.iter().filter(|(is_given, _)| *is_given).map(|(_, name)| *name);
-        format!("{}={}", grant.pattern, rights.collect::<Vec<_>>().join(","))
+        let permissions = [(grant.send, "send"), (grant.receive, "receive"), (grant.manage, "manage")];
+        let permissions = permissions.iter().filter(|(is_given, _)| *is_given).map(|(_, name)| *name);
+        format!("{}={}", grant.pattern, permissions.collect::<Vec<_>>().join(","))
     });
     Record::default().with("id", key.id.as_str()).with("grants", grants.collect::<Vec<_>>())
 }

@@ -237,8 +237,8 @@ mod tests {
         Secret::new(text.to_owned())
     }
 
-    fn grant(pattern: &str, rights: u8) -> Vec<Grant> {
-        vec![Grant { pattern: pattern.to_owned(), rights }]
+    fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
+        vec![Grant { pattern: pattern.to_owned(), permissions }]
     }
 
     fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
@@ -327,8 +327,8 @@ mod tests {
     fn grant_changes_only_the_given_patterns() {
         let mut store = MemoryStore::default();
         let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
-        let change = |pattern, rights| {
-            let (id, grants) = ("AKIDa".to_owned(), grant(pattern, rights));
+        let change = |pattern, permissions| {
+            let (id, grants) = ("AKIDa".to_owned(), grant(pattern, permissions));
             DirectoryCommand::Key(KeyCommand::Grant { id, grants })
         };
         let table = [
@@ -344,7 +344,7 @@ mod tests {
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(Ok(())), "{command:?}");
             let pair = host.machine().key_pair("AKIDa").expect("key exists");
-            let grants = pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.rights));
+            let grants = pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));
             assert_eq!(grants.collect::<Vec<_>>(), expected, "{command:?}");
         }
     }

@@ -22,7 +22,7 @@ pub struct Secret(String);
 /// What a key may do with a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Right {
+pub enum Permission {
     /// Send and publish.
     Send = 1,
     /// Receive and settle.
@@ -31,16 +31,16 @@ pub enum Right {
     Manage = 4,
 }
 
-/// Rights on all queues with names that match a pattern.
+/// Permissions on all queues with names that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct Grant {
     /// A name, or a prefix followed by `*`; case-sensitive.
     pub pattern: String,
-    /// Sum of [`Right`]s.
-    pub rights: u8,
+    /// Sum of [`Permission`]s.
+    pub permissions: u8,
 }
 
-/// A key pair and its rights.
+/// A key pair and its permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct KeyPair {
@@ -50,7 +50,7 @@ pub struct KeyPair {
     pub secret: Secret,
     /// The secret before the last rotation, and until when it is valid.
     pub former: Option<(Secret, TimestampMs)>,
-    /// Its rights.
+    /// Its permissions.
     pub grants: Vec<Grant>,
     /// When the pair was created.
     pub created: TimestampMs,
@@ -83,10 +83,10 @@ impl Debug for Secret {
 }
 
 impl Grant {
-    /// All rights on all queues.
+    /// All permissions on all queues.
     #[must_use]
     pub fn everything() -> Self {
-        Self { pattern: "*".to_owned(), rights: 7 }
+        Self { pattern: "*".to_owned(), permissions: 7 }
     }
 
     fn is_valid(&self) -> bool {
@@ -94,26 +94,26 @@ impl Grant {
             Some(prefix) => is_name_prefix(prefix),
             None => is_queue_name(&self.pattern),
         };
-        is_pattern && (1..=7).contains(&self.rights)
+        is_pattern && (1..=7).contains(&self.permissions)
     }
 
-    fn allows(&self, right: Right, queue: &str) -> bool {
-        // Rights on a queue include its partitions.
+    fn allows(&self, permission: Permission, queue: &str) -> bool {
+        // Permissions on a queue include its partitions.
         let name = split_partition_name(queue).0;
         let matches = match self.pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == self.pattern,
         };
-        matches && self.rights & right as u8 != 0
+        matches && self.permissions & permission as u8 != 0
     }
 }
 
 impl KeyPair {
-    /// Whether the key has a right on `queue`. Calls that concern all queues use
+    /// Whether the key has a permission on `queue`. Calls that concern all queues use
     /// the name "".
     #[must_use]
-    pub fn allows(&self, right: Right, queue: &str) -> bool {
-        self.grants.iter().any(|grant| grant.allows(right, queue))
+    pub fn allows(&self, permission: Permission, queue: &str) -> bool {
+        self.grants.iter().any(|grant| grant.allows(permission, queue))
     }
 
     /// The secrets that are valid at `now`.
@@ -134,7 +134,7 @@ pub enum KeyCommand {
         id: String,
         /// The secret half.
         secret: Secret,
-        /// Its rights.
+        /// Its permissions.
         grants: Vec<Grant>,
     },
     /// Changes the secret. Refuses: `KeyInvalid`, `KeyMissing`.
@@ -147,13 +147,13 @@ pub enum KeyCommand {
         /// How long the former secret stays valid. Units: milliseconds.
         overlap_ms: u64,
     },
-    /// Changes the rights on the given patterns. Grants for other patterns stay. Refuses:
+    /// Changes the permissions on the given patterns. Grants for other patterns stay. Refuses:
     /// `KeyInvalid`, `KeyMissing`.
     #[layout(tag = 4)]
     Grant {
         /// The public half.
         id: String,
-        /// The new rights on each pattern; 0 removes the grant.
+        /// The new permissions on each pattern; 0 removes the grant.
         grants: Vec<Grant>,
     },
     /// Deletes a pair. Refuses: `KeyMissing`.
@@ -243,13 +243,13 @@ impl KeyPairs {
                 pair
             }
             KeyCommand::Grant { id, grants } => {
-                if !grants.iter().all(|grant| grant.rights == 0 || grant.is_valid()) {
+                if !grants.iter().all(|grant| grant.permissions == 0 || grant.is_valid()) {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
                 for grant in grants {
                     pair.grants.retain(|known| known.pattern != grant.pattern);
-                    pair.grants.extend((grant.rights != 0).then_some(grant));
+                    pair.grants.extend((grant.permissions != 0).then_some(grant));
                 }
                 if pair.grants.len() > GRANTS_MAX {
                     return Err(KeyRefusal::KeyInvalid);
@@ -287,23 +287,23 @@ mod tests {
     #[test]
     fn grants_apply_to_matching_names_and_secrets_are_not_printed() {
         let table = [
-            ("orders", 1, Right::Send, "orders", true),
-            ("orders", 1, Right::Send, "Orders", false),
-            ("orders", 1, Right::Send, "orders.fifo", false),
-            ("orders.fifo", 1, Right::Send, "orders.fifo.2", true),
-            ("orders", 1, Right::Send, "orders2", false),
-            ("orders", 1, Right::Receive, "orders", false),
-            ("or*", 6, Right::Manage, "orders", true),
-            ("or*", 6, Right::Manage, "ORDERS", false),
-            ("*", 7, Right::Manage, "", true),
-            ("or*", 7, Right::Manage, "", false),
-            // Rights on a queue include its partitions.
-            ("orders", 2, Right::Receive, "orders.3", true),
-            ("orders.3", 2, Right::Receive, "orders", false),
+            ("orders", 1, Permission::Send, "orders", true),
+            ("orders", 1, Permission::Send, "Orders", false),
+            ("orders", 1, Permission::Send, "orders.fifo", false),
+            ("orders.fifo", 1, Permission::Send, "orders.fifo.2", true),
+            ("orders", 1, Permission::Send, "orders2", false),
+            ("orders", 1, Permission::Receive, "orders", false),
+            ("or*", 6, Permission::Manage, "orders", true),
+            ("or*", 6, Permission::Manage, "ORDERS", false),
+            ("*", 7, Permission::Manage, "", true),
+            ("or*", 7, Permission::Manage, "", false),
+            // Permissions on a queue include its partitions.
+            ("orders", 2, Permission::Receive, "orders.3", true),
+            ("orders.3", 2, Permission::Receive, "orders", false),
         ];
-        for (pattern, rights, right, queue, expected) in table {
+        for (pattern, permissions, permission, queue, expected) in table {
             let now = TimestampMs(1);
-            let grants = vec![Grant { pattern: pattern.to_owned(), rights }];
+            let grants = vec![Grant { pattern: pattern.to_owned(), permissions }];
             let pair = KeyPair {
                 id: "AKIDa".to_owned(),
                 secret: Secret::new("hush".to_owned()),
@@ -313,9 +313,9 @@ mod tests {
                 rotated: now,
             };
             assert_eq!(
-                pair.allows(right, queue),
+                pair.allows(permission, queue),
                 expected,
-                "{pattern} {rights} {right:?} {queue:?}"
+                "{pattern} {permissions} {permission:?} {queue:?}"
             );
             assert!(!format!("{pair:?}").contains("hush"));
         }

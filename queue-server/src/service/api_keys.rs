@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use proto::admin::v1::*;
-use queue_core::{DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Right, Secret};
+use queue_core::{DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, Secret};
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
 
@@ -66,23 +66,23 @@ fn random_text() -> String {
 }
 
 fn grants(list: Vec<KeyGrant>) -> Vec<Grant> {
-    let rights = |grant: &KeyGrant| {
+    let permissions = |grant: &KeyGrant| {
         let given = [
-            (grant.send, Right::Send),
-            (grant.receive, Right::Receive),
-            (grant.manage, Right::Manage),
+            (grant.send, Permission::Send),
+            (grant.receive, Permission::Receive),
+            (grant.manage, Permission::Manage),
         ];
-        given.into_iter().filter(|(is_given, _)| *is_given).map(|(_, right)| right as u8).sum()
+        given.into_iter().filter(|(is_given, _)| *is_given).map(|(_, permission)| permission as u8).sum()
     };
-    list.into_iter().map(|grant| Grant { rights: rights(&grant), pattern: grant.pattern }).collect()
+    list.into_iter().map(|grant| Grant { permissions: permissions(&grant), pattern: grant.pattern }).collect()
 }
 
 fn to_wire_key(pair: &KeyPair) -> Key {
     let grant = |grant: &Grant| KeyGrant {
         pattern: grant.pattern.clone(),
-        send: grant.rights & Right::Send as u8 != 0,
-        receive: grant.rights & Right::Receive as u8 != 0,
-        manage: grant.rights & Right::Manage as u8 != 0,
+        send: grant.permissions & Permission::Send as u8 != 0,
+        receive: grant.permissions & Permission::Receive as u8 != 0,
+        manage: grant.permissions & Permission::Manage as u8 != 0,
     };
     Key {
         id: pair.id.clone(),

@@ -87,7 +87,7 @@ impl Caller {
 
 #[cfg(test)]
 mod tests {
-    use queue_core::{Grant, Right};
+    use queue_core::{Grant, Permission};
 
     use super::*;
     use crate::service::error::ServiceRefusal;
@@ -97,7 +97,7 @@ mod tests {
         KeyRing::of(vec![pair(
             "AKIDx",
             "key",
-            vec![Grant { pattern: "or*".to_owned(), rights: 1 }],
+            vec![Grant { pattern: "or*".to_owned(), permissions: 1 }],
         )])
     }
 
@@ -108,12 +108,12 @@ mod tests {
     #[test]
     fn a_permission_is_checked_at_each_use() {
         let caller = caller(keys());
-        for (right, queue, expected) in [
-            (Right::Send, "orders", Ok(())),
-            (Right::Send, "bills", Err(ServiceRefusal::PermissionDenied.into())),
-            (Right::Receive, "orders", Err(ServiceRefusal::PermissionDenied.into())),
+        for (permission, queue, expected) in [
+            (Permission::Send, "orders", Ok(())),
+            (Permission::Send, "bills", Err(ServiceRefusal::PermissionDenied.into())),
+            (Permission::Receive, "orders", Err(ServiceRefusal::PermissionDenied.into())),
         ] {
-            let needed = RequiredPermission::one(right, queue);
+            let needed = RequiredPermission::one(permission, queue);
             assert_eq!(caller.authorize(&needed), expected, "{needed:?}");
         }
         let key = caller.key.expect("it has one");

@@ -199,7 +199,7 @@ mod tests {
                 read.is_err()
                     || read
                         .is_ok_and(|pair| pair.id == "AKIDop"
-                            && pair.allows(queue_core::Right::Manage, ""))
+                            && pair.allows(queue_core::Permission::Manage, ""))
             );
         }
         assert!(read_operator(&folder.path().join("none")).is_err());

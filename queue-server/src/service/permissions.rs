@@ -20,11 +20,11 @@ use proto::admin::v1::*;
 use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
 use proto::traces::TRACEPARENT;
-use queue_core::{KeyPair, Right};
+use queue_core::{KeyPair, Permission};
 
 use super::request_ids::{contents, set_owner};
 
-use Right::{Manage, Receive, Send};
+use Permission::{Manage, Receive, Send};
 
 /// The resource name for permissions on all queues, keys and nodes.
 const ALL: &str = "";
@@ -37,12 +37,12 @@ pub(crate) enum RequiredPermission<'a> {
     /// Any permission on a name.
     AnyOn(&'a str),
     /// Each of these.
-    All(Vec<(Right, &'a str)>),
+    All(Vec<(Permission, &'a str)>),
 }
 
 impl<'a> RequiredPermission<'a> {
-    pub(crate) fn one(right: Right, name: &'a str) -> Self {
-        Self::All(vec![(right, name)])
+    pub(crate) fn one(permission: Permission, name: &'a str) -> Self {
+        Self::All(vec![(permission, name)])
     }
 
     /// The permission to manage `name`, and to send to each target; an empty target is none.
@@ -55,9 +55,9 @@ impl<'a> RequiredPermission<'a> {
         match self {
             Self::AnyKey => true,
             Self::AnyOn(name) => {
-                [Send, Receive, Manage].into_iter().any(|right| pair.allows(right, name))
+                [Send, Receive, Manage].into_iter().any(|permission| pair.allows(permission, name))
             }
-            Self::All(rights) => rights.iter().all(|(right, name)| pair.allows(*right, name)),
+            Self::All(permissions) => permissions.iter().all(|(permission, name)| pair.allows(*permission, name)),
         }
     }
 
@@ -66,7 +66,7 @@ impl<'a> RequiredPermission<'a> {
         match self {
             Self::AnyKey => ALL,
             Self::AnyOn(name) => name,
-            Self::All(rights) => rights.first().map_or(ALL, |(_, name)| name),
+            Self::All(permissions) => permissions.first().map_or(ALL, |(_, name)| name),
         }
     }
 }
@@ -91,7 +91,7 @@ pub(crate) trait ServiceRequest {
 
 macro_rules! requests {
     ($(
-        $request:ident: $right:ident on $($name:ident)?
+        $request:ident: $permission:ident on $($name:ident)?
         $(and Send to $targets:ident of $field:ident)?
         $(, audit $($text:literal $($part:ident)*)?)? $(, id $digest:ident)?;
     )*) => {$(
@@ -99,7 +99,7 @@ macro_rules! requests {
             const NAME: &'static str = stringify!($request);
 
             fn permission(&self) -> RequiredPermission<'_> {
-                permission!(self $right $($name)? $(, $targets $field)?)
+                permission!(self $permission $($name)? $(, $targets $field)?)
             }
 
             $(fn audit_subject(&self) -> Option<String> {
@@ -114,12 +114,12 @@ macro_rules! requests {
 }
 
 macro_rules! permission {
-    ($request:ident $right:ident) => {{
+    ($request:ident $permission:ident) => {{
         let _ = $request;
-        RequiredPermission::one($right, ALL)
+        RequiredPermission::one($permission, ALL)
     }};
-    ($request:ident $right:ident $name:ident) => {
-        RequiredPermission::one($right, &$request.$name)
+    ($request:ident $permission:ident $name:ident) => {
+        RequiredPermission::one($permission, &$request.$name)
     };
     ($request:ident Manage $name:ident, $targets:ident $field:ident) => {
         RequiredPermission::manage(&$request.$name, $request.$field.as_ref().map($targets))
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(subscribe(Some(queue), "").permission(), both);
         assert_eq!(redrive("").permission(), manage);
         assert_eq!(redrive("b").permission(), both);
-        let grant = |pattern: &str, rights| Grant { pattern: pattern.to_owned(), rights };
+        let grant = |pattern: &str, permissions| Grant { pattern: pattern.to_owned(), permissions };
         for (grants, expected) in [
             (vec![grant("a", 4)], false),
             (vec![grant("b", 1)], false),
@@ -368,10 +368,10 @@ mod tests {
 
     #[test]
     fn any_permission_on_a_name_is_enough_to_locate_it() {
-        for rights in [1, 2, 4] {
-            let key = pair("AKIDx", "s", vec![Grant { pattern: "a".to_owned(), rights }]);
-            assert!(RequiredPermission::AnyOn("a").is_granted_to(&key), "{rights}");
-            assert!(!RequiredPermission::AnyOn("b").is_granted_to(&key), "{rights}");
+        for permissions in [1, 2, 4] {
+            let key = pair("AKIDx", "s", vec![Grant { pattern: "a".to_owned(), permissions }]);
+            assert!(RequiredPermission::AnyOn("a").is_granted_to(&key), "{permissions}");
+            assert!(!RequiredPermission::AnyOn("b").is_granted_to(&key), "{permissions}");
         }
     }
 }

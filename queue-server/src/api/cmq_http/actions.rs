@@ -4,7 +4,7 @@
 
 use proto::queue::v1::ListSubscriptionsRequest;
 use queue_core::limits::SUBSCRIPTIONS_PER_TOPIC_MAX;
-use queue_core::{NameKind, Right};
+use queue_core::{NameKind, Permission};
 
 use super::answers::Fields;
 use super::form::Parameter;
@@ -19,7 +19,7 @@ pub(super) struct Action {
     /// Whether running it twice would change something twice.
     pub(super) is_change: bool,
     /// `None`: any permission.
-    right: Option<Right>,
+    permission: Option<Permission>,
     /// The parameter that names the resource to authorize; empty: all resources.
     pub(super) on: &'static str,
 }
@@ -33,13 +33,13 @@ pub(super) struct ActionCall<'a> {
 }
 
 macro_rules! actions {
-    ($($name:ident $kind:ident: $right:ident on $on:literal, $method:ident;)*) => {
+    ($($name:ident $kind:ident: $permission:ident on $on:literal, $method:ident;)*) => {
         /// API 2.0, then the routes of the TCP SDK, then what API 3.0 has and 2.0 lacks, then
         /// actions of our own.
         pub(super) const ACTIONS: &[Action] = &[$(Action {
             name: stringify!($name),
             is_change: is_change!($kind),
-            right: right!($right),
+            permission: permission!($permission),
             on: $on,
         }),*];
 
@@ -64,18 +64,18 @@ macro_rules! is_change {
     };
 }
 
-macro_rules! right {
+macro_rules! permission {
     (any) => {
         None
     };
     (send) => {
-        Some(Right::Send)
+        Some(Permission::Send)
     };
     (receive) => {
-        Some(Right::Receive)
+        Some(Permission::Receive)
     };
     (manage) => {
-        Some(Right::Manage)
+        Some(Permission::Manage)
     };
 }
 
@@ -138,7 +138,7 @@ impl Action {
             }
         }
         self.authorize(caller, &Params::new(&pairs))?;
-        if self.on == "topicName" && self.right == Some(Right::Manage) {
+        if self.on == "topicName" && self.permission == Some(Permission::Manage) {
             match_subscription(cmq, caller, &mut pairs).await?;
         }
         ActionCall { params: Params::new(&pairs), cmq, caller, client }.run(self).await
@@ -148,19 +148,19 @@ impl Action {
     /// before it sends and before it receives, so any permission is enough for that.
     pub(super) fn authorize(self, caller: &Caller, params: &Params<'_>) -> CmqResult<()> {
         let on = if self.on.is_empty() { "" } else { params.required(self.on)? };
-        let permission = match self.right {
+        let required = match self.permission {
             None => RequiredPermission::AnyOn(on),
-            Some(right) => {
-                let mut needed = vec![(right, on)];
+            Some(permission) => {
+                let mut needed = vec![(permission, on)];
                 // A target queue needs the send permission; a URL needs none.
                 let target = self.target().and_then(|name| params.text(name));
                 let target = target.filter(|target| !target.contains("://"));
-                needed.extend(target.map(|target| (Right::Send, target)));
+                needed.extend(target.map(|target| (Permission::Send, target)));
                 RequiredPermission::All(needed)
             }
         };
-        caller.authorize(&permission).map_err(|error| {
-            if self.right == Some(Right::Manage) && self.is_change {
+        caller.authorize(&required).map_err(|error| {
+            if self.permission == Some(Permission::Manage) && self.is_change {
                 let subject = match params.text("subscriptionName") {
                     Some(subscription) => format!("{subscription} of {on}"),
                     None => on.to_owned(),

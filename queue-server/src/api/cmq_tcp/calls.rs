@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use proto::queue::v1::Message;
-use queue_core::{NameKind, Right, is_queue_name};
+use queue_core::{NameKind, Permission, is_queue_name};
 
 use super::wire::{self, Envelope};
 use super::{cmd, result};
@@ -72,10 +72,10 @@ impl ClientCalls {
 
     /// Counts a call, and checks its permission on the queue or topic `on`. Returns its exact name.
     /// Errors: the connection has to log in again, if the key pair was revoked.
-    async fn authorize(&self, right: Right, kind: NameKind, on: &str) -> CmqResult<String> {
+    async fn authorize(&self, permission: Permission, kind: NameKind, on: &str) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, on).await?;
-        let authorized = self.caller.authorize(&RequiredPermission::one(right, &name));
+        let authorized = self.caller.authorize(&RequiredPermission::one(permission, &name));
         authorized.map(|()| name).map_err(|error: ServiceError| {
             let is_revoked = error.is(ServiceRefusal::KeyWrong);
             let code = if is_revoked { codes::NOT_LOGGED_IN } else { codes::PERMISSION_DENIED };
@@ -104,14 +104,14 @@ impl ClientCalls {
         request: &Envelope,
         mut messages: OutgoingMessages,
     ) -> CmqResult<Envelope> {
-        messages.queue = self.authorize(Right::Send, NameKind::Queue, &messages.queue).await?;
+        messages.queue = self.authorize(Permission::Send, NameKind::Queue, &messages.queue).await?;
         check_bodies(&messages.bodies)?;
         Ok(Envelope { msgids: self.cmq.send(&self.caller, messages).await?, ..reply_to(request) })
     }
 
     async fn pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.pull.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &pull.queue_name).await?;
+        let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let poll = poll(&queue, 1, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         let first = received.first().ok_or(codes::NO_MESSAGE)?;
@@ -120,7 +120,7 @@ impl ClientCalls {
 
     async fn batch_pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.batch_pull.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &pull.queue_name).await?;
+        let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let count =
             usize::try_from(pull.num_msg).ok().filter(|count| (1..=BATCH_MAX).contains(count));
         let count = count.ok_or_else(|| codes::OUT_OF_RANGE.about("numOfMsg"))?;
@@ -133,14 +133,14 @@ impl ClientCalls {
 
     async fn delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.delete.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let queue = self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let results = self.cmq.delete(&self.caller, &queue, &[delete.receipt_handle]).await?;
         results.into_iter().flatten().next().map_or_else(|| Ok(reply_to(request)), Err)
     }
 
     async fn batch_delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.batch_delete.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let queue = self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
         CmqError::unless(
             (1..=BATCH_MAX).contains(&handles.len()),
@@ -182,7 +182,7 @@ impl ClientCalls {
         request: &Envelope,
         mut messages: TopicMessages,
     ) -> CmqResult<Envelope> {
-        messages.topic = self.authorize(Right::Send, NameKind::Topic, &messages.topic).await?;
+        messages.topic = self.authorize(Permission::Send, NameKind::Topic, &messages.topic).await?;
         let TopicMessages { topic, bodies, tags, routing_key: key } = &messages;
         CmqError::unless(is_queue_name(topic), codes::TOPIC_NAME)?;
         check_bodies(bodies)?;
@@ -200,7 +200,7 @@ impl ClientCalls {
 
     async fn confirm(&self, request: &Envelope) -> CmqResult<Envelope> {
         let confirm = request.confirm.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Send, NameKind::Queue, &confirm.queue_name).await?;
+        let queue = self.authorize(Permission::Send, NameKind::Queue, &confirm.queue_name).await?;
         CmqError::unless(
             (1..=BATCH_MAX).contains(&confirm.item.len()),
             codes::BATCH_SIZE.about("item"),

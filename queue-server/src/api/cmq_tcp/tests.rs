@@ -87,7 +87,7 @@ impl Client {
     }
 
     fn with(node: &TestNode, unread: Budget) -> Self {
-        let receive = vec![Grant { pattern: "q".to_owned(), rights: 2 }];
+        let receive = vec![Grant { pattern: "q".to_owned(), permissions: 2 }];
         let keys = KeyRing::of(vec![
             pair("AKIDx", "key", vec![Grant::everything()]),
             pair("AKIDtake", "key", receive),

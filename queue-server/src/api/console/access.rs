@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use proto::credentials::Credentials;
-use queue_core::Right;
+use queue_core::Permission;
 
 use super::error::ConsoleError;
 use crate::service::{Caller, KeyRing, RequiredPermission, ServiceRefusal};
@@ -77,7 +77,7 @@ impl AccessControl {
         let credentials = Credentials::from_header(text(headers, header::AUTHORIZATION.as_str()));
         let credentials = credentials.ok_or(Denied::Key)?;
         let caller = Caller::with_key(&self.keys, credentials.clone()).map_err(|_| Denied::Key)?;
-        let authorized = caller.authorize(&RequiredPermission::one(Right::Manage, ""));
+        let authorized = caller.authorize(&RequiredPermission::one(Permission::Manage, ""));
         authorized.map_err(|error| {
             if error.is(ServiceRefusal::KeyWrong) { Denied::Key } else { Denied::Permission }
         })?;
@@ -145,7 +145,7 @@ mod tests {
     use queue_core::Grant;
 
     fn keys() -> Arc<KeyRing> {
-        let some = vec![Grant { pattern: "or*".to_owned(), rights: Right::Manage as u8 }];
+        let some = vec![Grant { pattern: "or*".to_owned(), permissions: Permission::Manage as u8 }];
         Arc::new(KeyRing::of(vec![
             pair("AKIDall", "s1", vec![Grant::everything()]),
             pair("AKIDsome", "s2", some),

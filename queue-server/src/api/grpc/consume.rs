@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use proto::limits::MESSAGES_PER_CALL_MAX;
 use proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
-use queue_core::Right;
+use queue_core::Permission;
 use tls::Budget;
 use tonic::{Status, Streaming};
 
@@ -68,7 +68,7 @@ pub(super) async fn consume(
 
 impl ConsumeStream {
     fn authorize(&self) -> ServiceResult<()> {
-        self.caller.authorize(&RequiredPermission::one(Right::Receive, &self.queue))
+        self.caller.authorize(&RequiredPermission::one(Permission::Receive, &self.queue))
     }
 
     fn grant(&mut self, credits: u32) -> ServiceResult<()> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use proto::queue::v1::QueueAttributes;
-use queue_core::{Right, is_queue_name};
+use queue_core::{Permission, is_queue_name};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -36,7 +36,7 @@ pub(super) struct SqsCall<'a> {
 
 /// Defines the dispatch for actions on a queue URL. `None`: any permission on the queue suffices.
 macro_rules! queue_actions {
-    ($($action:literal: $right:expr, $method:ident;)*) => {
+    ($($action:literal: $permission:expr, $method:ident;)*) => {
         impl SqsCall<'_> {
             pub(super) fn is_queue_action(action: &str) -> bool {
                 matches!(action, $($action)|*)
@@ -45,7 +45,7 @@ macro_rules! queue_actions {
             async fn run_on_queue(&self, action: &str, queue: &str) -> SqsResult<Value> {
                 match action {
                     $($action => {
-                        self.authorize($right, queue)?;
+                        self.authorize($permission, queue)?;
                         self.$method(queue).await
                     })*
                     _ => Err(SqsError::invalid_action(action)),
@@ -56,23 +56,23 @@ macro_rules! queue_actions {
 }
 
 queue_actions! {
-    "SendMessage": Some(Right::Send), send_message;
-    "SendMessageBatch": Some(Right::Send), send_message_batch;
-    "ReceiveMessage": Some(Right::Receive), receive_message;
-    "DeleteMessage": Some(Right::Receive), delete_message;
-    "DeleteMessageBatch": Some(Right::Receive), delete_message_batch;
-    "ChangeMessageVisibility": Some(Right::Receive), change_visibility;
-    "ChangeMessageVisibilityBatch": Some(Right::Receive), change_visibility_batch;
+    "SendMessage": Some(Permission::Send), send_message;
+    "SendMessageBatch": Some(Permission::Send), send_message_batch;
+    "ReceiveMessage": Some(Permission::Receive), receive_message;
+    "DeleteMessage": Some(Permission::Receive), delete_message;
+    "DeleteMessageBatch": Some(Permission::Receive), delete_message_batch;
+    "ChangeMessageVisibility": Some(Permission::Receive), change_visibility;
+    "ChangeMessageVisibilityBatch": Some(Permission::Receive), change_visibility_batch;
     "GetQueueAttributes": None, get_queue_attributes;
     "ListQueueTags": None, list_queue_tags;
     "ListDeadLetterSourceQueues": None, list_dead_letter_sources;
-    "SetQueueAttributes": Some(Right::Manage), set_queue_attributes;
-    "PurgeQueue": Some(Right::Manage), purge_queue;
-    "DeleteQueue": Some(Right::Manage), delete_queue;
-    "TagQueue": Some(Right::Manage), tag_queue;
-    "UntagQueue": Some(Right::Manage), untag_queue;
-    "AddPermission": Some(Right::Manage), add_permission;
-    "RemovePermission": Some(Right::Manage), remove_permission;
+    "SetQueueAttributes": Some(Permission::Manage), set_queue_attributes;
+    "PurgeQueue": Some(Permission::Manage), purge_queue;
+    "DeleteQueue": Some(Permission::Manage), delete_queue;
+    "TagQueue": Some(Permission::Manage), tag_queue;
+    "UntagQueue": Some(Permission::Manage), untag_queue;
+    "AddPermission": Some(Permission::Manage), add_permission;
+    "RemovePermission": Some(Permission::Manage), remove_permission;
 }
 
 impl SqsCall<'_> {
@@ -115,9 +115,9 @@ impl SqsCall<'_> {
     }
 
     /// `None`: any permission on the name.
-    pub(super) fn authorize(&self, right: Option<Right>, name: &str) -> SqsResult<()> {
-        let (needed, text) = match right {
-            Some(right) => (RequiredPermission::one(right, name), format!("the {right:?}")),
+    pub(super) fn authorize(&self, permission: Option<Permission>, name: &str) -> SqsResult<()> {
+        let (needed, text) = match permission {
+            Some(permission) => (RequiredPermission::one(permission, name), format!("the {permission:?}")),
             None => (RequiredPermission::AnyOn(name), "a".to_owned()),
         };
         self.caller.authorize(&needed).map_err(|error| match SqsError::from(error) {

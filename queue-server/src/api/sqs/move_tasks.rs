@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use proto::queue::v1::*;
-use queue_core::{Refusal, Right};
+use queue_core::{Refusal, Permission};
 use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_fifo};
@@ -20,7 +20,7 @@ impl SqsCall<'_> {
             ));
         }
         let target = match self.params.non_empty("DestinationArn")? {
-            Some(arn) => self.existing_queue("DestinationArn", arn, Right::Send).await?,
+            Some(arn) => self.existing_queue("DestinationArn", arn, Permission::Send).await?,
             None => "",
         };
         if !target.is_empty() && is_fifo(target) != is_fifo(source) {
@@ -82,18 +82,18 @@ impl SqsCall<'_> {
     }
 
     async fn source_queue<'a>(&self, arn: &'a str) -> SqsResult<&'a str> {
-        self.existing_queue("SourceArn", arn, Right::Manage).await
+        self.existing_queue("SourceArn", arn, Permission::Manage).await
     }
 
     async fn existing_queue<'a>(
         &self,
         parameter: &str,
         arn: &'a str,
-        right: Right,
+        permission: Permission,
     ) -> SqsResult<&'a str> {
         let invalid = || SqsError::invalid_value(parameter, arn, "It is not the ARN of a queue.");
         let queue = queue_in_arn(arn).ok_or_else(invalid)?;
-        self.authorize(Some(right), queue)?;
+        self.authorize(Some(permission), queue)?;
         let missing = || {
             SqsErrorKind::ResourceNotFound.because(format!(
                 "The resource that you specified for the {parameter} parameter doesn't exist."

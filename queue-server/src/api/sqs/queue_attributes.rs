@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use proto::queue::v1::*;
-use queue_core::Right;
+use queue_core::Permission;
 use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_fifo};
@@ -277,7 +277,7 @@ impl SqsCall<'_> {
         policy: &str,
     ) -> SqsResult<()> {
         let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", policy, reason);
-        self.authorize(Some(Right::Send), target)?;
+        self.authorize(Some(Permission::Send), target)?;
         let missing = || invalid("Dead letter target does not exist.");
         let attributes = self.attributes(target).await.map_err(|it| it.or_if_no_queue(missing))?;
         if is_fifo(source) != is_fifo(target) {

@@ -1,7 +1,7 @@
 //! Queues: create, find, list, purge and delete.
 
 use proto::queue::v1::*;
-use queue_core::{Right, is_queue_name};
+use queue_core::{Permission, is_queue_name};
 use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_fifo};
@@ -40,7 +40,7 @@ impl SqsCall<'_> {
                  length"
             }));
         }
-        self.authorize(Some(Right::Manage), queue)?;
+        self.authorize(Some(Permission::Manage), queue)?;
         let mut request = sqs_queue_request(queue);
         let defaults = request.attributes.take().unwrap_or_default();
         let change = self.parse_change(queue, &given, &defaults).await?;

@@ -54,7 +54,7 @@ impl SqsTestResponse {
 fn keys() -> KeyRing {
     KeyRing::of(vec![
         pair(ADMIN.0, ADMIN.1, vec![Grant::everything()]),
-        pair(SENDER.0, SENDER.1, vec![Grant { pattern: "or*".to_owned(), rights: 1 }]),
+        pair(SENDER.0, SENDER.1, vec![Grant { pattern: "or*".to_owned(), permissions: 1 }]),
     ])
 }
 
