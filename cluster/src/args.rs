@@ -266,7 +266,7 @@ mod tests {
         node check-stop 2 --wait 60s --key K --certs C
         group list
         group transfer-leader 1 --to 2
-        group rebalance --copies 5
+        group rebalance --replicas 5
         group skip-entry 1 77 --app --yes
         key create --grant orders*=send,receive --grant *=manage
         key init F
@@ -347,7 +347,7 @@ mod tests {
             "degrade set grabs=some",
             "recover run",
             "recover run 3 --data F",
-            "group rebalance --copies 4",
+            "group rebalance --replicas 4",
         ] {
             assert!(parse(line).is_err(), "{line:?}");
         }

@@ -17,19 +17,19 @@ use crate::admin::v1::{GroupKind, GroupStatus, Role};
 use crate::health::NodeState;
 
 /// The default number of replicas of a group.
-pub const COPIES: usize = 3;
+pub const REPLICAS: usize = 3;
 
 /// The initial members of a queue group, numbered from 1. Groups are assigned round-robin, so the
 /// numbers of replicas on any two nodes differ by at most one.
 #[must_use]
-pub fn initial_members(nodes: &BTreeSet<u64>, group: u32, copies: usize) -> BTreeSet<u64> {
-    let assigned = (group as usize).saturating_sub(1).saturating_mul(copies);
+pub fn initial_members(nodes: &BTreeSet<u64>, group: u32, replicas: usize) -> BTreeSet<u64> {
+    let assigned = (group as usize).saturating_sub(1).saturating_mul(replicas);
     nodes
         .iter()
         .copied()
         .cycle()
         .skip(assigned % nodes.len().max(1))
-        .take(copies.min(nodes.len()))
+        .take(replicas.min(nodes.len()))
         .collect()
 }
 
@@ -101,10 +101,10 @@ impl GroupMembers {
 
     /// The number of replicas to keep: the current one, rounded down to an odd number, because an
     /// even number tolerates no more failures.
-    fn target_copies(&self) -> usize {
+    fn target_replicas(&self) -> usize {
         let voters = self.voters.len();
         let odd = if voters.is_multiple_of(2) { voters.saturating_sub(1) } else { voters };
-        odd.max(COPIES)
+        odd.max(REPLICAS)
     }
 }
 
@@ -170,16 +170,16 @@ impl Placement {
         plan.push(step);
     }
 
-    /// The moves that balance the replicas over `nodes` and give each group `copies` replicas, by
+    /// The moves that balance the replicas over `nodes` and give each group that many `replicas`, by
     /// default as many as it has. Voters on other nodes are not moved.
     #[must_use]
     pub fn rebalance(
         mut self,
         nodes: &BTreeSet<String>,
-        copies: Option<usize>,
+        replicas: Option<usize>,
     ) -> Vec<ReplicaMove> {
         let mut plan = Vec::new();
-        let target = |members: &GroupMembers| copies.unwrap_or_else(|| members.target_copies());
+        let target = |members: &GroupMembers| replicas.unwrap_or_else(|| members.target_replicas());
         let targets: Vec<(u32, usize)> =
             self.0.iter().map(|(group, members)| (*group, target(members))).collect();
         for (group, target) in targets {
@@ -241,7 +241,7 @@ impl Placement {
         for group in groups {
             let Some(members) = self.0.get(&group) else { continue };
             let remaining = members.voters.iter().filter(|voter| *voter != node).count();
-            let is_short = remaining < members.target_copies();
+            let is_short = remaining < members.target_replicas();
             let add = if is_short { self.node_to_add(members, &targets) } else { None };
             self.apply(&mut plan, ReplicaMove { group, add, remove: Some(node.to_owned()) });
         }
@@ -301,8 +301,8 @@ mod tests {
             // A leftover learner.
             (&["1 2 3|4"], "1 2 3 4", None, "1: -4"),
         ];
-        for (groups, nodes, copies, expected) in table {
-            let steps = placement(groups).rebalance(&names(nodes), copies);
+        for (groups, nodes, replicas, expected) in table {
+            let steps = placement(groups).rebalance(&names(nodes), replicas);
             assert_eq!(describe(&steps), expected, "{groups:?} on {nodes}");
         }
     }
@@ -353,9 +353,9 @@ mod tests {
             let nodes: BTreeSet<u64> = (1..=count).collect();
             for groups in 1..=16 {
                 let members: Vec<_> =
-                    (1..=groups).map(|group| initial_members(&nodes, group, COPIES)).collect();
+                    (1..=groups).map(|group| initial_members(&nodes, group, REPLICAS)).collect();
                 assert!(
-                    members.iter().all(|nodes| nodes.len() == nodes.len().min(COPIES)),
+                    members.iter().all(|nodes| nodes.len() == nodes.len().min(REPLICAS)),
                     "{members:?}"
                 );
                 let load = |node: &u64| members.iter().filter(|nodes| nodes.contains(node)).count();
@@ -378,9 +378,9 @@ mod tests {
                 [all[..3].join(" "), all[1..4].join(" "), all[..3].join(" "), all[..3].join(" ")];
             let mut after = placement(&groups.iter().map(String::as_str).collect::<Vec<_>>());
             for step in after.clone().rebalance(&nodes, None) {
-                let copies = after.0[&step.group].voters.len();
+                let replicas = after.0[&step.group].voters.len();
                 after.apply(&mut Vec::new(), step.clone());
-                assert!(after.0[&step.group].voters.len() >= copies, "{step:?}");
+                assert!(after.0[&step.group].voters.len() >= replicas, "{step:?}");
             }
             let loads: BTreeSet<usize> = nodes.iter().map(|node| after.load(node)).collect();
             assert!(loads.last() <= loads.first().map(|least| least + 1).as_ref(), "{after:?}");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use machine::{FeatureLevel, GroupId};
-use proto::placement::{COPIES, initial_members};
+use proto::placement::{REPLICAS, initial_members};
 use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
@@ -107,9 +107,9 @@ pub struct Config {
     #[arg(long, env = "TERCET_REPLACE_AFTER_S", default_value_t = 600, value_name = "SECONDS")]
     pub replace_after_s: u64,
     /// Replicas of each queue group in a new cluster: 3 or 5. The same on every node; `tercet
-    /// group rebalance --copies` changes it later.
-    #[arg(long, env = "TERCET_COPIES", default_value_t = COPIES, value_parser = parse_copies)]
-    pub copies: usize,
+    /// group rebalance --replicas` changes it later.
+    #[arg(long, env = "TERCET_REPLICAS", default_value_t = REPLICAS, value_parser = parse_replicas)]
+    pub replicas: usize,
     /// The node is the test server `tercet dev`, which may listen anywhere without TLS and keys.
     #[arg(skip)]
     pub is_dev: bool,
@@ -197,7 +197,7 @@ impl Config {
     #[must_use]
     pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
-        if group == GroupId::DIRECTORY { nodes } else { initial_members(&nodes, group.0, self.copies) }
+        if group == GroupId::DIRECTORY { nodes } else { initial_members(&nodes, group.0, self.replicas) }
     }
 
     /// The addresses of CMQ's TCP protocol for clients.
@@ -217,10 +217,10 @@ impl Config {
     }
 }
 
-fn parse_copies(text: &str) -> Result<usize, String> {
+fn parse_replicas(text: &str) -> Result<usize, String> {
     text.parse()
         .ok()
-        .filter(|copies| [3, 5].contains(copies))
+        .filter(|replicas| [3, 5].contains(replicas))
         .ok_or_else(|| "expected 3 or 5".to_owned())
 }
 

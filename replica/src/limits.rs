@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Members of one group, learners included.
 pub const MEMBERS_MAX: usize = 16;
 /// Voters that a group must keep, because three copies are promised.
-pub const COPIES_MIN: usize = 3;
+pub const MIN_REPLICAS: usize = 3;
 /// Entries that a learner may lack when it is promoted. A busy group has some in flight.
 pub const PROMOTE_LAG_ENTRIES_MAX: u64 = 512;
 /// Bytes of a node's address.

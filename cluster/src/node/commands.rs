@@ -36,7 +36,7 @@ pub(super) async fn add(
     let node = entry.node.as_str();
     let text = if new.kind() == NodeKind::App {
         join_all_groups(&cluster, &entry, is_standby).await?;
-        format!("node {node} {} all groups", if is_standby { "copies" } else { "votes in" })
+        format!("node {node} {} all groups", if is_standby { "replicates" } else { "votes in" })
     } else {
         let members = Members::of_node(&cluster, node)?;
         join_directory(&members, &entry, &mut Progress::default()).await?;
@@ -140,7 +140,7 @@ async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     }
 }
 
-/// Removes a node from every group. Its copies go to `successor`, or to the nodes with the fewest.
+/// Removes a node from every group. Its replicas go to `successor`, or to the nodes with the fewest.
 async fn leave(cluster: &ClusterFile, node: &str, successor: Option<&str>) -> Result<(), Error> {
     let members = Members::of_node(cluster, node)?;
     if NodeEntry::kind_of(node) == NodeKind::Queue {
@@ -216,19 +216,19 @@ pub(super) async fn skip_entry(
 /// automatically.
 pub(super) async fn rebalance(
     options: &CommonOptions,
-    copies: Option<usize>,
+    replicas: Option<usize>,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let members = Members::of_kind(&cluster, NodeKind::Queue);
     let views = members.statuses().await;
     let placement = known_placement(&views)?;
     let (mut nodes, up) = (placement.voters(), up(&views));
-    if let Some(copies) = copies {
-        if copies > nodes.len() {
+    if let Some(replicas) = replicas {
+        if replicas > nodes.len() {
             let what = "promote a standby with: tercet node promote NODE";
             let held = nodes.len();
             return Err(Error::Other(format!(
-                "{copies} copies need {copies} nodes, and {held} hold groups; {what}"
+                "{replicas} replicas need {replicas} nodes, and {held} hold groups; {what}"
             )));
         }
         if let Some(down) = nodes.iter().find(|node| !up.contains(*node)) {
@@ -236,13 +236,13 @@ pub(super) async fn rebalance(
             return Err(Error::Other(format!("node {down} is down; {what}")));
         }
     }
-    // The copies of a node that is down stay: `node replace` moves them.
+    // The replicas of a node that is down stay: `node replace` moves them.
     nodes.retain(|node| up.contains(node));
-    let steps = placement.rebalance(&nodes, copies);
+    let steps = placement.rebalance(&nodes, replicas);
     apply_moves(&members, &steps, &mut Progress::default()).await?;
-    let (copies, leaders) = (steps.len(), spread_leaders(&members).await?);
-    let record = Record::default().with("copies_moved", copies).with("leaders_moved", leaders);
-    options.output.result(&format!("{copies} copies and {leaders} leaders moved"), &record);
+    let (replicas, leaders) = (steps.len(), spread_leaders(&members).await?);
+    let record = Record::default().with("replicas_moved", replicas).with("leaders_moved", leaders);
+    options.output.result(&format!("{replicas} replicas and {leaders} leaders moved"), &record);
     Ok(true)
 }
 

@@ -138,11 +138,11 @@ pub(crate) enum GroupCommand {
     },
     /// Spread the replicas and leaders of the queue groups evenly over the nodes. Standby nodes get
     /// none.
-    #[command(after_help = "Example: tercet group rebalance --copies 5")]
+    #[command(after_help = "Example: tercet group rebalance --replicas 5")]
     Rebalance {
-        /// New number of copies of each queue group, 3 or 5.
-        #[arg(long, value_name = "COPIES", value_parser = copies)]
-        copies: Option<usize>,
+        /// New number of replicas of each queue group, 3 or 5.
+        #[arg(long, value_name = "REPLICAS", value_parser = replicas)]
+        replicas: Option<usize>,
     },
     /// Skip the log entry at which a group has halted. Its commands have no effect. Refused if a
     /// replica may have applied it.
@@ -160,9 +160,9 @@ pub(crate) enum GroupCommand {
     },
 }
 
-fn copies(text: &str) -> Result<usize, String> {
-    let copies = text.parse().ok().filter(|copies| [3, 5].contains(copies));
-    copies.ok_or_else(|| "a group has 3 or 5 copies".to_owned())
+fn replicas(text: &str) -> Result<usize, String> {
+    let replicas = text.parse().ok().filter(|replicas| [3, 5].contains(replicas));
+    replicas.ok_or_else(|| "a group has 3 or 5 replicas".to_owned())
 }
 
 /// Runs a command of `tercet group`.
@@ -179,7 +179,7 @@ pub(crate) async fn run_group(
         GroupCommand::TransferLeader { group, to, app } => {
             commands::transfer_leader(options, group, to.as_deref(), app).await
         }
-        GroupCommand::Rebalance { copies } => commands::rebalance(options, copies).await,
+        GroupCommand::Rebalance { replicas } => commands::rebalance(options, replicas).await,
         GroupCommand::SkipEntry { group, index, app, confirmation } => {
             let question = format!("Skip entry {index} of group {group}? Its commands are lost.");
             confirmation.confirm(&question)?;

@@ -3,14 +3,14 @@
 //! ```text
 //!  views ─> placement ─> steps ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
 //! ```
-//! The directory is separate: every queue node copies it, and as many nodes vote as a group has
-//! copies.
+//! The directory is separate: every queue node replicates it, and as many nodes vote as a group has
+//! replicas.
 //!
 //! Invariant: a copy is removed only after its replacement votes.
 
 use std::collections::BTreeSet;
 
-use proto::placement::{COPIES, GroupMembers, MembershipChange, Placement, ReplicaMove};
+use proto::placement::{REPLICAS, GroupMembers, MembershipChange, Placement, ReplicaMove};
 use tokio::time::{Instant, sleep};
 
 use super::members::{GroupChange, Members};
@@ -98,7 +98,7 @@ pub(super) async fn apply_moves(
 }
 
 /// Adds a node to the directory. It votes there while the directory has fewer voters than a group
-/// has copies.
+/// has replicas.
 pub(super) async fn join_directory(
     members: &Members<'_>,
     entry: &NodeEntry,
@@ -107,7 +107,7 @@ pub(super) async fn join_directory(
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
     members.change(DIRECTORY, GroupChange::Add { node, grpc }).await?;
     members.catch_up(DIRECTORY, node, progress).await?;
-    if members.group_members(DIRECTORY).await?.voters.len() < COPIES {
+    if members.group_members(DIRECTORY).await?.voters.len() < REPLICAS {
         members.change(DIRECTORY, GroupChange::Promote { node }).await?;
     }
     Ok(())

@@ -180,7 +180,7 @@ async fn unknown_batch_is_repeated_unchanged() {
     let sent = in_time(producer.send(message(1))).await.expect("the retry succeeds");
     let sends = node.calls("Send");
     assert_eq!(sends[0], sends[1]);
-    assert_eq!((sent.durability.term, sent.durability.copies), (1, 2));
+    assert_eq!((sent.durability.term, sent.durability.replicas), (1, 2));
 }
 
 #[tokio::test]

@@ -267,6 +267,6 @@ pub(super) fn durability(receipt: Receipt) -> Durability {
         group: receipt.group.0,
         term: receipt.term,
         index: receipt.index,
-        copies: receipt.copies,
+        replicas: receipt.replicas,
     }
 }

@@ -55,7 +55,7 @@ pub struct Receipt {
     /// Index of the entry.
     pub index: u64,
     /// A lower bound of the replicas that had fsynced the entry: a majority.
-    pub copies: u32,
+    pub replicas: u32,
 }
 
 /// The applied state at one index, for the duration of a read.
@@ -184,7 +184,7 @@ impl<M: Machine> Group<M> {
                     group: self.0.id,
                     term,
                     index: log_id.index,
-                    copies: self.majority(),
+                    replicas: self.majority(),
                 };
                 Ok(Applied { reply, receipt, load_hint })
             }

@@ -4,7 +4,7 @@
 //!  blank node ─add─> learner (catches up) ─promote─> voter ─remove─> non-member
 //! ```
 //! Raft allows every change that keeps the log safe. The checks here also keep the group available
-//! and its copies complete: at least three voters remain, a majority of them is alive, and a
+//! and its replicas complete: at least three voters remain, a majority of them is alive, and a
 //! learner is promoted only after it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::handle::{Group, READ_ONLY};
 use super::peer_queries::{hello_at, membership_at};
-use crate::limits::{COPIES_MIN, MEMBERS_MAX, NODE_ADDRESS_BYTES_MAX, PROMOTE_LAG_ENTRIES_MAX};
+use crate::limits::{MIN_REPLICAS, MEMBERS_MAX, NODE_ADDRESS_BYTES_MAX, PROMOTE_LAG_ENTRIES_MAX};
 use crate::raft_types::Config;
 
 /// A member counts as alive if it has answered the leader within this time.
@@ -104,7 +104,7 @@ pub enum MemberError {
         node: u64,
     },
     /// A group must keep at least three voters.
-    #[error("{left} voters would be left, and {COPIES_MIN} copies are promised: add a node first")]
+    #[error("{left} voters would be left, and {MIN_REPLICAS} replicas are promised: add a node first")]
     TooFewVoters {
         /// Voters that would be left.
         left: usize,
@@ -238,7 +238,7 @@ impl MemberProgress {
         }
         let left: BTreeSet<u64> =
             self.voters.iter().copied().filter(|voter| *voter != node).collect();
-        if left.len() < COPIES_MIN {
+        if left.len() < MIN_REPLICAS {
             return Err(MemberError::TooFewVoters { left: left.len() });
         }
         self.check_majority(&left)?;
@@ -421,13 +421,13 @@ mod tests {
         check(&four, &remove(2), "RemoveVoters");
         check(&four, &remove(1), "transfer the leadership first");
         check(&four, &remove(9), "nothing to do");
-        check(&progress(&[1, 2, 3], &[], &[1, 2, 3], &[]), &remove(2), "copies are promised");
+        check(&progress(&[1, 2, 3], &[], &[1, 2, 3], &[]), &remove(2), "replicas are promised");
         check(&progress(&[1, 2, 3, 4], &[], &[1, 2, 4], &[]), &remove(3), "RemoveVoters");
         check(&progress(&[1, 2, 3, 4], &[], &[1, 4], &[]), &remove(4), "no majority");
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[4]), &remove(4), "RemoveNodes");
         let demote = |node| MemberChange::Demote { node };
         check(&four, &demote(2), "RemoveVoters");
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[4]), &demote(4), "nothing to do");
-        check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[]), &demote(2), "copies are promised");
+        check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[]), &demote(2), "replicas are promised");
     }
 }

@@ -23,7 +23,7 @@ async fn read_returns_the_last_acknowledged_write() {
             .propose(RequestId::NONE, &write(7, number))
             .await
             .expect("the leader accepts proposals");
-        assert_eq!((applied.reply.index, applied.receipt.copies), (applied.receipt.index, 2));
+        assert_eq!((applied.reply.index, applied.receipt.replicas), (applied.receipt.index, 2));
         let register = group
             .read(|view| view.rows.get(&register_key(7)).map(|row| decode_number(row.as_ref())))
             .await

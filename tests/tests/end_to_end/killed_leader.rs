@@ -32,8 +32,8 @@ async fn produce(
         }
         match client.send(QUEUE, vec![message(number)]).await {
             Ok(reply) => {
-                let copies = reply.durability.map_or(0, |durability| durability.copies);
-                assert!(copies >= 2, "acknowledged with only {copies} copies");
+                let replicas = reply.durability.map_or(0, |durability| durability.replicas);
+                assert!(replicas >= 2, "acknowledged with only {replicas} replicas");
                 assert!(acknowledged.insert(number), "{number} was sent twice");
                 count.fetch_add(1, Ordering::Relaxed);
             }

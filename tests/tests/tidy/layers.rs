@@ -125,7 +125,7 @@ fn detects_protobuf_outside_the_api_modules() {
             (node, "//! proto::A\nuse crate::proto::A;\nfn a(proto: u8) -> u8 { proto }", &[]),
             (node, "use proto::A;\nuse proto as wire;\nfn a(b: ::proto::B) {}", &[1, 2, 3]),
             (node, "use ::proto::A;\nfn a() { b(::proto::A) }", &[1, 2]),
-            (node, "use proto::placement::COPIES;\nuse proto::limits::A;", &[2]),
+            (node, "use proto::placement::REPLICAS;\nuse proto::limits::A;", &[2]),
             ("redpacket-app/src/main.rs", "m! { proto::A }", &[1]),
             ("redpacket-app/src/main.rs", "use proto::traces;\nuse proto::{A, traces};", &[2]),
         ],

@@ -156,7 +156,7 @@ impl NodeState {
         let ids =
             (1..).map(|index| request.sequence * 1000 + index).take(call.messages.len()).collect();
         let durability =
-            Some(Durability { group: request.group, term: 1, index: request.sequence, copies: 2 });
+            Some(Durability { group: request.group, term: 1, index: request.sequence, replicas: 2 });
         Ok(SendReply { ids, durability, ..SendReply::default() })
     }
 
