@@ -13,7 +13,7 @@ const CONTRACTS: [&str; 13] = [
     "tercet/queue/v1/queue.proto",
     "tercet/queue/v1/topic.proto",
     "tercet/queue/v1/history.proto",
-    "tercet/queue/v1/move.proto",
+    "tercet/queue/v1/migration.proto",
     "tercet/queue/v1/partitions.proto",
     "tercet/ledger/v1/ledger.proto",
     "tercet/packet/v1/packet.proto",

@@ -234,9 +234,9 @@ mod tests {
         queue redrive status dead
         queue redrive cancel dead
         queue scale orders --partitions 3
-        queue move start orders --to 2 --wait
-        queue move status orders
-        queue move cancel orders
+        queue migrate start orders --to 2 --wait
+        queue migrate status orders
+        queue migrate cancel orders
         topic create t --routing --message-bytes-max 2048 --retention 10m --no-trace
         topic list
         topic describe t

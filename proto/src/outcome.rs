@@ -46,8 +46,8 @@ pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
 /// The request's session or sequence number is no longer known. This attempt was not applied; an
 /// earlier one may have been.
 pub const REQUEST_TOO_OLD: u16 = SESSION_REFUSALS + 1;
-/// The queue has moved to another group. No attempt under this request id was applied.
-pub const MOVED: u16 = 80;
+/// The queue has migrated to another group. No attempt under this request id was applied.
+pub const QUEUE_MIGRATED: u16 = 80;
 /// Too many messages are leased. Temporary.
 pub const TOO_MANY_LEASED: u16 = 23;
 /// The key pair lacks the permission for this call.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::outcome::{self, Hint, MOVED, Outcome, outcome_of};
+use proto::outcome::{self, Hint, QUEUE_MIGRATED, Outcome, outcome_of};
 use proto::queue::v1::{ConsumeReply, ConsumeRequest, Message, RequestId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -91,7 +91,7 @@ impl Deliveries {
                 Ok(messages)
             }
             Err(status) => Err(match outcome_of(&status) {
-                Outcome::Refused { number } if number != MOVED => {
+                Outcome::Refused { number } if number != QUEUE_MIGRATED => {
                     Error::Refused { number, text: status.message().to_owned() }
                 }
                 // Leased messages are redelivered, so no outcome is in doubt.

@@ -8,7 +8,7 @@ use proto::outcome::{self, Hint};
 use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
 use proto::queue::v1::history_client::HistoryClient;
-use proto::queue::v1::moves_client::MovesClient;
+use proto::queue::v1::migrations_client::MigrationsClient;
 use proto::queue::v1::partitions_client::PartitionsClient;
 use proto::queue::v1::queue_client::QueueClient;
 use proto::queue::v1::topics_client::TopicsClient;
@@ -31,7 +31,7 @@ pub(crate) struct Node {
     queues: QueueClient<Authorized>,
     topics: TopicsClient<Authorized>,
     history: HistoryClient<Authorized>,
-    moves: MovesClient<Authorized>,
+    migrations: MigrationsClient<Authorized>,
     partitions: PartitionsClient<Authorized>,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
@@ -67,7 +67,7 @@ impl Node {
             .max_decoding_message_size(WIRE_BYTES_MAX)
             .max_encoding_message_size(WIRE_BYTES_MAX);
         let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(WIRE_BYTES_MAX);
-        let moves = MovesClient::new(channel.clone());
+        let migrations = MigrationsClient::new(channel.clone());
         let partitions = PartitionsClient::new(channel.clone());
         let history = HistoryClient::new(channel).max_decoding_message_size(WIRE_BYTES_MAX);
         Ok(Self {
@@ -75,7 +75,7 @@ impl Node {
             queues,
             topics,
             history,
-            moves,
+            migrations,
             partitions,
             stream: Mutex::new(None),
         })
@@ -101,9 +101,9 @@ impl Node {
         self.history.clone()
     }
 
-    /// The client for moving queues between groups.
-    pub(crate) fn moves(&self) -> MovesClient<Authorized> {
-        self.moves.clone()
+    /// The client for migrating queues between groups.
+    pub(crate) fn migrations(&self) -> MigrationsClient<Authorized> {
+        self.migrations.clone()
     }
 
     /// The client for partitioned queues.

@@ -1,9 +1,9 @@
 //! Creating, listing, changing and deleting queues.
 
 use proto::queue::v1::{
-    CancelMoveRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest, GetMoveReply,
-    GetMoveRequest, GetQueueReply, GetQueueRequest, ListQueuesReply, ListQueuesRequest,
-    MoveQueueRequest, PurgeQueueRequest, QueueAttributes, SetQueueAttributesRequest,
+    CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest, GetMigrationReply,
+    GetMigrationRequest, GetQueueReply, GetQueueRequest, ListQueuesReply, ListQueuesRequest,
+    MigrateQueueRequest, PurgeQueueRequest, QueueAttributes, SetQueueAttributesRequest,
 };
 
 use crate::client::Client;
@@ -76,21 +76,21 @@ impl Client {
         Ok(())
     }
 
-    /// Starts moving a queue to another group. The cluster continues by itself.
-    pub async fn move_queue(&self, queue: &str, group: u32) -> Result<(), Error> {
-        let call = MoveQueueRequest { request: None, queue: queue.to_owned(), group };
+    /// Starts migrating a queue to another group. The cluster continues by itself.
+    pub async fn migrate_queue(&self, queue: &str, group: u32) -> Result<(), Error> {
+        let call = MigrateQueueRequest { request: None, queue: queue.to_owned(), group };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)
     }
 
-    /// Cancels a move before its cutover.
-    pub async fn cancel_move(&self, queue: &str) -> Result<(), Error> {
-        let call = CancelMoveRequest { request: None, queue: queue.to_owned() };
+    /// Cancels a migration before its cutover.
+    pub async fn cancel_migration(&self, queue: &str) -> Result<(), Error> {
+        let call = CancelMigrationRequest { request: None, queue: queue.to_owned() };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)
     }
 
-    /// The state of the last move of a queue.
-    pub async fn get_move(&self, queue: &str) -> Result<GetMoveReply, Error> {
-        self.run(GetMoveRequest { queue: queue.to_owned() }, CallTarget::Anywhere).await
+    /// The state of the last migration of a queue.
+    pub async fn get_migration(&self, queue: &str) -> Result<GetMigrationReply, Error> {
+        self.run(GetMigrationRequest { queue: queue.to_owned() }, CallTarget::Anywhere).await
     }
 
     /// Deletes all messages that are not leased. Returns their number.

@@ -107,7 +107,7 @@ read!(SearchRequest, history.search, SearchReply);
 read!(ExplainRequest, history.explain, ExplainReply);
 read!(ListEventsRequest, history.list_events, ListEventsReply);
 read!(ListDeadLetterSourcesRequest, history.list_dead_letter_sources, ListDeadLetterSourcesReply);
-read!(GetMoveRequest, moves.get_move, GetMoveReply);
+read!(GetMigrationRequest, migrations.get_migration, GetMigrationReply);
 read!(GetRedriveRequest, history.get_redrive, GetRedriveReply);
 
 read!(ListTopicsRequest, topics.list_topics, ListTopicsReply);
@@ -123,8 +123,8 @@ change!(ConfirmHalfRequest, queues.confirm_half, ConfirmHalfReply);
 change!(RewindRequest, history.rewind, RewindReply);
 change!(StartRedriveRequest, history.start_redrive, StartRedriveReply);
 change!(StopRedriveRequest, history.stop_redrive, StopRedriveReply);
-change!(MoveQueueRequest, moves.move_queue, MoveQueueReply);
-change!(CancelMoveRequest, moves.cancel_move, CancelMoveReply);
+change!(MigrateQueueRequest, migrations.migrate_queue, MigrateQueueReply);
+change!(CancelMigrationRequest, migrations.cancel_migration, CancelMigrationReply);
 
 change!(CreateTopicRequest, topics.create_topic, CreateTopicReply);
 change!(SetTopicAttributesRequest, topics.set_topic_attributes, SetTopicAttributesReply);

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use proto::outcome::{
-    API_REFUSALS, Hint, MOVED, Outcome, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
+    API_REFUSALS, Hint, QUEUE_MIGRATED, Outcome, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
 };
 use proto::queue::v1::{LocateRequest, OpenSessionRequest, RequestId};
 use tokio::sync::watch;
@@ -166,7 +166,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                     "the call had no request id, so its outcome cannot be looked up".to_owned();
                 return Err(self.give_up_error());
             }
-            // Only this group has stored the outcome, even if the queue has moved since.
+            // Only this group has stored the outcome, even if the queue has migrated since.
             return Ok(Some(request.group));
         }
         let Some((kind, name)) = self.target.name() else {
@@ -251,7 +251,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             self.has_reason = !is_redirect;
         }
         let mut hint = match outcome_of(status) {
-            Outcome::Refused { number: MOVED } if self.target.name().is_some() => {
+            Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
                 // The former group confirms that no attempt under this id was applied. The next
                 // group gets a new one.
                 (self.in_doubt, self.request, self.permit) = (false, None, None);

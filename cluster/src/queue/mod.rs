@@ -12,7 +12,7 @@ pub(crate) use self::attributes::TraceOption;
 use self::attributes::{AttributeOptions, with_attributes};
 pub(crate) use self::messages::{Bodies, header, print_sent, trace};
 use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
-use self::transfers::{MoveCommand, RedriveCommand};
+use self::transfers::{MigrateCommand, RedriveCommand};
 use crate::error::Error;
 use crate::limits::LIST_PAGE;
 use crate::output::{Confirmation, Record, note};
@@ -118,9 +118,9 @@ pub(crate) enum QueueCommand {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
         partitions: u32,
     },
-    /// Move a queue to another group while it is in use.
+    /// Migrate a queue to another group while it is in use.
     #[command(subcommand)]
-    Move(MoveCommand),
+    Migrate(MigrateCommand),
 }
 
 /// Runs a command.
@@ -178,8 +178,8 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             let text = format!("queue {queue} is in {}", in_groups(&groups));
             output.result(&text, &Record::default().with("queue", queue).with("groups", groups));
         }
-        QueueCommand::Move(command) => {
-            return transfers::move_queue(&client, output, command).await;
+        QueueCommand::Migrate(command) => {
+            return transfers::migrate_queue(&client, output, command).await;
         }
     }
     Ok(true)

@@ -1,17 +1,17 @@
-//! `tercet queue redrive` and `tercet queue move`. The cluster does the work; these commands start,
+//! `tercet queue redrive` and `tercet queue migrate`. The cluster does the work; these commands start,
 //! watch and cancel it.
 
 use std::time::Duration;
 
 use clap::Subcommand;
 use queue_client::{
-    Client, GetMoveReply, GetRedriveReply, MessageFilter, MovePhase, StartRedriveRequest,
+    Client, GetMigrationReply, GetRedriveReply, MessageFilter, MigrationPhase, StartRedriveRequest,
 };
 
 use crate::error::Error;
 use crate::output::{Output, Record};
 
-const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Commands of `tercet queue redrive`.
 #[derive(Debug, Subcommand)]
@@ -101,11 +101,11 @@ fn redrive_record(progress: &GetRedriveReply) -> Record {
         .with("blocked", progress.blocked.as_str())
 }
 
-/// Commands of `tercet queue move`.
+/// Commands of `tercet queue migrate`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum MoveCommand {
-    /// Start to move a queue to another group.
-    #[command(after_help = "Example: tercet queue move start orders --to 2 --wait")]
+pub(crate) enum MigrateCommand {
+    /// Start to migrate a queue to another group.
+    #[command(after_help = "Example: tercet queue migrate start orders --to 2 --wait")]
     Start {
         /// Name of the queue.
         queue: String,
@@ -116,62 +116,62 @@ pub(crate) enum MoveCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Show the progress of the last move.
-    #[command(after_help = "Example: tercet queue move status orders")]
+    /// Show the progress of the last migration.
+    #[command(after_help = "Example: tercet queue migrate status orders")]
     Status {
         /// Name of the queue.
         queue: String,
     },
-    /// Cancel a move. It is too late once the new group serves the queue.
-    #[command(after_help = "Example: tercet queue move cancel orders")]
+    /// Cancel a migration. It is too late once the new group serves the queue.
+    #[command(after_help = "Example: tercet queue migrate cancel orders")]
     Cancel {
         /// Name of the queue.
         queue: String,
     },
 }
 
-/// Runs a command of `tercet queue move` and shows the progress; `false` if it waited and the queue
+/// Runs a command of `tercet queue migrate` and shows the progress; `false` if it waited and the queue
 /// stayed.
-pub(super) async fn move_queue(
+pub(super) async fn migrate_queue(
     client: &Client,
     output: Output,
-    command: MoveCommand,
+    command: MigrateCommand,
 ) -> Result<bool, Error> {
     let (queue, wait) = match command {
-        MoveCommand::Start { queue, to, wait } => {
-            client.move_queue(&queue, to).await.map_err(Error::queue(&queue))?;
+        MigrateCommand::Start { queue, to, wait } => {
+            client.migrate_queue(&queue, to).await.map_err(Error::queue(&queue))?;
             (queue, wait)
         }
-        MoveCommand::Status { queue } => (queue, false),
-        MoveCommand::Cancel { queue } => {
-            client.cancel_move(&queue).await.map_err(Error::queue(&queue))?;
+        MigrateCommand::Status { queue } => (queue, false),
+        MigrateCommand::Cancel { queue } => {
+            client.cancel_migration(&queue).await.map_err(Error::queue(&queue))?;
             (queue, false)
         }
     };
     loop {
-        let progress = client.get_move(&queue).await.map_err(Error::queue(&queue))?;
+        let progress = client.get_migration(&queue).await.map_err(Error::queue(&queue))?;
         let is_running = matches!(
             progress.phase(),
-            MovePhase::Requested | MovePhase::Windows | MovePhase::Leases | MovePhase::Backlog
+            MigrationPhase::Requested | MigrationPhase::Windows | MigrationPhase::Leases | MigrationPhase::Backlog
         );
         if !wait || !is_running {
-            output.details(&move_record(&progress));
-            return Ok(!wait || progress.phase() == MovePhase::Done);
+            output.details(&migration_record(&progress));
+            return Ok(!wait || progress.phase() == MigrationPhase::Done);
         }
-        tokio::time::sleep(MOVE_POLL_INTERVAL).await;
+        tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
     }
 }
 
-fn move_record(progress: &GetMoveReply) -> Record {
+fn migration_record(progress: &GetMigrationReply) -> Record {
     let state = match progress.phase() {
-        MovePhase::Unspecified => "never moved",
-        MovePhase::Requested => "preparing: the new group reserves room",
-        MovePhase::Windows => "preparing: deduplication ids are copied",
-        MovePhase::Leases => "switching: leases are copied, calls wait",
-        MovePhase::Backlog => "switched: the remaining messages are copied",
-        MovePhase::Done => "done",
-        MovePhase::Declined => "declined",
-        MovePhase::Cancelled => "cancelled",
+        MigrationPhase::Unspecified => "never migrated",
+        MigrationPhase::Requested => "preparing: the new group reserves room",
+        MigrationPhase::Windows => "preparing: deduplication ids are copied",
+        MigrationPhase::Leases => "switching: leases are copied, calls wait",
+        MigrationPhase::Backlog => "switched: the remaining messages are copied",
+        MigrationPhase::Done => "done",
+        MigrationPhase::Declined => "declined",
+        MigrationPhase::Cancelled => "cancelled",
     };
     Record::default()
         .with("state", state)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::outcome::{self, Hint, MOVED, REQUEST_TOO_OLD};
+use proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
 use queue_client::limits::{CALL_BYTES_MAX, LEADER_SEARCH_INTERVAL};
 use queue_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tokio::sync::{Notify, watch};
@@ -306,7 +306,7 @@ async fn a_forgotten_session_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_moved_queue_is_located_again() {
+async fn a_migrated_queue_is_located_again() {
     let node = Node::start();
     let client = client(&[&node]);
     in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
@@ -359,7 +359,7 @@ async fn only_the_first_group_resolves_an_unknown_call() {
     );
     node.script(
         "Send",
-        Scripted::Fail(outcome::refused(Code::FailedPrecondition, MOVED, "the queue has moved")),
+        Scripted::Fail(outcome::refused(Code::FailedPrecondition, QUEUE_MIGRATED, "the queue has migrated")),
     );
     in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
     let requests: Vec<_> = node.calls("Send").iter().map(|send| send.request).collect();
@@ -372,7 +372,7 @@ async fn only_the_first_group_resolves_an_unknown_call() {
 }
 
 #[tokio::test]
-async fn a_repeat_goes_to_its_group_after_the_queue_has_moved() {
+async fn a_repeat_goes_to_its_group_after_the_queue_has_migrated() {
     let node = Node::start();
     let client = client(&[&node]);
     node.script("Send", Scripted::Hang);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use machine::{SessionRefusal, StoreFailure};
 use proto::outcome::{
-    self, API_REFUSALS, Hint, MOVED, NAME_UNKNOWN, Outcome, PERMISSION_DENIED, REQUEST_ID_REUSED,
+    self, API_REFUSALS, Hint, QUEUE_MIGRATED, NAME_UNKNOWN, Outcome, PERMISSION_DENIED, REQUEST_ID_REUSED,
     REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
 use queue_core::limits::PARTITIONS_MAX;
@@ -30,9 +30,9 @@ pub(crate) enum ServiceError {
     /// Not applied: the call reached a node that does not lead the group of the queue.
     #[error("another node leads the group, or none does")]
     NotLeader { leader: Option<String> },
-    /// Not applied: the queue is in another group now, or is being moved.
-    #[error("the queue is being moved to another group; retry")]
-    Moved { group: Option<u32> },
+    /// Not applied: the queue is in another group now, or is being migrated.
+    #[error("the queue is being migrated to another group; retry")]
+    Migrated { group: Option<u32> },
     /// Not applied: the key pair has exceeded its rate limit.
     #[error("the key pair has exceeded its rate limit; retry later")]
     RateLimited { retry_after: Duration },
@@ -94,14 +94,14 @@ pub(crate) enum ServiceRefusal {
     /// Receipts hold the id of the queue; half of the ids are set aside for receipts of partitions.
     #[error(
         "the queue's group has numbered so many queues that its receipts cannot be distinguished from those \
-         of other partitions: move the queue to another group first"
+         of other partitions: migrate the queue to another group first"
     )]
     PartitionsUnusable = 35,
     #[error("several names differ from this one only in the case of letters: use the exact name")]
     NameAmbiguous = 36,
 }
 
-const _: () = assert!(Refusal::QueueMigrated.number() == MOVED);
+const _: () = assert!(Refusal::QueueMigrated.number() == QUEUE_MIGRATED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
 const _: () = assert!(ServiceRefusal::PermissionDenied.number() == PERMISSION_DENIED);
 const _: () = assert!(ServiceRefusal::QueueNotFound.number() == NAME_UNKNOWN);
@@ -162,7 +162,7 @@ impl ServiceError {
             Self::NotLeader { leader: Some(leader) } => {
                 Outcome::NotApplied(Hint { leader: Some(leader.clone()), ..Hint::default() })
             }
-            Self::NotLeader { leader: None } | Self::Moved { .. } => {
+            Self::NotLeader { leader: None } | Self::Migrated { .. } => {
                 Outcome::NotApplied(later(RETRY_AFTER))
             }
             Self::RateLimited { retry_after } => {
@@ -374,7 +374,7 @@ mod tests {
     fn an_error_after_a_change_does_not_claim_that_nothing_was_applied() {
         for error in [
             ServiceError::NotLeader { leader: None },
-            ServiceError::Moved { group: None },
+            ServiceError::Migrated { group: None },
             ServiceError::not_applied("overloaded"),
         ] {
             let after = error.clone().after_change();

@@ -4,7 +4,7 @@
 //! ```text
 //!  at_leader(request) ──> route ──> does this node lead the group? ─ yes ─> run_at_leader
 //!                          ^                                        └ no ──> forward ──> reply, or refusal
-//!                          └── not the leader, or the queue has moved: surely not applied
+//!                          └── not the leader, or the queue has migrated: surely not applied
 //! ```
 //!
 //! Nodes authenticate each other by their certificates. The forwarding node has already authorized
@@ -152,9 +152,9 @@ leader_calls! {
     StopRedriveRequest -> StopRedriveReply: stop_redrive_in on Queue queue, id request;
     GetRedriveRequest -> GetRedriveReply: get_redrive_in on Queue queue;
 
-    MoveQueueRequest -> MoveQueueReply: move_queue_in on Queue queue, id request;
-    CancelMoveRequest -> CancelMoveReply: cancel_move_in on Queue queue, id request;
-    GetMoveRequest -> GetMoveReply: get_move_in;
+    MigrateQueueRequest -> MigrateQueueReply: migrate_queue_in on Queue queue, id request;
+    CancelMigrationRequest -> CancelMigrationReply: cancel_migration_in on Queue queue, id request;
+    GetMigrationRequest -> GetMigrationReply: get_migration_in;
 
     CreateTopicRequest -> CreateTopicReply: create_topic_in, id request;
     ListTopicsRequest -> ListTopicsReply: list_topics_in;
@@ -190,7 +190,7 @@ impl QueueService {
                 Err(error) if is_misrouted(&error, call.request_id()) => error,
                 answer => return answer,
             };
-            if let ServiceError::Moved { group } = error {
+            if let ServiceError::Migrated { group } = error {
                 moved = group;
             }
             pause = wait_for_leader(&group, pause, until).await.ok_or(error)?;
@@ -235,7 +235,7 @@ impl QueueService {
         self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).await
     }
 
-    /// The group for a call. If the queue has moved, a retry still goes to the group of its request
+    /// The group for a call. If the queue has migrated, a retry still goes to the group of its request
     /// id, because only that group has the result of the earlier attempt.
     async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
         let (kind, name) = call.target();
@@ -305,11 +305,11 @@ impl QueueService {
     }
 }
 
-/// Whether a call was not applied and should be retried elsewhere. With a request id, a move is
+/// Whether a call was not applied and should be retried elsewhere. With a request id, a migration is
 /// reported to the caller, which needs a session in the new group.
 fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
     match error {
-        ServiceError::NotLeader { .. } | ServiceError::Moved { .. } => true,
+        ServiceError::NotLeader { .. } | ServiceError::Migrated { .. } => true,
         ServiceError::Refused { number, .. } => {
             *number == Refusal::QueueMigrated.number() && request.is_none()
         }
@@ -407,14 +407,14 @@ impl QueueService {
         });
         match moves {
             Err(error) => return error.into(),
-            Ok((Some(to), _)) => return ServiceError::Moved { group: Some(to.0) },
-            Ok((None, true)) => return ServiceError::Moved { group: None },
+            Ok((Some(to), _)) => return ServiceError::Migrated { group: Some(to.0) },
+            Ok((None, true)) => return ServiceError::Migrated { group: None },
             Ok((None, false)) => {}
         }
         match self.router().resolve(NameKind::Queue, name).await {
             Ok(route) if route.group.id() == group.id() => ServiceRefusal::QueueNotFound.into(),
             Ok(route) if request == RequestId::NONE => {
-                ServiceError::Moved { group: Some(route.group.id().0) }
+                ServiceError::Migrated { group: Some(route.group.id().0) }
             }
             Ok(route) => ServiceError::other_group(route.group.id().0),
             Err(error) => error,
@@ -450,7 +450,7 @@ struct ForwardedReply {
     #[prost(bool, tag = "3")]
     is_not_leader: bool,
     #[prost(bool, tag = "4")]
-    is_moved: bool,
+    has_migrated: bool,
     #[prost(uint32, optional, tag = "5")]
     migrated_to: Option<u32>,
 }
@@ -461,10 +461,10 @@ impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
             Ok(reply) => return Self { reply: reply.into(), ..Self::default() },
             Err(error) => error,
         };
-        let migrated_to = if let ServiceError::Moved { group } = error { group } else { None };
+        let migrated_to = if let ServiceError::Migrated { group } = error { group } else { None };
         Self {
             is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
-            is_moved: matches!(error, ServiceError::Moved { .. }),
+            has_migrated: matches!(error, ServiceError::Migrated { .. }),
             migrated_to,
             failure: Some(failure_of(&error.into())),
             ..Self::default()
@@ -480,8 +480,8 @@ impl ForwardedReply {
             Outcome::NotApplied(hint) if self.is_not_leader => {
                 ServiceError::NotLeader { leader: hint.leader }
             }
-            Outcome::NotApplied(_) if self.is_moved => {
-                ServiceError::Moved { group: self.migrated_to }
+            Outcome::NotApplied(_) if self.has_migrated => {
+                ServiceError::Migrated { group: self.migrated_to }
             }
             Outcome::Refused { number } => ServiceError::Refused { number, text },
             Outcome::NotApplied(hint) => ServiceError::NotApplied { text, hint },
@@ -543,8 +543,8 @@ mod tests {
             ServiceRefusal::QueueNotFound.into(),
             ServiceError::NotLeader { leader },
             ServiceError::NotLeader { leader: None },
-            ServiceError::Moved { group: None },
-            ServiceError::Moved { group: Some(2) },
+            ServiceError::Migrated { group: None },
+            ServiceError::Migrated { group: Some(2) },
             ServiceError::NotApplied { text: "busy".to_owned(), hint },
             ServiceError::unknown("no answer"),
         ] {

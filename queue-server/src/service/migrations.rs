@@ -11,45 +11,45 @@ use super::forwarding::{propose_change, request_id};
 
 impl QueueService {
     /// Refuses: `GroupNotFound`.
-    pub(super) async fn move_queue(&self, call: MoveQueueRequest) -> ServiceResult<MoveQueueReply> {
+    pub(super) async fn migrate_queue(&self, call: MigrateQueueRequest) -> ServiceResult<MigrateQueueReply> {
         self.router().group(GroupId(call.group))?;
         self.at_leader(call).await
     }
 
-    pub(super) async fn move_queue_in(
+    pub(super) async fn migrate_queue_in(
         &self,
         group: &Group<QueueMachine>,
-        call: MoveQueueRequest,
-    ) -> ServiceResult<MoveQueueReply> {
+        call: MigrateQueueRequest,
+    ) -> ServiceResult<MigrateQueueReply> {
         let request = request_id(call.request, group.id())?;
         let (name, to) = (stored_name(&call.queue).to_owned(), GroupId(call.group));
         propose_change(group, request, &Command::MigrateQueue { name, to }).await?;
-        Ok(MoveQueueReply {})
+        Ok(MigrateQueueReply {})
     }
 
-    pub(super) async fn cancel_move_in(
+    pub(super) async fn cancel_migration_in(
         &self,
         group: &Group<QueueMachine>,
-        call: CancelMoveRequest,
-    ) -> ServiceResult<CancelMoveReply> {
+        call: CancelMigrationRequest,
+    ) -> ServiceResult<CancelMigrationReply> {
         let request = request_id(call.request, group.id())?;
         let command = Command::CancelMigration { name: stored_name(&call.queue).to_owned() };
         propose_change(group, request, &command).await?;
-        Ok(CancelMoveReply {})
+        Ok(CancelMigrationReply {})
     }
 
-    /// The latest move of a queue, from all groups.
-    pub(super) async fn get_move(&self, call: GetMoveRequest) -> ServiceResult<GetMoveReply> {
-        let moves = self.in_all_groups(&call).await?;
-        Ok(moves.into_iter().max_by_key(|one| one.started_ms).unwrap_or_default())
+    /// The latest migration of a queue, from all groups.
+    pub(super) async fn get_migration(&self, call: GetMigrationRequest) -> ServiceResult<GetMigrationReply> {
+        let migrations = self.in_all_groups(&call).await?;
+        Ok(migrations.into_iter().max_by_key(|one| one.started_ms).unwrap_or_default())
     }
 
-    /// The last move out of this group.
-    pub(super) async fn get_move_in(
+    /// The last migration out of this group.
+    pub(super) async fn get_migration_in(
         &self,
         group: &Group<QueueMachine>,
-        GetMoveRequest { queue }: GetMoveRequest,
-    ) -> ServiceResult<GetMoveReply> {
+        GetMigrationRequest { queue }: GetMigrationRequest,
+    ) -> ServiceResult<GetMigrationReply> {
         let from = group.id();
         let found = group.read(|view| {
             let migration = view.machine.outgoing_migration(&queue)?;
@@ -59,17 +59,17 @@ impl QueueService {
     }
 }
 
-fn progress_reply(from: GroupId, migration: &OutgoingMigration, left: u64) -> GetMoveReply {
+fn progress_reply(from: GroupId, migration: &OutgoingMigration, left: u64) -> GetMigrationReply {
     let (phase, declined) = match migration.phase {
-        queue_core::MigrationPhase::Requested => (MovePhase::Requested, String::new()),
-        queue_core::MigrationPhase::DedupIds => (MovePhase::Windows, String::new()),
-        queue_core::MigrationPhase::Leases => (MovePhase::Leases, String::new()),
-        queue_core::MigrationPhase::Backlog => (MovePhase::Backlog, String::new()),
-        queue_core::MigrationPhase::Done => (MovePhase::Done, String::new()),
-        queue_core::MigrationPhase::Rejected(refusal) => (MovePhase::Declined, refusal.to_string()),
-        queue_core::MigrationPhase::Cancelled => (MovePhase::Cancelled, String::new()),
+        queue_core::MigrationPhase::Requested => (MigrationPhase::Requested, String::new()),
+        queue_core::MigrationPhase::DedupIds => (MigrationPhase::Windows, String::new()),
+        queue_core::MigrationPhase::Leases => (MigrationPhase::Leases, String::new()),
+        queue_core::MigrationPhase::Backlog => (MigrationPhase::Backlog, String::new()),
+        queue_core::MigrationPhase::Done => (MigrationPhase::Done, String::new()),
+        queue_core::MigrationPhase::Rejected(refusal) => (MigrationPhase::Declined, refusal.to_string()),
+        queue_core::MigrationPhase::Cancelled => (MigrationPhase::Cancelled, String::new()),
     };
-    GetMoveReply {
+    GetMigrationReply {
         phase: phase.into(),
         from: from.0,
         to: migration.to.0,

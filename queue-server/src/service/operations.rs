@@ -79,9 +79,9 @@ operations! {
     StopRedriveRequest -> StopRedriveReply: stop_redrive;
     GetRedriveRequest -> GetRedriveReply: get_redrive;
 
-    MoveQueueRequest -> MoveQueueReply: move_queue;
-    CancelMoveRequest -> CancelMoveReply: at_leader;
-    GetMoveRequest -> GetMoveReply: get_move;
+    MigrateQueueRequest -> MigrateQueueReply: migrate_queue;
+    CancelMigrationRequest -> CancelMigrationReply: at_leader;
+    GetMigrationRequest -> GetMigrationReply: get_migration;
 
     ScaleQueueRequest -> ScaleQueueReply: scale_queue;
     FindReadyRequest -> FindReadyReply: find_ready;

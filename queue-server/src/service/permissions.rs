@@ -176,9 +176,9 @@ requests! {
     StopRedriveRequest: Manage on queue, audit, id all;
     GetRedriveRequest: Manage on queue;
 
-    MoveQueueRequest: Manage on queue, audit "{} to group {}" queue group, id all;
-    CancelMoveRequest: Manage on queue, audit, id all;
-    GetMoveRequest: Manage on queue;
+    MigrateQueueRequest: Manage on queue, audit "{} to group {}" queue group, id all;
+    CancelMigrationRequest: Manage on queue, audit, id all;
+    GetMigrationRequest: Manage on queue;
 
     ScaleQueueRequest: Manage on queue, audit "{} in {} partitions" queue partitions;
     FindReadyRequest: Receive on queue;

@@ -1,7 +1,7 @@
 //! The router: which group a queue or topic is in, and into how many partitions a queue is divided.
 //!
 //! Every node has a copy of the directory, so routing is a local lookup. The directory is updated
-//! last when a queue moves; until then the old group redirects to the new one.
+//! last when a queue migrates; until then the old group redirects to the new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::node::Node;
 /// Timeout of a linearizable read of the directory, or of a write to it.
 pub(super) const DIRECTORY_MAX: Duration = Duration::from_secs(3);
 /// Redirects that one lookup follows.
-const MOVES_FOLLOWED_MAX: usize = 8;
+const MAX_REDIRECTS: usize = 8;
 
 /// Where the calls about a queue or topic go.
 #[derive(Clone)]
 pub(super) struct Route {
     pub(super) group: Group<QueueMachine>,
-    /// Grows with each move of the queue.
+    /// Grows with each migration of the queue.
     pub(super) epoch: u64,
     /// 1: the queue is not partitioned, or this is one of its partitions.
     pub(super) partitions: u32,
@@ -79,7 +79,7 @@ impl Router {
         name: &str,
         (mut location, partitions): (QueueLocation, u32),
     ) -> ServiceResult<Route> {
-        for _ in 0..MOVES_FOLLOWED_MAX {
+        for _ in 0..MAX_REDIRECTS {
             let group = self.group(location.group)?;
             let moved = group.with_machine(|machine| machine.migrated_to(name)).ok().flatten();
             match moved.filter(|_| kind == NameKind::Queue) {
@@ -89,7 +89,7 @@ impl Router {
                 None => return Ok(Route { group, epoch: location.epoch, partitions }),
             }
         }
-        Err(ServiceError::Moved { group: None })
+        Err(ServiceError::Migrated { group: None })
     }
 
     /// Refuses: `GroupNotFound`. Errors: `NotLeader`, this node is starting and has not opened the

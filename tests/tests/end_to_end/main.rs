@@ -33,7 +33,7 @@ mod partitions;
 mod permissions;
 mod phone;
 mod placement;
-mod queue_moves;
+mod queue_migrations;
 mod recovery;
 mod restart;
 mod scenario;

@@ -93,10 +93,10 @@ fn queue_methods() -> Vec<Row> {
         "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
         "GetRedrive" "m" GetRedriveRequest { queue: name() };
 
-        ["queue.v1.Moves"]
-        "MoveQueue" "m" MoveQueueRequest { queue: name(), group: 99, ..Default::default() };
-        "CancelMove" "m" CancelMoveRequest { queue: name(), ..CancelMoveRequest::default() };
-        "GetMove" "m" GetMoveRequest { queue: name() };
+        ["queue.v1.Migrations"]
+        "MigrateQueue" "m" MigrateQueueRequest { queue: name(), group: 99, ..Default::default() };
+        "CancelMigration" "m" CancelMigrationRequest { queue: name(), ..CancelMigrationRequest::default() };
+        "GetMigration" "m" GetMigrationRequest { queue: name() };
 
         ["queue.v1.Partitions"]
         "ScaleQueue" "m" ScaleQueueRequest { queue: name(), partitions: 65 };

@@ -20,7 +20,7 @@ enum Step {
     Receive(u32),
     Ack(usize),
     Release(usize, u64),
-    Move,
+    Migrate,
     Cancel,
     Tick(bool),
     /// One record or many, to the other group or back, acknowledged or not.
@@ -34,7 +34,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         5 => (1_u32..4).prop_map(Step::Receive),
         4 => any::<usize>().prop_map(Step::Ack),
         2 => (any::<usize>(), 0_u64..3_000).prop_map(|(pick, delay)| Step::Release(pick, delay)),
-        2 => proptest::prelude::Just(Step::Move),
+        2 => proptest::prelude::Just(Step::Migrate),
         1 => proptest::prelude::Just(Step::Cancel),
         6 => any::<bool>().prop_map(Step::Tick),
         9 => (any::<bool>(), any::<bool>(), any::<bool>())
@@ -87,7 +87,7 @@ impl World {
             Step::Receive(count) => self.receive(count),
             Step::Ack(pick) => self.ack(pick),
             Step::Release(pick, delay_ms) => self.release(pick, delay_ms),
-            Step::Move => {
+            Step::Migrate => {
                 if let Some((at, _)) = self.home() {
                     start(&mut self.groups[at], if at == 0 { FAR } else { GROUP });
                 }

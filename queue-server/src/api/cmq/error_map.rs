@@ -11,7 +11,7 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
         ServiceError::RateLimited { .. } => codes::THROTTLED.into(),
         // CMQ has no other code for "not applied, try again".
         ServiceError::NotLeader { .. }
-        | ServiceError::Moved { .. }
+        | ServiceError::Migrated { .. }
         | ServiceError::NotApplied { .. } => codes::THROTTLED.because(&error.to_string()),
         ServiceError::Unknown { .. } => {
             tracing::debug!(%error, "the outcome of a call is unknown");
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn only_an_unknown_outcome_has_the_code_6000() {
-        let moved = ServiceError::Moved { group: None };
+        let moved = ServiceError::Migrated { group: None };
         for (error, kind, expected) in [
             (Refusal::QueueFull.into(), NameKind::Queue, codes::HEAP.into()),
             (ServiceRefusal::QueueNotFound.into(), NameKind::Queue, codes::QUEUE_MISSING.into()),

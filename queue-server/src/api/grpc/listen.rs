@@ -15,7 +15,7 @@ use proto::admin::v1::keys_server::KeysServer;
 use proto::admin::v1::members_server::MembersServer;
 use proto::limits::{FRAME_BYTES_MAX, WIRE_BYTES_MAX};
 use proto::queue::v1::history_server::HistoryServer;
-use proto::queue::v1::moves_server::MovesServer;
+use proto::queue::v1::migrations_server::MigrationsServer;
 use proto::queue::v1::partitions_server::PartitionsServer;
 use proto::queue::v1::queue_server::QueueServer;
 use proto::queue::v1::topics_server::TopicsServer;
@@ -93,7 +93,7 @@ fn services(services: GrpcServices) -> Routes {
         .add_service(topics)
         .add_service(history)
         .add_service(backups)
-        .add_service(MovesServer::new(services.clone()))
+        .add_service(MigrationsServer::new(services.clone()))
         .add_service(PartitionsServer::new(services.clone()))
         .add_service(KeysServer::new(services.clone()))
         .add_service(MembersServer::new(services.clone()))

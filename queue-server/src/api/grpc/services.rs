@@ -8,7 +8,7 @@ use proto::admin::v1::keys_server::Keys;
 use proto::admin::v1::members_server::Members;
 use proto::admin::v1::*;
 use proto::queue::v1::history_server::History;
-use proto::queue::v1::moves_server::Moves;
+use proto::queue::v1::migrations_server::Migrations;
 use proto::queue::v1::partitions_server::Partitions;
 use proto::queue::v1::queue_server::Queue;
 use proto::queue::v1::topics_server::Topics;
@@ -156,11 +156,11 @@ rpcs! { History
     }
 }
 
-rpcs! { Moves
+rpcs! { Migrations
     call {
-        move_queue(MoveQueueRequest) -> MoveQueueReply;
-        cancel_move(CancelMoveRequest) -> CancelMoveReply;
-        get_move(GetMoveRequest) -> GetMoveReply;
+        migrate_queue(MigrateQueueRequest) -> MigrateQueueReply;
+        cancel_migration(CancelMigrationRequest) -> CancelMigrationReply;
+        get_migration(GetMigrationRequest) -> GetMigrationReply;
     }
 }
 

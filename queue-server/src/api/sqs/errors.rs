@@ -157,7 +157,7 @@ impl From<ServiceError> for SqsError {
         let kind = match &error {
             ServiceError::RateLimited { .. } => Kind::RequestThrottled,
             ServiceError::NotLeader { .. }
-            | ServiceError::Moved { .. }
+            | ServiceError::Migrated { .. }
             | ServiceError::NotApplied { .. } => Kind::ServiceUnavailable,
             ServiceError::Unknown { .. } => Kind::InternalFailure,
             _ if error.is(ServiceRefusal::QueueNotFound) => return Self::no_queue(),

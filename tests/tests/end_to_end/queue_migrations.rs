@@ -1,4 +1,4 @@
-//! A queue moves to another group under load, and the source group's leader is killed meanwhile.
+//! A queue migrates to another group under load, and the source group's leader is killed meanwhile.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use queue_client::{Client, MovePhase, NewMessage, QueueAttributes, Receive};
+use queue_client::{Client, MigrationPhase, NewMessage, QueueAttributes, Receive};
 use tests::local::LocalCluster;
 
 const QUEUE: &str = "orders";
-/// Messages in the queue at the start, enough to make the move take a while.
+/// Messages in the queue at the start, enough to make the migration take a while.
 const BACKLOG: u64 = 20_000;
 const BATCH: u64 = 125;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,26 +67,26 @@ async fn consume(client: Client, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
     }
 }
 
-/// Waits for a phase of the move. Returns the number of messages left in the source group.
-async fn wait_for_phase(client: &Client, wanted: MovePhase) -> u64 {
+/// Waits for a phase of the migration. Returns the number of messages left in the source group.
+async fn wait_for_phase(client: &Client, wanted: MigrationPhase) -> u64 {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Ok(state) = client.get_move(QUEUE).await {
+        if let Ok(state) = client.get_migration(QUEUE).await {
             if state.phase() == wanted {
                 return state.left;
             }
             assert!(
-                !matches!(state.phase(), MovePhase::Declined | MovePhase::Cancelled),
+                !matches!(state.phase(), MigrationPhase::Declined | MigrationPhase::Cancelled),
                 "{state:?}"
             );
         }
-        assert!(Instant::now() < deadline, "the move did not reach {wanted:?}");
+        assert!(Instant::now() < deadline, "the migration did not reach {wanted:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queue_move_under_load_survives_a_leader_failover() {
+async fn queue_migration_under_load_survives_a_leader_failover() {
     let cluster = LocalCluster::start(false);
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
@@ -103,22 +103,22 @@ async fn queue_move_under_load_survives_a_leader_failover() {
     let (stop, drained) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let producer = tokio::spawn(produce(client.clone(), Arc::clone(&stop)));
     let consumer = tokio::spawn(consume(client.clone(), Arc::clone(&drained)));
-    client.move_queue(QUEUE, 2).await.expect("start the move");
+    client.migrate_queue(QUEUE, 2).await.expect("start the migration");
     assert!(
-        wait_for_phase(&client, MovePhase::Backlog).await > 0,
-        "the move ended before the kill"
+        wait_for_phase(&client, MigrationPhase::Backlog).await > 0,
+        "the migration ended before the kill"
     );
     let victim = cluster.kill_leader();
-    wait_for_phase(&client, MovePhase::Done).await;
+    wait_for_phase(&client, MigrationPhase::Done).await;
     cluster.run_ok(&["dev", "start", &victim]);
     assert_eq!(client.get_queue(QUEUE).await.expect("get the queue").group, 2);
-    cluster.run_ok(&["queue", "move", "status", QUEUE]);
+    cluster.run_ok(&["queue", "migrate", "status", QUEUE]);
 
     stop.store(true, Ordering::Relaxed);
     let sent = producer.await.expect("join the producer");
     drained.store(true, Ordering::Relaxed);
     let acknowledged = consumer.await.expect("join the consumer");
-    assert!(sent > BACKLOG + 50, "too few sends during the move: {sent}");
+    assert!(sent > BACKLOG + 50, "too few sends during the migration: {sent}");
     assert_eq!(acknowledged, (0..sent).collect(), "each message must be delivered once");
     let counters =
         client.get_queue(QUEUE).await.expect("get the queue").counters.expect("counters");
