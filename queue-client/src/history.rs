@@ -6,7 +6,7 @@ use proto::limits::WAIT_MS_MAX;
 use proto::queue::v1::{
     ConfirmHalfRequest, ExplainReply, ExplainRequest, GetRedriveReply, GetRedriveRequest,
     HalfResult, ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, Message,
-    QueryHalfRequest, RewindRequest, SearchReply, SearchRequest, StartRedriveRequest,
+    TakeTransactionChecksRequest, RewindRequest, SearchReply, SearchRequest, StartRedriveRequest,
     StopRedriveRequest,
 };
 use tokio::time::Instant;
@@ -34,7 +34,7 @@ impl Client {
 
     /// Half messages with an overdue confirmation, each once in an interval; none if the wait
     /// ended.
-    pub async fn query_half(
+    pub async fn take_transaction_checks(
         &self,
         queue: &str,
         messages_max: u32,
@@ -43,7 +43,7 @@ impl Client {
         let wait = wait.min(Duration::from_millis(u64::from(WAIT_MS_MAX)));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(WAIT_MS_MAX);
         let call =
-            QueryHalfRequest { request: None, queue: queue.to_owned(), messages_max, wait_ms };
+            TakeTransactionChecksRequest { request: None, queue: queue.to_owned(), messages_max, wait_ms };
         let options = (Instant::now() + wait, None);
         Ok(self.poll(call, queue, options, |reply| reply.messages.is_empty()).await?.messages)
     }

@@ -5,7 +5,7 @@
 //! | read | none | own call | describe, list, search |
 //! | change | `Shared` | own call | changes of queues, publish, confirm |
 //! | multiplexed | `Shared` | multiplexed stream | send, ack, extend, release |
-//! | poll | `Poll` | own call, since cancelling it must end the wait at the node | receive, query half messages |
+//! | poll | `Poll` | own call, since cancelling it must end the wait at the node | receive, take transaction checks |
 
 use std::time::Duration;
 
@@ -162,4 +162,4 @@ macro_rules! poll {
 }
 
 poll!(ReceiveRequest, receive, ReceiveReply, |call, left| call.wait_ms = Some(left));
-poll!(QueryHalfRequest, query_half, QueryHalfReply, |call, left| call.wait_ms = left);
+poll!(TakeTransactionChecksRequest, take_transaction_checks, TakeTransactionChecksReply, |call, left| call.wait_ms = left);

@@ -59,7 +59,7 @@ function describeEvent({ kind, detail, other_queue: otherQueue }) {
     case "released":
     case "failed":
       return value ? `visible again after ${formatDuration(value)}` : "visible again at once";
-    case "queried":
+    case "checked":
       return `check ${detail}`;
     case "dead-lettered":
     case "redriven":

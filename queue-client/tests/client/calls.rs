@@ -532,7 +532,7 @@ async fn an_empty_early_reply_continues_the_wait() {
 
     *node.state.slow_polls.lock() = 1;
     node.put(6, 0);
-    assert_eq!(in_time(client.query_half("q", 1, TIMEOUT)).await.expect("receive").len(), 1);
+    assert_eq!(in_time(client.take_transaction_checks("q", 1, TIMEOUT)).await.expect("receive").len(), 1);
 
     *node.state.slow_polls.lock() = 1;
     let none = in_time(client.receive("q", Receive::default())).await.expect("the call succeeds");

@@ -11,9 +11,9 @@ use crate::address::{QueueAddress, check_group};
 use crate::attempts::DeliveryAttempts;
 use crate::limits::{
     DEAD_LETTER_AGE_S_MAX, DEAD_LETTER_AGE_S_MIN, DEAD_LETTER_LIMIT_MAX, DEDUP_WINDOW_S_MAX,
-    DELAY_S_MAX, FIRST_QUERY_S_MAX, FIRST_QUERY_S_MIN, MAX_MESSAGE_BYTES_DEFAULT,
+    DELAY_S_MAX, MAX_FIRST_CHECK_S, MIN_FIRST_CHECK_S, MAX_MESSAGE_BYTES_DEFAULT,
     MAX_MESSAGE_BYTES_MAX, MAX_MESSAGE_BYTES_MIN, MAX_MESSAGES_DEFAULT, MAX_MESSAGES_MAX,
-    MAX_MESSAGES_MIN, POLLING_WAIT_S_MAX, QUERIES_MAX, RETENTION_S_DEFAULT, RETENTION_S_MAX,
+    MAX_MESSAGES_MIN, POLLING_WAIT_S_MAX, MAX_TRANSACTION_CHECKS, RETENTION_S_DEFAULT, RETENTION_S_MAX,
     RETENTION_S_MIN, VISIBILITY_TIMEOUT_S_DEFAULT, VISIBILITY_TIMEOUT_S_MAX,
 };
 use crate::metadata::Metadata;
@@ -60,9 +60,9 @@ pub struct Attributes {
 pub struct TransactionPolicy {
     /// Time from the send to the first check; it doubles after each check, up to an hour. Units:
     /// seconds.
-    pub first_query_s: u32,
+    pub first_check_s: u32,
     /// Number of checks. The message is rolled back if the last one is not answered either.
-    pub max_queries: u32,
+    pub max_checks: u32,
 }
 
 /// When a message becomes a dead letter, and where it goes.
@@ -189,8 +189,8 @@ impl Attributes {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= DEDUP_WINDOW_S_MAX)?;
         let fits = |policy: &TransactionPolicy| {
             let first_fits =
-                (FIRST_QUERY_S_MIN..=FIRST_QUERY_S_MAX).contains(&policy.first_query_s);
-            first_fits && (1..=QUERIES_MAX).contains(&policy.max_queries)
+                (MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&policy.first_check_s);
+            first_fits && (1..=MAX_TRANSACTION_CHECKS).contains(&policy.max_checks)
         };
         Refusal::TransactionOutOfRange.unless(self.transaction.as_ref().is_none_or(fits))?;
         Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;

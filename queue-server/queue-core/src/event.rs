@@ -47,7 +47,7 @@ pub enum EventKind {
     /// Rolled back.
     RolledBack = 18,
     /// It was checked with its producer. Detail: the number of checks so far.
-    Queried = 19,
+    Checked = 19,
     /// Rolled back because no transaction check was answered.
     HalfExpired = 20,
     /// Sent again, and not stored twice. Belongs to the stored message.

@@ -97,12 +97,12 @@ pub const DEAD_LETTER_LIMIT_MAX: u32 = 1_000;
 pub const DEAD_LETTER_AGE_S_MIN: u32 = 300;
 /// Maximum limit of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
 pub const DEAD_LETTER_AGE_S_MAX: u32 = 43_200;
-/// Minimum of `first_query_s`.
-pub const FIRST_QUERY_S_MIN: u32 = 1;
-/// Maximum of `first_query_s`.
-pub const FIRST_QUERY_S_MAX: u32 = 3_600;
-/// Maximum of `max_queries`.
-pub const QUERIES_MAX: u32 = 100;
+/// Minimum of `first_check_s`.
+pub const MIN_FIRST_CHECK_S: u32 = 1;
+/// Maximum of `first_check_s`.
+pub const MAX_FIRST_CHECK_S: u32 = 3_600;
+/// Maximum of `max_checks`.
+pub const MAX_TRANSACTION_CHECKS: u32 = 100;
 
 /// Tags of a message, and tags or binding keys of a subscription.
 pub const TAGS_MAX: usize = 5;
@@ -183,7 +183,7 @@ pub const UNSETTLED_MAX: u64 = 2_000_000;
 /// Half messages of one queue. They count as unsettled, too, which limits them over all queues.
 pub const HALF_MESSAGES_PER_QUEUE_MAX: u64 = 10_000;
 /// Longest time between two checks of a half message.
-pub const QUERY_INTERVAL_MS_MAX: u64 = 3_600_000;
+pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// Decisions about half messages that a queue remembers to recognize repeated ones.
 pub const DECISIONS_MAX: usize = 1_024;
 /// Positions in one rewind command: at most one for each lane.
@@ -275,7 +275,7 @@ const _: () = assert!(2 * LANES_PER_QUEUE_MAX + LANES_PER_QUEUE_MAX / 2 <= LANES
 const _: () = assert!(PRIORITY_DEFAULT <= PRIORITY_MAX);
 const _: () = assert!(HALF_MESSAGES_PER_QUEUE_MAX < UNSETTLED_PER_QUEUE_MAX);
 const _: () = assert!(UNSETTLED_PER_QUEUE_MAX <= UNSETTLED_MAX);
-const _: () = assert!(FIRST_QUERY_S_MAX as u64 * 1_000 <= QUERY_INTERVAL_MS_MAX);
+const _: () = assert!(MAX_FIRST_CHECK_S as u64 * 1_000 <= MAX_CHECK_INTERVAL_MS);
 const _: () = assert!(
     DEAD_LETTER_AGE_S_MIN <= DEAD_LETTER_AGE_S_MAX && DEAD_LETTER_AGE_S_MAX < RETENTION_S_MAX
 );

@@ -116,7 +116,7 @@ pub struct TransactionCheck {
     /// When it was sent.
     pub sent: TimestampMs,
     /// Number of checks, including this one.
-    pub queries: u32,
+    pub check_count: u32,
     /// When the next check is due; after the last one, when the message is rolled back.
     pub next: TimestampMs,
 }

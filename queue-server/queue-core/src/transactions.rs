@@ -11,25 +11,25 @@ use crate::event::{EventKind, NewEvent};
 use crate::half_messages::{HalfMessage, TransactionOutcome};
 use crate::ids::MessageId;
 use crate::keys;
-use crate::limits::QUERY_INTERVAL_MS_MAX;
+use crate::limits::MAX_CHECK_INTERVAL_MS;
 use crate::message::{self, MessageRow};
 use crate::queue::Queue;
 use crate::refusal::Refusal;
 use crate::reply::{Reply, TransactionCheck};
 
 /// Time until the next check after `checks` of them. Units: milliseconds.
-fn check_interval_ms(first_query_s: u32, checks: u32) -> u64 {
-    let first_ms = u64::from(first_query_s).saturating_mul(1_000);
+fn check_interval_ms(first_check_s: u32, checks: u32) -> u64 {
+    let first_ms = u64::from(first_check_s).saturating_mul(1_000);
     let factor = 1_u64.checked_shl(checks).unwrap_or(u64::MAX);
-    first_ms.saturating_mul(factor).min(QUERY_INTERVAL_MS_MAX)
+    first_ms.saturating_mul(factor).min(MAX_CHECK_INTERVAL_MS)
 }
 
 impl Queue {
     /// Stores a new half message. Invariant: the queue has a transaction policy.
     pub(crate) fn add_half_message(&mut self, row: &MessageRow, rows: &mut Rows) {
-        let first_query_s =
-            self.definition.attributes.transaction.map_or(0, |policy| policy.first_query_s);
-        let next = row.sent.plus(check_interval_ms(first_query_s, 0));
+        let first_check_s =
+            self.definition.attributes.transaction.map_or(0, |policy| policy.first_check_s);
+        let next = row.sent.plus(check_interval_ms(first_check_s, 0));
         rows.put(keys::half(self.id, row.id), row.to_bytes());
         let lane = self.lane_for(row);
         self.lanes.expect_message(lane);
@@ -127,11 +127,11 @@ impl Queue {
             let half = self.halves.get(id).copied();
             let Some(half) = half.filter(|half| !self.is_half_expired(half, now)) else { continue };
             let count = half.checks.saturating_add(1);
-            let next = now.plus(check_interval_ms(policy.first_query_s, count));
-            let is_spent = count >= policy.max_queries;
+            let next = now.plus(check_interval_ms(policy.first_check_s, count));
+            let is_spent = count >= policy.max_checks;
             self.put_half(id, HalfMessage { next, checks: count, is_spent, ..half }, rows);
-            self.record(NewEvent::new(now, id, EventKind::Queried, u64::from(count)), rows);
-            checks.push(TransactionCheck { id, sent: half.sent, queries: count, next });
+            self.record(NewEvent::new(now, id, EventKind::Checked, u64::from(count)), rows);
+            checks.push(TransactionCheck { id, sent: half.sent, check_count: count, next });
         }
         Ok(if checks.is_empty() { Reply::Empty } else { Reply::TransactionChecks { checks } })
     }

@@ -140,7 +140,7 @@ leader_calls! {
     ReleaseRequest -> ReleaseReply: release_in on Queue queue, id request;
     SettleRequest -> SettleReply: settle_in on Queue queue, id request;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half_in on Queue queue, id request;
-    QueryHalfRequest -> QueryHalfReply: query_half_in on Queue queue, id request, wait |call| {
+    TakeTransactionChecksRequest -> TakeTransactionChecksReply: take_transaction_checks_in on Queue queue, id request, wait |call| {
         Duration::from_millis(call.wait_ms.into())
     };
 

@@ -55,7 +55,7 @@ impl QueueService {
     /// Takes the due transaction checks, and waits for the first one.
     ///
     /// Refuses: `WaitTooLong`.
-    pub(super) async fn query_half(&self, call: QueryHalfRequest) -> ServiceResult<QueryHalfReply> {
+    pub(super) async fn take_transaction_checks(&self, call: TakeTransactionChecksRequest) -> ServiceResult<TakeTransactionChecksReply> {
         let partitions = self.partitions(&call.queue)?;
         if partitions == 1 {
             return self.at_leader(call).await;
@@ -67,24 +67,24 @@ impl QueueService {
         loop {
             for partition in 0..partitions {
                 let queue = partition_address(&call.queue, partition);
-                let share = QueryHalfRequest { request: None, queue, wait_ms: 0, ..call.clone() };
+                let share = TakeTransactionChecksRequest { request: None, queue, wait_ms: 0, ..call.clone() };
                 let reply = self.at_leader(share).await?;
                 if !reply.messages.is_empty() {
                     return Ok(reply);
                 }
             }
             if Instant::now() >= until {
-                return Ok(QueryHalfReply::default());
+                return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + PARTITIONED_POLL_INTERVAL)).await;
         }
     }
 
-    pub(super) async fn query_half_in(
+    pub(super) async fn take_transaction_checks_in(
         &self,
         group: &Group<QueueMachine>,
-        call: QueryHalfRequest,
-    ) -> ServiceResult<QueryHalfReply> {
+        call: TakeTransactionChecksRequest,
+    ) -> ServiceResult<TakeTransactionChecksReply> {
         if call.wait_ms > WAIT_MS_MAX {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
@@ -108,12 +108,12 @@ impl QueueService {
                     Reply::TransactionChecks { checks } => return read(group, queue, &checks),
                     // A request id can be used only once, so such a call ends here.
                     Reply::Empty if request == RequestId::NONE => {}
-                    Reply::Empty => return Ok(QueryHalfReply::default()),
+                    Reply::Empty => return Ok(TakeTransactionChecksReply::default()),
                     other => return Err(other.into()),
                 }
             }
             if Instant::now() >= until {
-                return Ok(QueryHalfReply::default());
+                return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
             if !group.is_leader() {
@@ -140,7 +140,7 @@ fn read(
     group: &Group<QueueMachine>,
     queue: QueueId,
     checks: &[TransactionCheck],
-) -> ServiceResult<QueryHalfReply> {
+) -> ServiceResult<TakeTransactionChecksReply> {
     let read = |view: &View<'_, QueueMachine>| -> Result<Vec<Message>, StoreFailure> {
         let (mut messages, mut room) = (Vec::with_capacity(checks.len()), ReplyRoom::default());
         for half in view.machine.half_messages(view.rows, queue, checks)? {
@@ -151,5 +151,5 @@ fn read(
         }
         Ok(messages)
     };
-    Ok(QueryHalfReply { messages: after_change(group.read_stale(read))? })
+    Ok(TakeTransactionChecksReply { messages: after_change(group.read_stale(read))? })
 }

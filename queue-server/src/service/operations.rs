@@ -56,7 +56,7 @@ operations! {
     SettleRequest -> SettleReply: settle;
     PeekRequest -> PeekReply: peek;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half;
-    QueryHalfRequest -> QueryHalfReply: query_half;
+    TakeTransactionChecksRequest -> TakeTransactionChecksReply: take_transaction_checks;
 
     CreateTopicRequest -> CreateTopicReply: create_topic;
     ListTopicsRequest -> ListTopicsReply: list_topics;

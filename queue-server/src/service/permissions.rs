@@ -152,7 +152,7 @@ requests! {
     SettleRequest: Receive on queue, id all;
     PeekRequest: Manage on queue;
     ConfirmHalfRequest: Send on queue, id all;
-    QueryHalfRequest: Send on queue, id all_but_wait;
+    TakeTransactionChecksRequest: Send on queue, id all_but_wait;
 
     CreateTopicRequest: Manage on topic, audit, id all;
     ListTopicsRequest: Manage on;

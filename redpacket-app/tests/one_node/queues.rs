@@ -90,7 +90,7 @@ leaderless! {
     extend ExtendRequest ExtendReply;
     release ReleaseRequest ReleaseReply;
     confirm_half ConfirmHalfRequest ConfirmHalfReply;
-    query_half QueryHalfRequest QueryHalfReply;
+    take_transaction_checks TakeTransactionChecksRequest TakeTransactionChecksReply;
     peek PeekRequest PeekReply;
 }
 

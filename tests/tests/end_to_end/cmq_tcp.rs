@@ -11,7 +11,7 @@ async fn messages_and_transactions_work_over_tcp() {
     let cluster = LocalCluster::start(false);
     let client = cluster.client().await;
     client.create_queue("plain", QueueAttributes::default()).await.expect("create the queue");
-    let transaction = Some(TransactionPolicy { first_query_s: 1, queries_max: 5 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 5 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
     client.create_queue("halves", attributes).await.expect("create the queue");
 

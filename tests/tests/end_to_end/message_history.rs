@@ -20,7 +20,7 @@ async fn receive(client: &Client, queue: &str, wait: Duration) -> Vec<Message> {
 const WAIT: Duration = Duration::from_secs(10);
 
 async fn half_messages_wait_for_a_commit(client: &Client) {
-    let transaction = Some(TransactionPolicy { first_query_s: 1, queries_max: 3 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
     client.create_queue("halves", attributes).await.expect("create the queue");
     let half = |body: &str| NewMessage { half: true, ..message(body) };
@@ -30,8 +30,8 @@ async fn half_messages_wait_for_a_commit(client: &Client) {
         receive(client, "halves", Duration::ZERO).await.is_empty(),
         "a half message was delivered"
     );
-    let queried = client.query_half("halves", 10, WAIT).await.expect("query");
-    assert_eq!(queried.len(), 2, "both half messages must be queried: {:?}", bodies(&queried));
+    let checked = client.take_transaction_checks("halves", 10, WAIT).await.expect("query");
+    assert_eq!(checked.len(), 2, "both half messages must be checked: {:?}", bodies(&checked));
     let committed = client.confirm_half("halves", &[yes], true).await.expect("confirm");
     let rolled_back = client.confirm_half("halves", &[no], false).await.expect("confirm");
     assert!(

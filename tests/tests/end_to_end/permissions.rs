@@ -62,7 +62,7 @@ fn queue_methods() -> Vec<Row> {
         "Settle" "r" SettleRequest { queue: name(), ..Default::default() };
         "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..Default::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
-        "QueryHalf" "s" QueryHalfRequest { queue: name(), messages_max: 1, ..Default::default() };
+        "TakeTransactionChecks" "s" TakeTransactionChecksRequest { queue: name(), messages_max: 1, ..Default::default() };
         "Peek" "m" PeekRequest {
             queue: name(), state: MessageState::Visible.into(), ..Default::default()
         };

@@ -143,7 +143,7 @@ async fn five_nodes_keep_three_replicas_per_group_and_each_serves_all_queues() {
     for queue in QUEUES.into_iter().chain(IDLE_QUEUES) {
         client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
     }
-    let transaction = Some(TransactionPolicy { first_query_s: 60, queries_max: 3 });
+    let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
     client.create_partitioned_queue(PARTITIONED, 2, attributes).await.expect("create the queue");
     let traffic = Traffic::start(&client);

@@ -380,10 +380,10 @@ impl Queue for Fake {
         Ok(Response::new(ConfirmHalfReply { results: call.ids.into_iter().map(done).collect() }))
     }
 
-    async fn query_half(
+    async fn take_transaction_checks(
         &self,
-        call: Request<QueryHalfRequest>,
-    ) -> Result<Response<QueryHalfReply>, Status> {
+        call: Request<TakeTransactionChecksRequest>,
+    ) -> Result<Response<TakeTransactionChecksReply>, Status> {
         let call = call.into_inner();
         let (messages_max, wait_ms) = (call.messages_max, Some(call.wait_ms));
         let receive = ReceiveRequest {
@@ -393,7 +393,7 @@ impl Queue for Fake {
             ..ReceiveRequest::default()
         };
         let reply = self.state.receive(receive).await.map_err(to_status)?;
-        Ok(Response::new(QueryHalfReply { messages: reply.messages }))
+        Ok(Response::new(TakeTransactionChecksReply { messages: reply.messages }))
     }
 
     type ConsumeStream = Pin<Box<dyn Stream<Item = Result<ConsumeReply, Status>> + Send>>;

@@ -132,7 +132,7 @@ fn migration_batch() -> MigrationBatch {
 
 #[test]
 fn format_of_further_commands_is_stable() {
-    let transaction = Some(TransactionPolicy { first_query_s: 5, max_queries: 3 });
+    let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
     let aged = DeadLetterPolicy { count: DeadLetterCount::Age, limit: 300, ..dead_letter_queue() };
     let later =
         Attributes { dead_letter: Some(aged), transaction, trace: true, ..Attributes::default() };
@@ -255,7 +255,7 @@ fn format_of_replies_is_stable() {
         (QueueId(2), DeliveryNumber(0x2000_0000_0001), MessageId(0x20_0000_0001));
     let attempts = DeliveryAttempts { received: 2, failed: 1, first_received: TimestampMs(9) };
     let transaction_check =
-        TransactionCheck { id, sent: TimestampMs(1), queries: 2, next: TimestampMs(3) };
+        TransactionCheck { id, sent: TimestampMs(1), check_count: 2, next: TimestampMs(3) };
     let delivery = LeasedMessage { seq: 7, id, receipt, deadline: TimestampMs(30), attempts };
     check(&[
         (Reply::Refused(Refusal::NumbersExhausted), "0019"),
@@ -382,7 +382,7 @@ fn dense_key_range_never_changes() {
 
 /// A queue with retained messages, half messages, outcomes and events.
 fn every_kind_of_later_row() -> TestGroup {
-    let transaction = Some(TransactionPolicy { first_query_s: 5, max_queries: 1 });
+    let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 1 });
     let mut test = TestGroup::new();
     let queue = test.create(
         "orders",

@@ -40,7 +40,7 @@ fn lanes(test: &TestGroup, queue: QueueId) -> u64 {
 }
 
 fn transactional_queue(attributes: Attributes) -> (TestGroup, QueueId) {
-    let transaction = Some(TransactionPolicy { first_query_s: 5, max_queries: 1 });
+    let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 1 });
     TestGroup::with_queue(Attributes { transaction, ..attributes })
 }
 

@@ -12,7 +12,7 @@ use crate::settlements::settle;
 use crate::test_group::{GROUP, START, TestGroup, message, policy};
 use EventKind::{
     Acked, Arrived, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired, Extended, Failed,
-    HalfSent, LeaseEnded, Purged, Queried, Received, Released, Rewound, RolledBack, Sent, Visible,
+    HalfSent, LeaseEnded, Purged, Checked, Received, Released, Rewound, RolledBack, Sent, Visible,
 };
 
 fn traced() -> Attributes {
@@ -133,7 +133,7 @@ fn rewind_after_a_late_ack_is_traced() {
 
 #[test]
 fn half_messages_and_blocked_dead_letters_are_traced() {
-    let transaction = Some(TransactionPolicy { first_query_s: 1, max_queries: 9 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 9 });
     let (mut test, queue) = TestGroup::with_queue(Attributes { transaction, ..traced() });
     let halves = vec![NewMessage { is_half: true, ..message("x", 0) }; 2];
     let Reply::Sent { ids, .. } = test.run(&Command::Send { queue, messages: halves }) else {
@@ -143,8 +143,8 @@ fn half_messages_and_blocked_dead_letters_are_traced() {
     test.run(&Command::TakeTransactionChecks { queue, count: 9 });
     test.run(&Command::Confirm { queue, ids: ids[..1].to_vec(), is_commit: true });
     test.run(&Command::Confirm { queue, ids: ids[1..].to_vec(), is_commit: false });
-    assert_eq!(kinds(&test, ids[0]), [HalfSent, Queried, Committed]);
-    assert_eq!(kinds(&test, ids[1]), [HalfSent, Queried, RolledBack]);
+    assert_eq!(kinds(&test, ids[0]), [HalfSent, Checked, Committed]);
+    assert_eq!(kinds(&test, ids[1]), [HalfSent, Checked, RolledBack]);
 
     let mut test = TestGroup::new();
     test.create("dead", Attributes { max_messages: 1, ..Attributes::default() });

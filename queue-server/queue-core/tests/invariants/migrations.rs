@@ -163,7 +163,7 @@ fn messages_of_every_state_migrate_and_receipts_stay_valid() {
 
 #[test]
 fn half_messages_migrate_and_can_be_decided() {
-    let transaction = Some(TransactionPolicy { first_query_s: 5, max_queries: 3 });
+    let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
     let (mut near, queue, mut there) = groups(Attributes { transaction, ..Attributes::default() });
     let half = |body| NewMessage { is_half: true, ..message(body, 0) };
     let ids = send(&mut near, queue, vec![half("yes"), half("no"), half("late")]);

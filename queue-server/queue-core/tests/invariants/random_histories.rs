@@ -204,10 +204,10 @@ impl History {
                 });
                 (reply, history.model.confirm(at, &ids, is_commit, now))
             }),
-            Step::Query(name, count) => self.on(*name, |history, at| {
+            Step::TakeChecks(name, count) => self.on(*name, |history, at| {
                 let reply = history
                     .run(Command::TakeTransactionChecks { queue: history.id(at), count: *count });
-                (reply, history.model.query(at, *count as usize, now))
+                (reply, history.model.take_checks(at, *count as usize, now))
             }),
             Step::Rewind(name, ago) => {
                 self.prepare_rewind(*name, now.minus(*ago));
@@ -290,7 +290,7 @@ impl History {
             return;
         }
         let has_letters = self.model.named("letters").is_some();
-        let transaction = Some(TransactionPolicy { first_query_s: 2, max_queries: 2 });
+        let transaction = Some(TransactionPolicy { first_check_s: 2, max_checks: 2 });
         let attributes = match name {
             0 if has_letters => policy("letters", DeadLetterCount::Failed, 2),
             2 if has_letters => policy("letters", DeadLetterCount::Received, 2),

@@ -38,7 +38,7 @@ pub(crate) enum Step {
     Return(usize, usize),
     Purge(usize),
     Confirm(usize, Vec<usize>, bool),
-    Query(usize, u32),
+    TakeChecks(usize, u32),
     /// Rewinds by some milliseconds.
     Rewind(usize, u64),
     /// Looks up the positions of a rewind and keeps them.
@@ -120,8 +120,8 @@ fn moving() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (picks.clone(), any::<bool>()).prop_map(|(picks, commit)| Step::Confirm(TRANSACTIONAL, picks, commit)),
         1 => (queue.clone(), picks).prop_map(|(q, picks)| Step::Confirm(q, picks, true)),
-        4 => (1_u32..4).prop_map(|count| Step::Query(TRANSACTIONAL, count)),
-        1 => queue.clone().prop_map(|queue| Step::Query(queue, 1)),
+        4 => (1_u32..4).prop_map(|count| Step::TakeChecks(TRANSACTIONAL, count)),
+        1 => queue.clone().prop_map(|queue| Step::TakeChecks(queue, 1)),
         5 => (queue.clone(), ago.clone()).prop_map(|(queue, ago)| Step::Rewind(queue, ago)),
         1 => (queue, ago).prop_map(|(queue, ago)| Step::PrepareRewind(queue, ago)),
         2 => Just(Step::ApplyRewind),

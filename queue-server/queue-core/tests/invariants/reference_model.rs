@@ -7,7 +7,7 @@ mod ticks;
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine::TimestampMs;
-use queue_core::limits::QUERY_INTERVAL_MS_MAX;
+use queue_core::limits::MAX_CHECK_INTERVAL_MS;
 use queue_core::{
     Attributes, DeadLetterCount, DeliveryAttempts, DeliveryNumber, EventKind, LeasedMessage,
     MessageCounts, MessageId, NewMessage, QueueId, QueueTotals, Refusal, Reply, SettleAction,
@@ -32,7 +32,7 @@ pub(crate) enum State {
     },
     Half {
         next: TimestampMs,
-        queries: u32,
+        check_count: u32,
         is_spent: bool,
     },
     /// Acked, and retained for a rewind.
@@ -446,9 +446,9 @@ impl Model {
         let enqueued = due.unwrap_or(now);
         let (seq, state, kinds): (_, _, &[EventKind]) = if message.is_half {
             queue.totals.half_sent += 1;
-            let first_s = queue.attributes.transaction.map_or(0, |policy| policy.first_query_s);
+            let first_s = queue.attributes.transaction.map_or(0, |policy| policy.first_check_s);
             let next = now.plus(u64::from(first_s) * 1_000);
-            (0, State::Half { next, queries: 0, is_spent: false }, &[EventKind::HalfSent])
+            (0, State::Half { next, check_count: 0, is_spent: false }, &[EventKind::HalfSent])
         } else if due.is_none() {
             (queue.next_seq(&order), State::Visible, &[EventKind::Sent])
         } else {
@@ -665,7 +665,7 @@ impl Model {
         Ok(())
     }
 
-    pub(crate) fn query(&mut self, at: usize, count: usize, now: TimestampMs) -> Reply {
+    pub(crate) fn take_checks(&mut self, at: usize, count: usize, now: TimestampMs) -> Reply {
         let queue = &mut self.queues[at];
         let Some(policy) = queue.attributes.transaction else {
             return Reply::Refused(Refusal::NotTransactional);
@@ -688,16 +688,16 @@ impl Model {
                 continue;
             }
             let message = &mut queue.messages[found];
-            let State::Half { queries, .. } = message.state else { continue };
-            let queries = queries + 1;
-            let wait_ms = (u64::from(policy.first_query_s) * 1_000) << queries;
-            let next = now.plus(wait_ms.min(QUERY_INTERVAL_MS_MAX));
-            message.state = State::Half { next, queries, is_spent: queries >= policy.max_queries };
-            checks.push(TransactionCheck { id, sent: message.sent, queries, next });
+            let State::Half { check_count, .. } = message.state else { continue };
+            let check_count = check_count + 1;
+            let wait_ms = (u64::from(policy.first_check_s) * 1_000) << check_count;
+            let next = now.plus(wait_ms.min(MAX_CHECK_INTERVAL_MS));
+            message.state = State::Half { next, check_count, is_spent: check_count >= policy.max_checks };
+            checks.push(TransactionCheck { id, sent: message.sent, check_count, next });
         }
         let queue = queue.id;
         for transaction_check in &checks {
-            self.log(queue, transaction_check.id, &[EventKind::Queried]);
+            self.log(queue, transaction_check.id, &[EventKind::Checked]);
         }
         if checks.is_empty() { Reply::Empty } else { Reply::TransactionChecks { checks } }
     }

@@ -41,7 +41,7 @@ fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
         rewind_s: 61,
         dedup_window_s: 86_401,
         dead_letter: Some(dead_letter_queue(own_name, 0)),
-        transaction: Some(TransactionPolicy { first_query_s: 0, max_queries: 1 }),
+        transaction: Some(TransactionPolicy { first_check_s: 0, max_checks: 1 }),
         trace: true,
         delay_s: 901,
         ..Attributes::default()
@@ -67,7 +67,7 @@ fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
     ladder.push((with(dead_letter_queue("nobody", 1_000)), Refusal::DeadLetterQueueMissing));
     ladder.push((corrected.clone(), Refusal::DedupWindowOutOfRange));
     corrected.dedup_window_s = 0;
-    corrected.transaction = Some(TransactionPolicy { first_query_s: 1, max_queries: 1 });
+    corrected.transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     ladder.push((corrected.clone(), Refusal::DelayInTransaction));
     corrected.transaction = None;
     ladder.push((corrected, Refusal::DefaultDelayOutOfRange));
@@ -93,7 +93,7 @@ fn changes(attributes: Attributes) -> AttributeChanges {
 
 fn broken_transactions() -> [TransactionPolicy; 4] {
     [(0, 1), (3_601, 1), (1, 0), (1, 101)]
-        .map(|(first_query_s, max_queries)| TransactionPolicy { first_query_s, max_queries })
+        .map(|(first_check_s, max_checks)| TransactionPolicy { first_check_s, max_checks })
 }
 
 #[test]
@@ -431,7 +431,7 @@ fn commands_with_receipts_are_refused_in_precedence() {
 
 #[test]
 fn half_messages_are_refused_in_precedence() {
-    let transaction = Some(TransactionPolicy { first_query_s: 1, max_queries: 1 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let attributes = Attributes { max_messages: 200_000, ..Attributes::default() };
     let (mut test, plain) = TestGroup::with_queue(attributes.clone());
     let transactional_queue = test.create("deals", Attributes { transaction, ..attributes });
@@ -446,7 +446,7 @@ fn half_messages_are_refused_in_precedence() {
     let send = |queue, messages| Command::Send { queue, messages };
     let confirm =
         |queue, count| Command::Confirm { queue, ids: vec![MessageId(1); count], is_commit: true };
-    let query = |queue, count| Command::TakeTransactionChecks { queue, count };
+    let take_checks = |queue, count| Command::TakeTransactionChecks { queue, count };
     let table = [
         (send(transactional_queue, vec![half(1)]), Refusal::DelayInTransaction),
         (send(transactional_queue, vec![message("x", 1)]), Refusal::DelayInTransaction),
@@ -456,10 +456,10 @@ fn half_messages_are_refused_in_precedence() {
         (confirm(NOWHERE, 0), Refusal::CountOutOfRange),
         (confirm(NOWHERE, 129), Refusal::CountOutOfRange),
         (confirm(NOWHERE, 1), Refusal::QueueMissing),
-        (query(NOWHERE, 0), Refusal::CountOutOfRange),
-        (query(NOWHERE, 129), Refusal::CountOutOfRange),
-        (query(NOWHERE, 1), Refusal::QueueMissing),
-        (query(plain, 1), Refusal::NotTransactional),
+        (take_checks(NOWHERE, 0), Refusal::CountOutOfRange),
+        (take_checks(NOWHERE, 129), Refusal::CountOutOfRange),
+        (take_checks(NOWHERE, 1), Refusal::QueueMissing),
+        (take_checks(plain, 1), Refusal::NotTransactional),
     ];
     for (command, refusal) in table {
         refused(&mut test, &command, refusal);

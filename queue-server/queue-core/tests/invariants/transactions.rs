@@ -1,7 +1,7 @@
 //! Transactions: half messages are invisible until their producer commits them. The producer is
 //! asked in growing intervals.
 
-use queue_core::limits::{DECISIONS_MAX, HALF_MESSAGES_PER_QUEUE_MAX, QUERY_INTERVAL_MS_MAX};
+use queue_core::limits::{DECISIONS_MAX, HALF_MESSAGES_PER_QUEUE_MAX, MAX_CHECK_INTERVAL_MS};
 use queue_core::{
     AttributeChanges, Attributes, Command, MessageId, NewMessage, PeekState, QueueId, Refusal,
     Reply, TransactionCheck, TransactionPolicy,
@@ -9,8 +9,8 @@ use queue_core::{
 
 use crate::test_group::{START, TestGroup, message};
 
-fn transactional_queue(first_query_s: u32, max_queries: u32) -> (TestGroup, QueueId) {
-    let transaction = Some(TransactionPolicy { first_query_s, max_queries });
+fn transactional_queue(first_check_s: u32, max_checks: u32) -> (TestGroup, QueueId) {
+    let transaction = Some(TransactionPolicy { first_check_s, max_checks });
     TestGroup::with_queue(Attributes { transaction, ..Attributes::default() })
 }
 
@@ -121,7 +121,7 @@ fn transaction_checks_are_repeated_in_doubling_intervals() {
     assert_eq!(ask(&mut test, queue, 9), []);
     assert_eq!(test.machine().next_transaction_check(queue), Some(START.plus(5_000)));
     test.pass(5_000);
-    let transaction_check = |id, queries, next| TransactionCheck { id, sent: START, queries, next };
+    let transaction_check = |id, check_count, next| TransactionCheck { id, sent: START, check_count, next };
     assert_eq!(ask(&mut test, queue, 1), [transaction_check(ids[0], 1, START.plus(15_000))]);
     assert_eq!(ask(&mut test, queue, 9), [transaction_check(ids[1], 1, START.plus(15_000))]);
     assert_eq!(ask(&mut test, queue, 9), []);
@@ -155,7 +155,7 @@ fn interval_between_transaction_checks_is_limited() {
     halves(&mut test, queue, &["a"]);
     for _ in 0..5 {
         let next = test.machine().next_transaction_check(queue).expect("it has a check");
-        assert_eq!(next.since(test.now), QUERY_INTERVAL_MS_MAX);
+        assert_eq!(next.since(test.now), MAX_CHECK_INTERVAL_MS);
         test.now = next;
         assert_eq!(ask(&mut test, queue, 1).len(), 1);
     }
@@ -163,7 +163,7 @@ fn interval_between_transaction_checks_is_limited() {
 
 #[test]
 fn retention_purge_and_deletion_drop_half_messages() {
-    let transaction = Some(TransactionPolicy { first_query_s: 1, max_queries: 1 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let attributes = Attributes { transaction, retention_s: 60, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
     let ids = halves(&mut test, queue, &["a", "b"]);
@@ -186,7 +186,7 @@ fn retention_purge_and_deletion_drop_half_messages() {
 
 #[test]
 fn half_messages_count_as_messages() {
-    let transaction = Some(TransactionPolicy { first_query_s: 1, max_queries: 1 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { max_messages: 2, transaction, ..Attributes::default() });
     let ids = halves(&mut test, queue, &["a", "b"]);

@@ -62,7 +62,7 @@ pub(crate) struct Poll {
 
 /// A half message with a transaction check that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TransactionQuery {
+pub(crate) struct DueTransactionCheck {
     pub(crate) queue: String,
     pub(crate) id: u64,
 }
@@ -244,11 +244,11 @@ impl Cmq {
     }
 
     /// The due transaction checks of these queues. Waits a while for the first ones.
-    pub(crate) async fn transaction_queries(
+    pub(crate) async fn transaction_checks(
         &self,
         caller: &Caller,
         queues: &[String],
-    ) -> CmqResult<Vec<TransactionQuery>> {
+    ) -> CmqResult<Vec<DueTransactionCheck>> {
         let until = Instant::now() + CHECKS_WAIT;
         let mut exact_names = Vec::with_capacity(queues.len());
         for queue in queues {
@@ -259,14 +259,14 @@ impl Cmq {
         loop {
             let (mut found, mut failed) = (Vec::new(), None);
             for (queue, exact) in queues.iter().zip(&exact_names) {
-                let call = QueryHalfRequest {
+                let call = TakeTransactionChecksRequest {
                     queue: exact.clone(),
                     messages_max: CHECKS_MAX,
-                    ..QueryHalfRequest::default()
+                    ..TakeTransactionChecksRequest::default()
                 };
                 match timeout(RESPONSE_TIMEOUT, self.service.call(caller, call)).await {
                     Ok(Ok(reply)) => {
-                        let query = |message: &Message| TransactionQuery {
+                        let query = |message: &Message| DueTransactionCheck {
                             queue: queue.clone(),
                             id: message.id,
                         };

@@ -8,7 +8,7 @@ use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
 use serde_json::{Map, Value, json};
 
-use crate::api::cmq::{CmqError, TransactionQuery};
+use crate::api::cmq::{CmqError, DueTransactionCheck};
 
 /// Fields besides `code`, `message` and `requestId`; the result of a batch may have a `code`, too.
 pub(super) type Fields = Map<String, Value>;
@@ -79,8 +79,8 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
         fields.insert(limit.to_owned(), json!(policy.times_max));
     }
     if let Some(policy) = attributes.transaction {
-        fields.insert("firstQueryInterval".to_owned(), json!(policy.first_query_s));
-        fields.insert("maxQueryCount".to_owned(), json!(policy.queries_max));
+        fields.insert("firstQueryInterval".to_owned(), json!(policy.first_check_s));
+        fields.insert("maxQueryCount".to_owned(), json!(policy.max_checks));
     }
     fields
 }
@@ -198,8 +198,8 @@ pub(super) fn subscription(
     }))
 }
 
-pub(super) fn transaction_queries(queries: &[TransactionQuery]) -> Fields {
-    let one = |query: &TransactionQuery| json!({ "queueName": query.queue, "msgId": query.id.to_string() });
+pub(super) fn transaction_checks(queries: &[DueTransactionCheck]) -> Fields {
+    let one = |query: &DueTransactionCheck| json!({ "queueName": query.queue, "msgId": query.id.to_string() });
     object(json!({ "msgList": queries.iter().map(one).collect::<Vec<Value>>() }))
 }
 

@@ -20,8 +20,8 @@ use crate::api::cmq::{
 const INSTANT_S_MAX: u64 = u32::MAX as u64;
 /// The interval of a transaction queue by default: the documentation has none, and the demo of the
 /// Java SDK uses 5 seconds.
-const FIRST_QUERY_S_DEFAULT: u32 = 5;
-const QUERIES_MAX_DEFAULT: u32 = 10;
+const DEFAULT_FIRST_CHECK_S: u32 = 5;
+const DEFAULT_MAX_CHECKS: u32 = 10;
 /// Names in one page from the service: CMQ pages by offset, the service by name.
 const NAMES_AT_ONCE: u32 = 1_000;
 
@@ -177,12 +177,12 @@ impl ActionCall<'_> {
     fn transaction(&self) -> CmqResult<Option<TransactionPolicy>> {
         let params = &self.params;
         let Some(is_on) = params.flag("transaction")? else { return Ok(None) };
-        let first_query_s = params.small("firstQueryInterval", &QUERY_INTERVAL_S)?;
-        let queries_max = params.small("maxQueryCount", &QUERY_COUNT)?;
+        let first_check_s = params.small("firstQueryInterval", &QUERY_INTERVAL_S)?;
+        let max_checks = params.small("maxQueryCount", &QUERY_COUNT)?;
         // An interval of 0 removes the policy.
-        let first_query_s = if is_on { first_query_s.unwrap_or(FIRST_QUERY_S_DEFAULT) } else { 0 };
-        let queries_max = queries_max.unwrap_or(QUERIES_MAX_DEFAULT);
-        Ok(Some(TransactionPolicy { first_query_s, queries_max }))
+        let first_check_s = if is_on { first_check_s.unwrap_or(DEFAULT_FIRST_CHECK_S) } else { 0 };
+        let max_checks = max_checks.unwrap_or(DEFAULT_MAX_CHECKS);
+        Ok(Some(TransactionPolicy { first_check_s, max_checks }))
     }
 }
 

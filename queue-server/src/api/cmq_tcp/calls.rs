@@ -229,9 +229,9 @@ fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
 }
 
 /// The value of the interval is ignored: the queue's policy schedules the checks.
-fn is_half(is_transaction: Option<i32>, first_query_s: Option<i32>) -> CmqResult<bool> {
+fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult<bool> {
     let is_half = is_transaction == Some(1);
-    let is_valid = !is_half || first_query_s.unwrap_or(0) >= 0;
+    let is_valid = !is_half || first_check_s.unwrap_or(0) >= 0;
     CmqError::unless(is_valid, codes::OUT_OF_RANGE.about("firstQueryInterval"))?;
     Ok(is_half)
 }

@@ -25,7 +25,7 @@ use super::frame::{self, ENVELOPE_BYTES_MAX, LOGIN_BYTES_MAX};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
-use crate::api::cmq::{RESPONSE_TIMEOUT, Cmq, Connected, TransactionQuery, codes};
+use crate::api::cmq::{RESPONSE_TIMEOUT, Cmq, Connected, DueTransactionCheck, codes};
 use crate::api::limits::STALL_MAX;
 use crate::service::KeyRing;
 
@@ -115,7 +115,7 @@ impl Connection {
         connected: watch::Sender<()>,
     ) -> Result<(), Disconnected> {
         let login_by = Instant::now() + LOGIN_MAX;
-        let mut queries = self.transaction_queries();
+        let mut queries = self.transaction_checks();
         loop {
             let has_room =
                 self.in_flight.len() < CALLS_MAX && self.bytes_under_way < CALL_BYTES_MAX;
@@ -129,20 +129,20 @@ impl Connection {
                 biased;
                 Some(answered) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     if self.settle(answered).await? {
-                        queries = self.transaction_queries();
+                        queries = self.transaction_checks();
                     }
                 }
                 request = timeout_at(until, incoming.recv()), if has_room => match request {
                     Ok(Some(request)) => if self.begin(request).await? {
-                        queries = self.transaction_queries();
+                        queries = self.transaction_checks();
                     },
                     Ok(None) => break,
                     Err(_) if self.calls.is_some() => {}
                     Err(_) => return Ok(()),
                 },
                 list = &mut queries => {
-                    self.send_queries(list).await?;
-                    queries = self.transaction_queries();
+                    self.send_transaction_checks(list).await?;
+                    queries = self.transaction_checks();
                 }
             }
         }
@@ -224,7 +224,7 @@ impl Connection {
     }
 
     /// Waits for transaction checks for the producer on this connection.
-    fn transaction_queries(&self) -> BoxFuture<'static, Vec<TransactionQuery>> {
+    fn transaction_checks(&self) -> BoxFuture<'static, Vec<DueTransactionCheck>> {
         let queues: Vec<String> = self.half_queues.iter().cloned().collect();
         let Some(ClientCalls { cmq, caller, .. }) =
             self.calls.clone().filter(|_| !queues.is_empty())
@@ -232,7 +232,7 @@ impl Connection {
             return Box::pin(futures::future::pending());
         };
         Box::pin(async move {
-            let list = cmq.transaction_queries(&caller, &queues).await.unwrap_or_default();
+            let list = cmq.transaction_checks(&caller, &queues).await.unwrap_or_default();
             if list.is_empty() {
                 sleep(CHECK_PAUSE).await;
             }
@@ -240,8 +240,8 @@ impl Connection {
         })
     }
 
-    async fn send_queries(&mut self, list: Vec<TransactionQuery>) -> Result<(), Disconnected> {
-        for TransactionQuery { queue, id } in list {
+    async fn send_transaction_checks(&mut self, list: Vec<DueTransactionCheck>) -> Result<(), Disconnected> {
+        for DueTransactionCheck { queue, id } in list {
             let query = Query { queue_name: queue, msg_id: id };
             let (seqno, cmd) = (0, cmd::QUERY);
             self.respond(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() })

@@ -58,7 +58,7 @@ async fn node() -> TestNode {
     for queue in ["q", "q1"] {
         manage(&node, CreateQueueRequest { queue: queue.to_owned(), ..Default::default() }).await;
     }
-    let transaction = Some(TransactionPolicy { first_query_s: 1, queries_max: 5 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 5 });
     let attributes = Some(QueueAttributes { transaction, ..Default::default() });
     let half = CreateQueueRequest { queue: "half".to_owned(), attributes, ..Default::default() };
     manage(&node, half).await;

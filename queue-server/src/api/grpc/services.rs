@@ -68,7 +68,7 @@ rpcs! { Queue
         purge_queue(PurgeQueueRequest) -> PurgeQueueReply;
         peek(PeekRequest) -> PeekReply;
         confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply;
-        query_half(QueryHalfRequest) -> QueryHalfReply;
+        take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply;
     }
     // Clients connect to the leaders of their queues: forwarding each message would cost another
     // hop.

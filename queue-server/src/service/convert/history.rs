@@ -176,7 +176,7 @@ const fn kind(kind: EventKind) -> &'static str {
         EventKind::HalfSent => "half-sent",
         EventKind::Committed => "committed",
         EventKind::RolledBack => "rolled-back",
-        EventKind::Queried => "queried",
+        EventKind::Checked => "checked",
         EventKind::HalfExpired => "half-expired",
         EventKind::Duplicate => "duplicate",
         EventKind::DeadLetterBlocked => "stalled",

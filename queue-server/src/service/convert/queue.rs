@@ -220,10 +220,10 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         dedup_window_s: wire.dedup_window_s,
         transaction: wire.transaction.map(|policy| {
             let wanted = TransactionPolicy {
-                first_query_s: policy.first_query_s,
-                max_queries: policy.queries_max,
+                first_check_s: policy.first_check_s,
+                max_checks: policy.max_checks,
             };
-            (policy.first_query_s > 0).then_some(wanted)
+            (policy.first_check_s > 0).then_some(wanted)
         }),
         trace: wire.trace,
         delay_s: wire.delay_s,
@@ -249,8 +249,8 @@ pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes 
         }),
         dedup_window_s: Some(attributes.dedup_window_s),
         transaction: attributes.transaction.map(|policy| wire::TransactionPolicy {
-            first_query_s: policy.first_query_s,
-            queries_max: policy.max_queries,
+            first_check_s: policy.first_check_s,
+            max_checks: policy.max_checks,
         }),
         trace: Some(attributes.trace),
         delay_s: Some(attributes.delay_s),
