@@ -11,8 +11,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 
 const PRODUCTS = { "Jasmine tea": 1280, "Oolong tea": 2600, Mooncake: 888 };
-const WEBHOOK_AGE_MAX_S = 25 * 3600;
-const BODY_BYTES_MAX = 65_536;
+const MAX_WEBHOOK_AGE_S = 25 * 3600;
+const MAX_BODY_BYTES = 65_536;
 
 const [tercet, port = "0"] = process.argv.slice(2);
 if (!URL.canParse(tercet)) {
@@ -51,7 +51,7 @@ function receiveWebhook(body) {
     .split(" ")
     .map((one) => Buffer.from(one))
     .some((one) => one.length === expected.length && timingSafeEqual(one, expected));
-  if (!isSigned || Date.now() / 1000 - timestamp > WEBHOOK_AGE_MAX_S) return false;
+  if (!isSigned || Date.now() / 1000 - timestamp > MAX_WEBHOOK_AGE_S) return false;
   events.set(id, JSON.parse(payload));
   return true;
 }
@@ -157,7 +157,7 @@ const server = createServer(async (request, response) => {
   try {
     let body = "";
     for await (const chunk of request.setEncoding("utf8")) {
-      if ((body += chunk).length > BODY_BYTES_MAX) throw new Error("the request is too large");
+      if ((body += chunk).length > MAX_BODY_BYTES) throw new Error("the request is too large");
     }
     const [status, headers, text] = /** @type {any} */ (await route(request, body));
     response.writeHead(status, headers).end(text);

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::booking::{BatchResult, book, book_batch};
 use crate::endpoints::{CallError, Endpoints};
-use crate::limits::{ATTEMPT_MAX, SINGLE_CALLS_MAX, TRANSFERS_PER_CALL_MAX, TRANSFERS_WAITING_MAX};
+use crate::limits::{MAX_ATTEMPT, MAX_SINGLE_CALLS, MAX_TRANSFERS_PER_CALL, MAX_TRANSFERS_WAITING};
 use crate::transfer::{Transfer, TransferReceipt};
 
 struct QueuedTransfer {
@@ -33,8 +33,8 @@ impl BatchingClient {
     /// `call_timeout` limits each call with its retries. Must be called within a tokio runtime.
     #[must_use]
     pub fn new(endpoints: Arc<Endpoints>, call_timeout: Duration) -> Self {
-        let (queue, transfers) = mpsc::channel(TRANSFERS_WAITING_MAX);
-        let single_calls = Semaphore::new(SINGLE_CALLS_MAX);
+        let (queue, transfers) = mpsc::channel(MAX_TRANSFERS_WAITING);
+        let single_calls = Semaphore::new(MAX_SINGLE_CALLS);
         let sender = Arc::new(BatchSender { endpoints, call_timeout, single_calls });
         tokio::spawn(sender.run(transfers));
         Self { queue }
@@ -63,7 +63,7 @@ impl BatchSender {
             // Callers that were answered together queue their next transfers during this yield.
             tokio::task::yield_now().await;
             let mut batch = vec![first];
-            while batch.len() < TRANSFERS_PER_CALL_MAX
+            while batch.len() < MAX_TRANSFERS_PER_CALL
                 && let Ok(next) = queue.try_recv()
             {
                 batch.push(next);
@@ -79,7 +79,7 @@ impl BatchSender {
     async fn send(self: &Arc<Self>, batch: Vec<QueuedTransfer>) {
         let transfers = batch.iter().map(|queued| &queued.transfer);
         let results =
-            book_batch(&self.endpoints, self.call_timeout.min(ATTEMPT_MAX), transfers).await;
+            book_batch(&self.endpoints, self.call_timeout.min(MAX_ATTEMPT), transfers).await;
         let (receipts, may_have_happened): (Vec<Option<TransferReceipt>>, bool) = match results {
             Ok(BatchResult { transfers, may_have_happened }) => {
                 (transfers.into_iter().map(Result::ok).collect(), may_have_happened)
@@ -145,7 +145,7 @@ mod tests {
         };
         let mut callers = JoinSet::new();
         // Run sequentially, these calls would take a hundred times their timeout.
-        for _ in 0..100 * SINGLE_CALLS_MAX {
+        for _ in 0..100 * MAX_SINGLE_CALLS {
             let client = client.clone();
             callers.spawn(async move { client.transfer(transfer).await });
         }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::limits::{ATTEMPT_MAX, CALL_MAX, PAUSE_FIRST, PAUSE_MAX};
+use crate::limits::{MAX_ATTEMPT, MAX_CALL, MAX_PAUSE, PAUSE_FIRST};
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,11 +85,11 @@ impl Endpoints {
         A: Fn(Channel) -> F,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let deadline = Instant::now() + timeout.min(CALL_MAX);
-        let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
+        let deadline = Instant::now() + timeout.min(MAX_CALL);
+        let mut backoff = Backoff::new(PAUSE_FIRST, MAX_PAUSE);
         let mut leader: Option<Channel> = None;
         let mut may_have_happened = false;
-        let mut attempt_timeout = ATTEMPT_MAX;
+        let mut attempt_timeout = MAX_ATTEMPT;
         loop {
             let channel = leader.take().unwrap_or_else(|| self.current());
             let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
@@ -111,7 +111,7 @@ impl Endpoints {
                 },
                 Err(_) => {
                     may_have_happened = true;
-                    attempt_timeout = attempt_timeout.saturating_mul(2).min(CALL_MAX);
+                    attempt_timeout = attempt_timeout.saturating_mul(2).min(MAX_CALL);
                     (Hint::default(), "no reply in time".to_owned())
                 }
             };
@@ -192,7 +192,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn call_that_is_slower_than_the_first_attempt_timeout_completes() {
         let slow = |_| async {
-            tokio::time::sleep(ATTEMPT_MAX * 3 / 2).await;
+            tokio::time::sleep(MAX_ATTEMPT * 3 / 2).await;
             Ok(Response::new(1))
         };
         assert_eq!(endpoints().call(TIMEOUT, slow).await, Ok(1));

@@ -18,5 +18,5 @@ pub use batching_client::BatchingClient;
 pub use booking::{BatchResult, book, book_batch};
 pub use endpoints::{CallError, Endpoints, NoEndpoints};
 pub use ids::IdGenerator;
-pub use limits::ATTEMPT_MAX;
+pub use limits::MAX_ATTEMPT;
 pub use transfer::{Id, Transfer, TransferReceipt};

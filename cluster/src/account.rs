@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use proto::ledger::v1::{
-    StatementLine, StatementRequest, CloseAccountRequest, GetAccountReply, GetAccountRequest,
-    RestrictAccountRequest,
+    CloseAccountRequest, GetAccountReply, GetAccountRequest, RestrictAccountRequest, StatementLine,
+    StatementRequest,
 };
 
 use crate::error::Error;
@@ -134,7 +134,7 @@ async fn attempt(options: &CommonOptions, command: AccountCommand) -> Result<(),
             account.number
         }
     };
-    let request = GetAccountRequest { account: id_bytes(number), stale_ms_max: 0 };
+    let request = GetAccountRequest { account: id_bytes(number), max_stale_ms: 0 };
     let reply = ledger.call("account", &request, |mut client, request| async move {
         client.get_account(request).await
     });
@@ -262,7 +262,8 @@ mod tests {
     #[test]
     fn a_posting_has_an_amount_and_the_balance_after_it() {
         let kind = StatementLineKind::Withdrawn.into();
-        let line = StatementLine { kind, amount_fen: -5, balance_fen: 9, ..StatementLine::default() };
+        let line =
+            StatementLine { kind, amount_fen: -5, balance_fen: 9, ..StatementLine::default() };
         let record = posting_record(&line);
         assert_eq!(record.json()["kind"], "withdrawn");
         assert_eq!((record.text("amount_fen"), record.text("balance_fen")), ("-0.05", "0.09"));

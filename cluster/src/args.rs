@@ -216,7 +216,7 @@ mod tests {
     /// Command lines that scripts use.
     const PINNED: &str = "
         queue create orders --partitions 3 --lease 20s --retention 24h --rewind 10m --trace --dir D
-        queue create orders --dead-letter-queue dead --dead-letter-after 3 --messages-max 9 --wait 5s
+        queue create orders --dead-letter-queue dead --dead-letter-after 3 --max-messages 9 --wait 5s
         queue list or -o json
         queue describe orders --server H:1 --server H:2
         queue update orders --no-trace --dedup-window 0s
@@ -237,7 +237,7 @@ mod tests {
         queue migrate start orders --to 2 --wait
         queue migrate status orders
         queue migrate cancel orders
-        topic create t --routing --message-bytes-max 2048 --retention 10m --no-trace
+        topic create t --routing --max-message-bytes 2048 --retention 10m --no-trace
         topic list
         topic describe t
         topic update t --retention 10m

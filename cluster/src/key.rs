@@ -178,8 +178,10 @@ pub(crate) fn create_operator(file: &Path) -> Result<bool, Error> {
 
 fn key_record(key: &Key) -> Record {
     let grants = key.grants.iter().map(|grant| {
-        let permissions = [(grant.send, "send"), (grant.receive, "receive"), (grant.manage, "manage")];
-        let permissions = permissions.iter().filter(|(is_given, _)| *is_given).map(|(_, name)| *name);
+        let permissions =
+            [(grant.send, "send"), (grant.receive, "receive"), (grant.manage, "manage")];
+        let permissions =
+            permissions.iter().filter(|(is_given, _)| *is_given).map(|(_, name)| *name);
         format!("{}={}", grant.pattern, permissions.collect::<Vec<_>>().join(","))
     });
     Record::default().with("id", key.id.as_str()).with("grants", grants.collect::<Vec<_>>())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Maximum number of nodes of one kind in a local cluster.
-pub const NODES_MAX: u64 = 7;
+pub const MAX_NODES: u64 = 7;
 /// Default number of nodes of one kind.
 pub const NODES_DEFAULT: u64 = 3;
 /// Groups of queues, of accounts and of packets in a local cluster.
@@ -19,9 +19,9 @@ pub(crate) const DEV_GRPC_PORT: u16 = 7101;
 pub(crate) const DEV_TCP_PORT: u16 = 7301;
 
 /// Lowest port of local clusters.
-pub(crate) const PORT_MIN: u16 = 10_000;
+pub(crate) const MIN_PORT: u16 = 10_000;
 /// Highest port, if the system does not report the range of outgoing connections.
-pub(crate) const PORT_MAX: u16 = 32_000;
+pub(crate) const MAX_PORT: u16 = 32_000;
 
 /// Maximum time until a cluster or a node is ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,11 +56,11 @@ pub(crate) const FIRST_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to begin a backup.
 pub(crate) const PAUSE_ATTEMPTS: u32 = 4;
 /// Checksums in a request for a backup, which must fit into one message.
-pub(crate) const KNOWN_CHUNKS_MAX: usize = 400_000;
+pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 /// Items per page of a list.
 pub(crate) const LIST_PAGE: u32 = 50;
 /// Messages per call.
-pub(crate) const CALL_MESSAGES_MAX: usize = 128;
+pub(crate) const MAX_CALL_MESSAGES: usize = 128;
 /// Characters of a body in a table.
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;
 
@@ -69,6 +69,6 @@ pub(crate) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time of a call with all attempts.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-const _: () = assert!(PORT_MIN < PORT_MAX);
-const _: () = assert!(KNOWN_CHUNKS_MAX * 40 < proto::limits::WIRE_BYTES_MAX);
-const _: () = assert!(app_client::ATTEMPT_MAX.as_millis() < CALL_TIMEOUT.as_millis());
+const _: () = assert!(MIN_PORT < MAX_PORT);
+const _: () = assert!(MAX_KNOWN_CHUNKS * 40 < proto::limits::MAX_WIRE_BYTES);
+const _: () = assert!(app_client::MAX_ATTEMPT.as_millis() < CALL_TIMEOUT.as_millis());

@@ -24,9 +24,9 @@ use crate::units;
 /// Time over which `--once` measures rates.
 const ONCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Reasons and warnings on the page.
-const SUMMARY_LINES_MAX: usize = 6;
+const MAX_SUMMARY_LINES: usize = 6;
 /// Key events that may wait for the page.
-const EVENTS_MAX: usize = 64;
+const MAX_EVENTS: usize = 64;
 
 /// Arguments of `tercet cluster top`.
 #[derive(Debug, clap::Args)]
@@ -131,7 +131,7 @@ impl Page {
     fn draw(&self, frame: &mut Frame, view: &ClusterView, before: Option<&ClusterView>) {
         let summary = view.summary().join("\n");
         let summary = anstream::adapter::strip_str(&summary).to_string();
-        let summary: Vec<&str> = summary.lines().take(SUMMARY_LINES_MAX).collect();
+        let summary: Vec<&str> = summary.lines().take(MAX_SUMMARY_LINES).collect();
         let (nodes, queues) = (view.node_records(before), self.queues(view, before));
         let height = |lines: usize| Constraint::Length(u16::try_from(lines).unwrap_or(u16::MAX));
         let areas = Layout::vertical([
@@ -219,7 +219,7 @@ fn print(output: Output, page: &Page, view: &ClusterView, before: &ClusterView) 
 
 /// Events of the terminal, read by a thread of their own because reading blocks.
 fn events() -> mpsc::Receiver<Event> {
-    let (sender, events) = mpsc::channel(EVENTS_MAX);
+    let (sender, events) = mpsc::channel(MAX_EVENTS);
     std::thread::spawn(move || {
         while let Ok(event) = event::read() {
             if sender.blocking_send(event).is_err() {

@@ -83,7 +83,7 @@ pub(crate) enum TopicCommand {
 pub(crate) struct TopicOptions {
     /// Maximum size of a body.
     #[arg(long, value_name = "BYTES")]
-    message_bytes_max: Option<u32>,
+    max_message_bytes: Option<u32>,
     /// Messages that a subscription could not deliver within this time are deleted.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     retention: Option<u32>,
@@ -94,7 +94,7 @@ pub(crate) struct TopicOptions {
 impl From<TopicOptions> for TopicAttributes {
     fn from(options: TopicOptions) -> Self {
         Self {
-            message_bytes_max: options.message_bytes_max,
+            max_message_bytes: options.max_message_bytes,
             retention_s: options.retention,
             trace: options.trace.into(),
         }
@@ -168,7 +168,7 @@ fn topic_record(topic: &GetTopicReply) -> Record {
         .with("subscriptions", topic.subscriptions)
         .with("published", topic.published)
         .with("waiting", topic.waiting)
-        .with("message_bytes_max", attributes.message_bytes_max)
+        .with("max_message_bytes", attributes.max_message_bytes)
         .with_seconds("retention_s", attributes.retention_s)
         .with("trace", attributes.trace)
 }

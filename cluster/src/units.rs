@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The last second of the year 9999, the end of RFC 3339. Units: milliseconds of Unix time.
-const TIME_MS_MAX: u64 = 253_402_300_799_999;
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
 const FEN_PER_YUAN: i64 = 100;
 
 /// Parses `30s`, `24h` or `1d 12h`.
@@ -59,7 +59,7 @@ pub(crate) fn format_duration_ms(duration_ms: u64) -> String {
 
 /// Formats a time as RFC 3339.
 pub(crate) fn format_time_ms(time_ms: u64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(TIME_MS_MAX));
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(MAX_TIME_MS));
     humantime::format_rfc3339_millis(time).to_string()
 }
 

@@ -8,11 +8,11 @@ use crate::admin::NodeView;
 
 /// Maximum distance of a clock from the median. Signed requests, certificates and logs depend on
 /// each clock.
-const CLOCK_SKEW_MS_MAX: u64 = 5_000;
+const MAX_CLOCK_SKEW_MS: u64 = 5_000;
 /// Certificates that expire earlier should be renewed.
-const CERTIFICATE_DAYS_MIN: u64 = 30;
+const MIN_CERTIFICATE_DAYS: u64 = 30;
 /// Per cent of a disk that should be free.
-const DISK_FREE_PERCENT_MIN: u64 = 10;
+const MIN_DISK_FREE_PERCENT: u64 = 10;
 
 /// The warnings about all nodes that respond.
 pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
@@ -30,13 +30,13 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
                 ("certificate authority", certificate.authority_seconds_left),
             ] {
                 let days = left / 86_400;
-                if days < CERTIFICATE_DAYS_MIN {
+                if days < MIN_CERTIFICATE_DAYS {
                     found.push(format!("node {node}: the {what} expires in {days} days"));
                 }
             }
         }
         let free = status.disk_free_bytes.saturating_mul(100);
-        if status.disk_bytes > 0 && free / status.disk_bytes < DISK_FREE_PERCENT_MIN {
+        if status.disk_bytes > 0 && free / status.disk_bytes < MIN_DISK_FREE_PERCENT {
             let percent = free / status.disk_bytes;
             found.push(format!("node {node}: only {percent} % of the disk is free"));
         }
@@ -62,7 +62,7 @@ fn clocks(up: &[(&str, &StatusReply)]) -> Vec<String> {
         .collect();
     clocks.sort_unstable();
     let Some((median, _)) = clocks.get(clocks.len() / 2).copied() else { return Vec::new() };
-    let far = clocks.iter().filter(|(wall_ms, _)| wall_ms.abs_diff(median) > CLOCK_SKEW_MS_MAX);
+    let far = clocks.iter().filter(|(wall_ms, _)| wall_ms.abs_diff(median) > MAX_CLOCK_SKEW_MS);
     far.map(|(wall_ms, node)| {
         let seconds = wall_ms.abs_diff(median) / 1000;
         let direction = if *wall_ms > median { "ahead" } else { "behind" };

@@ -71,7 +71,7 @@ fn decode_all(bytes: &Bytes) {
     if let Ok(request) = StatementRequest::decode(bytes.clone()) {
         let _ = (
             decode::account(&request.account),
-            decode::limit(request.limit, limits::LEDGER_PAGE_MAX as usize),
+            decode::limit(request.limit, limits::MAX_LEDGER_PAGE as usize),
         );
         assert!(
             request.kinds().filter_map(|kind| decode::line_kind(kind).ok()).count()

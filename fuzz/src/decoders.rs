@@ -41,7 +41,7 @@ fn fuzz_entries(bytes: Bytes) {
     let _ = codec::read_entry(&codec::with_checksum(&bytes));
     let _ = SystemCommand::from_bytes(&bytes);
     if let Ok(view) = EntryView::decode(bytes) {
-        assert!(view.commands.len() <= machine::limits::COMMANDS_PER_ENTRY_MAX);
+        assert!(view.commands.len() <= machine::limits::MAX_COMMANDS_PER_ENTRY);
     }
 }
 

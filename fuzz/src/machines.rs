@@ -15,13 +15,13 @@ use machine::{
 use packets::PacketsMachine;
 use queue_core::{DirectoryMachine, QueueMachine};
 
-const ENTRIES_MAX: u64 = 64;
+const MAX_ENTRIES: u64 = 64;
 
 fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
     let mut store = MemoryStore::with_feature_level(level);
     let Ok(mut host) = Host::<M>::load(GroupId(1), &store, FeatureLevel::LATEST) else { return };
     let mut now = TimestampMs(1_700_000_000_000);
-    for index in 1..=ENTRIES_MAX {
+    for index in 1..=MAX_ENTRIES {
         let [kind, high, low, rest @ ..] = input else { break };
         if *kind == u8::MAX {
             input = rest;

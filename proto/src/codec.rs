@@ -17,7 +17,7 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 use crate::queue::v1::{ExchangeRequest, PublishRequest, SendRequest};
 
 /// Fields in a call with messages; 128 messages have about 3,000.
-const FIELDS_MAX: usize = 16 * 1024;
+const MAX_FIELDS: usize = 16 * 1024;
 
 /// Encodes `T`, decodes `U`.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
         ];
         let depth =
             levels.into_iter().find(|(of, _)| *of == TypeId::of::<U>()).map(|(_, depth)| depth);
-        if depth.is_some_and(|depth| fields(buffer.chunk(), depth) > FIELDS_MAX) {
+        if depth.is_some_and(|depth| fields(buffer.chunk(), depth) > MAX_FIELDS) {
             return Err(Status::invalid_argument("the call holds too many messages"));
         }
         self.0.decode(buffer)

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admin::v1::{AuditReply, GroupStatus, Role, StatusReply};
-use crate::limits::LAG_ENTRIES_MAX;
+use crate::limits::MAX_LAG_ENTRIES;
 
 /// A node's name, and its status or the error.
 pub type NodeState<'a> = (&'a str, &'a Result<StatusReply, String>);
@@ -143,7 +143,7 @@ fn problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> 
         problems.push("does not follow the leader".to_owned());
     }
     let behind = leader.committed_index.saturating_sub(replica.applied_index);
-    if behind > LAG_ENTRIES_MAX {
+    if behind > MAX_LAG_ENTRIES {
         problems.push(format!("is {behind} entries behind"));
     }
     problems

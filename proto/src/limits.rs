@@ -2,23 +2,23 @@
 //! together.
 
 /// Messages in one Send or Receive, and receipts in one Ack, Extend or Release.
-pub const MESSAGES_PER_CALL_MAX: usize = 128;
+pub const MAX_MESSAGES_PER_CALL: usize = 128;
 /// Bytes of all message bodies in one Send or Receive.
-pub const BODY_BYTES_PER_CALL_MAX: usize = 16 * 1024 * 1024;
+pub const MAX_BODY_BYTES_PER_CALL: usize = 16 * 1024 * 1024;
 /// Size of an encoded gRPC message. tonic's default is 4 MiB.
-pub const WIRE_BYTES_MAX: usize = 20 * 1024 * 1024;
+pub const MAX_WIRE_BYTES: usize = 20 * 1024 * 1024;
 /// Size of an HTTP/2 frame. With the default of 16 KiB, a batch would need eight writes.
-pub const FRAME_BYTES_MAX: u32 = 128 * 1024;
+pub const MAX_FRAME_BYTES: u32 = 128 * 1024;
 /// Longest wait of a Receive, in milliseconds.
-pub const WAIT_MS_MAX: u32 = 30_000;
+pub const MAX_WAIT_MS: u32 = 30_000;
 /// Replies that a session remembers. A client keeps all unanswered sequence numbers within this
 /// span.
 pub const SESSION_WINDOW: usize = 1024;
 
 /// Entries that a replica may lag behind its leader and still count as up to date, since statuses
 /// are not simultaneous.
-pub const LAG_ENTRIES_MAX: u64 = 256;
+pub const MAX_LAG_ENTRIES: u64 = 256;
 
 // Leaves room for headers, receipts and framing.
-const _: () = assert!(BODY_BYTES_PER_CALL_MAX + 2 * 1024 * 1024 <= WIRE_BYTES_MAX);
-const _: () = assert!(MESSAGES_PER_CALL_MAX <= SESSION_WINDOW);
+const _: () = assert!(MAX_BODY_BYTES_PER_CALL + 2 * 1024 * 1024 <= MAX_WIRE_BYTES);
+const _: () = assert!(MAX_MESSAGES_PER_CALL <= SESSION_WINDOW);

@@ -38,7 +38,7 @@ pub const GROUP: &str = "tercet-group";
 pub const SESSION_REFUSALS: u16 = 10_000;
 /// Refusals by the API layer (limits, names, keys) start here.
 pub const API_REFUSALS: u16 = 20_000;
-/// The call exceeds [`crate::limits::WIRE_BYTES_MAX`]. Clients check this themselves, since sending
+/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`]. Clients check this themselves, since sending
 /// it would end the stream.
 pub const CALL_TOO_LARGE: u16 = API_REFUSALS + 1;
 /// No queue or topic has this name.

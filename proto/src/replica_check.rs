@@ -30,7 +30,7 @@ use crate::credentials::Authorized;
 use crate::health;
 
 /// Longest write pause of each attempt. Later attempts allow more for slow members.
-const PAUSES_MAX: [Duration; 4] = [
+const MAX_PAUSES: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),
     Duration::from_secs(1),
@@ -39,7 +39,7 @@ const PAUSES_MAX: [Duration; 4] = [
 /// Time between attempts, in which clients are served.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// Timeout of a status call.
-const STATUS_MAX: Duration = Duration::from_secs(3);
+const MAX_STATUS: Duration = Duration::from_secs(3);
 
 /// Connections to all nodes, by name.
 pub type Nodes = BTreeMap<String, Authorized>;
@@ -113,12 +113,12 @@ pub async fn compare(
     // A found difference is final: a later attempt could miss the replica.
     let is_done = |result: &GroupHashes| result.is_complete() || result.difference().is_some();
     let mut found: BTreeMap<u32, GroupHashes> = BTreeMap::new();
-    for pause_max in PAUSES_MAX {
+    for max_pause in MAX_PAUSES {
         let states = read_states(nodes).await;
         for group in groups(&states)? {
             if !found.get(&group).is_some_and(is_done) {
                 found
-                    .insert(group, compare_group(nodes, &states, group, (pause_max, until)).await?);
+                    .insert(group, compare_group(nodes, &states, group, (max_pause, until)).await?);
             }
         }
         if found.values().all(is_done) || Instant::now() + RETRY_PAUSE > until {
@@ -149,10 +149,10 @@ where
 /// The status of all nodes. This also connects to them, so that no write pause waits for a
 /// connection.
 async fn read_states(nodes: &Nodes) -> NodeStates {
-    let timed_out = || Err(format!("no response within {} s", STATUS_MAX.as_secs()));
+    let timed_out = || Err(format!("no response within {} s", MAX_STATUS.as_secs()));
     for_each_node(nodes.clone(), |node| async move {
         let request = async { AdminClient::new(node).status(StatusRequest {}).await };
-        let outcome = timeout(STATUS_MAX, request).await;
+        let outcome = timeout(MAX_STATUS, request).await;
         outcome.map_or_else(
             |_| timed_out(),
             |outcome| {
@@ -193,7 +193,7 @@ async fn compare_group(
     nodes: &Nodes,
     states: &NodeStates,
     group: u32,
-    (pause_max, until): (Duration, Instant),
+    (max_pause, until): (Duration, Instant),
 ) -> Result<GroupHashes, String> {
     let leader = health::leader(replicas(states, group));
     // Without a leader, any replica has the list of members.
@@ -217,7 +217,7 @@ async fn compare_group(
         Some(leader) => {
             match timeout_at(
                 until,
-                hashes(BackupsClient::new(leader.clone()), up, group, pause_max),
+                hashes(BackupsClient::new(leader.clone()), up, group, max_pause),
             )
             .await
             {
@@ -247,14 +247,14 @@ async fn hashes(
     mut leader: BackupsClient<Authorized>,
     members: Nodes,
     group: u32,
-    pause_max: Duration,
+    max_pause: Duration,
 ) -> Result<(u64, BTreeMap<String, ReplicaHash>), Status> {
-    let timeout_ms = u64::try_from(pause_max.as_millis()).unwrap_or(u64::MAX);
+    let timeout_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
     let index =
         leader.pause_writes(PauseWritesRequest { group, timeout_ms }).await?.into_inner().index;
     let streams = for_each_node(members, |member| async move {
         let streams =
-            timeout(pause_max, start_hash(BackupsClient::new(member), group, index)).await;
+            timeout(max_pause, start_hash(BackupsClient::new(member), group, index)).await;
         streams.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
     });
     let streams = streams.await;

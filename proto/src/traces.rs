@@ -21,7 +21,7 @@ pub const TRACEPARENT: &str = "traceparent";
 /// The `tracing` target of all spans that are meant for export.
 pub const TARGET: &str = "tercet_trace";
 /// Longer headers are ignored. Version 0 has 55 bytes; later versions may append fields.
-const TRACEPARENT_BYTES_MAX: usize = 256;
+const MAX_TRACEPARENT_BYTES: usize = 256;
 
 /// A span for an incoming request with an optional `traceparent`. It continues that trace or the
 /// current one; without either, the sampler may start a new one.
@@ -82,7 +82,7 @@ pub fn header(headers: &HeaderMap) -> Option<&str> {
 
 /// The context in a `traceparent`. `None`: the header is absent or invalid.
 fn parse(traceparent: Option<&str>) -> Option<Context> {
-    let value = traceparent.filter(|value| (1..=TRACEPARENT_BYTES_MAX).contains(&value.len()))?;
+    let value = traceparent.filter(|value| (1..=MAX_TRACEPARENT_BYTES).contains(&value.len()))?;
     let headers = HashMap::from([(TRACEPARENT.to_owned(), value.to_owned())]);
     let context = TraceContextPropagator::new().extract_with_context(&Context::new(), &headers);
     context.has_active_span().then_some(context)
@@ -158,7 +158,7 @@ mod tests {
             (format!("00-{trace}-{span}-03"), true, true),
             (format!("00-{trace}-{span}-00"), true, false),
             (format!("01-{trace}-{span}-01-more"), true, true),
-            (format!("01-{trace}-{span}-01-{}", "x".repeat(TRACEPARENT_BYTES_MAX)), false, false),
+            (format!("01-{trace}-{span}-01-{}", "x".repeat(MAX_TRACEPARENT_BYTES)), false, false),
             (format!("00-{trace}-{span}-01-more"), false, false),
             (format!("ff-{trace}-{span}-01"), false, false),
             (sampled.to_uppercase(), false, false),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::limits::WAIT_MS_MAX;
+use proto::limits::MAX_WAIT_MS;
 use proto::outcome::PERMISSION_DENIED;
 use proto::queue::v1::{
     AckRequest, ExtendRequest, ListQueuesRequest, Message, MessageState, NewMessage, PeekReply,
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::error::Error;
-use crate::limits::{CALL_TIMEOUT_MAX, POLL_SLACK, RECEIVE_MESSAGES_MAX};
+use crate::limits::{MAX_CALL_TIMEOUT, MAX_RECEIVE_MESSAGES, POLL_SLACK};
 use crate::requests::RetryableRequest;
 use crate::retry_loop::{CallOptions, CallTarget, RetryLoop, is_cancelled};
 use crate::state::ClientState;
@@ -37,7 +37,7 @@ pub struct Client {
 #[derive(Clone, Debug)]
 pub struct Receive {
     /// Most messages to receive, 1 to 128.
-    pub messages_max: usize,
+    pub max_messages: usize,
     /// Time to wait for the first message, at most 30 seconds.
     pub wait: Duration,
     /// Lease time; `None`: that of the queue.
@@ -49,7 +49,7 @@ pub struct Receive {
 
 impl Default for Receive {
     fn default() -> Self {
-        Self { messages_max: RECEIVE_MESSAGES_MAX, wait: Duration::ZERO, lease: None, cancel: None }
+        Self { max_messages: MAX_RECEIVE_MESSAGES, wait: Duration::ZERO, lease: None, cancel: None }
     }
 }
 
@@ -65,8 +65,8 @@ pub struct Release {
 impl Client {
     /// Connects on first use. Errors: `NotApplied`, an address is invalid, or none is given.
     pub fn new(mut config: ClientConfig) -> Result<Self, Error> {
-        config.attempt_timeout = config.attempt_timeout.min(CALL_TIMEOUT_MAX);
-        let timeout = config.call_timeout.min(CALL_TIMEOUT_MAX);
+        config.attempt_timeout = config.attempt_timeout.min(MAX_CALL_TIMEOUT);
+        let timeout = config.call_timeout.min(MAX_CALL_TIMEOUT);
         Ok(Self { state: Arc::new(ClientState::new(config)?), timeout, repeats: None })
     }
 
@@ -90,7 +90,7 @@ impl Client {
     /// The same client with another call timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { timeout: timeout.min(CALL_TIMEOUT_MAX), ..self.clone() }
+        Self { timeout: timeout.min(MAX_CALL_TIMEOUT), ..self.clone() }
     }
 
     /// The same client with the rest of the timeout of a call that began at `began`.
@@ -133,7 +133,7 @@ impl Client {
     /// Receives messages under leases; none if the wait ended. The call timeout starts when the
     /// wait ends.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
-        receive.wait = receive.wait.min(Duration::from_millis(u64::from(WAIT_MS_MAX)));
+        receive.wait = receive.wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
         match self.partitions(queue).await? {
             1 => self.receive_from(queue, receive).await,
             partitions => self.receive_partitioned((queue, partitions), receive).await,
@@ -271,8 +271,8 @@ pub(crate) fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest 
     ReceiveRequest {
         request: None,
         queue: queue.to_owned(),
-        messages_max: u32::try_from(receive.messages_max).unwrap_or(u32::MAX),
-        wait_ms: Some(millis(receive.wait).try_into().unwrap_or(WAIT_MS_MAX)),
+        max_messages: u32::try_from(receive.max_messages).unwrap_or(u32::MAX),
+        wait_ms: Some(millis(receive.wait).try_into().unwrap_or(MAX_WAIT_MS)),
         lease_ms: receive.lease.map(millis),
         idempotency_key: String::new(),
     }

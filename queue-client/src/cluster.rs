@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::config::ClientConfig;
 use crate::error::Error;
-use crate::limits::{LEADER_SEARCH_INTERVAL, NODES_MAX, SUSPECT_DURATION};
+use crate::limits::{LEADER_SEARCH_INTERVAL, MAX_NODES, SUSPECT_DURATION};
 use crate::node::Node;
 
 /// Nodes and leaders.
@@ -51,7 +51,7 @@ impl Cluster {
     pub(crate) fn new(config: &ClientConfig) -> Result<Self, Error> {
         let connect = |address: &String| Node::new(address, config).map(Arc::new);
         let nodes =
-            config.nodes.iter().take(NODES_MAX).map(connect).collect::<Result<Vec<_>, _>>()?;
+            config.nodes.iter().take(MAX_NODES).map(connect).collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err(Error::NotApplied { reason: "no node is configured".to_owned() });
         }
@@ -182,11 +182,11 @@ impl Topology {
         if let Some(node) = self.nodes.iter().find(|node| node.address() == address) {
             return Some(Arc::clone(node));
         }
-        if self.configured >= NODES_MAX {
+        if self.configured >= MAX_NODES {
             return None;
         }
         let node = Arc::new(Node::new(address, config).ok()?);
-        if self.nodes.len() >= NODES_MAX {
+        if self.nodes.len() >= MAX_NODES {
             self.nodes.remove(self.configured);
         }
         self.nodes.push(Arc::clone(&node));
@@ -202,12 +202,12 @@ mod tests {
     async fn a_leader_is_found_after_many_other_nodes() {
         let cluster = Cluster::new(&ClientConfig::new(["first:1"])).expect("the address is good");
         let first = cluster.pick(None).await;
-        for number in 0..2 * NODES_MAX {
+        for number in 0..2 * MAX_NODES {
             let leader = format!("node-{number}:1");
             assert!(cluster.failed(1, &first, Some(&leader)));
             assert_eq!(cluster.pick(Some(1)).await.address(), leader);
         }
         let known = cluster.known.lock();
-        assert_eq!((known.nodes.len(), known.nodes[0].address()), (NODES_MAX, "first:1"));
+        assert_eq!((known.nodes.len(), known.nodes[0].address()), (MAX_NODES, "first:1"));
     }
 }

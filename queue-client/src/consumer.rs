@@ -24,7 +24,7 @@ use tracing::{Instrument as _, Span};
 use crate::backoff::Backoff;
 use crate::client::{Client, Receive, Release};
 use crate::error::Error;
-use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST, CONSUMER_WAIT_MIN, RECEIVE_MESSAGES_MAX};
+use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST, MAX_RECEIVE_MESSAGES, MIN_CONSUMER_WAIT};
 
 /// Settings of a [`Consumer`].
 #[derive(Clone, Copy, Debug)]
@@ -164,7 +164,7 @@ impl Consumer {
             slot = Arc::clone(slots).acquire_owned() => slot.ok()?,
         };
         let mut free = vec![first];
-        while free.len() < RECEIVE_MESSAGES_MAX
+        while free.len() < MAX_RECEIVE_MESSAGES
             && let Ok(slot) = Arc::clone(slots).try_acquire_owned()
         {
             free.push(slot);
@@ -174,12 +174,12 @@ impl Consumer {
 
     async fn poll(
         &self,
-        messages_max: usize,
+        max_messages: usize,
         stop: watch::Receiver<bool>,
     ) -> Result<Vec<Message>, Error> {
-        let (wait, lease) = (self.config.wait.max(CONSUMER_WAIT_MIN), Some(self.config.lease));
+        let (wait, lease) = (self.config.wait.max(MIN_CONSUMER_WAIT), Some(self.config.lease));
         self.client
-            .receive(&self.queue, Receive { messages_max, wait, lease, cancel: Some(stop) })
+            .receive(&self.queue, Receive { max_messages, wait, lease, cancel: Some(stop) })
             .await
     }
 

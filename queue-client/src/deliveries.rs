@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::outcome::{self, Hint, QUEUE_MIGRATED, Outcome, outcome_of};
+use proto::outcome::{self, Hint, Outcome, QUEUE_MIGRATED, outcome_of};
 use proto::queue::v1::{ConsumeReply, ConsumeRequest, Message, RequestId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ use crate::retry_loop::CallTarget;
 use crate::session::SessionKind;
 
 /// Grants that wait to be sent.
-const GRANTS_WAITING_MAX: usize = 16;
+const MAX_GRANTS_WAITING: usize = 16;
 
 /// An open stream of leased messages, which are acknowledged like received ones. After dropping it,
 /// undelivered messages become visible at once, and delivered ones when their leases expire.
@@ -152,7 +152,7 @@ impl RetryableRequest for Open {
     fn set_request_id(&mut self, _: RequestId) {}
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<Deliveries, Status> {
-        let (grants, requests) = mpsc::channel(GRANTS_WAITING_MAX);
+        let (grants, requests) = mpsc::channel(MAX_GRANTS_WAITING);
         let gone = |_| outcome::not_applied("the stream ended before it began", Hint::default());
         grants.try_send(self.0.clone()).map_err(gone)?;
         // Without a deadline: the stream lasts as long as it is read.

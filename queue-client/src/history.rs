@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use proto::limits::WAIT_MS_MAX;
+use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::{
     ConfirmHalfRequest, ExplainReply, ExplainRequest, GetRedriveReply, GetRedriveRequest,
     HalfResult, ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, Message,
-    TakeTransactionChecksRequest, RewindRequest, SearchReply, SearchRequest, StartRedriveRequest,
-    StopRedriveRequest,
+    RewindRequest, SearchReply, SearchRequest, StartRedriveRequest, StopRedriveRequest,
+    TakeTransactionChecksRequest,
 };
 use tokio::time::Instant;
 
@@ -37,13 +37,17 @@ impl Client {
     pub async fn take_transaction_checks(
         &self,
         queue: &str,
-        messages_max: u32,
+        max_messages: u32,
         wait: Duration,
     ) -> Result<Vec<Message>, Error> {
-        let wait = wait.min(Duration::from_millis(u64::from(WAIT_MS_MAX)));
-        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(WAIT_MS_MAX);
-        let call =
-            TakeTransactionChecksRequest { request: None, queue: queue.to_owned(), messages_max, wait_ms };
+        let wait = wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
+        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(MAX_WAIT_MS);
+        let call = TakeTransactionChecksRequest {
+            request: None,
+            queue: queue.to_owned(),
+            max_messages,
+            wait_ms,
+        };
         let options = (Instant::now() + wait, None);
         Ok(self.poll(call, queue, options, |reply| reply.messages.is_empty()).await?.messages)
     }

@@ -44,10 +44,10 @@ pub use topics::SubscriptionChange;
 
 pub use proto::queue::v1::{
     ContentFormat, DeadLetterCount, DeadLetterPolicy, Durability, ExplainReply, FilterKind,
-    GetMigrationReply, GetQueueReply, GetRedriveReply, GetSubscriptionReply, GetTopicReply, HalfResult,
-    ListEventsReply, ListEventsRequest, ListQueuesReply, ListSubscriptionsReply, ListTopicsReply,
-    Message, MessageEvent, MessageFilter, MessageState, MigrationPhase, NewMessage, NewPublication,
-    PeekReply, PublishReply, QueueAttributes, ReceiptResult, RequestId, RetryStrategy, SearchReply,
-    SearchRequest, SendReply, StartRedriveRequest, Subscription, TopicAttributes,
-    TransactionPolicy, subscription::Endpoint,
+    GetMigrationReply, GetQueueReply, GetRedriveReply, GetSubscriptionReply, GetTopicReply,
+    HalfResult, ListEventsReply, ListEventsRequest, ListQueuesReply, ListSubscriptionsReply,
+    ListTopicsReply, Message, MessageEvent, MessageFilter, MessageState, MigrationPhase,
+    NewMessage, NewPublication, PeekReply, PublishReply, QueueAttributes, ReceiptResult, RequestId,
+    RetryStrategy, SearchReply, SearchRequest, SendReply, StartRedriveRequest, Subscription,
+    TopicAttributes, TransactionPolicy, subscription::Endpoint,
 };

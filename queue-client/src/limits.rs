@@ -8,30 +8,30 @@ use proto::limits as wire;
 /// all unanswered ones within this span.
 pub const SESSION_SPAN: u64 = wire::SESSION_WINDOW as u64;
 /// Idle sessions for long polls that are kept for each group.
-pub const POLL_SESSIONS_IDLE_MAX: usize = 64;
+pub const MAX_POLL_SESSIONS_IDLE: usize = 64;
 /// Nodes that a client remembers, configured ones included. Beyond it, new nodes replace old ones.
-pub const NODES_MAX: usize = 64;
+pub const MAX_NODES: usize = 64;
 /// Calls that wait to be sent on one stream.
 pub const STREAM_BACKLOG: usize = 256;
 /// Size of an encoded call on a stream, without its framing.
-pub const CALL_BYTES_MAX: usize = wire::WIRE_BYTES_MAX - 64;
+pub const MAX_CALL_BYTES: usize = wire::MAX_WIRE_BYTES - 64;
 
 /// Most messages of one send call.
-pub const SEND_MESSAGES_MAX: usize = wire::MESSAGES_PER_CALL_MAX;
+pub const MAX_SEND_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
 /// A producer ends a batch before it exceeds this; larger messages are sent alone. Log entries end
 /// at the same size.
 pub const SEND_BYTES_SOFT: usize = 1024 * 1024;
 /// Messages that may wait in a producer before `submit` waits.
-pub const PRODUCER_MESSAGES_MAX: usize = 8192;
+pub const MAX_PRODUCER_MESSAGES: usize = 8192;
 /// Bytes of message bodies that may wait or be in flight in a producer before `submit` waits.
-pub const PRODUCER_BYTES_MAX: u32 = 64 * 1024 * 1024;
+pub const MAX_PRODUCER_BYTES: u32 = 64 * 1024 * 1024;
 /// Most messages of one receive call.
-pub const RECEIVE_MESSAGES_MAX: usize = wire::MESSAGES_PER_CALL_MAX;
+pub const MAX_RECEIVE_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
 
 /// Longest call timeout; larger values are reduced to it.
-pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Shortest wait of a consumer's receive call, to avoid polling an empty queue in a loop.
-pub const CONSUMER_WAIT_MIN: Duration = Duration::from_secs(1);
+pub const MIN_CONSUMER_WAIT: Duration = Duration::from_secs(1);
 /// A wait that ends at most this much early counts as complete, to allow for clock drift.
 pub const POLL_SLACK: Duration = Duration::from_millis(20);
 
@@ -58,9 +58,9 @@ pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 const _: () = assert!(STREAM_BACKLOG <= wire::SESSION_WINDOW);
-const _: () = assert!(wire::BODY_BYTES_PER_CALL_MAX < CALL_BYTES_MAX);
-const _: () = assert!(SEND_BYTES_SOFT <= wire::BODY_BYTES_PER_CALL_MAX);
-const _: () = assert!(wire::BODY_BYTES_PER_CALL_MAX <= PRODUCER_BYTES_MAX as usize);
+const _: () = assert!(wire::MAX_BODY_BYTES_PER_CALL < MAX_CALL_BYTES);
+const _: () = assert!(SEND_BYTES_SOFT <= wire::MAX_BODY_BYTES_PER_CALL);
+const _: () = assert!(wire::MAX_BODY_BYTES_PER_CALL <= MAX_PRODUCER_BYTES as usize);
 const _: () = assert!(LEADER_SEARCH_INTERVAL.as_millis() < BACKOFF_FIRST.as_millis());
-const _: () = assert!(SEND_MESSAGES_MAX <= PRODUCER_MESSAGES_MAX);
+const _: () = assert!(MAX_SEND_MESSAGES <= MAX_PRODUCER_MESSAGES);
 const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::limits::{CALL_BYTES_MAX, STREAM_BACKLOG};
+use crate::limits::{MAX_CALL_BYTES, STREAM_BACKLOG};
 
 /// An open stream.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl MultiplexedStream {
 
     /// Makes a call and waits for its reply until `until`.
     pub(crate) async fn call(&self, call: Call, until: Instant) -> Result<Reply, Status> {
-        if call.encoded_len() > CALL_BYTES_MAX {
+        if call.encoded_len() > MAX_CALL_BYTES {
             return Err(outcome::refused(
                 Code::OutOfRange,
                 outcome::CALL_TOO_LARGE,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::credentials::{Authorized, CallCredentials};
-use proto::limits::{FRAME_BYTES_MAX, WIRE_BYTES_MAX};
+use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use proto::outcome::{self, Hint};
 use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
@@ -58,18 +58,18 @@ impl Node {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_frame_size(FRAME_BYTES_MAX);
+            .max_frame_size(MAX_FRAME_BYTES);
         let connector = Connector::new(config.tls.clone());
         let credentials =
             CallCredentials::new(config.credentials.as_ref(), address, !connector.is_plain());
         let channel = InterceptedService::new(connector.channel(&endpoint), credentials);
         let queues = QueueClient::new(channel.clone())
-            .max_decoding_message_size(WIRE_BYTES_MAX)
-            .max_encoding_message_size(WIRE_BYTES_MAX);
-        let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(WIRE_BYTES_MAX);
+            .max_decoding_message_size(MAX_WIRE_BYTES)
+            .max_encoding_message_size(MAX_WIRE_BYTES);
+        let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
         let migrations = MigrationsClient::new(channel.clone());
         let partitions = PartitionsClient::new(channel.clone());
-        let history = HistoryClient::new(channel).max_decoding_message_size(WIRE_BYTES_MAX);
+        let history = HistoryClient::new(channel).max_decoding_message_size(MAX_WIRE_BYTES);
         Ok(Self {
             address: address.to_owned(),
             queues,

@@ -1,7 +1,7 @@
 //! A producer: combines the messages of many tasks into few send calls.
 //!
 //! ```text
-//!  submit ──> buffer ──all buffered messages──> Send ──┐ at most `sends_max`
+//!  submit ──> buffer ──all buffered messages──> Send ──┐ at most `max_sends`
 //!  submit ──> buffer                            Send ──┤ in flight
 //!  submit ──> buffer                            Send ──┴──> results
 //! ```
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::Error;
 use crate::limits::{
-    PRODUCER_BYTES_MAX, PRODUCER_MESSAGES_MAX, SEND_BYTES_SOFT, SEND_MESSAGES_MAX,
+    MAX_PRODUCER_BYTES, MAX_PRODUCER_MESSAGES, MAX_SEND_MESSAGES, SEND_BYTES_SOFT,
 };
 
 /// Settings of a [`Producer`].
@@ -31,12 +31,12 @@ use crate::limits::{
 pub struct ProducerConfig {
     /// Concurrent send calls. More hide latency, fewer make larger batches; 1 keeps the order of
     /// all messages. The order within a message group is always kept.
-    pub sends_max: usize,
+    pub max_sends: usize,
 }
 
 impl Default for ProducerConfig {
     fn default() -> Self {
-        Self { sends_max: 4 }
+        Self { max_sends: 4 }
     }
 }
 
@@ -82,15 +82,15 @@ impl Producer {
     /// Starts a producer for `queue`. Requires a tokio runtime.
     #[must_use]
     pub fn new(client: &Client, queue: &str, config: ProducerConfig) -> Self {
-        let (pending, messages) = mpsc::channel(PRODUCER_MESSAGES_MAX);
-        let sends = Arc::new(Semaphore::new(config.sends_max.max(1)));
+        let (pending, messages) = mpsc::channel(MAX_PRODUCER_MESSAGES);
+        let sends = Arc::new(Semaphore::new(config.max_sends.max(1)));
         let queue: Arc<str> = Arc::from(queue);
         tokio::spawn(send_batches(
             BatchSender { client: client.clone(), queue: Arc::clone(&queue) },
             messages,
             sends,
         ));
-        Self { queue, pending, buffer_space: Arc::new(Semaphore::new(PRODUCER_BYTES_MAX as usize)) }
+        Self { queue, pending, buffer_space: Arc::new(Semaphore::new(MAX_PRODUCER_BYTES as usize)) }
     }
 
     /// Sends a message and waits until it is stored. Errors: as for [`Client::send`].
@@ -106,7 +106,7 @@ impl Producer {
     pub async fn submit(&self, mut message: NewMessage) -> Result<SendResult, Error> {
         traces::inject(&mut message.headers);
         // The queue refuses bodies that are larger than the buffer.
-        let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(PRODUCER_BYTES_MAX);
+        let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(MAX_PRODUCER_BYTES);
         let buffer_space =
             Arc::clone(&self.buffer_space).acquire_many_owned(bytes).await.map_err(|_| ended())?;
         let (reply, result) = oneshot::channel();
@@ -159,7 +159,7 @@ async fn send_batches(
         };
         let mut bytes = first.message.body.len();
         let mut batch = vec![first];
-        while batch.len() < SEND_MESSAGES_MAX {
+        while batch.len() < MAX_SEND_MESSAGES {
             let Ok(next) = messages.try_recv() else { break };
             bytes += next.message.body.len();
             if bytes > SEND_BYTES_SOFT || ordered_permit.is_none() && is_ordered(&next) {

@@ -1,9 +1,10 @@
 //! Creating, listing, changing and deleting queues.
 
 use proto::queue::v1::{
-    CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest, GetMigrationReply,
-    GetMigrationRequest, GetQueueReply, GetQueueRequest, ListQueuesReply, ListQueuesRequest,
-    MigrateQueueRequest, PurgeQueueRequest, QueueAttributes, SetQueueAttributesRequest,
+    CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest,
+    GetMigrationReply, GetMigrationRequest, GetQueueReply, GetQueueRequest, ListQueuesReply,
+    ListQueuesRequest, MigrateQueueRequest, PurgeQueueRequest, QueueAttributes,
+    SetQueueAttributesRequest,
 };
 
 use crate::client::Client;

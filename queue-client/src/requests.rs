@@ -162,4 +162,9 @@ macro_rules! poll {
 }
 
 poll!(ReceiveRequest, receive, ReceiveReply, |call, left| call.wait_ms = Some(left));
-poll!(TakeTransactionChecksRequest, take_transaction_checks, TakeTransactionChecksReply, |call, left| call.wait_ms = left);
+poll!(
+    TakeTransactionChecksRequest,
+    take_transaction_checks,
+    TakeTransactionChecksReply,
+    |call, left| call.wait_ms = left
+);

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use proto::outcome::{
-    API_REFUSALS, Hint, QUEUE_MIGRATED, Outcome, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
+    API_REFUSALS, Hint, Outcome, QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
 };
 use proto::queue::v1::{LocateRequest, OpenSessionRequest, RequestId};
 use tokio::sync::watch;

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use proto::queue::v1::RequestId;
 use tokio::sync::Notify;
 
-use crate::limits::POLL_SESSIONS_IDLE_MAX;
+use crate::limits::MAX_POLL_SESSIONS_IDLE;
 use crate::window::Window;
 
 /// Which session a request uses.
@@ -101,7 +101,7 @@ impl Drop for Permit {
         self.session.close(self.sequence);
         if self.is_poll {
             let mut idle = self.group.idle_polls.lock();
-            if idle.len() < POLL_SESSIONS_IDLE_MAX {
+            if idle.len() < MAX_POLL_SESSIONS_IDLE {
                 idle.push(Arc::clone(&self.session));
             }
         }

@@ -78,8 +78,8 @@ pub struct Config {
     pub members: Vec<(u64, String)>,
     /// Refuse new messages when the disk has fewer free bytes. Receives and acknowledgements
     /// continue.
-    #[arg(long, env = "TERCET_DISK_FREE_MIN_BYTES", default_value_t = 1 << 30)]
-    pub disk_free_min_bytes: u64,
+    #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES", default_value_t = 1 << 30)]
+    pub min_disk_free_bytes: u64,
     /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
     /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.
@@ -197,7 +197,11 @@ impl Config {
     #[must_use]
     pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
-        if group == GroupId::DIRECTORY { nodes } else { initial_members(&nodes, group.0, self.replicas) }
+        if group == GroupId::DIRECTORY {
+            nodes
+        } else {
+            initial_members(&nodes, group.0, self.replicas)
+        }
     }
 
     /// The addresses of CMQ's TCP protocol for clients.

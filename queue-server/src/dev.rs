@@ -24,7 +24,7 @@ use crate::service::{Caller, LOCAL_KEY, QueueService};
 const MEMORY_DIR: &str = "/dev/shm";
 /// With less free space there the data goes to the temporary directory. Containers get 64 MiB by
 /// default, which is the size of one segment of the log.
-const MEMORY_FREE_BYTES_MIN: u64 = 1 << 30;
+const MIN_MEMORY_FREE_BYTES: u64 = 1 << 30;
 const TEMPORARY_PREFIX: &str = "tercet-dev-";
 /// File in the data directory with the gRPC address that the groups have stored for this node.
 const ADDRESS_FILE: &str = "grpc-address";
@@ -127,7 +127,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
     ];
     // With `--plain` any host name is accepted, such as that of a container.
     let fixed = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
-                 --disk-free-min-bytes=134217728";
+                 --min-disk-free-bytes=134217728";
     let flags = flags.iter().map(String::as_str).chain(fixed.split_whitespace());
     let config = Config::try_parse_from(flags);
     let config = config.map_err(|error| RunError::Config(error.to_string()))?;
@@ -230,7 +230,7 @@ fn keep_address(data: &Path, stored: Option<String>, address: &str) -> Result<()
 
 fn temporary_parent() -> PathBuf {
     let free_bytes = rustix::fs::statvfs(MEMORY_DIR).map(|stat| stat.f_bavail * stat.f_frsize);
-    let has_room = free_bytes.is_ok_and(|bytes| bytes >= MEMORY_FREE_BYTES_MIN);
+    let has_room = free_bytes.is_ok_and(|bytes| bytes >= MIN_MEMORY_FREE_BYTES);
     if has_room { MEMORY_DIR.into() } else { std::env::temp_dir() }
 }
 

@@ -45,7 +45,7 @@ impl Node {
             replica,
             group_count: config.groups,
             request_counters: Arc::default(),
-            disk: DiskGuard::new(config.disk_free_min_bytes),
+            disk: DiskGuard::new(config.min_disk_free_bytes),
             tls_listeners,
             directory: OnceLock::new(),
             queues: RwLock::default(),

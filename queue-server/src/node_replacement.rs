@@ -25,7 +25,7 @@ use crate::service::{LedGroup, QueueService};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval is shortened so that a node misses this many polls before it is replaced.
-const POLLS_MIN: u32 = 4;
+const MIN_POLLS: u32 = 4;
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The gRPC addresses of the nodes, by id.
@@ -40,7 +40,7 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
     let node = service.node();
     let mut last_response: BTreeMap<u64, Instant> = BTreeMap::new();
     loop {
-        sleep(POLL_INTERVAL.min(replace_after / POLLS_MIN)).await;
+        sleep(POLL_INTERVAL.min(replace_after / MIN_POLLS)).await;
         let Some(directory) = node.directory().filter(|directory| directory.is_active_leader())
         else {
             // A new leader measures the downtimes from its own first poll.

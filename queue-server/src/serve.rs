@@ -30,7 +30,7 @@ const STOP_GRACE: Duration = Duration::from_millis(200);
 
 /// The only node of `tercet dev` has no followers, so slow timers cost nothing and keep it idle.
 const DEV_TIMERS: RaftTimers =
-    RaftTimers { heartbeat_ms: 1000, election_ms_min: 3000, election_ms_max: 3100 };
+    RaftTimers { heartbeat_ms: 1000, min_election_ms: 3000, max_election_ms: 3100 };
 
 /// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,7 @@ const ARC_RADIUS = 76;
 /** On narrower screens the nodes are closer together, so that their text stays readable. */
 const NARROW_PX = 520;
 /** The arc of a replica that lags by more entries is dashed. */
-const LAG_ENTRIES_MIN = 16;
+const MIN_LAG_ENTRIES = 16;
 
 /** @typedef {{x: number, y: number}} Point */
 
@@ -59,7 +59,7 @@ function NodeCircle({ node, center, groups }) {
     const replica = group.replicas.find((replica) => replica.node === node.node);
     if (!node.is_up || !replica) return null;
     const state =
-      group.leader === node.node ? "leader" : replica.lag > LAG_ENTRIES_MIN ? "lagging" : "";
+      group.leader === node.node ? "leader" : replica.lag > MIN_LAG_ENTRIES ? "lagging" : "";
     return html`<path
       class="arc ${groupColor(group.group)} ${state}"
       d=${arcPath(center, index, groups.length)}

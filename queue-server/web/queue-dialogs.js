@@ -28,7 +28,7 @@ export function CreateQueueDialog({ onClose }) {
         <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="none" />
         <${Field}
           label="Receives before dead-lettering"
-          name="receives_max"
+          name="max_receives"
           type="number"
           min="1"
           defaultValue="3"
@@ -116,11 +116,11 @@ function RedriveProgress({ queue }) {
 export function RedriveDialog({ queue, onClose }) {
   const start =
     (isDryRun) =>
-    async ({ target, messages_max, rate, ...filter }) => {
+    async ({ target, max_messages, rate, ...filter }) => {
       await post("redrive/start", {
         queue,
         target,
-        messages_max,
+        max_messages,
         rate,
         filter,
         is_dry_run: isDryRun,
@@ -142,11 +142,11 @@ export function RedriveDialog({ queue, onClose }) {
         <${Field} label="Only dead letters of queue" name="origin" />
         <${Field} label="Header name" name="header_name" />
         <${Field} label="Header value" name="header_value" />
-        <${Field} label="Minimum failures" name="failed_min" type="number" min="0" />
-        <${Field} label="Minimum receives" name="received_min" type="number" min="0" />
+        <${Field} label="Minimum failures" name="min_failed" type="number" min="0" />
+        <${Field} label="Minimum receives" name="min_received" type="number" min="0" />
         <${Field}
           label="Maximum number of messages"
-          name="messages_max"
+          name="max_messages"
           type="number"
           min="1"
           placeholder="all"

@@ -50,13 +50,13 @@ function Settings({ details }) {
     ["Lease", `${attributes.lease_s} s`],
     ["Retention", formatDuration(attributes.retention_s * 1000)],
     ["Rewind", attributes.rewind_s ? formatDuration(attributes.rewind_s * 1000) : "off"],
-    ["Maximum message size", formatBytes(attributes.message_bytes_max)],
+    ["Maximum message size", formatBytes(attributes.max_message_bytes)],
     ["Bytes sent", formatBytes(details.counters.sent_bytes)],
     ["Timelines", attributes.trace ? "on" : "off"],
     [
       "Dead-letter queue",
       policy
-        ? html`<${QueueLink} name=${policy.queue} /> (${policy.unit}: ${policy.times_max})`
+        ? html`<${QueueLink} name=${policy.queue} /> (${policy.unit}: ${policy.max_times})`
         : "none",
     ],
     [

@@ -3,7 +3,7 @@
 import { html } from "../../vendor/preact.js";
 import { formatRate } from "./format.js";
 
-const SAMPLES_MAX = 120;
+const MAX_SAMPLES = 120;
 /** The current rate is the mean over this time. */
 const WINDOW_MS = 3000;
 
@@ -15,7 +15,7 @@ const series = new Map();
 export function recordCounter(name, count) {
   const samples = series.get(name) ?? [];
   // A counter decreases when its queue was deleted and created again.
-  const kept = count < (samples.at(-1)?.count ?? 0) ? [] : samples.slice(1 - SAMPLES_MAX);
+  const kept = count < (samples.at(-1)?.count ?? 0) ? [] : samples.slice(1 - MAX_SAMPLES);
   series.set(name, [...kept, { timeMs: performance.now(), count }]);
 }
 
@@ -39,7 +39,7 @@ function Sparkline({ counter, color }) {
   const samples = series.get(counter) ?? [];
   const rates = samples.slice(1).map((sample, index) => rateBetween(samples[index], sample));
   const highest = Math.max(1, ...rates);
-  const step = 100 / (SAMPLES_MAX - 2);
+  const step = 100 / (MAX_SAMPLES - 2);
   const left = 100 - step * Math.max(0, rates.length - 1);
   const points = rates.map(
     (rate, index) => `${left + index * step},${22.5 - (21 * rate) / highest}`,

@@ -28,7 +28,7 @@ use crate::audit::{self, check::FullAuditReport};
 use crate::config::Config;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    AUDIT_GRACE_MS, FUND_FEN_MAX, READY_LAG_MAX, SESSION_TIME_AGE_MAX, STREAMS_MAX,
+    AUDIT_GRACE_MS, MAX_FUND_FEN, MAX_READY_LAG, MAX_SESSION_TIME_AGE, MAX_STREAMS,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::packet::directory::Directory;
@@ -173,7 +173,7 @@ impl App {
             background_audit: BackgroundAuditStatus::default(),
             full_audit: FullAuditStatus::default(),
             orphaned_payments: OrphanedPayments::new(config.orphaned_after_ms),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             started: Instant::now(),
             time: Mutex::default(),
             resend_after_ms: config.resend_after_ms,
@@ -219,7 +219,7 @@ impl App {
             Err(RequestError::BadField)
         } else if fen > 0 && self.sessions.check_program(token).is_err() {
             Err(RequestError::FundingClosed)
-        } else if fen > FUND_FEN_MAX {
+        } else if fen > MAX_FUND_FEN {
             Err(RequestError::FundTooLarge)
         } else {
             Ok(())
@@ -268,7 +268,7 @@ impl App {
     pub(crate) fn recent_time(&self) -> Result<TimestampMs, Failure> {
         let cached = *self.time.lock();
         if let Some((time, read_at)) = cached
-            && read_at.elapsed() < SESSION_TIME_AGE_MAX
+            && read_at.elapsed() < MAX_SESSION_TIME_AGE
         {
             return Ok(time);
         }
@@ -288,7 +288,7 @@ impl App {
 /// other groups must stay reachable.
 fn is_ready(group: &GroupStatus) -> bool {
     let is_halted = group.halted.is_some() && group.role != Role::Stopped;
-    let has_caught_up = group.committed <= group.applied + READY_LAG_MAX;
+    let has_caught_up = group.committed <= group.applied + MAX_READY_LAG;
     is_halted || group.leader.is_some() && has_caught_up
 }
 
@@ -299,14 +299,14 @@ mod tests {
     #[test]
     fn node_is_ready_while_a_group_is_repaired_or_halted() {
         let serving =
-            || GroupStatus { leader: Some(1), committed: READY_LAG_MAX, ..GroupStatus::default() };
+            || GroupStatus { leader: Some(1), committed: MAX_READY_LAG, ..GroupStatus::default() };
         let reason = || Some("damage".to_owned());
         let table = [
             (serving(), true),
             (GroupStatus { repairing: reason(), ..serving() }, true),
             (GroupStatus { halted: reason(), committed: u64::MAX, ..serving() }, true),
             (GroupStatus { leader: None, ..serving() }, false),
-            (GroupStatus { committed: READY_LAG_MAX + 1, ..serving() }, false),
+            (GroupStatus { committed: MAX_READY_LAG + 1, ..serving() }, false),
         ];
         for (group, expected) in table {
             assert_eq!(is_ready(&group), expected, "{group:?}");

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use ledger::Fen;
-use ledger::limits::BALANCE_FEN_MAX;
+use ledger::limits::MAX_BALANCE_FEN;
 use machine::{FeatureLevel, GroupId};
-use packets::limits::{SHARE_FEN_MAX, SHARE_FEN_MIN, SHARES_MAX};
+use packets::limits::{MAX_SHARE_FEN, MAX_SHARES, MIN_SHARE_FEN};
 use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
@@ -17,7 +17,7 @@ use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
 use crate::access::proxies::ProxyNetwork;
 use crate::app::Secrets;
-use crate::limits::{GROUPS_MAX, PACKET_GROUPS_BASE};
+use crate::limits::{MAX_GROUPS, PACKET_GROUPS_BASE};
 use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
 
@@ -66,10 +66,10 @@ pub struct Config {
     #[arg(long)]
     pub plain: bool,
     /// Number of ledger shards. It cannot be changed later.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_MAX)))]
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_GROUPS)))]
     pub ledger_groups: u32,
     /// Number of packet groups. It cannot be changed later.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_MAX)))]
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_GROUPS)))]
     pub packet_groups: u32,
     /// Time that a command waits for others that can share its log entry, in milliseconds. 0 gives
     /// the lowest latency.
@@ -123,22 +123,22 @@ pub struct Config {
     #[arg(long = "proxy")]
     pub proxies: Vec<ProxyNetwork>,
     /// Largest average share of a new packet, in fen.
-    #[arg(long, default_value_t = SHARE_FEN_MAX, value_parser = clap::value_parser!(i64).range(1..=SHARE_FEN_MAX))]
-    pub share_fen_max: i64,
+    #[arg(long, default_value_t = MAX_SHARE_FEN, value_parser = clap::value_parser!(i64).range(1..=MAX_SHARE_FEN))]
+    pub max_share_fen: i64,
     /// Smallest average share of a new packet, in fen.
-    #[arg(long, default_value_t = SHARE_FEN_MIN, value_parser = clap::value_parser!(i64).range(SHARE_FEN_MIN..=SHARE_FEN_MAX))]
-    pub share_fen_min: i64,
+    #[arg(long, default_value_t = MIN_SHARE_FEN, value_parser = clap::value_parser!(i64).range(MIN_SHARE_FEN..=MAX_SHARE_FEN))]
+    pub min_share_fen: i64,
     /// Maximum number of shares of a new packet.
-    #[arg(long, default_value_t = SHARES_MAX, value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARES_MAX)))]
-    pub shares_max: u16,
+    #[arg(long, default_value_t = MAX_SHARES, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_SHARES)))]
+    pub max_shares: u16,
     /// Largest payment of a new wallet, in fen; 0: unlimited. Programs can change the limit of a
     /// wallet.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..=BALANCE_FEN_MAX))]
-    pub payment_fen_max: i64,
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..=MAX_BALANCE_FEN))]
+    pub max_payment_fen: i64,
     /// Maximum sum of a new wallet's payments within a day (China time), in fen; 0: unlimited.
     /// Programs can change the limit of a wallet.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..=BALANCE_FEN_MAX))]
-    pub day_fen_max: i64,
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..=MAX_BALANCE_FEN))]
+    pub max_day_fen: i64,
     /// gRPC address of a risk system, HOST:PORT. It approves each payment of an order or a packet.
     #[arg(long)]
     pub risk: Option<String>,
@@ -186,8 +186,8 @@ impl Config {
         if members.len() < self.members.len() {
             return Some("two --member have the same number".to_owned());
         }
-        if self.share_fen_min > self.share_fen_max {
-            return Some("--share-fen-min is greater than --share-fen-max".to_owned());
+        if self.min_share_fen > self.max_share_fen {
+            return Some("--min-share-fen is greater than --max-share-fen".to_owned());
         }
         let listener = |flag, address, allows_plain| tls::Listener { flag, address, allows_plain };
         let listeners = [listener("--grpc", self.grpc, false), listener("--http", self.http, true)];
@@ -229,12 +229,12 @@ impl Config {
     }
 
     pub(crate) const fn packet_limits(&self) -> PacketLimits {
-        let Self { share_fen_min, share_fen_max, shares_max, .. } = *self;
-        PacketLimits { share_fen_min, share_fen_max, shares_max }
+        let Self { min_share_fen, max_share_fen, max_shares, .. } = *self;
+        PacketLimits { min_share_fen, max_share_fen, max_shares }
     }
 
     pub(crate) const fn initial_limits(&self) -> InitialLimits {
-        InitialLimits { payment_max: Fen(self.payment_fen_max), day_max: Fen(self.day_fen_max) }
+        InitialLimits { max_payment: Fen(self.max_payment_fen), max_day: Fen(self.max_day_fen) }
     }
 
     /// `--origin`, or its default.
@@ -316,8 +316,8 @@ mod tests {
             (LOCAL, "", None),
             (&other_node, "", Some("names node 2 itself")),
             (LOCAL, "--member 1=127.0.0.1:3", Some("the same number")),
-            (LOCAL, "--share-fen-min 9 --share-fen-max 9", None),
-            (LOCAL, "--share-fen-min 9 --share-fen-max 8", Some("--share-fen-min")),
+            (LOCAL, "--min-share-fen 9 --max-share-fen 9", None),
+            (LOCAL, "--min-share-fen 9 --max-share-fen 8", Some("--min-share-fen")),
         ] {
             let problem = parse(&format!("{line} {flags}")).validation_error();
             assert_eq!(problem.is_some(), reason.is_some(), "{flags}: {problem:?}");
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!((config.queues.len(), config.ledger_groups, config.packet_groups), (2, 2, 2));
         assert_eq!((config.user_rate(), config.address_rate), (0, 2000));
         assert_eq!(config.initial_limits(), InitialLimits::default());
-        let negative = format!("{LOCAL} --day-fen-max=-1");
+        let negative = format!("{LOCAL} --max-day-fen=-1");
         assert!(Config::try_parse_from(negative.split_whitespace()).is_err());
         let closed = parse(&LOCAL.replace(" --open-registration", ""));
         assert_eq!((closed.user_rate(), closed.validation_error()), (USER_RATE, None));

@@ -20,7 +20,7 @@ pub(crate) const COMMAND_ATTEMPT: Duration = Duration::from_secs(2);
 /// Pause between two attempts.
 pub(crate) const COMMAND_PAUSE: Duration = Duration::from_millis(20);
 /// Retries that all callers of a node together may send at once to a group that does not answer.
-pub(crate) const RETRIES_AT_ONCE_MAX: u64 = 1024;
+pub(crate) const MAX_RETRIES_AT_ONCE: u64 = 1024;
 /// Retries per second to an unresponsive group: as many as a single caller makes.
 pub(crate) const RETRIES_PER_S: u64 = 50;
 /// Retries that one reply permits. More than one, so that all waiting calls are soon served.
@@ -28,9 +28,9 @@ pub(crate) const RETRIES_PER_REPLY: u64 = 2;
 /// Timeout of a read.
 pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum age of the group's time on a follower, for reads that depend on the current time.
-pub(crate) const TIME_AGE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const MAX_TIME_AGE: Duration = Duration::from_secs(1);
 /// Timeout for refreshing that time. It does not advance in a group that accepts no commands.
-pub(crate) const TIME_WAIT_MAX: Duration = Duration::from_millis(300);
+pub(crate) const MAX_TIME_WAIT: Duration = Duration::from_millis(300);
 /// Memory for the rows of all groups. Accounts are accessed at random, and all changes of one since
 /// the last flush are written once.
 pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
@@ -40,23 +40,23 @@ pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
 };
 const MIB: usize = 1024 * 1024;
 /// Committed entries that a ready node may still have to apply.
-pub(crate) const READY_LAG_MAX: u64 = 256;
+pub(crate) const MAX_READY_LAG: u64 = 256;
 /// Groups of each kind; their numbers begin at 1 and at 101.
-pub(crate) const GROUPS_MAX: u32 = 100;
+pub(crate) const MAX_GROUPS: u32 = 100;
 /// Offset of the numbers of packet groups.
 pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
 
 // Batches of the ledger.
 
 /// Batches of a ledger shard that a node has in flight.
-pub(crate) const BATCHES_IN_FLIGHT_MAX: u32 = 2;
+pub(crate) const MAX_BATCHES_IN_FLIGHT: u32 = 2;
 /// A batch that begins with fewer operations is the only one in flight, so that more callers share
 /// the next one: a log entry costs the same regardless of its size.
 pub(crate) const LARGE_BATCH_OPERATIONS: usize = 1024;
 /// Requests that wait for a batch. Further callers wait until there is room.
-pub(crate) const BATCH_REQUESTS_WAITING_MAX: usize = 4096;
+pub(crate) const MAX_BATCH_REQUESTS_WAITING: usize = 4096;
 /// Size of a batch.
-pub(crate) const BATCH_BYTES_MAX: usize = 2 * MIB;
+pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 
 // Credits, packets and refunds.
 
@@ -72,13 +72,13 @@ pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500)
 /// Timeout for booking a payer's pending credits before a payment is refused.
 pub(crate) const PENDING_CREDITS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pending credits that are booked for one payment.
-pub(crate) const PENDING_CREDITS_MAX: usize = 128;
+pub(crate) const MAX_PENDING_CREDITS: usize = 128;
 /// Payers of a batch for which pending credits are booked concurrently.
 pub(crate) const PAYERS_AT_ONCE: usize = 16;
 /// Buffered status updates of credits. Further ones are dropped and left to the sweep.
-pub(crate) const STATUS_UPDATES_WAITING_MAX: usize = 8192;
+pub(crate) const MAX_STATUS_UPDATES_WAITING: usize = 8192;
 /// Status updates of credits in flight.
-pub(crate) const STATUS_UPDATES_IN_FLIGHT_MAX: usize = 512;
+pub(crate) const MAX_STATUS_UPDATES_IN_FLIGHT: usize = 512;
 /// How often a leader looks for unfinished credits and refunds.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// A credit that is already queued is sent again after this multiple of `--resend-after-ms`.
@@ -86,7 +86,7 @@ pub(crate) const RESEND_AGAIN_FACTOR: u64 = 10;
 /// Claims or refunds that are read at a time.
 pub(crate) const SWEEP_BATCH: usize = 256;
 /// Refunds in flight.
-pub(crate) const REFUNDS_IN_FLIGHT_MAX: usize = 32;
+pub(crate) const MAX_REFUNDS_IN_FLIGHT: usize = 32;
 /// Searches for orphaned payments per `--orphaned-after-ms`. With the default of a day, one per
 /// hour.
 pub(crate) const ORPHAN_SEARCHES: u64 = 24;
@@ -94,9 +94,9 @@ pub(crate) const ORPHAN_SEARCHES: u64 = 24;
 /// transit.
 pub(crate) const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Attempts of one payer to pay one order; all but the last have been returned.
-pub(crate) const PAYMENT_ATTEMPTS_MAX: u32 = 16;
+pub(crate) const MAX_PAYMENT_ATTEMPTS: u32 = 16;
 /// Maximum amount of one top-up: 10 million yuan.
-pub(crate) const FUND_FEN_MAX: i64 = 1_000_000_000;
+pub(crate) const MAX_FUND_FEN: i64 = 1_000_000_000;
 
 // Queues and workers.
 
@@ -110,9 +110,9 @@ pub(crate) const WORKER_WAIT: Duration = Duration::from_secs(10);
 pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_CAP: Duration = Duration::from_secs(10);
 /// Messages of one send.
-pub(crate) const SEND_MESSAGES_MAX: usize = 128;
+pub(crate) const MAX_SEND_MESSAGES: usize = 128;
 /// Messages that a queue may hold: enough to be limited by the disk only.
-pub(crate) const QUEUE_MESSAGES_MAX: u64 = 1_000_000_000;
+pub(crate) const MAX_QUEUE_MESSAGES: u64 = 1_000_000_000;
 /// How long a queue keeps a message, in seconds: 15 days, the maximum of the queue server.
 pub(crate) const QUEUE_RETENTION_S: u32 = 1_296_000;
 /// Extra delay of an expiry message: the queue's clock may be ahead.
@@ -121,22 +121,22 @@ pub(crate) const EXPIRY_MARGIN_MS: u64 = 1000;
 /// whether it has become the leader.
 pub(crate) const OUTBOX_POLL: Duration = Duration::from_millis(250);
 /// Webhooks that are published concurrently.
-pub(crate) const WEBHOOKS_IN_FLIGHT_MAX: usize = 16;
+pub(crate) const MAX_WEBHOOKS_IN_FLIGHT: usize = 16;
 
 // The journal.
 
 /// Streams of statements and journals. Below the stream limit of a connection, so that other calls
 /// still fit.
-pub(crate) const STREAMS_MAX: usize = 3072;
+pub(crate) const MAX_STREAMS: usize = 3072;
 /// Lines of one message of a watched statement.
-pub(crate) const WATCH_LINES_MAX: usize = 100;
+pub(crate) const MAX_WATCH_LINES: usize = 100;
 /// Maximum staleness that a read may request: an hour.
-pub(crate) const STALE_MS_MAX: u64 = 3_600_000;
+pub(crate) const MAX_STALE_MS: u64 = 3_600_000;
 /// Postings of one message of the published journal: it stays below the smallest body limit of a
 /// topic.
 pub(crate) const JOURNAL_MESSAGE_POSTINGS: usize = 256;
 /// Messages that are published at a time.
-pub(crate) const JOURNAL_MESSAGES_MAX: usize = 8;
+pub(crate) const MAX_JOURNAL_MESSAGES: usize = 8;
 /// Pause after the topic has failed.
 pub(crate) const JOURNAL_RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -145,7 +145,7 @@ pub(crate) const JOURNAL_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How much later than its resend time a claim may be before an audit reports it.
 pub(crate) const AUDIT_GRACE_MS: u64 = 60_000;
 /// Accounts, packets, orders and claims in the memory of an audit: some hundred megabytes.
-pub(crate) const AUDIT_RECORDS_MAX: u64 = 1_000_000;
+pub(crate) const MAX_AUDIT_RECORDS: u64 = 1_000_000;
 /// Rows that the background audit reads at a time: some hundred microseconds.
 pub(crate) const BACKGROUND_AUDIT_ROWS: usize = 512;
 /// Pause of the background audit, as a multiple of its work: it takes 2 % of a processor.
@@ -157,57 +157,57 @@ pub(crate) const FULL_AUDIT_EVERY: Duration = Duration::from_secs(60);
 /// Pause between them, as a multiple of the last one's duration.
 pub(crate) const FULL_AUDIT_PAUSE_FACTOR: u32 = 50;
 /// With more records only operators start full audits.
-pub(crate) const PERIODIC_AUDIT_RECORDS_MAX: u64 = 100_000;
+pub(crate) const MAX_PERIODIC_AUDIT_RECORDS: u64 = 100_000;
 /// Details that a failed invariant reports.
-pub(crate) const AUDIT_DETAILS_MAX: usize = 5;
+pub(crate) const MAX_AUDIT_DETAILS: usize = 5;
 
 // Sessions, passwords and risk.
 
 /// Sessions of a user. A further sign-in ends the oldest one.
-pub(crate) const SESSIONS_MAX: usize = 20;
+pub(crate) const MAX_SESSIONS: usize = 20;
 /// Passkeys of a user.
-pub(crate) const PASSKEYS_MAX: usize = 10;
+pub(crate) const MAX_PASSKEYS: usize = 10;
 /// Stored characters of the name of a device.
-pub(crate) const DEVICE_NAME_CHARS_MAX: usize = 48;
+pub(crate) const MAX_DEVICE_NAME_CHARS: usize = 48;
 /// Length of a username.
 pub(crate) const USERNAME_BYTES: RangeInclusive<usize> = 3..=32;
 /// Length of an account's password.
 pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
 /// Attempts to write a login that other requests change at the same time.
-pub(crate) const LOGIN_WRITE_ATTEMPTS_MAX: usize = 8;
+pub(crate) const MAX_LOGIN_WRITE_ATTEMPTS: usize = 8;
 /// Maximum age of the cached time that is used to check whether a session has ended.
-pub(crate) const SESSION_TIME_AGE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const MAX_SESSION_TIME_AGE: Duration = Duration::from_secs(1);
 /// Wrong passwords of packets after which a user must wait, and for how long.
-pub(crate) const GUESSES_MAX: u32 = 5;
+pub(crate) const MAX_GUESSES: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
 /// Passwords of one kind that are hashed concurrently. Each takes 19 MiB and tens of milliseconds.
-pub(crate) const PASSWORD_CHECKS_MAX: usize = 2;
+pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
 /// Password checks that may wait for a permit, and their timeout.
-pub(crate) const PASSWORDS_WAITING_MAX: usize = 100;
-pub(crate) const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
+pub(crate) const MAX_PASSWORD_WAIT: Duration = Duration::from_secs(5);
 /// Maximum staleness of the password hash that is read for sending a packet.
-pub(crate) const PASSWORD_AGE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const MAX_PASSWORD_AGE: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.
 pub(crate) const RISK_DEADLINE: Duration = Duration::from_millis(500);
 /// Largest payment that is allowed if the risk system does not answer: 200 yuan.
-pub(crate) const RISK_FAIL_OPEN_FEN_MAX: i64 = 20_000;
+pub(crate) const MAX_RISK_FAIL_OPEN_FEN: i64 = 20_000;
 /// Largest payment of an order: 50,000 yuan.
-pub(crate) const RISK_PAYMENT_FEN_MAX: i64 = 5_000_000;
+pub(crate) const MAX_RISK_PAYMENT_FEN: i64 = 5_000_000;
 /// A user may pay one order per second. The burst size is this many seconds' worth.
 pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 // Admission control.
 
 /// Requests of phones that are processed concurrently. How long others wait is the measure of load.
-pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
+pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
 /// A request that has waited this long is rejected.
-pub(crate) const ADMISSION_DELAY_MAX: Duration = Duration::from_secs(1);
+pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(1);
 /// How long the limit that a group's leader has reported is valid: two of its windows.
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Burst size of the rate limits, as a duration at the permitted rate.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
 /// Keys in each cache of recent requests, guesses or sessions.
-pub(crate) const RATE_KEYS_MAX: NonZeroUsize =
+pub(crate) const MAX_RATE_KEYS: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("the number is not zero");
 /// How often the degradation file is read.
 pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
@@ -215,20 +215,20 @@ pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
 // Event streams of phones.
 
 /// Streams of a node.
-pub(crate) const SUBSCRIBERS_MAX: usize = 20_000;
+pub(crate) const MAX_SUBSCRIBERS: usize = 20_000;
 /// Streams of one user at a node: a phone, a tablet, and some that have not closed yet. A further
 /// stream evicts the oldest.
-pub(crate) const SUBSCRIBERS_PER_USER_MAX: usize = 4;
+pub(crate) const MAX_SUBSCRIBERS_PER_USER: usize = 4;
 /// Streams of one user that were replaced and have not closed yet.
-pub(crate) const SUBSCRIBERS_CLOSING_MAX: usize = 4;
+pub(crate) const MAX_SUBSCRIBERS_CLOSING: usize = 4;
 /// Shortest pause between two checks of a stream for changes.
 pub(crate) const CHANGE_CHECK_EVERY: Duration = Duration::from_millis(150);
 /// Shortest pause between two reads of the state for one stream.
 pub(crate) const STATE_READ_EVERY: Duration = Duration::from_millis(500);
 /// Checks per second of all streams. One takes a microsecond.
-pub(crate) const CHANGE_CHECKS_PER_S_MAX: u32 = 20_000;
+pub(crate) const MAX_CHANGE_CHECKS_PER_S: u32 = 20_000;
 /// Reads per second of all streams. One takes a quarter of a millisecond, and more with each chat.
-pub(crate) const STATE_READS_PER_S_MAX: u32 = 1000;
+pub(crate) const MAX_STATE_READS_PER_S: u32 = 1000;
 /// A stream ends after this time. The phone opens another one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
 /// Newest items of each list in the state.
@@ -239,16 +239,16 @@ pub(crate) const STATE_ITEMS: usize = 20;
 /// HTTP connections. An event stream is a connection. Connections from this machine are not
 /// limited: a proxy serves many clients.
 pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
-    connections_max: 32_768,
-    per_address_max: 1_024,
+    max_connections: 32_768,
+    max_per_address: 1_024,
     is_own_counted: false,
     reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (3, 4),
 };
 /// gRPC connections, those of the other nodes included.
 pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
-    connections_max: 4_096,
-    per_address_max: 1_024,
+    max_connections: 4_096,
+    max_per_address: 1_024,
     is_own_counted: false,
     reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (1, 4),
@@ -256,65 +256,65 @@ pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 /// File descriptors that are reserved for the log, the rows and the other nodes.
 const RESERVED_DESCRIPTORS: usize = 1_024;
 /// A client that reads nothing for this long is disconnected.
-const STALL_MAX: Duration = Duration::from_secs(20);
+const MAX_STALL: Duration = Duration::from_secs(20);
 /// The HTTP server limits the time for the headers itself.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: None, stall: STALL_MAX };
+    ConnectionTimeouts { first: None, stall: MAX_STALL };
 /// The preface of HTTP/2 must arrive within this time.
 pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: STALL_MAX };
+    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: MAX_STALL };
 /// Time for the headers of an HTTP request, counted from the end of the previous one. It closes
 /// idle connections too.
-pub(crate) const HTTP_HEADERS_MAX: Duration = Duration::from_secs(20);
+pub(crate) const MAX_HTTP_HEADERS: Duration = Duration::from_secs(20);
 /// Size of the request line and the headers.
-pub(crate) const HTTP_HEADER_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 16 * 1024;
 /// Time for the body of an HTTP request.
-pub(crate) const BODY_MAX: Duration = Duration::from_secs(10);
+pub(crate) const MAX_BODY: Duration = Duration::from_secs(10);
 /// Interval of gRPC keepalives, and the timeout for their replies.
 pub(crate) const GRPC_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-pub(crate) const GRPC_KEEPALIVE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const MAX_GRPC_KEEPALIVE: Duration = Duration::from_secs(5);
 /// Concurrent gRPC calls of one connection, and calls that it may cancel at once.
-pub(crate) const GRPC_STREAMS_MAX: u32 = 4096;
+pub(crate) const MAX_GRPC_STREAMS: u32 = 4096;
 /// Size of a call's headers.
-pub(crate) const GRPC_HEADER_BYTES_MAX: u32 = 16 * 1024;
+pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
 /// Flow control windows of a call and of a connection. A whole batch fits into the first.
 pub(crate) const GRPC_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
 /// Timeout of a gRPC call that is not a stream: the longest command, and time for a slow
 /// connection.
-pub(crate) const GRPC_CALL_MAX: Duration = Duration::from_secs(45);
+pub(crate) const MAX_GRPC_CALL: Duration = Duration::from_secs(45);
 /// Time for the body of a gRPC call.
-pub(crate) const GRPC_BODY_MAX: Duration = Duration::from_secs(30);
+pub(crate) const MAX_GRPC_BODY: Duration = Duration::from_secs(30);
 /// Memory for incomplete request bodies of all programs and operators. Further calls are rejected.
-pub(crate) const GRPC_HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_GRPC_HELD_BYTES: usize = 256 * 1024 * 1024;
 /// The share of that memory for one certificate or address.
-pub(crate) const GRPC_CALLER_HELD_BYTES_MAX: usize = GRPC_HELD_BYTES_MAX / 4;
+pub(crate) const MAX_GRPC_CALLER_HELD_BYTES: usize = MAX_GRPC_HELD_BYTES / 4;
 /// The same for all other callers, such as phones.
-pub(crate) const GRPC_OPEN_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
-pub(crate) const GRPC_OPEN_ADDRESS_HELD_BYTES_MAX: usize = GRPC_OPEN_HELD_BYTES_MAX / 16;
+pub(crate) const MAX_GRPC_OPEN_HELD_BYTES: usize = 32 * 1024 * 1024;
+pub(crate) const MAX_GRPC_OPEN_ADDRESS_HELD_BYTES: usize = MAX_GRPC_OPEN_HELD_BYTES / 16;
 /// Retry-after time of a call that is rejected for this reason.
 pub(crate) const GRPC_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Size of health and reflection requests.
-pub(crate) const GRPC_OPEN_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const MAX_GRPC_OPEN_BYTES: usize = 4 * 1024;
 /// Size of the text of a QR code.
-pub(crate) const QR_TEXT_BYTES_MAX: usize = 512;
+pub(crate) const MAX_QR_TEXT_BYTES: usize = 512;
 /// Size of requests from phones and merchants.
-pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const MAX_REQUEST_BYTES: usize = 64 * 1024;
 
-const _: () = assert!(STREAMS_MAX + 256 <= GRPC_STREAMS_MAX as usize);
+const _: () = assert!(MAX_STREAMS + 256 <= MAX_GRPC_STREAMS as usize);
 const _: () =
-    assert!(SUBSCRIBERS_MAX + REQUESTS_IN_FLIGHT_MAX < HTTP_CONNECTION_LIMITS.connections_max);
-const _: () = assert!(GRPC_CALL_MAX.as_millis() > 2 * COMMAND_DEADLINE.as_millis());
-const _: () = assert!(PASSWORDS_WAITING_MAX * 4 < REQUESTS_IN_FLIGHT_MAX);
-const _: () = assert!(STATE_ITEMS <= packets::limits::PAGE_ITEMS_MAX);
+    assert!(MAX_SUBSCRIBERS + MAX_REQUESTS_IN_FLIGHT < HTTP_CONNECTION_LIMITS.max_connections);
+const _: () = assert!(MAX_GRPC_CALL.as_millis() > 2 * COMMAND_DEADLINE.as_millis());
+const _: () = assert!(MAX_PASSWORDS_WAITING * 4 < MAX_REQUESTS_IN_FLIGHT);
+const _: () = assert!(STATE_ITEMS <= packets::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(IMMEDIATE_CREDIT_TIMEOUT.as_millis() < QUEUE_DEADLINE.as_millis());
 const _: () = assert!(SETTLEMENT_TIMEOUT.as_millis() < COMMAND_DEADLINE.as_millis());
-const _: () = assert!(RISK_FAIL_OPEN_FEN_MAX < RISK_PAYMENT_FEN_MAX);
+const _: () = assert!(MAX_RISK_FAIL_OPEN_FEN < MAX_RISK_PAYMENT_FEN);
 const _: () = assert!(COMMAND_ATTEMPT.as_millis() < COMMAND_DEADLINE.as_millis());
 const _: () = assert!(WORKER_CREDIT_TIMEOUT.as_millis() < WORKER_LEASE.as_millis());
-const _: () = assert!(SEND_MESSAGES_MAX <= queue_client::limits::SEND_MESSAGES_MAX);
-const _: () = assert!(SWEEP_BATCH <= packets::limits::SWEEP_ITEMS_MAX);
-const _: () = assert!(BATCH_BYTES_MAX < machine::limits::COMMAND_BYTES_MAX);
-const _: () = assert!(WATCH_LINES_MAX <= ledger::limits::PAGE_MAX);
-const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= ledger::limits::PAGE_MAX);
-const _: () = assert!(JOURNAL_MESSAGES_MAX <= SEND_MESSAGES_MAX);
-const _: () = assert!(GROUPS_MAX <= PACKET_GROUPS_BASE);
+const _: () = assert!(MAX_SEND_MESSAGES <= queue_client::limits::MAX_SEND_MESSAGES);
+const _: () = assert!(SWEEP_BATCH <= packets::limits::MAX_SWEEP_ITEMS);
+const _: () = assert!(MAX_BATCH_BYTES < machine::limits::MAX_COMMAND_BYTES);
+const _: () = assert!(MAX_WATCH_LINES <= ledger::limits::MAX_PAGE);
+const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= ledger::limits::MAX_PAGE);
+const _: () = assert!(MAX_JOURNAL_MESSAGES <= MAX_SEND_MESSAGES);
+const _: () = assert!(MAX_GROUPS <= PACKET_GROUPS_BASE);

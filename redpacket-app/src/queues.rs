@@ -32,8 +32,8 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::limits::{
-    EXPIRY_MARGIN_MS, QUEUE_DEADLINE, QUEUE_MESSAGES_MAX, QUEUE_RETENTION_S, RETRY_CAP,
-    RETRY_FIRST, SEND_MESSAGES_MAX, WORKER_LEASE, WORKER_WAIT,
+    EXPIRY_MARGIN_MS, MAX_QUEUE_MESSAGES, MAX_SEND_MESSAGES, QUEUE_DEADLINE, QUEUE_RETENTION_S,
+    RETRY_CAP, RETRY_FIRST, WORKER_LEASE, WORKER_WAIT,
 };
 use crate::tenpay::ledger_writer::ledger_share;
 
@@ -91,7 +91,7 @@ impl Queues {
     async fn try_create_queue(&self, queue: &str) -> Result<(), Error> {
         let attributes = QueueAttributes {
             retention_s: Some(QUEUE_RETENTION_S),
-            messages_max: Some(QUEUE_MESSAGES_MAX),
+            max_messages: Some(MAX_QUEUE_MESSAGES),
             ..QueueAttributes::default()
         };
         match self.client.create_queue(queue, attributes).await {
@@ -177,7 +177,7 @@ impl Queues {
     /// Queues many credits.
     pub(crate) async fn send_credits(&self, credits: &[Credit]) -> Result<(), Error> {
         let client = self.client.with_timeout(QUEUE_DEADLINE);
-        for part in credits.chunks(SEND_MESSAGES_MAX) {
+        for part in credits.chunks(MAX_SEND_MESSAGES) {
             let messages = part.iter().map(|credit| message(ledger_share(credit).to_bytes()));
             client.send(CREDITS, messages.collect()).await?;
         }
@@ -186,7 +186,7 @@ impl Queues {
 
     /// Queues outbox records of paid packets.
     pub(crate) async fn send_paid_packets(&self, records: Vec<Bytes>) -> Result<(), Error> {
-        for part in records.chunks(SEND_MESSAGES_MAX) {
+        for part in records.chunks(MAX_SEND_MESSAGES) {
             self.client.send(PACKET_PAID, part.iter().cloned().map(message).collect()).await?;
         }
         Ok(())

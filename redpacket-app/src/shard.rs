@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::access::downstream::Downstream;
 use crate::failure::{Failure, after_done};
 use crate::limits::{
-    COMMAND_ATTEMPT, COMMAND_PAUSE, OUTBOX_POLL, READ_DEADLINE, TIME_AGE_MAX, TIME_WAIT_MAX,
+    COMMAND_ATTEMPT, COMMAND_PAUSE, MAX_TIME_AGE, MAX_TIME_WAIT, OUTBOX_POLL, READ_DEADLINE,
 };
 use crate::retry_budget::RetryBudget;
 
@@ -187,13 +187,13 @@ impl<M: TimeCommand> Shard<M> {
             return;
         }
         let mut refreshed = self.time_refreshed.lock().await;
-        if refreshed.is_some_and(|at| at.elapsed() <= TIME_AGE_MAX) {
+        if refreshed.is_some_and(|at| at.elapsed() <= MAX_TIME_AGE) {
             return;
         }
         *refreshed = Some(Instant::now());
         let command = M::time_command();
         let proposed =
-            self.group.propose_via_leader(RequestId::NONE, &command, TIME_WAIT_MAX).await;
+            self.group.propose_via_leader(RequestId::NONE, &command, MAX_TIME_WAIT).await;
         if let Err(error) = proposed {
             // The time of a group that takes no commands does not advance.
             tracing::debug!(group = self.group.id().0, %error, "cannot refresh the time");

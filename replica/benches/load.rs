@@ -36,7 +36,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const GROUP: GroupId = GroupId(1);
 const TOTAL: u8 = 0x10;
 const BODY: u8 = 0x11;
-const BODIES_MAX: usize = 4096;
+const MAX_BODIES: usize = 4096;
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -101,7 +101,7 @@ impl Layout for Add {
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let (live, count) = (input.u64()?, input.count(BODIES_MAX)?);
+        let (live, count) = (input.u64()?, input.count(MAX_BODIES)?);
         Ok(Self { live, bodies: (0..count).map(|_| input.bytes()).collect::<Result<_, _>>()? })
     }
 }
@@ -210,7 +210,7 @@ async fn main() -> Result<(), Failure> {
     let [in_flight, bytes, seconds, live, ref more @ ..] = numbers[..] else {
         return Err("four numbers are needed".into());
     };
-    let bodies = usize::try_from(more.first().copied().unwrap_or(1))?.min(BODIES_MAX);
+    let bodies = usize::try_from(more.first().copied().unwrap_or(1))?.min(MAX_BODIES);
     let bodies = vec![Bytes::from(vec![7; usize::try_from(bytes)?]); bodies];
     let round = Arc::new(Round { live, bodies, steps: more.get(1).copied().unwrap_or(0) });
     let folder = tempfile::tempdir_in("/var/tmp")?;

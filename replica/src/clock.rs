@@ -117,11 +117,11 @@ impl MachineClock {
 /// The time after `elapsed`, corrected towards `wall`. All have the same unit.
 fn slew(last: u64, elapsed: u64, wall: u64) -> u64 {
     let even = last.saturating_add(elapsed);
-    let correction_max = elapsed / SLEW_PART;
+    let max_correction = elapsed / SLEW_PART;
     if wall > even {
-        even.saturating_add((wall - even).min(correction_max))
+        even.saturating_add((wall - even).min(max_correction))
     } else {
-        even.saturating_sub((even - wall).min(correction_max))
+        even.saturating_sub((even - wall).min(max_correction))
     }
 }
 

@@ -17,7 +17,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::{EntryPayload, Membership};
 
-use crate::limits::{MEMBERS_MAX, NODE_ADDRESS_BYTES_MAX};
+use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES};
 use crate::raft_types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, Vote};
 
 const BLANK: u8 = 0;
@@ -184,7 +184,7 @@ struct MembershipLayout {
     #[layout(max = 2)]
     configs: Vec<Vec<u64>>,
     /// All members with their addresses.
-    #[layout(max = MEMBERS_MAX)]
+    #[layout(max = MAX_MEMBERS)]
     nodes: Vec<(u64, String)>,
 }
 
@@ -200,7 +200,7 @@ impl From<&Membership<u64, BasicNode>> for MembershipLayout {
 
 fn read_membership(input: &mut Reader) -> Result<Membership<u64, BasicNode>, DecodeError> {
     let MembershipLayout { configs, nodes } = MembershipLayout::decode(input)?;
-    if nodes.iter().any(|(_, addr)| addr.len() > NODE_ADDRESS_BYTES_MAX) {
+    if nodes.iter().any(|(_, addr)| addr.len() > MAX_NODE_ADDRESS_BYTES) {
         return Err(DecodeError::Invalid("node address"));
     }
     let configs: Vec<BTreeSet<u64>> =

@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 /// Members of one group, learners included.
-pub const MEMBERS_MAX: usize = 16;
+pub const MAX_MEMBERS: usize = 16;
 /// Voters that a group must keep, because three copies are promised.
 pub const MIN_REPLICAS: usize = 3;
 /// Entries that a learner may lack when it is promoted. A busy group has some in flight.
-pub const PROMOTE_LAG_ENTRIES_MAX: u64 = 512;
+pub const MAX_PROMOTE_LAG_ENTRIES: u64 = 512;
 /// Bytes of a node's address.
-pub const NODE_ADDRESS_BYTES_MAX: usize = 256;
+pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
 /// Bytes of entries in one append request. A larger entry is sent alone.
-pub const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub const MAX_APPEND_BYTES: usize = 2 * 1024 * 1024;
 /// Bytes of one message of the replication protocol.
-pub const MESSAGE_BYTES_MAX: usize = 40 * 1024 * 1024;
+pub const MAX_MESSAGE_BYTES: usize = 40 * 1024 * 1024;
 /// Time from the first to the last byte of a message of the replication protocol.
 pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of partly received messages from one peer. Without TLS all peers count as one.
-pub const PEER_BUFFER_BYTES_MAX: usize = 512 * 1024 * 1024;
+pub const MAX_PEER_BUFFER_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes of partly received messages from all peers.
-pub const PEERS_BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub const MAX_PEERS_BUFFER_BYTES: usize = 1024 * 1024 * 1024;
 /// Approximate bytes that one fsync of the log makes durable.
-pub const FSYNC_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const MAX_FSYNC_BYTES: usize = 8 * 1024 * 1024;
 /// After several writes of at most this size, zeros are written where the next ones go. Their
 /// fsyncs are faster then.
 pub const SMALL_WRITE_BYTES: u64 = 16 * 1024;
@@ -31,61 +31,61 @@ pub const PREZERO_BYTES: u64 = 128 * 1024;
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// Files of deleted segments that are kept for new ones, because fsyncs are faster in them. About
 /// as many segments are deleted at a time.
-pub const SPARE_SEGMENTS_MAX: usize = 4;
+pub const MAX_SPARE_SEGMENTS: usize = 4;
 /// Segments that a few groups keep before their entries are copied to the end of the log.
-pub const GC_SEGMENTS_MIN: u64 = 16;
+pub const MIN_GC_SEGMENTS: u64 = 16;
 /// Bytes that are copied after each write. The last entry can exceed it.
 pub const GC_STEP_BYTES: usize = 1024 * 1024;
 /// Cache for the newest entries of all groups of a process. Entries that are not synced yet can
 /// exceed it.
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// What each group can use of the cache when it is full, or when the group is idle.
-pub const TAIL_CACHE_SHARE_BYTES_MIN: usize = 1024 * 1024;
+pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
 /// Bytes of the log that are read at a time for neighbouring bodies. Each group has a buffer of
 /// this size.
 pub const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// The largest gap between neighbouring bodies, and their largest size.
-pub const READ_BUFFER_GAP_BYTES_MAX: usize = READ_BUFFER_BYTES / 16;
+pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BUFFER_BYTES / 16;
 /// Bytes of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Proposals of one group that wait for a log entry. Further ones fail as not applied.
-pub const PROPOSALS_WAITING_MAX: usize = 16 * 1024;
+pub const MAX_PROPOSALS_WAITING: usize = 16 * 1024;
 /// Their bytes. The limit is per group, so that a stalled group does not block the others.
-pub const PROPOSALS_WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// How long a command that no caller waits for may wait to share the log entry of others.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
 /// Commands of one group that linger at a time. With more of them an entry is worth its cost.
-pub const LINGERING_COMMANDS_MAX: usize = 1024;
+pub const MAX_LINGERING_COMMANDS: usize = 1024;
 /// Proposed entries of one group that have no reply yet. Further commands wait for the next batch.
-pub const ENTRIES_IN_FLIGHT_MAX: usize = 32;
+pub const MAX_ENTRIES_IN_FLIGHT: usize = 32;
 /// Their bytes. A larger entry is in flight alone.
-pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const MAX_ENTRIES_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// Committed entries of a group that are applied before this replica has synced them.
-pub const APPLY_AHEAD_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// While a larger batch is applied, the other tasks of the thread move to another one. For a
 /// smaller one that is not worth waking a thread.
-pub const APPLY_INLINE_BYTES_MAX: usize = 64 * 1024;
+pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;
 /// A reader waits this long for a batch that is being applied. Then the other tasks of its thread
 /// move to another one.
-pub const APPLY_LOCK_WAIT_MAX: Duration = Duration::from_micros(50);
+pub const MAX_APPLY_LOCK_WAIT: Duration = Duration::from_micros(50);
 /// How long a new commit index waits for an entry with which it can be sent to a follower.
 pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
 /// A follower that lacks this many entries is far behind, and its catch-up is throttled.
 pub const CATCH_UP_ENTRIES: u64 = 128;
 /// As [`CATCH_UP_ENTRIES`], in bytes: twice what can be in flight to a healthy follower.
-pub const CATCH_UP_BYTES: u64 = 2 * ENTRIES_IN_FLIGHT_BYTES_MAX as u64;
+pub const CATCH_UP_BYTES: u64 = 2 * MAX_ENTRIES_IN_FLIGHT_BYTES as u64;
 /// The catch-up rate of all groups of a node together, or twice the live traffic if that is more.
 pub const CATCH_UP_BYTES_PER_S: u64 = 32 * 1024 * 1024;
 /// With less live traffic than this, catch-up is not throttled.
 pub const CATCH_UP_QUIET_BYTES_PER_S: u64 = 64 * 1024;
 /// The longest delay of one catch-up request.
-pub const CATCH_UP_SLEEP_MAX: Duration = Duration::from_millis(500);
+pub const MAX_CATCH_UP_SLEEP: Duration = Duration::from_millis(500);
 /// How often the live traffic is measured.
 pub const CATCH_UP_MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a starting node retries its rejoin check while the leader does not answer.
 pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Peers for which a store id is remembered.
-pub const STORE_IDS_MAX: usize = 1024;
+pub const MAX_STORE_IDS: usize = 1024;
 /// Rows are flushed, and the log is purged, after this many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
 /// Bytes of the log of all groups that are kept, so that followers need no snapshot after a short
@@ -101,11 +101,11 @@ pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
 /// As [`LOG_BYTES_SLACK`].
 pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
 /// For a slow member, or one that receives a snapshot, at most this many times as much is kept.
-pub const LOG_KEPT_TIMES_MAX: u64 = 4;
+pub const MAX_LOG_KEPT_TIMES: u64 = 4;
 /// Bytes of one message body.
-pub const BODY_BYTES_MAX: usize = machine::limits::COMMAND_BYTES_MAX;
+pub const MAX_BODY_BYTES: usize = machine::limits::MAX_COMMAND_BYTES;
 /// Bodies up to this size are stored with the rows. An index entry would be about as large.
-pub const SMALL_BODY_BYTES_MAX: usize = 128;
+pub const MAX_SMALL_BODY_BYTES: usize = 128;
 /// Bytes of bodies that are relocated from the log in one batch. The last body can exceed it.
 pub const RELOCATION_BATCH_BYTES: usize = 1024 * 1024;
 /// Bodies in one batch. Flushes wait for the batch.
@@ -113,11 +113,11 @@ pub const RELOCATION_BATCH_BODIES: usize = 512;
 /// Bodies that are counted between two pauses.
 pub const COUNT_BATCH_BODIES: u64 = 4096;
 /// The longest pause of a relocation or a count.
-pub const RELOCATION_PAUSE_MAX: Duration = Duration::from_millis(50);
+pub const MAX_RELOCATION_PAUSE: Duration = Duration::from_millis(50);
 /// Damaged bodies that a replica can have until they are repaired. With more, the replica stops.
-pub const QUARANTINE_MAX: usize = 4_096;
+pub const MAX_QUARANTINE: usize = 4_096;
 /// Bodies that are fetched from peers at a time.
-pub const REPAIRS_AT_ONCE_MAX: usize = 16;
+pub const MAX_REPAIRS_AT_ONCE: usize = 16;
 /// Bytes that a scrub reads for each second: a small part of the rate of slow disks.
 pub const SCRUB_BYTES_PER_S: u64 = 8 * 1024 * 1024;
 /// Bytes that a scrub reads between two pauses. The last entry or body can exceed it.
@@ -127,24 +127,24 @@ pub const SCRUB_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 /// From the start of a process, which needs the disk, to its first scrub.
 pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(10 * 60);
 /// The longest write pause, in which a group is exported or its replicas are compared.
-pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(10);
+pub const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 /// Average size of the chunks into which a backup divides the bodies of a group.
 pub const BACKUP_CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 /// Bytes of one part of an export.
 pub const EXPORT_PART_BYTES: usize = 1024 * 1024;
 /// Parts of an export that wait for the receiver.
-pub const EXPORT_PARTS_WAITING_MAX: usize = 4;
+pub const MAX_EXPORT_PARTS_WAITING: usize = 4;
 /// Bytes of outbox records in one delivery.
-pub const OUTBOX_DELIVERY_BYTES_MAX: usize = 1024 * 1024;
+pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
 /// Outbox streams of a group that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 /// A group's memtable is flushed at this size.
 pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
 /// The same while all memtables of the process have more than twice [`MEMTABLE_BYTES`].
-pub const MEMTABLE_BYTES_MIN: usize = 256 * 1024;
+pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
 /// Rows in one call to RocksDB. It needs some hundred bytes for each, which stay in the processor's
 /// cache then.
-pub const MULTI_GET_ROWS_MAX: usize = 512;
+pub const MAX_MULTI_GET_ROWS: usize = 512;
 /// Memory of the row stores of all groups of a process: write buffers, and the block cache in the
 /// rest.
 pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
@@ -156,29 +156,29 @@ pub const WRITE_BUFFERS_BYTES: usize = 24 * 1024 * 1024;
 /// One write buffer.
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// Open table files of one group. The limit of open files can be low.
-pub const TABLE_FILES_OPEN_MAX: i32 = 256;
+pub const MAX_TABLE_FILES_OPEN: i32 = 256;
 
 const _: () = assert!(WRITE_BUFFERS_BYTES < ROW_STORE_MEMORY_BYTES);
-const _: () = assert!(MEMTABLE_BYTES_MIN < MEMTABLE_BYTES);
-const _: () = assert!(TAIL_CACHE_BYTES >= ENTRIES_IN_FLIGHT_BYTES_MAX);
-const _: () = assert!(PROPOSALS_WAITING_BYTES_MAX > machine::limits::COMMAND_BYTES_MAX);
-const _: () = assert!(ENTRIES_IN_FLIGHT_BYTES_MAX >= machine::limits::ENTRY_BYTES_SOFT);
-const _: () = assert!(LINGERING_COMMANDS_MAX < machine::limits::COMMANDS_PER_ENTRY_MAX);
-const _: () = assert!(APPEND_BYTES_MAX + machine::limits::COMMAND_BYTES_MAX < MESSAGE_BYTES_MAX);
+const _: () = assert!(MIN_MEMTABLE_BYTES < MEMTABLE_BYTES);
+const _: () = assert!(TAIL_CACHE_BYTES >= MAX_ENTRIES_IN_FLIGHT_BYTES);
+const _: () = assert!(MAX_PROPOSALS_WAITING_BYTES > machine::limits::MAX_COMMAND_BYTES);
+const _: () = assert!(MAX_ENTRIES_IN_FLIGHT_BYTES >= machine::limits::ENTRY_BYTES_SOFT);
+const _: () = assert!(MAX_LINGERING_COMMANDS < machine::limits::MAX_COMMANDS_PER_ENTRY);
+const _: () = assert!(MAX_APPEND_BYTES + machine::limits::MAX_COMMAND_BYTES < MAX_MESSAGE_BYTES);
 const _: () =
-    assert!(SEGMENT_BYTES + (FSYNC_BYTES_MAX + MESSAGE_BYTES_MAX) as u64 <= u32::MAX as u64);
-const _: () = assert!(SPARE_SEGMENTS_MAX as u64 * SEGMENT_BYTES == LOG_BYTES_SLACK);
+    assert!(SEGMENT_BYTES + (MAX_FSYNC_BYTES + MAX_MESSAGE_BYTES) as u64 <= u32::MAX as u64);
+const _: () = assert!(MAX_SPARE_SEGMENTS as u64 * SEGMENT_BYTES == LOG_BYTES_SLACK);
 // New zeros are written when half of them are left, and the next small write must fit into those.
 const _: () = assert!(SMALL_WRITE_BYTES <= PREZERO_BYTES / 2);
 const _: () = assert!(SEGMENT_BYTES <= LOG_BYTES_SLACK && FLUSH_AFTER_LOG_BYTES <= LOG_BYTES_KEPT);
 // Idle groups are purged before their entries would be copied.
-const _: () = assert!(GC_SEGMENTS_MIN * SEGMENT_BYTES > LOG_BYTES_SLACK);
+const _: () = assert!(MIN_GC_SEGMENTS * SEGMENT_BYTES > LOG_BYTES_SLACK);
 const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);
 const _: () = assert!(LOG_BYTES_KEPT / SCRUB_BYTES_PER_S < SCRUB_EVERY.as_secs());
-const _: () = assert!(SNAPSHOT_CHUNK_BYTES < MESSAGE_BYTES_MAX);
-const _: () = assert!(machine::limits::ENTRY_BYTES_SOFT <= APPEND_BYTES_MAX);
+const _: () = assert!(SNAPSHOT_CHUNK_BYTES < MAX_MESSAGE_BYTES);
+const _: () = assert!(machine::limits::ENTRY_BYTES_SOFT <= MAX_APPEND_BYTES);
 const _: () = assert!(
-    OUTBOX_DELIVERY_BYTES_MAX + machine::limits::OUTBOX_RECORD_BYTES_MAX
-        < machine::limits::COMMAND_BYTES_MAX
+    MAX_OUTBOX_DELIVERY_BYTES + machine::limits::MAX_OUTBOX_RECORD_BYTES
+        < machine::limits::MAX_COMMAND_BYTES
 );

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use crate::blocking::run_in_place;
 use crate::data_dir::replace_file;
 use crate::errors::StartError;
-use crate::limits::STORE_IDS_MAX;
+use crate::limits::MAX_STORE_IDS;
 use crate::rng;
 
 const STORE_IDS: &str = "STORE_IDS";
@@ -251,7 +251,7 @@ impl StoreIdState {
         }
         // An unknown caller is not remembered: it would lock out the real node with that id.
         let is_peer = is_response || own_id_matches || peer_id_matches;
-        if is_peer && (stored.is_some() || self.peers.len() < STORE_IDS_MAX) {
+        if is_peer && (stored.is_some() || self.peers.len() < MAX_STORE_IDS) {
             self.peers.insert(from.node, from);
         }
         self.replaced.is_none()

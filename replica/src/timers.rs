@@ -9,9 +9,9 @@ pub struct RaftTimers {
     /// Between two heartbeats of the leader. An idle node wakes up once in this time.
     pub heartbeat_ms: u64,
     /// Shortest election timeout. A vote, with two fsyncs and a round trip, must end within it.
-    pub election_ms_min: u64,
+    pub min_election_ms: u64,
     /// Longest election timeout, and the leader's lease.
-    pub election_ms_max: u64,
+    pub max_election_ms: u64,
 }
 
 impl Default for RaftTimers {
@@ -20,6 +20,6 @@ impl Default for RaftTimers {
         // disks and busy processors do not delay heartbeats for that long. The range can be small,
         // because pre-votes and ordered node ids prevent split votes. Heartbeats are most of the
         // work of an idle node; two of them fit into a lease.
-        Self { heartbeat_ms: 200, election_ms_min: 390, election_ms_max: 410 }
+        Self { heartbeat_ms: 200, min_election_ms: 390, max_election_ms: 410 }
     }
 }

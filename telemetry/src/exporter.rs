@@ -21,11 +21,11 @@ use opentelemetry_sdk::trace::{
 /// The instrumentation scope of all spans.
 pub(crate) const SCOPE: &str = "tercet";
 /// Spans that wait for export or are being exported.
-const PENDING_SPANS_MAX: u16 = 8_192;
+const MAX_PENDING_SPANS: u16 = 8_192;
 const EXPORT_INTERVAL: Duration = Duration::from_millis(500);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Names are cut to this length, because some are the path of a request.
-const NAME_BYTES_MAX: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// Set when traces start. It is global because the subscriber is.
 static COUNTERS: OnceLock<SpanCounters> = OnceLock::new();
@@ -79,7 +79,7 @@ pub(crate) fn tracer_provider(
         .build()?;
     let counters = COUNTERS.get_or_init(SpanCounters::default);
     let config = BatchConfigBuilder::default()
-        .with_max_queue_size(PENDING_SPANS_MAX.into())
+        .with_max_queue_size(MAX_PENDING_SPANS.into())
         .with_scheduled_delay(EXPORT_INTERVAL);
     let batches = BatchSpanProcessor::builder(CountingExporter { otlp, counters })
         .with_batch_config(config.build())
@@ -109,13 +109,13 @@ impl SpanProcessor for CountingProcessor {
     }
 
     fn on_end(&self, mut span: SpanData) {
-        if self.counters.pending.fetch_add(1, Ordering::Relaxed) >= PENDING_SPANS_MAX.into() {
+        if self.counters.pending.fetch_add(1, Ordering::Relaxed) >= MAX_PENDING_SPANS.into() {
             self.counters.pending.fetch_sub(1, Ordering::Relaxed);
             self.counters.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        if span.name.len() > NAME_BYTES_MAX {
-            let end = span.name.floor_char_boundary(NAME_BYTES_MAX);
+        if span.name.len() > MAX_NAME_BYTES {
+            let end = span.name.floor_char_boundary(MAX_NAME_BYTES);
             span.name = span.name[..end].to_owned().into();
         }
         self.batches.on_end(span);

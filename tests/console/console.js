@@ -19,7 +19,7 @@ const PHONE = { width: 390, height: 844 };
  * before the failure, and the second may get the same snapshot. Polls are counted instead of time,
  * because they take longer on a loaded machine.
  */
-const POLLS_MAX = 3;
+const MAX_POLLS = 3;
 
 /** Runs `tercet` on the cluster, and returns its JSON output. @param {...string} args */
 async function tercet(...args) {
@@ -295,7 +295,7 @@ async function showsFailedNodes() {
         };
       }),
   );
-  assert.ok(Number(polls) <= POLLS_MAX, `the failure was shown after ${polls} polls`);
+  assert.ok(Number(polls) <= MAX_POLLS, `the failure was shown after ${polls} polls`);
   await expectText("node 3 is down");
   await expectHealth(/degraded|unavailable/);
   await check("cluster-degraded");

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 use crate::cert_reloader::CertReloader;
-use crate::limits::{DRAIN_BYTES_MAX, DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, LOG_INTERVAL};
+use crate::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, LOG_INTERVAL, MAX_DRAIN_BYTES};
 use crate::peer_stream::PeerStream;
 use crate::protocol::Protocol;
 
@@ -109,7 +109,7 @@ async fn drain(mut stream: TcpStream) {
     let read = async {
         stream.shutdown().await?;
         let mut rest = [0; 1024];
-        let mut left = DRAIN_BYTES_MAX;
+        let mut left = MAX_DRAIN_BYTES;
         while left > 0 {
             match stream.read(&mut rest).await? {
                 0 => break,

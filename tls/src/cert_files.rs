@@ -23,7 +23,7 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::cert_name::CertName;
 use crate::error::TlsError;
-use crate::limits::FILE_BYTES_MAX;
+use crate::limits::MAX_FILE_BYTES;
 use crate::not_after;
 
 /// File of the trusted authorities.
@@ -157,7 +157,7 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<CertName> {
 
 fn bytes(file: &Path) -> Result<Vec<u8>, TlsError> {
     let length = fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.len();
-    if length > FILE_BYTES_MAX {
+    if length > MAX_FILE_BYTES {
         return Err(TlsError::file(file, &format!("{length} bytes are too large for a PEM file")));
     }
     fs::read(file).map_err(|error| TlsError::file(file, &error))

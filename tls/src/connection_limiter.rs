@@ -16,9 +16,9 @@ use crate::per_ip_limiter::{PerIpLimiter, PerIpPermit, owner};
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     /// Open connections. Further ones wait in the system's accept queue.
-    pub connections_max: usize,
+    pub max_connections: usize,
     /// Open connections of one IP address. Further ones are closed at once.
-    pub per_address_max: usize,
+    pub max_per_address: usize,
     /// Whether connections from this machine count as one address. Otherwise they are unlimited,
     /// since a local proxy may forward many clients.
     pub is_own_counted: bool,
@@ -91,8 +91,8 @@ impl ConnectionLimiter {
     /// `name` is the listener's name in logs.
     #[must_use]
     pub fn new(name: &'static str, limits: &ConnectionLimits) -> Self {
-        let permits = Arc::new(Semaphore::new(connections_max(limits, descriptors())));
-        let per_ip = PerIpLimiter::new(limits.per_address_max, limits.is_own_counted);
+        let permits = Arc::new(Semaphore::new(max_connections(limits, descriptors())));
+        let per_ip = PerIpLimiter::new(limits.max_per_address, limits.is_own_counted);
         Self { name, permits, per_ip, connections: Arc::default(), evicts: false }
     }
 
@@ -187,12 +187,12 @@ pub fn descriptors() -> usize {
 }
 
 /// Connections for a listener, given the limit of open files.
-fn connections_max(limits: &ConnectionLimits, descriptors: usize) -> usize {
+fn max_connections(limits: &ConnectionLimits, descriptors: usize) -> usize {
     let left = descriptors
         .saturating_sub(limits.reserved_descriptors)
         .max(limits.reserved_descriptors / 4);
     let (own, all) = limits.share;
-    left.saturating_mul(own).checked_div(all).unwrap_or(left).clamp(1, limits.connections_max)
+    left.saturating_mul(own).checked_div(all).unwrap_or(left).clamp(1, limits.max_connections)
 }
 
 #[cfg(test)]
@@ -202,8 +202,8 @@ mod tests {
     #[test]
     fn connections_leave_descriptors_to_the_log() {
         let limits = ConnectionLimits {
-            connections_max: 4_096,
-            per_address_max: 1_024,
+            max_connections: 4_096,
+            max_per_address: 1_024,
             is_own_counted: true,
             reserved_descriptors: 1_024,
             share: (1, 3),
@@ -211,16 +211,16 @@ mod tests {
         for (descriptors, connections) in
             [(usize::MAX, 4_096), (20_000, 4_096), (4_096, 1_024), (256, 85)]
         {
-            assert_eq!(connections_max(&limits, descriptors), connections, "{descriptors}");
+            assert_eq!(max_connections(&limits, descriptors), connections, "{descriptors}");
         }
     }
 
     #[tokio::test]
     async fn a_connection_without_an_authenticated_caller_is_evicted_for_a_new_one() {
-        for (connections_max, per_address_max) in [(2, 8), (8, 2)] {
+        for (max_connections, max_per_address) in [(2, 8), (8, 2)] {
             let limits = ConnectionLimits {
-                connections_max,
-                per_address_max,
+                max_connections,
+                max_per_address,
                 is_own_counted: true,
                 reserved_descriptors: 0,
                 share: (1, 1),
@@ -255,8 +255,8 @@ mod tests {
     #[tokio::test]
     async fn a_connection_over_the_limit_of_its_address_is_closed_at_once() {
         let limits = ConnectionLimits {
-            connections_max: 8,
-            per_address_max: 2,
+            max_connections: 8,
+            max_per_address: 2,
             is_own_counted: true,
             reserved_descriptors: 0,
             share: (1, 1),

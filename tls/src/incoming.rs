@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::acceptor::Acceptor;
 use crate::connection_limiter::ConnectionLimiter;
-use crate::limits::{CONNECTIONS_WAITING, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
+use crate::limits::{CONNECTIONS_WAITING, MAX_HANDSHAKES, MAX_HANDSHAKES_PER_ADDRESS};
 use crate::per_ip_limiter::PerIpLimiter;
 use crate::server_connection::{ConnectionTimeouts, ServerConnection};
 
@@ -42,8 +42,8 @@ async fn accept(
     timeouts: ConnectionTimeouts,
     accepted: mpsc::Sender<ServerConnection>,
 ) {
-    let per_ip = PerIpLimiter::new(HANDSHAKES_PER_ADDRESS_MAX, false);
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let per_ip = PerIpLimiter::new(MAX_HANDSHAKES_PER_ADDRESS, false);
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     loop {
         let next = async {
             let handshake = Arc::clone(&handshakes).acquire_owned().await.ok()?;

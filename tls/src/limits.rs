@@ -7,9 +7,9 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of the certificate files.
 pub const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Concurrent handshakes of a listener. Further connections wait in the system's accept queue.
-pub(crate) const HANDSHAKES_MAX: usize = 512;
+pub(crate) const MAX_HANDSHAKES: usize = 512;
 /// Concurrent handshakes of one IP address. Further connections are closed.
-pub(crate) const HANDSHAKES_PER_ADDRESS_MAX: usize = 64;
+pub(crate) const MAX_HANDSHAKES_PER_ADDRESS: usize = 64;
 /// Pause after a failed `accept`, for example without free file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Accepted connections that the server has not taken yet.
@@ -19,8 +19,8 @@ pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for a rejected client to read the alert.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Bytes that are read from a rejected client.
-pub(crate) const DRAIN_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const MAX_DRAIN_BYTES: usize = 64 * 1024;
 /// Size of a certificate or key file.
-pub(crate) const FILE_BYTES_MAX: u64 = 1024 * 1024;
+pub(crate) const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
-const _: () = assert!(HANDSHAKES_PER_ADDRESS_MAX < HANDSHAKES_MAX);
+const _: () = assert!(MAX_HANDSHAKES_PER_ADDRESS < MAX_HANDSHAKES);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 #[derive(Clone, Debug)]
 pub struct PerIpLimiter {
     counts: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    each_max: usize,
+    max_each: usize,
     /// Whether this machine's own connections are counted. Otherwise they are unlimited, since a
     /// local proxy may forward many clients.
     is_own_counted: bool,
@@ -21,10 +21,10 @@ pub struct PerIpLimiter {
 pub struct PerIpPermit(Option<(PerIpLimiter, IpAddr, usize)>);
 
 impl PerIpLimiter {
-    /// Allows `each_max` units for each IP address.
+    /// Allows `max_each` units for each IP address.
     #[must_use]
-    pub fn new(each_max: usize, is_own_counted: bool) -> Self {
-        Self { counts: Arc::default(), each_max, is_own_counted }
+    pub fn new(max_each: usize, is_own_counted: bool) -> Self {
+        Self { counts: Arc::default(), max_each, is_own_counted }
     }
 
     /// Takes one unit. `None`: the address has reached its limit.
@@ -44,7 +44,7 @@ impl PerIpPermit {
         let Some((per_ip, whose, held)) = &mut self.0 else { return true };
         let mut counts = per_ip.counts.lock();
         let count = counts.get(whose).copied().unwrap_or(0).saturating_add(more);
-        if count > per_ip.each_max {
+        if count > per_ip.max_each {
             return false;
         }
         counts.insert(*whose, count);

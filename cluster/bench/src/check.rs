@@ -121,8 +121,8 @@ impl MessageCheck {
             is_aborted = self.wait(&load, &mut interrupts).await.is_err();
             longest_gap = load.messages().lock().longest_gap();
         };
-        let idle_max = Duration::from_secs(self.drain_secs);
-        let (_, is_drained) = Box::pin(load.end_to_end(until, idle_max)).await;
+        let max_idle = Duration::from_secs(self.drain_secs);
+        let (_, is_drained) = Box::pin(load.end_to_end(until, max_idle)).await;
         if is_aborted {
             return Err(Error::Interrupted);
         }

@@ -29,11 +29,11 @@ const PAUSED_GROUP: u32 = GROUPS;
 /// Pause between two test writes.
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
-const TEST_WRITE_MAX: Duration = Duration::from_millis(300);
+const MAX_TEST_WRITE: Duration = Duration::from_millis(300);
 /// Names or ids that are tried until one is placed in the first group.
-const PLACEMENTS_MAX: u32 = 64;
+const MAX_PLACEMENTS: u32 = 64;
 /// Attempts at a pause. Each fails if the group's leader changes.
-const PAUSES_MAX: u32 = 5;
+const MAX_PAUSES: u32 = 5;
 /// A paused group resumes automatically this long after the planned end of the pause.
 const RESUME_MARGIN: Duration = Duration::from_secs(3);
 
@@ -125,7 +125,7 @@ async fn restart(folder: &ClusterDir, node: &str) -> Result<(), Error> {
 
 /// Pauses the writes of a ledger group, as a backup does. Returns how long that was.
 async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
-    for _ in 1..PAUSES_MAX {
+    for _ in 1..MAX_PAUSES {
         match pause_once(cluster).await {
             Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_INTERVAL * 20).await,
             ended => return ended,
@@ -183,7 +183,7 @@ impl TestQueue {
     async fn create(cluster: &ClusterFile) -> Result<Self, Error> {
         let config = connection::client_config(cluster.addresses(NodeKind::Queue));
         let client = Client::new(config).map_err(Error::call("queue"))?;
-        for number in 0..PLACEMENTS_MAX {
+        for number in 0..MAX_PLACEMENTS {
             let name = format!("demo-{number}");
             let created = client.create_queue(&name, QueueAttributes::default()).await;
             if created.map_err(Error::call("create queue"))?.group == FIRST_GROUP {
@@ -196,7 +196,7 @@ impl TestQueue {
 
     async fn write(&self) -> bool {
         let message = NewMessage { body: b"test".to_vec().into(), ..NewMessage::default() };
-        self.client.with_timeout(TEST_WRITE_MAX).send(&self.name, vec![message]).await.is_ok()
+        self.client.with_timeout(MAX_TEST_WRITE).send(&self.name, vec![message]).await.is_ok()
     }
 
     async fn delete(&self) -> Result<(), Error> {
@@ -214,7 +214,7 @@ impl TestAccount {
     /// Opens an account. Errors: none was placed in the first group.
     pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
         let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
-        for _ in 0..PLACEMENTS_MAX {
+        for _ in 0..MAX_PLACEMENTS {
             let account: Id = rand::random();
             let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
                 let kind = AccountKind::User.into();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use app_client::{ATTEMPT_MAX, BatchingClient, Id, IdGenerator, Transfer, book, book_batch};
+use app_client::{BatchingClient, Id, IdGenerator, MAX_ATTEMPT, Transfer, book, book_batch};
 use futures::{StreamExt as _, TryStreamExt as _};
 use proto::admin::v1::OutboxStatusRequest;
 use proto::ledger::v1::ledger_client::LedgerClient;
@@ -34,7 +34,7 @@ const FUND_FEN: i64 = 1_000_000_000_000;
 /// Phases of `--transfers`.
 const GROWTH_PHASES: u64 = 20;
 /// Transfers between groups arrive within this time.
-const ARRIVAL_MAX: Duration = Duration::from_secs(120);
+const MAX_ARRIVAL: Duration = Duration::from_secs(120);
 
 /// Transfer money between accounts, then to a single account.
 ///
@@ -98,7 +98,7 @@ impl LedgerBenchmark {
         let accounts = Arc::new(accounts.map_err(Error::call("open accounts"))?);
         let is_shared = self.load.batch() == 1 && !self.own_calls;
         let client = |endpoints| match is_shared {
-            true => TransferClient::Batching(BatchingClient::new(endpoints, ATTEMPT_MAX)),
+            true => TransferClient::Batching(BatchingClient::new(endpoints, MAX_ATTEMPT)),
             false => TransferClient::Calls(endpoints),
         };
         let clients: Arc<[TransferClient]> = endpoints.into_iter().map(client).collect();
@@ -205,7 +205,7 @@ impl LedgerBenchmark {
 
 /// Waits until no payment is on its way to another group.
 async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
-    let deadline = Instant::now() + ARRIVAL_MAX;
+    let deadline = Instant::now() + MAX_ARRIVAL;
     while Instant::now() < deadline {
         let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
         // The leader of the paying group has the newest state of its outbox.
@@ -257,10 +257,10 @@ impl TransferClient {
                 Ok(u64::try_from(booked.len()).unwrap_or(u64::MAX))
             }
             (Self::Calls(endpoints), [transfer]) => {
-                book(endpoints, ATTEMPT_MAX, transfer).await.map(|_| 1)
+                book(endpoints, MAX_ATTEMPT, transfer).await.map(|_| 1)
             }
             (Self::Calls(endpoints), transfers) => {
-                let results = book_batch(endpoints, ATTEMPT_MAX, transfers.iter()).await?;
+                let results = book_batch(endpoints, MAX_ATTEMPT, transfers.iter()).await?;
                 let booked = results.transfers.iter().flatten().count();
                 Ok(u64::try_from(booked).unwrap_or(u64::MAX))
             }

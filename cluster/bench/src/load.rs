@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 /// Calls in flight per client in an open loop, and calls that are due and wait for their start.
 const OPEN_LOOP_IN_FLIGHT: usize = 8192;
 /// A rate below this counts as this. Units: calls per second.
-const RATE_MIN: f64 = 0.1;
+const MIN_RATE: f64 = 0.1;
 
 /// How many calls are made at the same time, or how often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,14 +67,14 @@ impl LoadShape {
 /// replies. `rate` receives the time since the start. Units: calls per second.
 pub async fn open_loop<C, F>(
     rate: impl Fn(Duration) -> f64 + Send + 'static,
-    in_flight_max: usize,
+    max_in_flight: usize,
     stop: &Arc<AtomicBool>,
     mut call: C,
 ) where
     C: FnMut(Instant) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
-    let permits = Arc::new(Semaphore::new(in_flight_max.min(Semaphore::MAX_PERMITS)));
+    let permits = Arc::new(Semaphore::new(max_in_flight.min(Semaphore::MAX_PERMITS)));
     let (mut due, mut calls) = (schedule(rate, Arc::clone(stop)), JoinSet::new());
     while let Some(intended) = due.recv().await {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { break };
@@ -102,7 +102,7 @@ fn schedule(
             if due.blocking_send(start + next).is_err() {
                 return;
             }
-            next += Duration::from_secs_f64(1.0 / rate(next).max(RATE_MIN));
+            next += Duration::from_secs_f64(1.0 / rate(next).max(MIN_RATE));
         }
     });
     receiver

@@ -12,9 +12,9 @@ pub(crate) use app_client::Id;
 use parking_lot::Mutex;
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{
-    StatementLine, StatementRequest, Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest,
-    JoinChatRequest, ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest,
-    SendPacketRequest,
+    Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest, JoinChatRequest,
+    ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
+    StatementLine, StatementRequest,
 };
 use tercet::app::{CallError, Endpoints, app_endpoints, reconnect};
 use tercet::error::Error;
@@ -177,7 +177,8 @@ impl PacketClient {
         let (mut lines, mut cursor) = (Vec::new(), 0);
         loop {
             let page = self.endpoints.call(self.timeout, |channel| {
-                let request = StatementRequest { user: bytes(user), cursor, limit: STATEMENT_PAGE_LINES };
+                let request =
+                    StatementRequest { user: bytes(user), cursor, limit: STATEMENT_PAGE_LINES };
                 let request = self.signed(user, request);
                 async move { RedPacketClient::new(channel).statement(request).await }
             });

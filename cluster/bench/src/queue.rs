@@ -23,13 +23,13 @@ const HEAD_BYTES: usize = 16;
 /// Connections and caches are warm after this. It is not measured.
 const WARM_UP: Duration = Duration::from_millis(1500);
 /// Messages that a consumer may hold at least.
-const PREFETCH_MIN: usize = 256;
+const MIN_PREFETCH: usize = 256;
 /// Pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// Pause between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Consumers that receive nothing for this time stop waiting for messages.
-const IDLE_MAX: Duration = Duration::from_secs(20);
+const MAX_IDLE: Duration = Duration::from_secs(20);
 
 /// A connection to the queue under test, by the system's own client.
 pub trait QueueClient: Send + Sync + 'static {
@@ -166,7 +166,7 @@ impl<C: QueueClient> QueueLoad<C> {
     pub async fn drain(&self, name: &str) -> PhaseResult {
         let (phase, costs) = (self.phase(false), CostMeasurement::start(&self.servers));
         let consumers = self.start_consumers(&phase);
-        self.wait_until_drained(&phase, IDLE_MAX).await;
+        self.wait_until_drained(&phase, MAX_IDLE).await;
         let mut result = phase.recorder.result(name);
         result.costs = costs.finish(result.operations);
         phase.stop(consumers).await;
@@ -174,18 +174,18 @@ impl<C: QueueClient> QueueLoad<C> {
     }
 
     /// Sends and receives at the same time until `until` ends; then waits until the queue is empty,
-    /// or no message has arrived for `idle_max`.
+    /// or no message has arrived for `max_idle`.
     pub async fn end_to_end(
         &self,
         until: impl Future<Output = ()>,
-        idle_max: Duration,
+        max_idle: Duration,
     ) -> (PhaseResult, bool) {
         let phase = self.phase(true);
         let consumers = self.start_consumers(&phase);
         let costs = self.produce(&phase, until).await;
         let mut result = phase.recorder.result("send and receive");
         result.costs = costs.finish(result.operations);
-        let is_drained = self.wait_until_drained(&phase, idle_max).await;
+        let is_drained = self.wait_until_drained(&phase, max_idle).await;
         phase.stop(consumers).await;
         (result, is_drained)
     }
@@ -222,7 +222,7 @@ impl<C: QueueClient> QueueLoad<C> {
             let client = Arc::clone(client);
             let deliveries = DeliveryRecorder {
                 phase: Arc::clone(phase),
-                prefetch: PREFETCH_MIN.max(producers.window * batch),
+                prefetch: MIN_PREFETCH.max(producers.window * batch),
                 batch,
             };
             tasks.spawn(async move {
@@ -237,10 +237,10 @@ impl<C: QueueClient> QueueLoad<C> {
         tasks
     }
 
-    /// Returns `false` if no message has arrived for `idle_max` although the queue is not empty.
-    async fn wait_until_drained(&self, phase: &QueuePhase, idle_max: Duration) -> bool {
+    /// Returns `false` if no message has arrived for `max_idle` although the queue is not empty.
+    async fn wait_until_drained(&self, phase: &QueuePhase, max_idle: Duration) -> bool {
         let Some(client) = self.clients.first() else { return true };
-        while phase.recorder.idle() < idle_max {
+        while phase.recorder.idle() < max_idle {
             if self.messages.lock().outstanding() == 0 && client.is_empty().await {
                 return true;
             }

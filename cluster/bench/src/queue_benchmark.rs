@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::limits::MESSAGES_PER_CALL_MAX;
+use proto::limits::MAX_MESSAGES_PER_CALL;
 use queue_client::{Client, QueueAttributes};
 use tercet::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet::connection;
@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use crate::settings::LoadSettings;
 
 /// The longest delay of the messages of `--delayed`.
-const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_DELAY: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The consumers of a phase end after this time without a message.
-const IDLE_MAX: Duration = Duration::from_secs(20);
+const MAX_IDLE: Duration = Duration::from_secs(20);
 
 /// Send messages, receive them, then do both at the same time.
 ///
@@ -51,8 +51,8 @@ pub(crate) struct QueueBenchmark {
 impl QueueBenchmark {
     /// Creates a queue, measures, and deletes the queue. Returns `false` if a phase had no success.
     pub(crate) async fn run(self) -> Result<bool, Error> {
-        if self.load.batch() > MESSAGES_PER_CALL_MAX {
-            let text = format!("a call has at most {MESSAGES_PER_CALL_MAX} messages");
+        if self.load.batch() > MAX_MESSAGES_PER_CALL {
+            let text = format!("a call has at most {MAX_MESSAGES_PER_CALL} messages");
             return Err(Error::Other(text));
         }
         let cluster = ClusterDir::open(&self.load.dir)?.cluster()?;
@@ -80,7 +80,7 @@ impl QueueBenchmark {
             size,
             waits_for_consumers: true,
         };
-        let delay = if self.delayed { DELAY_MAX } else { Duration::ZERO };
+        let delay = if self.delayed { MAX_DELAY } else { Duration::ZERO };
         let clients = connect(cluster, queue, producers.clients.max(consumers), delay)?;
         let servers = cluster.of(NodeKind::Queue).iter().map(|node| node.pid).collect();
         let load = QueueLoad::new(clients, shape, servers);
@@ -95,7 +95,7 @@ impl QueueBenchmark {
         if self.backlog.is_some() {
             return Ok(is_sent && is_received);
         }
-        let (both, _) = load.end_to_end(sleep(self.load.duration()), IDLE_MAX).await;
+        let (both, _) = load.end_to_end(sleep(self.load.duration()), MAX_IDLE).await;
         Ok(self.load.print(&both) && is_sent && is_received)
     }
 }
@@ -119,12 +119,12 @@ pub(crate) fn connect(
     cluster: &ClusterFile,
     queue: &str,
     count: usize,
-    delay_max: Duration,
+    max_delay: Duration,
 ) -> Result<Vec<TercetQueue>, Error> {
     let connect = |_| {
         let config = connection::client_config(cluster.addresses(NodeKind::Queue));
         let client = TercetQueue::new(config, queue).map_err(Error::call("queue"))?;
-        Ok(client.with_delays(delay_max))
+        Ok(client.with_delays(max_delay))
     };
     (0..count).map(connect).collect()
 }

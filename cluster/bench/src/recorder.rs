@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::process::ResourceCosts;
 
 /// Longer latencies count as two minutes. Units: microseconds.
-const LATENCY_US_MAX: u64 = 120_000_000;
+const MAX_LATENCY_US: u64 = 120_000_000;
 const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// Shared by all tasks of a phase.
@@ -57,7 +57,7 @@ pub struct PhaseResult {
 
 impl Default for Recorder {
     fn default() -> Self {
-        let latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS);
+        let latencies = Histogram::new_with_bounds(1, MAX_LATENCY_US, SIGNIFICANT_DIGITS);
         let now = Instant::now();
         Self(Mutex::new(RecorderState {
             latencies: latencies.expect("the bounds are valid"),
@@ -203,7 +203,7 @@ mod tests {
         let recorder = Recorder::default();
         recorder.record(Duration::from_secs(86_400), 128);
         let result = recorder.result("send");
-        assert!(result.operations == 128 && result.p50_us >= LATENCY_US_MAX, "{result:?}");
+        assert!(result.operations == 128 && result.p50_us >= MAX_LATENCY_US, "{result:?}");
     }
 
     #[test]

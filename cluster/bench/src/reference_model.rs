@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::packet::v1::{StatementLineKind, StatementLine, Claim, CreditState};
+use proto::packet::v1::{Claim, CreditState, StatementLine, StatementLineKind};
 
 use crate::packet_client::{Id, PacketOffer, hex};
 
@@ -76,7 +76,11 @@ impl StatementDifferences {
 impl ReferenceModel {
     /// A user was registered with an opening balance.
     pub(crate) fn add_user(&mut self, user: Id, fen: i64) {
-        self.insert(user, (StatementLineKind::Funded, Id::default()), ExpectedPosting::certain(fen));
+        self.insert(
+            user,
+            (StatementLineKind::Funded, Id::default()),
+            ExpectedPosting::certain(fen),
+        );
     }
 
     /// A user sent a packet. `is_certain` is `false` if no answer came.

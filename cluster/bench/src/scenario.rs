@@ -39,12 +39,12 @@ const CONNECTIONS: usize = 24;
 /// A user waits this long for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests in flight; a request beyond them starts late.
-const IN_FLIGHT_MAX: usize = 50_000;
+const MAX_IN_FLIGHT: usize = 50_000;
 /// Out of this many requests, one sends a packet, and three open one; the others look at packets.
 /// Source: the published mix of WeChat's New Year's Eves.
 const MIX: u32 = 94;
 /// Opens per second at the peak must reach this part of those before.
-const OVERLOAD_RATIO_MIN: f64 = 0.9;
+const MIN_OVERLOAD_RATIO: f64 = 0.9;
 
 /// The popular packet: the largest that the API allows, in the largest chat.
 const POPULAR_SHARES: u32 = 100;
@@ -216,7 +216,7 @@ impl Scenario {
             }
         };
         output::note("The load begins");
-        let load = open_loop(move |at| profile.rate(at), IN_FLIGHT_MAX, &stop, call);
+        let load = open_loop(move |at| profile.rate(at), MAX_IN_FLIGHT, &stop, call);
         let timer = async {
             sleep(profile.duration).await;
             stop.store(true, Ordering::Relaxed);
@@ -238,7 +238,7 @@ impl Scenario {
     fn report(&self, result: &ScenarioResult, fault: Option<&FaultResult>) -> Result<bool, Error> {
         let ScenarioResult { stages, popular_errors, payments } = result;
         let ratio = stages[PEAK][OPEN].per_s / stages[STEADY][OPEN].per_s.max(f64::MIN_POSITIVE);
-        let is_ok = ratio >= OVERLOAD_RATIO_MIN
+        let is_ok = ratio >= MIN_OVERLOAD_RATIO
             && popular_errors.is_empty()
             && payments.errors().is_empty();
         let fault = self.fault.zip(fault);
@@ -258,7 +258,7 @@ impl Scenario {
             output::out(&format!("{}: no write for {} ms", fault.name(), outage.as_millis()));
         }
         popular_errors.iter().for_each(|error| output::out(&format!("ERROR: {error}")));
-        let mark = if ratio >= OVERLOAD_RATIO_MIN { "" } else { "ERROR: " };
+        let mark = if ratio >= MIN_OVERLOAD_RATIO { "" } else { "ERROR: " };
         output::out(&format!("{mark}Opens per second at the peak: {ratio:.1} times those before"));
         output::out(&format!("{}\n{}", payments.sent(), payments.arrived()));
         Ok(is_ok)

@@ -19,7 +19,7 @@ const LEASE: Duration = Duration::from_secs(40);
 /// How often a consumer without messages checks whether it should end.
 const IDLE_CHECK: Duration = Duration::from_millis(200);
 /// Messages that a stream may hold.
-const PREFETCH_MAX: usize = 10_000;
+const MAX_PREFETCH: usize = 10_000;
 
 /// A client of one queue.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub struct TercetQueue {
     producer: Producer,
     queue: Arc<str>,
     /// Messages get random delays up to this. Units: milliseconds.
-    delay_ms_max: u64,
+    max_delay_ms: u64,
 }
 
 impl TercetQueue {
@@ -36,17 +36,17 @@ impl TercetQueue {
     pub fn new(config: ClientConfig, queue: &str) -> Result<Self, queue_client::Error> {
         let client = Client::new(config)?;
         let producer = Producer::new(&client, queue, ProducerConfig::default());
-        Ok(Self { client, producer, queue: queue.into(), delay_ms_max: 0 })
+        Ok(Self { client, producer, queue: queue.into(), max_delay_ms: 0 })
     }
 
     /// Delays each message by a random time of at most `longest`.
     #[must_use]
     pub fn with_delays(self, longest: Duration) -> Self {
-        Self { delay_ms_max: u64::try_from(longest.as_millis()).unwrap_or(u64::MAX), ..self }
+        Self { max_delay_ms: u64::try_from(longest.as_millis()).unwrap_or(u64::MAX), ..self }
     }
 
     fn message(&self, body: Bytes) -> NewMessage {
-        let delay_ms = (self.delay_ms_max > 0).then(|| rand::random_range(1..=self.delay_ms_max));
+        let delay_ms = (self.max_delay_ms > 0).then(|| rand::random_range(1..=self.max_delay_ms));
         NewMessage { body, delay_ms, ..NewMessage::default() }
     }
 
@@ -88,7 +88,7 @@ impl QueueClient for TercetQueue {
     }
 
     async fn consume(&self, deliveries: DeliveryRecorder) -> Result<(), String> {
-        let credits = u32::try_from(deliveries.prefetch.min(PREFETCH_MAX)).unwrap_or(u32::MAX);
+        let credits = u32::try_from(deliveries.prefetch.min(MAX_PREFETCH)).unwrap_or(u32::MAX);
         let mut acks = JoinSet::new();
         let ended = match self.client.consume(&self.queue, credits, Some(LEASE)).await {
             Ok(stream) => self.consume_stream(stream, &deliveries, &mut acks).await,

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{CALL_TIMEOUT, READY_TIMEOUT, SETTLE_MAX, USER_CALLS};
+use crate::limits::{CALL_TIMEOUT, MAX_SETTLE, READY_TIMEOUT, USER_CALLS};
 use crate::packet_client::{Id, PacketClient, PacketOffer, hex};
 use crate::payments::PaymentResults;
 use crate::reference_model::{ReferenceModel, StatementDifferences};
@@ -147,7 +147,11 @@ impl SimulatedUsers {
             // Equal shares must be whole fen.
             total_fen: i64::from(shares) * rng.random_range(10..=400),
             shares,
-            lifetime_ms: if rng.random_ratio(1, SHORT_LIFETIME_ONE_IN) { SHORT_LIFETIME_MS } else { 0 },
+            lifetime_ms: if rng.random_ratio(1, SHORT_LIFETIME_ONE_IN) {
+                SHORT_LIFETIME_MS
+            } else {
+                0
+            },
         };
         // One more than there are shares: the last one finds the packet empty.
         let openers = usize::try_from(shares).unwrap_or(usize::MAX).saturating_add(1);
@@ -278,7 +282,7 @@ impl SimulatedUsers {
             }
         }
         let model = self.model.lock().clone();
-        let deadline = Instant::now() + SETTLE_MAX;
+        let deadline = Instant::now() + MAX_SETTLE;
         let mut users: Vec<Id> = model.users().collect();
         while !users.is_empty() {
             let checks = stream::iter(std::mem::take(&mut users)).map(|user| {

@@ -14,9 +14,9 @@ use tokio::time::timeout;
 use crate::servers::{Placement, QUEUE, Servers};
 
 /// A send without a reply has failed after this time. During a fault it is shorter.
-const REPLY_MAX: Duration = Duration::from_secs(60);
-const REPLY_MAX_IN_FAULT: Duration = Duration::from_millis(500);
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const MAX_REPLY: Duration = Duration::from_secs(60);
+const MAX_REPLY_IN_FAULT: Duration = Duration::from_millis(500);
+const MAX_CONNECT: Duration = Duration::from_secs(3);
 /// How often a consumer without messages checks whether it should end.
 pub(crate) const IDLE_CHECK: Duration = Duration::from_millis(200);
 
@@ -44,7 +44,7 @@ type Current<C> = (usize, Option<Arc<C>>);
 pub(crate) struct PeerClient<C> {
     addresses: Vec<String>,
     first: usize,
-    reply_max: Duration,
+    max_reply: Duration,
     current: Mutex<Current<C>>,
     connection: PhantomData<C>,
 }
@@ -57,12 +57,12 @@ impl<C: PeerConnection> PeerClient<C> {
         placement: Placement,
     ) -> Result<Vec<Self>, Error> {
         let client = |number| {
-            let (first, reply_max) = match placement {
-                Placement::At(server) => (server, REPLY_MAX),
-                Placement::Spread => (number, REPLY_MAX_IN_FAULT),
+            let (first, max_reply) = match placement {
+                Placement::At(server) => (server, MAX_REPLY),
+                Placement::Spread => (number, MAX_REPLY_IN_FAULT),
             };
             let (addresses, current) = (servers.addresses().to_vec(), Mutex::new((first, None)));
-            Self { addresses, first, reply_max, current, connection: PhantomData }
+            Self { addresses, first, max_reply, current, connection: PhantomData }
         };
         Ok((0..count).map(client).collect())
     }
@@ -78,7 +78,7 @@ impl<C: PeerConnection> PeerClient<C> {
             return Ok((*server, Arc::clone(connection)));
         }
         let server = current.0;
-        match timeout(CONNECT_MAX, C::open(self.address(server), QUEUE)).await {
+        match timeout(MAX_CONNECT, C::open(self.address(server), QUEUE)).await {
             Ok(Ok(connection)) => {
                 let connection = Arc::new(connection);
                 current.1 = Some(Arc::clone(&connection));
@@ -99,7 +99,7 @@ fn describe<T>(result: Result<T, String>) -> String {
 impl<C: PeerConnection> QueueClient for PeerClient<C> {
     async fn send(&self, bodies: Vec<Bytes>) -> Result<Vec<u64>, String> {
         let (server, connection) = self.connection().await?;
-        match timeout(self.reply_max, connection.send(bodies)).await {
+        match timeout(self.max_reply, connection.send(bodies)).await {
             Ok(Ok(())) => Ok(Vec::new()),
             failed => {
                 let mut current = self.current.lock().await;

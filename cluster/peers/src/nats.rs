@@ -25,11 +25,11 @@ use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
 use crate::servers::{QUEUE, SERVERS, log};
 
 /// A request without a reply has failed after this time.
-const REPLY_MAX: Duration = Duration::from_secs(30);
+const MAX_REPLY: Duration = Duration::from_secs(30);
 /// As long as the leases of the other systems.
 const ACK_WAIT: Duration = Duration::from_secs(60);
 /// More than any point has in flight.
-const ACKS_PENDING_MAX: i64 = 100_000;
+const MAX_ACKS_PENDING: i64 = 100_000;
 const PULL_EXPIRES: Duration = Duration::from_secs(30);
 const PULL_HEARTBEAT: Duration = Duration::from_secs(5);
 /// Messages and requests that the client may buffer.
@@ -92,7 +92,7 @@ async fn connect(address: &str) -> Result<Client, String> {
 }
 
 async fn jetstream(address: &str) -> Result<Context, String> {
-    let builder = ContextBuilder::new().timeout(REPLY_MAX).max_ack_inflight(UNLIMITED);
+    let builder = ContextBuilder::new().timeout(MAX_REPLY).max_ack_inflight(UNLIMITED);
     Ok(builder.build(connect(address).await?))
 }
 
@@ -122,7 +122,7 @@ async fn try_create(address: &str, has_batches: bool) -> Result<(), String> {
         durable_name: Some(CONSUMER.to_owned()),
         ack_policy: AckPolicy::Explicit,
         ack_wait: ACK_WAIT,
-        max_ack_pending: ACKS_PENDING_MAX,
+        max_ack_pending: MAX_ACKS_PENDING,
         ..pull::Config::default()
     };
     let stream = stream.map_err(|error| error.to_string())?;
@@ -219,7 +219,7 @@ impl NatsConnection {
         }
         let mut commit = headers(count);
         commit.insert("Nats-Batch-Commit", "1");
-        let request = Request::new().headers(commit).payload(last).timeout(Some(REPLY_MAX));
+        let request = Request::new().headers(commit).payload(last).timeout(Some(MAX_REPLY));
         let reply = client.send_request(self.queue.clone(), request).await;
         let reply = reply.map_err(|error| error.to_string())?;
         let reply: Value = serde_json::from_slice(&reply.payload).unwrap_or_default();
@@ -238,7 +238,7 @@ async fn acknowledge(
     let Some(subject) = message.reply.clone() else {
         return deliveries.fail(&"a message without a reply subject");
     };
-    let request = Request::new().payload("+ACK".into()).timeout(Some(REPLY_MAX));
+    let request = Request::new().payload("+ACK".into()).timeout(Some(MAX_REPLY));
     match client.send_request(subject, request).await {
         Ok(_) => deliveries.acknowledge(&[number], true),
         Err(error) => {

@@ -48,7 +48,7 @@ pub(crate) enum Point {
 const BEFORE_FAULT: Duration = Duration::from_secs(4);
 const AFTER_FAULT: Duration = Duration::from_secs(15);
 /// Consumers that receive nothing for this time have drained the queue.
-const IDLE_MAX: Duration = Duration::from_secs(20);
+const MAX_IDLE: Duration = Duration::from_secs(20);
 
 impl Point {
     /// All points, in the order of a run.
@@ -137,11 +137,11 @@ async fn measure_with<C: QueueClient>(
     let mut load = QueueLoad::new(connect(servers, place)?, shape, servers.pids().to_vec());
     let timer = || sleep(Duration::from_secs(arguments.secs));
     match point {
-        Point::OpenLoop => report(load.end_to_end(timer(), IDLE_MAX).await.0),
+        Point::OpenLoop => report(load.end_to_end(timer(), MAX_IDLE).await.0),
         Point::One | Point::Few | Point::Many | Point::Batch => {
             report(load.send("send", timer()).await);
             report(load.drain("receive").await);
-            report(load.end_to_end(timer(), IDLE_MAX).await.0);
+            report(load.end_to_end(timer(), MAX_IDLE).await.0);
         }
         Point::Backlog => {
             report(load.send("send", timer()).await);

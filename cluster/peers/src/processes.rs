@@ -14,7 +14,7 @@ use tokio::time::sleep;
 /// Servers are ready within this time.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Servers end within this time, or are killed.
-const END_MAX: Duration = Duration::from_secs(15);
+const MAX_END: Duration = Duration::from_secs(15);
 /// Pause between checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Free ports are looked for in this range. It is below the ports of outgoing connections.
@@ -55,7 +55,7 @@ impl Processes {
     pub(crate) async fn end(&mut self) {
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
-        let deadline = Instant::now() + END_MAX;
+        let deadline = Instant::now() + MAX_END;
         while self.is_running() {
             if Instant::now() > deadline {
                 self.signal(Signal::KILL);

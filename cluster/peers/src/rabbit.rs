@@ -155,10 +155,7 @@ impl RabbitServers<'_> {
         if status.map_err(Error::on(&self.scripts.join("rabbitmqctl")))?.success() {
             return Ok(());
         }
-        Err(Error::Other(format!(
-            "the brokers form no cluster; see {}",
-            self.folder.display()
-        )))
+        Err(Error::Other(format!("the brokers form no cluster; see {}", self.folder.display())))
     }
 }
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
 use tercet::admin;
-use tercet::error::Error;
-use tercet::cluster_dir::{ClusterFile, DirOption, ClusterDir, NodeKind};
+use tercet::cluster_dir::{ClusterDir, ClusterFile, DirOption, NodeKind};
 use tercet::connection;
+use tercet::error::Error;
 use tercet::local::{self, LocalClusterOptions};
 use tercet_bench::tercet_queue::TercetQueue;
 use tokio::time::sleep;
@@ -194,7 +194,8 @@ impl Servers {
 
     async fn tercet_leader(&self) -> Result<Option<usize>, Error> {
         let queue = self.tercet_client()?.get_queue(QUEUE).await.map_err(Error::call("queue"))?;
-        let cluster: ClusterFile = ClusterDir::open(&DirOption { path: self.folder.clone() })?.cluster()?;
+        let cluster: ClusterFile =
+            ClusterDir::open(&DirOption { path: self.folder.clone() })?.cluster()?;
         let leader = admin::leader_of(&admin::fetch_statuses(&cluster.queue).await, queue.group);
         Ok(cluster.queue.iter().position(|node| Some(&node.node) == leader.as_ref()))
     }

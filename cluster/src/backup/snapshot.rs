@@ -29,7 +29,7 @@ use crate::output::Progress;
 use crate::units::millis;
 
 /// Maximum size of a message in the stream of a copy.
-const PART_BYTES_MAX: usize = 8 * 1024 * 1024;
+const MAX_PART_BYTES: usize = 8 * 1024 * 1024;
 
 /// A group to copy.
 struct GroupSource<'a> {
@@ -52,24 +52,24 @@ pub(super) async fn begin_copies(
     older: Option<&OlderBackup>,
     progress: &Progress,
 ) -> Result<(Vec<GroupCopy>, Duration), Error> {
-    let mut pause_max = FIRST_PAUSE_TIMEOUT;
+    let mut max_pause = FIRST_PAUSE_TIMEOUT;
     for _ in 1..PAUSE_ATTEMPTS {
-        match attempt(cluster, older, pause_max).await {
+        match attempt(cluster, older, max_pause).await {
             Ok(begun) => return Ok(begun),
             // A group may have got a new leader, or the pause was too short.
             Err(error @ Error::Call { .. }) => progress.note(&format!("{error}; trying again")),
             Err(error) => return Err(error),
         }
         sleep(FIRST_PAUSE_TIMEOUT).await;
-        pause_max *= 2;
+        max_pause *= 2;
     }
-    attempt(cluster, older, pause_max).await
+    attempt(cluster, older, max_pause).await
 }
 
 async fn attempt(
     cluster: &ClusterFile,
     older: Option<&OlderBackup>,
-    pause_max: Duration,
+    max_pause: Duration,
 ) -> Result<(Vec<GroupCopy>, Duration), Error> {
     let (queue, app) =
         futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
@@ -89,7 +89,7 @@ async fn attempt(
     let known: Vec<_> = groups.iter().map(known).collect();
 
     let began = Instant::now();
-    let timeout_ms = millis(pause_max);
+    let timeout_ms = millis(max_pause);
     let paused = join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
         let reply =
             leader.pause_writes(PauseWritesRequest { group: group.group, timeout_ms }).await;
@@ -104,7 +104,7 @@ async fn attempt(
                 let request = BackupRequest { group: group.group, index, known, hash_only };
                 begin(group, source, request)
             });
-            timeout(pause_max, try_join_all(copies)).await.unwrap_or_else(|_| Err(too_late()))
+            timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(too_late()))
         }
         Err(_) => Ok(Vec::new()),
     };
@@ -135,7 +135,7 @@ async fn begin(
     source: BackupsClient<Authorized>,
     request: BackupRequest,
 ) -> Result<GroupCopy, Error> {
-    let mut source = source.max_decoding_message_size(PART_BYTES_MAX);
+    let mut source = source.max_decoding_message_size(MAX_PART_BYTES);
     let index = request.index;
     let mut parts = source.backup(request).await.map_err(failed(group.name()))?.into_inner();
     let first = parts.message().await.map_err(failed(group.name()))?;

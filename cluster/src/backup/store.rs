@@ -14,7 +14,7 @@ use proto::backup::{
 use tonic::Streaming;
 
 use crate::error::Error;
-use crate::limits::KNOWN_CHUNKS_MAX;
+use crate::limits::MAX_KNOWN_CHUNKS;
 use crate::output::{Progress, note};
 
 /// An older backup, and the names of its undamaged chunks.
@@ -57,7 +57,7 @@ impl OlderBackup {
         let names: BTreeSet<&str> =
             files.flat_map(|file| &file.chunks).map(|chunk| chunk.sha256.as_str()).collect();
         let valid = names.into_iter().filter(|name| self.valid.contains(*name));
-        valid.filter_map(from_hex).map(Bytes::from).take(KNOWN_CHUNKS_MAX).collect()
+        valid.filter_map(from_hex).map(Bytes::from).take(MAX_KNOWN_CHUNKS).collect()
     }
 }
 

@@ -21,8 +21,8 @@ use crate::units;
 
 const AUTHORITY_DAYS: u32 = 3650;
 /// A stolen certificate is valid for up to this time.
-const CERTIFICATE_DAYS_MAX: u32 = 825;
-const AUTHORITY_DAYS_MAX: u32 = 7300;
+const MAX_CERTIFICATE_DAYS: u32 = 825;
+const MAX_AUTHORITY_DAYS: u32 = 7300;
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Commands of `tercet cert`.
@@ -35,7 +35,7 @@ pub(crate) enum CertCommand {
         directory: PathBuf,
         /// Time for which it is valid.
         #[arg(long, default_value = "3650d", value_name = "DURATION")]
-        #[arg(value_parser = |text: &str| days(text, AUTHORITY_DAYS_MAX))]
+        #[arg(value_parser = |text: &str| days(text, MAX_AUTHORITY_DAYS))]
         valid_for: u32,
     },
     /// Issue a certificate for a node or a client. A running process loads a replaced one by
@@ -56,7 +56,7 @@ pub(crate) enum CertCommand {
         hosts: Vec<String>,
         /// Time for which it is valid.
         #[arg(long, default_value = "365d", value_name = "DURATION")]
-        #[arg(value_parser = |text: &str| days(text, CERTIFICATE_DAYS_MAX))]
+        #[arg(value_parser = |text: &str| days(text, MAX_CERTIFICATE_DAYS))]
         valid_for: u32,
     },
     /// Renew certificates that expire soon, under the same names. Without directories, all of the

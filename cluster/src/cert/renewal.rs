@@ -15,7 +15,7 @@ use crate::output::{Output, Record, note};
 use crate::target::CommonOptions;
 
 /// Nodes of a local cluster start with certificates that are valid for at least this time.
-const LOCAL_DAYS_MIN: u32 = 30;
+const MIN_LOCAL_DAYS: u32 = 30;
 
 /// Days until the certificate in a directory expires. `None` if it is not valid.
 fn days_left(directory: &Path) -> Option<u64> {
@@ -111,7 +111,7 @@ pub(super) fn issue_local(
     directory: &Path,
     subject: &CertName,
 ) -> Result<(), Error> {
-    if !is_due(directory, LOCAL_DAYS_MIN) {
+    if !is_due(directory, MIN_LOCAL_DAYS) {
         return Ok(());
     }
     let hosts = ["127.0.0.1", "::1", "localhost"].map(str::to_owned);

@@ -24,14 +24,14 @@ use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::{
-    FIRST_GROUP, GROUPS, KILLED_TIMEOUT, NODES_DEFAULT, NODES_MAX, POLL_INTERVAL, READY_TIMEOUT,
+    FIRST_GROUP, GROUPS, KILLED_TIMEOUT, MAX_NODES, NODES_DEFAULT, POLL_INTERVAL, READY_TIMEOUT,
 };
 
 /// Size and addresses of a local cluster.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct LocalClusterOptions {
     /// Number of queue nodes, and of app nodes with --app [default: 3].
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=MAX_NODES))]
     pub nodes: Option<u64>,
     /// First of consecutive ports. By default free ports are chosen.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]

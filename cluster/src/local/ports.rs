@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use rand::Rng as _;
 
 use crate::error::Error;
-use crate::limits::{PORT_MAX, PORT_MIN};
+use crate::limits::{MAX_PORT, MIN_PORT};
 
 /// `count` free ports, consecutive from `base` on if it is given. Errors: one of these is taken, or
 /// too few are free.
@@ -36,12 +36,12 @@ fn consecutive(base: u16, count: usize) -> Result<Vec<u16>, Error> {
 /// Free ports below `limit`, from a random one on, so that concurrent commands seldom choose the
 /// same.
 fn free(count: usize, limit: u16) -> Result<Vec<u16>, Error> {
-    let range = PORT_MIN..limit.max(PORT_MIN + 1);
+    let range = MIN_PORT..limit.max(MIN_PORT + 1);
     let first = rand::rng().random_range(range.clone());
     let candidates = (first..range.end).chain(range.start..first);
     let ports: Vec<u16> = candidates.filter(|port| is_free(*port)).take(count).collect();
     if ports.len() < count {
-        let what = format!("fewer than {count} ports are free between {PORT_MIN} and {limit}");
+        let what = format!("fewer than {count} ports are free between {MIN_PORT} and {limit}");
         return Err(Error::Other(what));
     }
     Ok(ports)
@@ -55,7 +55,7 @@ fn is_free(port: u16) -> bool {
 fn lowest_outgoing() -> u16 {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok();
     let lowest = range.as_deref().and_then(|range| range.split_whitespace().next()?.parse().ok());
-    lowest.filter(|lowest| *lowest > PORT_MIN + 1000).unwrap_or(PORT_MAX)
+    lowest.filter(|lowest| *lowest > MIN_PORT + 1000).unwrap_or(MAX_PORT)
 }
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     fn free_ports_are_different() {
         let ports = find(None, 15).expect("15 ports are free");
         assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 15);
-        assert!(ports.iter().all(|port| *port >= PORT_MIN));
+        assert!(ports.iter().all(|port| *port >= MIN_PORT));
     }
 
     #[test]

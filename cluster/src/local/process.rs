@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::limits::{KILLED_TIMEOUT, POLL_INTERVAL, STOP_TIMEOUT};
 
 /// Linux keeps the first bytes of a process's name.
-const NAME_BYTES_MAX: usize = 15;
+const MAX_NAME_BYTES: usize = 15;
 /// Position of the number of threads in `/proc/PID/stat`, after the name.
 const STAT_THREADS: usize = 17;
 
@@ -112,7 +112,7 @@ fn is_node(line: &[u8], binary: &str, data: &Path) -> bool {
 
 /// Whether a line of `/proc/PID/stat` is that of a living process of `binary`.
 fn holds_files(stat: &str, binary: &str) -> bool {
-    let name = binary.get(..NAME_BYTES_MAX).unwrap_or(binary);
+    let name = binary.get(..MAX_NAME_BYTES).unwrap_or(binary);
     living_name(stat) == Some(name)
 }
 

@@ -8,7 +8,7 @@ use proto::admin::v1::{
     TransferLeaderRequest,
 };
 use proto::credentials::Authorized;
-use proto::limits::LAG_ENTRIES_MAX;
+use proto::limits::MAX_LAG_ENTRIES;
 use proto::outcome::{Outcome, outcome_of};
 use proto::placement::GroupMembers;
 use tokio::time::{Instant, sleep, timeout};
@@ -168,7 +168,7 @@ impl<'a> Members<'a> {
             let own = views.iter().find(|view| view.node == node);
             let replica = own.and_then(|view| plan::replica(view.reply.as_ref().ok()?, group));
             let applied = replica.map_or(0, |replica| replica.applied_index);
-            if committed > 0 && applied > 0 && applied + LAG_ENTRIES_MAX >= committed {
+            if committed > 0 && applied > 0 && applied + MAX_LAG_ENTRIES >= committed {
                 return Ok(());
             }
             let text =

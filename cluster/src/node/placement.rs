@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::placement::{REPLICAS, GroupMembers, MembershipChange, Placement, ReplicaMove};
+use proto::placement::{GroupMembers, MembershipChange, Placement, REPLICAS, ReplicaMove};
 use tokio::time::{Instant, sleep};
 
 use super::members::{GroupChange, Members};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::admin::v1::{GroupStatus, Role, StatusReply};
-use proto::limits::LAG_ENTRIES_MAX;
+use proto::limits::MAX_LAG_ENTRIES;
 
 use crate::admin::NodeView;
 
@@ -53,7 +53,7 @@ fn serving<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTreeSet<&'a 
                 && replica.halted.is_empty()
                 && replica.repairing.is_empty()
                 && leader.status.committed_index.saturating_sub(replica.applied_index)
-                    <= LAG_ENTRIES_MAX
+                    <= MAX_LAG_ENTRIES
         })
     };
     let serving = up(views).filter(|(node, status)| voters.contains(node) && serves(status));

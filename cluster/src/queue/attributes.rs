@@ -30,10 +30,10 @@ impl From<TraceOption> for Option<bool> {
 pub(crate) struct AttributeOptions {
     /// Maximum number of messages in the queue. Sends beyond it are refused.
     #[arg(long, value_name = "MESSAGES")]
-    messages_max: Option<u64>,
+    max_messages: Option<u64>,
     /// Maximum size of a message: its body and its attributes.
     #[arg(long, value_name = "BYTES")]
-    message_bytes_max: Option<u32>,
+    max_message_bytes: Option<u32>,
     /// Default time that a receive waits for the first message, up to 30s.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     wait: Option<u32>,
@@ -75,16 +75,16 @@ pub(crate) struct AttributeOptions {
 impl From<AttributeOptions> for QueueAttributes {
     fn from(options: AttributeOptions) -> Self {
         let dead_letter = options.dead_letter_queue.zip(options.dead_letter_after);
-        let dead_letter = dead_letter.map(|(queue, times_max)| DeadLetterPolicy {
+        let dead_letter = dead_letter.map(|(queue, max_times)| DeadLetterPolicy {
             queue,
             count: DeadLetterCount::Failed.into(),
-            times_max,
+            max_times,
         });
         Self {
-            messages_max: options.messages_max,
+            max_messages: options.max_messages,
             poll_wait_s: options.wait,
             lease_s: options.lease,
-            message_bytes_max: options.message_bytes_max,
+            max_message_bytes: options.max_message_bytes,
             retention_s: options.retention,
             rewind_s: options.rewind,
             dead_letter,
@@ -108,11 +108,11 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         _ => "failures",
     };
     let text = policy.map_or("-".to_owned(), |policy| {
-        format!("{} after {} {unit}", policy.queue, policy.times_max)
+        format!("{} after {} {unit}", policy.queue, policy.max_times)
     });
     record
-        .with("messages_max", attributes.messages_max)
-        .with("message_bytes_max", attributes.message_bytes_max)
+        .with("max_messages", attributes.max_messages)
+        .with("max_message_bytes", attributes.max_message_bytes)
         .with_seconds("poll_wait_s", attributes.poll_wait_s)
         .with_seconds("lease_s", attributes.lease_s)
         .with_seconds("retention_s", attributes.retention_s)

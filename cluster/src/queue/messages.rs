@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
-use crate::limits::{BODY_CHARS_SHOWN, CALL_MESSAGES_MAX, LIST_PAGE, TAIL_INTERVAL};
+use crate::limits::{BODY_CHARS_SHOWN, LIST_PAGE, MAX_CALL_MESSAGES, TAIL_INTERVAL};
 use crate::output::{Output, Record, out};
 use crate::units::{self, millis};
 
@@ -43,7 +43,7 @@ impl Bodies {
     {
         let mut ids = Vec::new();
         if !self.bodies.is_empty() {
-            for batch in self.bodies.chunks(CALL_MESSAGES_MAX) {
+            for batch in self.bodies.chunks(MAX_CALL_MESSAGES) {
                 let sent = send(batch.iter().cloned().map(Bytes::from).collect()).await;
                 ids.extend(sent.map_err(|error| after(ids.len(), error))?);
             }
@@ -71,7 +71,7 @@ impl Bodies {
                 batch.push(Bytes::from(line));
             }
             // An empty buffer means that the next line may take a while.
-            let is_full = batch.len() == CALL_MESSAGES_MAX || input.buffer().is_empty();
+            let is_full = batch.len() == MAX_CALL_MESSAGES || input.buffer().is_empty();
             if !batch.is_empty() && (is_full || is_end) {
                 let sent = send(std::mem::take(&mut batch)).await;
                 ids.extend(sent.map_err(|error| after(ids.len(), error))?);
@@ -217,7 +217,7 @@ pub(super) async fn receive(
         let wait =
             if received == 0 { until.duration_since(Instant::now()) } else { Duration::ZERO };
         let request = Receive {
-            messages_max: (options.count - received).min(CALL_MESSAGES_MAX),
+            max_messages: (options.count - received).min(MAX_CALL_MESSAGES),
             wait,
             lease: options.lease,
             ..Receive::default()
@@ -496,7 +496,7 @@ mod tests {
         for (bodies, expected) in table {
             let sent = RefCell::new(Vec::new());
             let ids = bodies.send(|batch| {
-                assert!(batch.len() <= CALL_MESSAGES_MAX);
+                assert!(batch.len() <= MAX_CALL_MESSAGES);
                 let ids = (0..batch.len() as u64).collect();
                 sent.borrow_mut().extend(batch);
                 std::future::ready(Ok(ids))

@@ -67,7 +67,7 @@ pub(super) async fn redrive(
                 queue: queue.clone(),
                 target: to.unwrap_or_default(),
                 filter: Some(MessageFilter { origin_queue, ..MessageFilter::default() }),
-                messages_max: max,
+                max_messages: max,
                 rate,
                 dry_run,
                 ..StartRedriveRequest::default()
@@ -152,7 +152,10 @@ pub(super) async fn migrate_queue(
         let progress = client.get_migration(&queue).await.map_err(Error::queue(&queue))?;
         let is_running = matches!(
             progress.phase(),
-            MigrationPhase::Requested | MigrationPhase::Windows | MigrationPhase::Leases | MigrationPhase::Backlog
+            MigrationPhase::Requested
+                | MigrationPhase::Windows
+                | MigrationPhase::Leases
+                | MigrationPhase::Backlog
         );
         if !wait || !is_running {
             output.details(&migration_record(&progress));

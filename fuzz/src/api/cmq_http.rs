@@ -37,6 +37,6 @@ pub(crate) fn fuzz(bytes: Bytes) {
         let _ = (params.flag(name), params.required(name).is_ok());
         let list = name.split('.').next().unwrap_or_default();
         let listed = params.list(list).map_or(0, |list| list.len());
-        assert!(listed <= crate::api::cmq::BATCH_MAX);
+        assert!(listed <= crate::api::cmq::MAX_BATCH);
     }
 }

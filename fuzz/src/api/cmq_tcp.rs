@@ -9,14 +9,14 @@ mod wire {
 }
 
 use bytes::Bytes;
-use frame::{ENVELOPE_BYTES_MAX, HEAD_BYTES, LOGIN_BYTES_MAX};
+use frame::{HEAD_BYTES, MAX_ENVELOPE_BYTES, MAX_LOGIN_BYTES};
 
 pub(crate) fn fuzz(bytes: Bytes) {
     let Some(head) = bytes.first_chunk::<HEAD_BYTES>() else { return };
-    let before_login = frame::body_bytes(*head, LOGIN_BYTES_MAX);
-    if let Ok(length) = frame::body_bytes(*head, ENVELOPE_BYTES_MAX) {
+    let before_login = frame::body_bytes(*head, MAX_LOGIN_BYTES);
+    if let Ok(length) = frame::body_bytes(*head, MAX_ENVELOPE_BYTES) {
         assert!(
-            length <= ENVELOPE_BYTES_MAX && (before_login.is_ok() == (length <= LOGIN_BYTES_MAX))
+            length <= MAX_ENVELOPE_BYTES && (before_login.is_ok() == (length <= MAX_LOGIN_BYTES))
         );
     }
     // Ignore the length in the header: the fuzzer would need long to find the matching one.

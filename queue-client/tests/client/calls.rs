@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
-use queue_client::limits::{CALL_BYTES_MAX, LEADER_SEARCH_INTERVAL};
+use queue_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES};
 use queue_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -163,7 +163,7 @@ async fn a_too_large_call_is_refused_without_affecting_others() {
         async move { client.send("q", vec![message(1)]).await }
     });
     node.wait_for_calls("Send", 1).await;
-    let error = in_time(client.send("q", vec![message(CALL_BYTES_MAX)])).await;
+    let error = in_time(client.send("q", vec![message(MAX_CALL_BYTES)])).await;
     assert!(
         matches!(error, Err(Error::Refused { number: outcome::CALL_TOO_LARGE, .. })),
         "{error:?}"
@@ -359,7 +359,11 @@ async fn only_the_first_group_resolves_an_unknown_call() {
     );
     node.script(
         "Send",
-        Scripted::Fail(outcome::refused(Code::FailedPrecondition, QUEUE_MIGRATED, "the queue has migrated")),
+        Scripted::Fail(outcome::refused(
+            Code::FailedPrecondition,
+            QUEUE_MIGRATED,
+            "the queue has migrated",
+        )),
     );
     in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
     let requests: Vec<_> = node.calls("Send").iter().map(|send| send.request).collect();
@@ -532,7 +536,10 @@ async fn an_empty_early_reply_continues_the_wait() {
 
     *node.state.slow_polls.lock() = 1;
     node.put(6, 0);
-    assert_eq!(in_time(client.take_transaction_checks("q", 1, TIMEOUT)).await.expect("receive").len(), 1);
+    assert_eq!(
+        in_time(client.take_transaction_checks("q", 1, TIMEOUT)).await.expect("receive").len(),
+        1
+    );
 
     *node.state.slow_polls.lock() = 1;
     let none = in_time(client.receive("q", Receive::default())).await.expect("the call succeeds");

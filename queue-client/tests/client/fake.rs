@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::limits::WIRE_BYTES_MAX;
+use proto::limits::MAX_WIRE_BYTES;
 use proto::queue::v1::partitions_server::PartitionsServer;
 use proto::queue::v1::queue_server::QueueServer;
 use proto::queue::v1::{Message, NewMessage, RequestId};
@@ -50,7 +50,7 @@ pub(crate) struct RecordedCall {
     pub(crate) call: &'static str,
     /// Its request id.
     pub(crate) request: RequestId,
-    /// The receipts of an ack, extend or release; the message count of a send; `messages_max` of a
+    /// The receipts of an ack, extend or release; the message count of a send; `max_messages` of a
     /// receive; the group of a session.
     pub(crate) numbers: Vec<u64>,
     /// Whether a release marks the message as failed.
@@ -119,7 +119,7 @@ impl Node {
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("register the listener");
             let incoming = TcpListenerStream::new(listener);
-            let service = QueueServer::new(fake.clone()).max_decoding_message_size(WIRE_BYTES_MAX);
+            let service = QueueServer::new(fake.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
             Server::builder()
                 .add_service(service)
                 .add_service(PartitionsServer::new(fake))

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use proto::limits::MESSAGES_PER_CALL_MAX;
+use proto::limits::MAX_MESSAGES_PER_CALL;
 use proto::outcome::{self, Hint};
-use queue_client::limits::{PRODUCER_BYTES_MAX, SEND_BYTES_SOFT};
+use queue_client::limits::{MAX_PRODUCER_BYTES, SEND_BYTES_SOFT};
 use queue_client::{Error, NewMessage, Producer, ProducerConfig, SendResult};
 use tokio::sync::Notify;
 
 use crate::fake::{Node, Scripted, client, in_time, message, unknown};
 
-const ONE: ProducerConfig = ProducerConfig { sends_max: 1 };
+const ONE: ProducerConfig = ProducerConfig { max_sends: 1 };
 /// Long enough for a call on loopback, short enough to wait out.
 const SHORT: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,7 @@ async fn messages_submitted_during_a_send_share_the_next_one() {
     for ticket in tickets {
         ids.push(in_time(ticket.sent()).await.expect("send").id);
     }
-    let full = MESSAGES_PER_CALL_MAX as u64;
+    let full = MAX_MESSAGES_PER_CALL as u64;
     assert_eq!(sizes(&node), [1, full, full, 300 - 2 * full]);
     assert!(ids.windows(2).all(|pair| pair[0] < pair[1]), "sequential sends must keep the order");
 }
@@ -68,7 +68,7 @@ async fn batches_are_limited_in_bytes() {
 async fn full_producer_makes_its_senders_wait() {
     let node = Node::start();
     let (producer, go, first) = blocked_producer(&node).await;
-    let large = PRODUCER_BYTES_MAX as usize / 8;
+    let large = MAX_PRODUCER_BYTES as usize / 8;
     let mut tickets = vec![first];
     for _ in 0..7 {
         tickets.push(producer.submit(message(large)).await.expect("submit"));

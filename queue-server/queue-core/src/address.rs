@@ -3,7 +3,7 @@
 use machine::{GroupId, Layout};
 
 use crate::ids::QueueId;
-use crate::limits::{GROUP_BITS, NAME_CHARS_MAX};
+use crate::limits::{GROUP_BITS, MAX_NAME_CHARS};
 use crate::names::is_queue_name;
 use crate::refusal::Refusal;
 
@@ -47,7 +47,7 @@ impl QueueAddress {
 
     /// Whether the name is valid.
     pub(crate) fn is_valid(&self) -> bool {
-        self.queue.len() <= NAME_CHARS_MAX && is_queue_name(&self.queue)
+        self.queue.len() <= MAX_NAME_CHARS && is_queue_name(&self.queue)
     }
 }
 

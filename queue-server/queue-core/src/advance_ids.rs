@@ -9,7 +9,7 @@ use machine::{Layout, LoadError, RowSource, Rows};
 
 use crate::ids::{QueueId, TopicId};
 use crate::keys;
-use crate::limits::{ID_SKIP_DIVISOR, MESSAGE_BITS, QUEUE_ID_MAX};
+use crate::limits::{ID_SKIP_DIVISOR, MAX_QUEUE_ID, MESSAGE_BITS};
 use crate::load::{machine_row, scan};
 use crate::partition::last_delivery;
 use crate::rows::{CountersRow, MachineRow};
@@ -23,8 +23,8 @@ const LAST_MESSAGE: u64 = (1 << MESSAGE_BITS) - 1;
 pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
     // Queues that were created in lost entries may be created again. The upper half of the ids is
     // not used: receipts of such queues would look like those of a partition.
-    let last_queue = advance(machine_row(rows)?.last_queue.0.into(), u64::from(QUEUE_ID_MAX >> 1));
-    let last_queue = QueueId(u32::try_from(last_queue).unwrap_or(QUEUE_ID_MAX));
+    let last_queue = advance(machine_row(rows)?.last_queue.0.into(), u64::from(MAX_QUEUE_ID >> 1));
+    let last_queue = QueueId(u32::try_from(last_queue).unwrap_or(MAX_QUEUE_ID));
     changes.put(keys::machine(), MachineRow { last_queue }.to_bytes());
     scan(rows, keys::TOPIC_COUNTERS, &mut |mut key, value| {
         let topic = TopicId::decode(&mut key)?;

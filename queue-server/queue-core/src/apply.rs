@@ -17,7 +17,7 @@ use machine::{
 use crate::command::{Command, NewMessage};
 use crate::dedup::DedupKey;
 use crate::ids::QueueId;
-use crate::limits::{BATCH_MAX, REWIND_POSITIONS_MAX, UNSETTLED_MAX};
+use crate::limits::{MAX_BATCH, MAX_REWIND_POSITIONS, MAX_UNSETTLED};
 use crate::migration_messages::MigrationMessage;
 use crate::outbox_record::OutboxRecord;
 use crate::queue::Queue;
@@ -52,7 +52,7 @@ impl QueueMachine {
         // Only a publish adds messages to the queue of a subscription.
         Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
         let capacity = SendCapacity {
-            unsettled: UNSETTLED_MAX.saturating_sub(self.unsettled),
+            unsettled: MAX_UNSETTLED.saturating_sub(self.unsettled),
             lanes: self.lane_room(),
         };
         self.apply_to(queue, |queue| queue.send(context, key, messages, capacity, rows))
@@ -65,7 +65,7 @@ impl QueueMachine {
     ) -> Result<ReceiveOptions, Refusal> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         check_count(count)?;
-        Ok(ReceiveOptions { count, lease_ms, room: UNSETTLED_MAX.saturating_sub(self.unsettled) })
+        Ok(ReceiveOptions { count, lease_ms, room: MAX_UNSETTLED.saturating_sub(self.unsettled) })
     }
 
     fn apply_command(
@@ -128,7 +128,7 @@ impl QueueMachine {
             }
             Command::Tick { items } => self.tick(context, items, rows),
             Command::Rewind { queue, to, positions } => {
-                Refusal::CountOutOfRange.unless(positions.len() <= REWIND_POSITIONS_MAX)?;
+                Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)?;
                 self.apply_to(queue, |queue| queue.rewind(context.now, to, &positions, rows))
             }
             Command::Confirm { queue, ids, is_commit } => {
@@ -150,7 +150,7 @@ impl QueueMachine {
 }
 
 fn check_count(count: usize) -> Result<(), Refusal> {
-    Refusal::CountOutOfRange.unless((1..=BATCH_MAX).contains(&count))
+    Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&count))
 }
 
 impl Machine for QueueMachine {
@@ -169,11 +169,11 @@ impl Machine for QueueMachine {
             Command::Rewind { queue, positions, .. } => {
                 positions
                     .iter()
-                    .take(REWIND_POSITIONS_MAX)
+                    .take(MAX_REWIND_POSITIONS)
                     .for_each(|seq| keys::name_message(*queue, *seq, keys));
             }
             Command::Confirm { queue, ids, .. } => {
-                keys.extend(ids.iter().take(BATCH_MAX).map(|id| keys::half(*queue, *id)));
+                keys.extend(ids.iter().take(MAX_BATCH).map(|id| keys::half(*queue, *id)));
             }
             Command::Send { queue, messages } => dedup::name_keys(*queue, messages, keys),
             Command::SendWithKey { queue, key, messages } => {

@@ -10,11 +10,12 @@ use machine::{GroupId, Layout, TimestampMs};
 use crate::address::{QueueAddress, check_group};
 use crate::attempts::DeliveryAttempts;
 use crate::limits::{
-    DEAD_LETTER_AGE_S_MAX, DEAD_LETTER_AGE_S_MIN, DEAD_LETTER_LIMIT_MAX, DEDUP_WINDOW_S_MAX,
-    DELAY_S_MAX, MAX_FIRST_CHECK_S, MIN_FIRST_CHECK_S, MAX_MESSAGE_BYTES_DEFAULT,
-    MAX_MESSAGE_BYTES_MAX, MAX_MESSAGE_BYTES_MIN, MAX_MESSAGES_DEFAULT, MAX_MESSAGES_MAX,
-    MAX_MESSAGES_MIN, POLLING_WAIT_S_MAX, MAX_TRANSACTION_CHECKS, RETENTION_S_DEFAULT, RETENTION_S_MAX,
-    RETENTION_S_MIN, VISIBILITY_TIMEOUT_S_DEFAULT, VISIBILITY_TIMEOUT_S_MAX,
+    MAX_DEAD_LETTER_AGE_S, MAX_DEAD_LETTER_LIMIT, MAX_DEDUP_WINDOW_S, MAX_DELAY_S,
+    MAX_FIRST_CHECK_S, MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_LOWER_BOUND,
+    MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_MESSAGES_DEFAULT, MAX_MESSAGES_LOWER_BOUND,
+    MAX_MESSAGES_UPPER_BOUND, MAX_POLLING_WAIT_S, MAX_RETENTION_S, MAX_TRANSACTION_CHECKS,
+    MAX_VISIBILITY_TIMEOUT_S, MIN_DEAD_LETTER_AGE_S, MIN_FIRST_CHECK_S, MIN_RETENTION_S,
+    RETENTION_S_DEFAULT, VISIBILITY_TIMEOUT_S_DEFAULT,
 };
 use crate::metadata::Metadata;
 use crate::refusal::Refusal;
@@ -160,23 +161,24 @@ impl Attributes {
     ///
     /// Refuses, in precedence: from `MaxMessagesOutOfRange` to `DeadLetterLimitOutOfRange`.
     pub fn check(&self) -> Result<(), Refusal> {
-        let message_bytes = MAX_MESSAGE_BYTES_MIN..=MAX_MESSAGE_BYTES_MAX;
-        let age = DEAD_LETTER_AGE_S_MIN..=DEAD_LETTER_AGE_S_MAX;
+        let message_bytes = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
+        let age = MIN_DEAD_LETTER_AGE_S..=MAX_DEAD_LETTER_AGE_S;
         let limit_fits = |policy: &DeadLetterPolicy| match policy.count {
             DeadLetterCount::Age => age.contains(&policy.limit) && policy.limit < self.retention_s,
             DeadLetterCount::Received | DeadLetterCount::Failed => {
-                (1..=DEAD_LETTER_LIMIT_MAX).contains(&policy.limit)
+                (1..=MAX_DEAD_LETTER_LIMIT).contains(&policy.limit)
             }
         };
-        Refusal::MaxMessagesOutOfRange
-            .unless((MAX_MESSAGES_MIN..=MAX_MESSAGES_MAX).contains(&self.max_messages))?;
-        Refusal::PollingWaitOutOfRange.unless(self.polling_wait_s <= POLLING_WAIT_S_MAX)?;
+        Refusal::MaxMessagesOutOfRange.unless(
+            (MAX_MESSAGES_LOWER_BOUND..=MAX_MESSAGES_UPPER_BOUND).contains(&self.max_messages),
+        )?;
+        Refusal::PollingWaitOutOfRange.unless(self.polling_wait_s <= MAX_POLLING_WAIT_S)?;
         Refusal::VisibilityTimeoutOutOfRange
-            .unless(self.visibility_timeout_s <= VISIBILITY_TIMEOUT_S_MAX)?;
+            .unless(self.visibility_timeout_s <= MAX_VISIBILITY_TIMEOUT_S)?;
         Refusal::MaxMessageBytesOutOfRange
             .unless(message_bytes.contains(&self.max_message_bytes))?;
         Refusal::RetentionOutOfRange
-            .unless((RETENTION_S_MIN..=RETENTION_S_MAX).contains(&self.retention_s))?;
+            .unless((MIN_RETENTION_S..=MAX_RETENTION_S).contains(&self.retention_s))?;
         Refusal::RewindOutOfRange.unless(self.rewind_s <= self.retention_s)?;
         Refusal::DeadLetterLimitOutOfRange.unless(self.dead_letter.as_ref().is_none_or(limit_fits))
     }
@@ -186,7 +188,7 @@ impl Attributes {
     /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
     /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
     pub(crate) fn check_policies(&self) -> Result<(), Refusal> {
-        Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= DEDUP_WINDOW_S_MAX)?;
+        Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
         let fits = |policy: &TransactionPolicy| {
             let first_fits =
                 (MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&policy.first_check_s);
@@ -194,7 +196,7 @@ impl Attributes {
         };
         Refusal::TransactionOutOfRange.unless(self.transaction.as_ref().is_none_or(fits))?;
         Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;
-        Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= DELAY_S_MAX)?;
+        Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= MAX_DELAY_S)?;
         Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
         check_group(self.dead_letter.as_ref().and_then(|policy| policy.group))
     }

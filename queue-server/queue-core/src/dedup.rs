@@ -19,7 +19,7 @@ use crate::due_work::WorkOutcome;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
 use crate::limits::{
-    BATCH_MAX, DEDUP_ID_BYTES_MAX, DEDUP_IDS_PER_QUEUE_MAX, GROUP_BYTES_MAX, IDEMPOTENCY_WINDOW_S,
+    IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_DEDUP_IDS_PER_QUEUE, MAX_GROUP_BYTES,
 };
 use crate::load::row_error;
 use crate::queue::Queue;
@@ -91,9 +91,9 @@ impl DedupKey {
     pub(crate) const fn is_valid(&self) -> bool {
         match self {
             Self::Message { group, id } => {
-                group.len() <= GROUP_BYTES_MAX && id.len() <= DEDUP_ID_BYTES_MAX
+                group.len() <= MAX_GROUP_BYTES && id.len() <= MAX_DEDUP_ID_BYTES
             }
-            Self::Send(key) | Self::Receive(key) => key.len() <= DEDUP_ID_BYTES_MAX,
+            Self::Send(key) | Self::Receive(key) => key.len() <= MAX_DEDUP_ID_BYTES,
         }
     }
 
@@ -106,7 +106,7 @@ impl DedupKey {
 /// Names the rows that a send may read. They cover both scopes, since an earlier command of the
 /// same batch may change the scope.
 pub(crate) fn name_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
-    for message in messages.iter().take(BATCH_MAX).filter(|message| !message.dedup_id.is_empty()) {
+    for message in messages.iter().take(MAX_BATCH).filter(|message| !message.dedup_id.is_empty()) {
         keys.extend(DedupKey::of_message(message, false).row_key(queue));
         if !message.group.is_empty() {
             keys.extend(DedupKey::of_message(message, true).row_key(queue));
@@ -165,7 +165,7 @@ impl Queue {
     pub(crate) fn check_dedup_room(&self, count: usize) -> Result<(), Refusal> {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         let after = self.counters.dedup_ids.count.saturating_add(count);
-        Refusal::TooManyDedupIds.unless(count == 0 || after <= DEDUP_IDS_PER_QUEUE_MAX)
+        Refusal::TooManyDedupIds.unless(count == 0 || after <= MAX_DEDUP_IDS_PER_QUEUE)
     }
 
     /// The earliest end of a window that starts at `now`.

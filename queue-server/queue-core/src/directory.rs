@@ -19,7 +19,7 @@ use crate::directory_command::{
     AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind, QueueLocation,
 };
 use crate::key_pairs::{KeyPair, KeyPairs};
-use crate::limits::PARTITIONS_MAX;
+use crate::limits::MAX_PARTITIONS;
 use crate::load::{read_name, scan};
 use crate::location_update::LocationUpdate;
 use crate::names::{is_queue_name, stored_name};
@@ -29,7 +29,7 @@ use crate::partition_counts::{PartitionCounts, SetPartitions};
 const QUEUE_ROW: u8 = 0x20;
 const TOPIC_ROW: u8 = 0x21;
 /// Most names in a directory.
-const NAMES_MAX: usize = 100_000;
+const MAX_NAMES: usize = 100_000;
 
 /// The state of the directory. All of it is in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,8 +96,9 @@ impl DirectoryMachine {
             |group: &GroupId| self.locations.values().filter(|it| it.group == *group).count();
         let emptiest = || command.groups.iter().min_by_key(|group| (names(group), group.0));
         let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
-        let group = colocate_with.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
-        if self.locations.len() >= NAMES_MAX {
+        let group =
+            colocate_with.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
+        if self.locations.len() >= MAX_NAMES {
             return Err(DirectoryRefusal::DirectoryFull);
         }
         let location = QueueLocation { group, epoch: 1 };
@@ -137,7 +138,7 @@ impl DirectoryMachine {
         if !is_queue_name(&command.name) || self.location(&command.name).is_none() {
             return Err(DirectoryRefusal::NameInvalid);
         }
-        if command.partitions > PARTITIONS_MAX {
+        if command.partitions > MAX_PARTITIONS {
             return Err(DirectoryRefusal::TooManyPartitions);
         }
         Ok(self.partitions.set(command, rows))
@@ -274,7 +275,8 @@ mod tests {
                 panic!("unexpected reply to {command:?}")
             };
             assert_eq!(location.map(|location| location.group.0), expected, "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let spellings = |kind, name| host.machine().spellings(kind, name);
@@ -311,7 +313,8 @@ mod tests {
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
             if index == 10 {
                 let pair = host.machine().key_pair("AKIDa").expect("key exists");
@@ -344,7 +347,8 @@ mod tests {
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(Ok(())), "{command:?}");
             let pair = host.machine().key_pair("AKIDa").expect("key exists");
-            let grants = pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));
+            let grants =
+                pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));
             assert_eq!(grants.collect::<Vec<_>>(), expected, "{command:?}");
         }
     }

@@ -6,7 +6,7 @@ use crate::key_pairs::{KeyCommand, KeyRefusal};
 use crate::partition_counts::SetPartitions;
 
 /// Most groups that a command may list.
-const GROUPS_MAX: usize = 64;
+const MAX_GROUPS: usize = 64;
 
 /// What a name belongs to. A queue and a topic may have the same name, and be in different groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
@@ -34,7 +34,7 @@ pub struct AssignLocation {
     /// The name of the queue or topic.
     pub name: String,
     /// The groups to choose from. The one with the fewest names is chosen.
-    #[layout(max = GROUPS_MAX)]
+    #[layout(max = MAX_GROUPS)]
     pub groups: Vec<GroupId>,
     /// Name of a related queue, such as the dead-letter queue, to use the same group; may be empty.
     pub colocate_with: String,

@@ -9,7 +9,7 @@ use machine::{Key, Layout, TimestampMs};
 
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{EVENTS_ERASE_MAX, REDRIVE_PICKS_MAX};
+use crate::limits::{MAX_EVENTS_ERASE, MAX_REDRIVE_PICKS};
 use crate::migration_batch::MigrationBatch;
 
 /// One item of a tick.
@@ -138,7 +138,7 @@ pub struct RedriveBatch {
     /// The end of the range; the greatest number if there are no more messages.
     pub to: u64,
     /// The messages that match, in the order of positions.
-    #[layout(max = REDRIVE_PICKS_MAX)]
+    #[layout(max = MAX_REDRIVE_PICKS)]
     pub picks: Vec<RedrivePick>,
 }
 
@@ -194,7 +194,7 @@ impl DueWork {
             }
             Self::Migrate { queue, batch } => batch.keys(*queue, named),
             Self::Events { queue, from, to } => {
-                let to = (*to).min(from.saturating_add(EVENTS_ERASE_MAX));
+                let to = (*to).min(from.saturating_add(MAX_EVENTS_ERASE));
                 named.extend((*from..to).map(|number| keys::event(*queue, number)));
             }
             _ => {

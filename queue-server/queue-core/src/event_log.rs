@@ -15,7 +15,7 @@ use crate::due_work::WorkOutcome;
 use crate::event::NewEvent;
 use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::{EVENT_MS_MAX, EVENTS_ERASE_MAX, EVENTS_PER_QUEUE_MAX};
+use crate::limits::{MAX_EVENT_MS, MAX_EVENTS_ERASE, MAX_EVENTS_PER_QUEUE};
 
 /// The numbers of one queue's events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
@@ -40,7 +40,7 @@ impl EventLog {
     pub(crate) fn next_due(&self) -> Option<TimestampMs> {
         let has_dropped = self.erased < self.floor;
         (!self.is_erased())
-            .then(|| if has_dropped { TimestampMs(0) } else { self.oldest.plus(EVENT_MS_MAX) })
+            .then(|| if has_dropped { TimestampMs(0) } else { self.oldest.plus(MAX_EVENT_MS) })
     }
 
     /// Records an event of `queue`.
@@ -50,7 +50,7 @@ impl EventLog {
         }
         let number = self.next;
         self.next = number.saturating_add(1);
-        self.floor = self.floor.max(self.next.saturating_sub(EVENTS_PER_QUEUE_MAX));
+        self.floor = self.floor.max(self.next.saturating_sub(MAX_EVENTS_PER_QUEUE));
         rows.put(keys::event(queue, number), event.to_bytes());
         rows.put(keys::event_index(event.id, queue, number), machine::Key::new());
         rows.put(keys::event_log(queue), self.to_bytes());
@@ -77,14 +77,14 @@ impl EventLog {
             return WorkOutcome::NotDue;
         }
         let before = *self;
-        let to = to.min(from.saturating_add(EVENTS_ERASE_MAX)).min(self.next);
+        let to = to.min(from.saturating_add(MAX_EVENTS_ERASE)).min(self.next);
         for number in from..to {
             let key = keys::event(queue, number);
             let event = rows.get(&key).map(NewEvent::from_bytes).and_then(Result::ok);
             assert!(event.is_some(), "the row of an event exists and can be decoded");
             let Some(event) = event else { break };
             self.oldest = event.time;
-            if number >= self.floor && event.time.plus(EVENT_MS_MAX) > now {
+            if number >= self.floor && event.time.plus(MAX_EVENT_MS) > now {
                 break;
             }
             rows.delete(key);

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::lane::{LaneName, ServiceTime};
-use crate::limits::PRIORITY_MAX;
+use crate::limits::MAX_PRIORITY;
 
 /// The lanes of one tenant with one priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) struct FairScheduler {
 }
 
 fn rank(name: &LaneName) -> Rank {
-    PRIORITY_MAX.saturating_sub(name.priority)
+    MAX_PRIORITY.saturating_sub(name.priority)
 }
 
 impl FairScheduler {

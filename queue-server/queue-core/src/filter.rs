@@ -11,7 +11,7 @@
 
 use machine::Layout;
 
-use crate::limits::{ROUTING_KEY_BYTES_MAX, ROUTING_KEY_DOTS_MAX, TAG_CHARS_MAX, TAGS_MAX};
+use crate::limits::{MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS, MAX_TAG_CHARS, MAX_TAGS};
 use crate::refusal::Refusal;
 
 /// How the subscriptions of a topic select messages.
@@ -32,7 +32,7 @@ impl FilterKind {
         match self {
             Self::Tags => check_tags(filters),
             Self::Routing => Refusal::BindingKeysOutOfRange.unless(
-                filters.len() <= TAGS_MAX
+                filters.len() <= MAX_TAGS
                     && filters.iter().all(|key| !key.is_empty() && is_routing_key(key)),
             ),
         }
@@ -52,13 +52,13 @@ impl FilterKind {
 
 /// Refuses: `TagsOutOfRange`.
 pub(crate) fn check_tags(tags: &[String]) -> Result<(), Refusal> {
-    let fits = |tag: &String| (1..=TAG_CHARS_MAX).contains(&tag.chars().count());
-    Refusal::TagsOutOfRange.unless(tags.len() <= TAGS_MAX && tags.iter().all(fits))
+    let fits = |tag: &String| (1..=MAX_TAG_CHARS).contains(&tag.chars().count());
+    Refusal::TagsOutOfRange.unless(tags.len() <= MAX_TAGS && tags.iter().all(fits))
 }
 
 /// Whether `key` is a valid routing key. An empty one has no words.
 pub(crate) fn is_routing_key(key: &str) -> bool {
-    key.len() <= ROUTING_KEY_BYTES_MAX && key.matches('.').count() <= ROUTING_KEY_DOTS_MAX
+    key.len() <= MAX_ROUTING_KEY_BYTES && key.matches('.').count() <= MAX_ROUTING_KEY_DOTS
 }
 
 fn words(key: &str) -> Vec<&str> {

@@ -10,7 +10,7 @@ use crate::address::BlockedReason;
 use crate::event::QueueEvent;
 use crate::ids::{MessageId, QueueId};
 use crate::keys;
-use crate::limits::SEARCH_ROWS_MAX;
+use crate::limits::MAX_SEARCH_ROWS;
 use crate::peek::{MessageView, PeekState, read_delayed_from};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -81,8 +81,8 @@ impl QueueMachine {
             return Ok(MessageLookup { found: None, is_complete: true });
         };
         let from = keys::delayed_epoch(queue.id, queue.counters.delay_epoch);
-        let delayed = read_delayed_from(rows, queue, &from, SEARCH_ROWS_MAX)?;
-        let has_read_all = delayed.len() < SEARCH_ROWS_MAX;
+        let delayed = read_delayed_from(rows, queue, &from, MAX_SEARCH_ROWS)?;
+        let has_read_all = delayed.len() < MAX_SEARCH_ROWS;
         let found = delayed.into_iter().find(|delayed| delayed.message.id == id);
         let found = found.map(|message| located(queue, PeekState::Delayed, None, message));
         Ok(MessageLookup { is_complete: has_read_all || found.is_some(), found })

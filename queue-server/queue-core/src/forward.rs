@@ -9,7 +9,7 @@ use machine::{Context, Rows, TimestampMs};
 use crate::address::{BlockedReason, QueueAddress};
 use crate::due_work::WorkOutcome;
 use crate::ids::QueueId;
-use crate::limits::FORWARD_RETRY_MS_MAX;
+use crate::limits::MAX_FORWARD_RETRY_MS;
 use crate::message::MessageRow;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -73,7 +73,7 @@ impl Queue {
     pub(crate) fn note_forward_failure(&mut self, now: TimestampMs, blocked: BlockedReason) {
         let former = self.counters.failing.map_or(0, |failing| failing.times);
         let wait_ms =
-            1_000_u64.saturating_mul(2_u64.saturating_pow(former)).min(FORWARD_RETRY_MS_MAX);
+            1_000_u64.saturating_mul(2_u64.saturating_pow(former)).min(MAX_FORWARD_RETRY_MS);
         self.note_failure(now, Some(blocked), now.plus(wait_ms));
     }
 }

@@ -39,7 +39,7 @@ impl Queue {
             let first_leased = self.batch_leases.range(from.min(to)..to).next();
             let count =
                 first_leased.map_or(u64::MAX, |(seq, _)| self.index.count_ready((from, *seq)));
-            self.lanes.set_batch_max(lane, Some(count));
+            self.lanes.set_max_batch(lane, Some(count));
         }
     }
 }

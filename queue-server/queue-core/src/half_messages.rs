@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use machine::{Layout, TimestampMs};
 
 use crate::ids::MessageId;
-use crate::limits::DECISIONS_MAX;
+use crate::limits::MAX_DECISIONS;
 
 /// When one half message is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
@@ -127,7 +127,7 @@ impl HalfMessages {
         let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
         self.load_outcome(number, outcome);
         let dropped =
-            if self.outcomes.len() > DECISIONS_MAX { self.outcomes.pop_first() } else { None };
+            if self.outcomes.len() > MAX_DECISIONS { self.outcomes.pop_first() } else { None };
         if let Some((_, old)) = dropped {
             self.outcome_by_id.remove(&old.id);
         }

@@ -13,7 +13,7 @@
 
 use machine::{BodyRef, GroupId, Layout};
 
-use crate::limits::{DELIVERY_BITS, GROUP_BITS, MESSAGE_BITS, QUEUE_ID_BITS, QUEUE_ID_MAX};
+use crate::limits::{DELIVERY_BITS, GROUP_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS};
 
 /// Id of a queue, from 1 on. A queue that is created again under the same name gets another id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
@@ -35,7 +35,7 @@ pub struct DeliveryNumber(pub u64);
 impl QueueId {
     /// The id after this one. `None`: all are used up.
     pub(crate) fn next(self) -> Option<Self> {
-        self.0.checked_add(1).filter(|next| *next <= QUEUE_ID_MAX).map(Self)
+        self.0.checked_add(1).filter(|next| *next <= MAX_QUEUE_ID).map(Self)
     }
 }
 
@@ -43,7 +43,7 @@ impl MessageId {
     /// The id of the `count`-th message of `queue`. `None`: a component does not fit its bits.
     pub(crate) fn new(group: GroupId, queue: QueueId, count: u64) -> Option<Self> {
         let fits =
-            group.0 >> GROUP_BITS == 0 && queue.0 <= QUEUE_ID_MAX && count >> MESSAGE_BITS == 0;
+            group.0 >> GROUP_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
         let high = u64::from(group.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
         fits.then_some(Self(high | u64::from(queue.0) << MESSAGE_BITS | count))
     }
@@ -57,7 +57,7 @@ impl MessageId {
     /// The queue that assigned this id.
     pub(crate) const fn origin_queue(self) -> QueueId {
         // The mask leaves 20 bits.
-        QueueId((self.0 >> MESSAGE_BITS & QUEUE_ID_MAX as u64) as u32)
+        QueueId((self.0 >> MESSAGE_BITS & MAX_QUEUE_ID as u64) as u32)
     }
 
     /// The key of the message's body.
@@ -75,7 +75,7 @@ impl MessageId {
 impl DeliveryNumber {
     /// The number of the `count`-th delivery of `queue`. `None`: a component does not fit its bits.
     pub(crate) fn new(queue: QueueId, count: u64) -> Option<Self> {
-        let fits = queue.0 <= QUEUE_ID_MAX && count >> DELIVERY_BITS == 0;
+        let fits = queue.0 <= MAX_QUEUE_ID && count >> DELIVERY_BITS == 0;
         fits.then_some(Self(u64::from(queue.0) << DELIVERY_BITS | count))
     }
 }
@@ -83,7 +83,7 @@ impl DeliveryNumber {
 #[cfg(test)]
 mod tests {
     use super::{DeliveryNumber, MessageId, QueueId};
-    use crate::limits::QUEUE_ID_MAX;
+    use crate::limits::MAX_QUEUE_ID;
     use machine::GroupId;
 
     #[test]
@@ -91,9 +91,9 @@ mod tests {
         let rows = [
             (0, 1, 1, Some(0x0000_0010_0000_0001)),
             (0xab, 0x1_2345, 0x7, Some(0xab12_3450_0000_0007)),
-            (255, QUEUE_ID_MAX, (1 << 36) - 1, Some(u64::MAX)),
+            (255, MAX_QUEUE_ID, (1 << 36) - 1, Some(u64::MAX)),
             (256, 1, 1, None),
-            (0, QUEUE_ID_MAX + 1, 1, None),
+            (0, MAX_QUEUE_ID + 1, 1, None),
             (0, 1, 1 << 36, None),
         ];
         for (group, queue, count, id) in rows {
@@ -105,8 +105,8 @@ mod tests {
     fn delivery_number_consists_of_queue_and_count() {
         let rows = [
             (1, 1, Some(0x0000_1000_0000_0001)),
-            (QUEUE_ID_MAX, (1 << 44) - 1, Some(u64::MAX)),
-            (QUEUE_ID_MAX + 1, 1, None),
+            (MAX_QUEUE_ID, (1 << 44) - 1, Some(u64::MAX)),
+            (MAX_QUEUE_ID + 1, 1, None),
             (1, 1 << 44, None),
         ];
         for (queue, count, number) in rows {
@@ -117,6 +117,6 @@ mod tests {
     #[test]
     fn queue_ids_are_limited() {
         assert_eq!(QueueId(0).next(), Some(QueueId(1)));
-        assert_eq!(QueueId(QUEUE_ID_MAX).next(), None);
+        assert_eq!(QueueId(MAX_QUEUE_ID).next(), None);
     }
 }

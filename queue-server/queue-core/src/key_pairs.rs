@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use machine::{Key, Layout, LoadError, RowSource, Rows, TimestampMs};
 
-use crate::limits::{GRANTS_MAX, KEY_ID_BYTES_MAX, KEY_PAIRS_MAX, SECRET_BYTES_MAX};
+use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_SECRET_BYTES};
 use crate::load::scan;
 use crate::names::{is_name_prefix, is_queue_name};
 use crate::partition::split_partition_name;
@@ -72,7 +72,7 @@ impl Secret {
     }
 
     fn is_valid(&self) -> bool {
-        (1..=SECRET_BYTES_MAX).contains(&self.0.len())
+        (1..=MAX_SECRET_BYTES).contains(&self.0.len())
     }
 }
 
@@ -220,14 +220,14 @@ impl KeyPairs {
     ) -> Result<(), KeyRefusal> {
         let pair = match command {
             KeyCommand::Create { id, secret, grants } => {
-                let are_valid = grants.len() <= GRANTS_MAX && grants.iter().all(Grant::is_valid);
+                let are_valid = grants.len() <= MAX_GRANTS && grants.iter().all(Grant::is_valid);
                 if !is_key_id(&id) || !secret.is_valid() || !are_valid {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 if self.0.contains_key(&id) {
                     return Err(KeyRefusal::KeyExists);
                 }
-                if self.0.len() >= KEY_PAIRS_MAX {
+                if self.0.len() >= MAX_KEY_PAIRS {
                     return Err(KeyRefusal::TooManyKeys);
                 }
                 KeyPair { id, secret, former: None, grants, created: now, rotated: now }
@@ -251,7 +251,7 @@ impl KeyPairs {
                     pair.grants.retain(|known| known.pattern != grant.pattern);
                     pair.grants.extend((grant.permissions != 0).then_some(grant));
                 }
-                if pair.grants.len() > GRANTS_MAX {
+                if pair.grants.len() > MAX_GRANTS {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 pair
@@ -277,7 +277,7 @@ fn row_key(id: &str) -> Key {
 pub fn is_key_id(id: &str) -> bool {
     let is_valid =
         |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    id.len() <= KEY_ID_BYTES_MAX && id.strip_prefix(ID_PREFIX).is_some_and(is_valid)
+    id.len() <= MAX_KEY_ID_BYTES && id.strip_prefix(ID_PREFIX).is_some_and(is_valid)
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ pub(crate) struct QueueLane {
     pub(crate) is_held: bool,
     /// Most messages that a receive can take, see `group_batches`. `None`: the queue has none.
     #[layout(skip)]
-    pub(crate) batch_max: Option<u64>,
+    pub(crate) max_batch: Option<u64>,
 }
 
 /// The part of a lane's state that [`crate::lanes::Lanes`] keeps sums and indexes of.
@@ -141,7 +141,7 @@ impl QueueLane {
             stale: 0,
             leased: 0,
             is_held: false,
-            batch_max: None,
+            max_batch: None,
         }
     }
 
@@ -157,7 +157,7 @@ impl QueueLane {
             0
         } else {
             // Without batches, the messages of a message group are delivered one after another.
-            self.batch_max.unwrap_or(u64::from(self.leased == 0)).min(self.visible)
+            self.max_batch.unwrap_or(u64::from(self.leased == 0)).min(self.visible)
         }
     }
 

@@ -27,7 +27,7 @@ use crate::fair_scheduler::{FairScheduler, ServiceKey};
 use crate::ids::QueueId;
 use crate::keys;
 use crate::lane::{LaneName, LaneSummary, OldestMessage, QueueLane, ServiceTime, Watermarks};
-use crate::limits::{LANE_NUMBER_BITS, LANES_MAX, MESSAGE_BITS};
+use crate::limits::{LANE_NUMBER_BITS, MAX_LANES, MESSAGE_BITS};
 use crate::range_set::RangeSet;
 
 /// The number of the default lane.
@@ -71,7 +71,7 @@ pub(crate) struct Lanes {
     pub(crate) is_arriving: bool,
     /// See `group_batches`.
     has_batches: bool,
-    /// Lanes that have changed since their `batch_max` was computed.
+    /// Lanes that have changed since their `max_batch` was computed.
     outdated_batches: BTreeSet<u32>,
     dirty: BTreeSet<u32>,
 }
@@ -211,7 +211,7 @@ impl Lanes {
             return *lane;
         }
         let lane = u32::try_from(self.used.first_gap(1)).unwrap_or(u32::MAX);
-        assert!(u64::from(lane) <= LANES_MAX, "the caller checks the limit on lanes");
+        assert!(u64::from(lane) <= MAX_LANES, "the caller checks the limit on lanes");
         let next = lane_start(lane).saturating_add(self.fresh);
         let served = self.scheduler.new_lane(name, now);
         let is_held = self.must_wait(name);
@@ -268,7 +268,7 @@ impl Lanes {
             lane.visible = lane.visible.saturating_sub(count);
             lane.leased = lane.leased.saturating_add(count);
             // The first message of a message group is leased now.
-            lane.batch_max = lane.batch_max.and(Some(0));
+            lane.max_batch = lane.max_batch.and(Some(0));
             lane.name.clone()
         });
         if let Some(name) = name {
@@ -305,7 +305,7 @@ impl Lanes {
         if has_batches {
             self.outdated_batches.extend(groups);
         } else {
-            groups.into_iter().for_each(|lane| self.set_batch_max(lane, None));
+            groups.into_iter().for_each(|lane| self.set_max_batch(lane, None));
         }
     }
 
@@ -313,10 +313,10 @@ impl Lanes {
         self.outdated_batches.first().copied()
     }
 
-    pub(crate) fn set_batch_max(&mut self, lane: u32, batch_max: Option<u64>) {
+    pub(crate) fn set_max_batch(&mut self, lane: u32, max_batch: Option<u64>) {
         // It is not part of the row.
         let was_dirty = self.dirty.contains(&lane);
-        self.change(lane, |lane| lane.batch_max = batch_max);
+        self.change(lane, |lane| lane.max_batch = max_batch);
         if !was_dirty {
             self.dirty.remove(&lane);
         }
@@ -462,7 +462,7 @@ impl Lanes {
         let is_new = !self.lanes.contains_key(&number)
             && !self.by_name.contains_key(&it.name)
             && !it.name.is_default();
-        if !is_new || lane > LANES_MAX || lane_of(it.marks.next) != number {
+        if !is_new || lane > MAX_LANES || lane_of(it.marks.next) != number {
             return Err(DecodeError::Invalid("lane"));
         }
         self.insert(number, it);

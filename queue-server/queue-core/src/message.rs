@@ -9,7 +9,7 @@ use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
 use crate::ids::{MessageId, QueueId, TopicId};
 use crate::lane::LaneName;
-use crate::limits::{HEADER_NAME_BYTES_MAX, HEADER_VALUE_BYTES_MAX, HEADERS_MAX, PRIORITY_DEFAULT};
+use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, PRIORITY_DEFAULT};
 use crate::names::stored_name;
 use crate::partition::split_partition_name;
 use crate::subscription::NotifyFormat;
@@ -151,10 +151,10 @@ impl Origin {
 /// Whether the headers of a message are within the limits.
 pub(crate) fn headers_fit(headers: &[Header]) -> bool {
     let fits = |header: &Header| {
-        (1..=HEADER_NAME_BYTES_MAX).contains(&header.name.len())
-            && header.value.len() <= HEADER_VALUE_BYTES_MAX
+        (1..=MAX_HEADER_NAME_BYTES).contains(&header.name.len())
+            && header.value.len() <= MAX_HEADER_VALUE_BYTES
     };
-    headers.len() <= HEADERS_MAX && headers.iter().all(fits)
+    headers.len() <= MAX_HEADERS && headers.iter().all(fits)
 }
 
 /// Size of a message: body and headers. Units: bytes.

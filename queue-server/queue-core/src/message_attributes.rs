@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use machine::{Layout, Writer};
 
-use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, MESSAGE_ATTRIBUTES_MAX};
+use crate::limits::{MAX_ATTRIBUTE_NAME_BYTES, MAX_MESSAGE_ATTRIBUTES};
 use crate::message::MessageRow;
 use crate::refusal::Refusal;
 
@@ -56,27 +56,27 @@ fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAtt
     (end, Vec::from_bytes(&stored.slice(end..)).ok())
 }
 
-/// Checks a body with its attributes. Their names, types and values count towards `bytes_max`, as
+/// Checks a body with its attributes. Their names, types and values count towards `max_bytes`, as
 /// in SQS.
 ///
 /// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
 pub(crate) fn check_body(
     stored: &Bytes,
     attribute_bytes: u32,
-    bytes_max: u32,
+    max_bytes: u32,
 ) -> Result<(), Refusal> {
     let (body_bytes, attributes) = decode(stored, attribute_bytes);
     let sizes = attributes.iter().flatten();
     let sizes = sizes.flat_map(|it| [it.name.len(), it.data_type.len(), it.value.len()]);
     let bytes = sizes.fold(body_bytes, usize::saturating_add);
     Refusal::BodyEmpty.unless(body_bytes > 0)?;
-    Refusal::BodyTooLarge.unless(u32::try_from(bytes).is_ok_and(|bytes| bytes <= bytes_max))?;
+    Refusal::BodyTooLarge.unless(u32::try_from(bytes).is_ok_and(|bytes| bytes <= max_bytes))?;
     let fits = |attribute: &MessageAttribute| {
-        (1..=ATTRIBUTE_NAME_BYTES_MAX).contains(&attribute.name.len())
-            && attribute.data_type.len() <= ATTRIBUTE_NAME_BYTES_MAX
+        (1..=MAX_ATTRIBUTE_NAME_BYTES).contains(&attribute.name.len())
+            && attribute.data_type.len() <= MAX_ATTRIBUTE_NAME_BYTES
     };
     Refusal::HeadersOutOfRange.unless(
-        attributes.is_some_and(|all| all.len() <= MESSAGE_ATTRIBUTES_MAX && all.iter().all(fits)),
+        attributes.is_some_and(|all| all.len() <= MAX_MESSAGE_ATTRIBUTES && all.iter().all(fits)),
     )
 }
 

@@ -22,7 +22,7 @@ use machine::{DecodeError, Key, Layout, Rows};
 
 use crate::ids::{MessageId, QueueId};
 use crate::keys::{self, pack_of, pack_start};
-use crate::limits::{PAGE, PAGE_PIECES_MAX};
+use crate::limits::{MAX_PAGE_PIECES, PAGE};
 use crate::range_set::RangeSet;
 use crate::run_map::{MessageRun, RunMap};
 
@@ -40,7 +40,7 @@ enum Packing {
 
 /// One bit for each position of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
-struct PackedBitmap(#[layout(max = PAGE_PIECES_MAX / WORD_BITS)] Vec<u64>);
+struct PackedBitmap(#[layout(max = MAX_PAGE_PIECES / WORD_BITS)] Vec<u64>);
 
 /// The messages of a page: ready, leased and retained ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,7 +77,7 @@ fn bit(offset: u16) -> (usize, u64) {
 impl PackedBitmap {
     /// A bitmap in which all bits before `offset` have the value `is_set`.
     fn filled_before(offset: u16, is_set: bool) -> Self {
-        let mut bitmap = Self(vec![0; PAGE_PIECES_MAX / WORD_BITS]);
+        let mut bitmap = Self(vec![0; MAX_PAGE_PIECES / WORD_BITS]);
         (0..offset).filter(|_| is_set).for_each(|before| bitmap.set(before));
         bitmap
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use machine::{DecodeError, Layout, Reader, Writer};
 
-use crate::limits::{METADATA_BYTES_PER_QUEUE_MAX, METADATA_KEY_BYTES_MAX, METADATA_KEYS_MAX};
+use crate::limits::{MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_KEY_BYTES, MAX_METADATA_KEYS};
 
 /// Keys and their values. Clones share them, since attributes are cloned for every receive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,9 +46,9 @@ impl Metadata {
     }
 
     pub(crate) fn is_valid(&self) -> bool {
-        self.entries.len() <= METADATA_KEYS_MAX
-            && self.bytes <= METADATA_BYTES_PER_QUEUE_MAX
-            && self.entries.keys().all(|key| (1..=METADATA_KEY_BYTES_MAX).contains(&key.len()))
+        self.entries.len() <= MAX_METADATA_KEYS
+            && self.bytes <= MAX_METADATA_BYTES_PER_QUEUE
+            && self.entries.keys().all(|key| (1..=MAX_METADATA_KEY_BYTES).contains(&key.len()))
     }
 
     /// Whether the keys have the expected values. A missing key has the empty value.

@@ -11,7 +11,7 @@ use crate::due_work::DueWork;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
 use crate::lanes::lane_of;
-use crate::limits::{MIGRATION_DEDUP_IDS_MAX, MIGRATION_MESSAGES_MAX, TICK_MIGRATIONS_MAX};
+use crate::limits::{MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_TICK_MIGRATIONS};
 use crate::load::row_error;
 use crate::migration::{MigrationPhase, OutgoingMigration};
 use crate::queue::Queue;
@@ -25,10 +25,10 @@ pub struct MigrationBatch {
     /// Whether no deduplication window follows these.
     pub is_last_window: bool,
     /// The keys of deduplication windows, in order.
-    #[layout(max = MIGRATION_DEDUP_IDS_MAX)]
+    #[layout(max = MAX_MIGRATION_DEDUP_IDS)]
     pub windows: Vec<(TimestampMs, u64)>,
     /// Messages, in the order in which they are sent.
-    #[layout(max = MIGRATION_MESSAGES_MAX)]
+    #[layout(max = MAX_MIGRATION_MESSAGES)]
     pub messages: Vec<MigratingMessage>,
 }
 
@@ -117,7 +117,7 @@ impl WorkFinder<'_> {
         sending.sort_by_key(|migration| {
             (migration.phase != MigrationPhase::Leases, migration.changed)
         });
-        let most = self.items.len().saturating_add(TICK_MIGRATIONS_MAX);
+        let most = self.items.len().saturating_add(MAX_TICK_MIGRATIONS);
         for migration in sending {
             if self.items.len() >= most {
                 break;
@@ -169,7 +169,7 @@ impl WorkFinder<'_> {
         let mut failure = None;
         self.rows.scan(&from, &prefix_end(&keys::dedup_windows(queue.id)), &mut |key, _| {
             match keys::read_dedup_window(key) {
-                Ok(window) if batch.windows.len() < MIGRATION_DEDUP_IDS_MAX => {
+                Ok(window) if batch.windows.len() < MAX_MIGRATION_DEDUP_IDS => {
                     batch.windows.push(window);
                 }
                 Ok(_) => {
@@ -193,14 +193,14 @@ impl WorkFinder<'_> {
         }
         let others =
             queue.leases.iter().filter(|(_, it)| !queue.batch_leases.contains_key(&it.seq));
-        for (delivery, lease) in others.take(MIGRATION_MESSAGES_MAX) {
+        for (delivery, lease) in others.take(MAX_MIGRATION_MESSAGES) {
             let seq = lease.seq;
             let message = |body| MigratingMessage::Leased { delivery, seq, body };
             if !self.add_message(queue.index.id(seq), batch, message)? {
                 return Ok(());
             }
         }
-        for (id, _) in queue.halves.iter_from(MessageId(0)).take(MIGRATION_MESSAGES_MAX) {
+        for (id, _) in queue.halves.iter_from(MessageId(0)).take(MAX_MIGRATION_MESSAGES) {
             if !self.add_message(id, batch, |body| MigratingMessage::Half { id, body })? {
                 break;
             }
@@ -219,7 +219,7 @@ impl WorkFinder<'_> {
         for (&seq, &delivery) in &queue.batch_leases {
             let before = (queue.visible_span(lane_of(seq), from).0.min(seq), seq);
             // List one more than fits, to detect a full batch.
-            for seq in queue.index.list_ready(before, MIGRATION_MESSAGES_MAX.saturating_add(1)) {
+            for seq in queue.index.list_ready(before, MAX_MIGRATION_MESSAGES.saturating_add(1)) {
                 let message = |body| MigratingMessage::Ready { seq, body };
                 if !self.add_message(queue.index.id(seq), batch, message)? {
                     return Ok(false);
@@ -239,7 +239,7 @@ impl WorkFinder<'_> {
         queue: &Queue,
         batch: &mut MigrationBatch,
     ) -> Result<(), StoreFailure> {
-        for seq in queue.visible_for_migration(MIGRATION_MESSAGES_MAX) {
+        for seq in queue.visible_for_migration(MAX_MIGRATION_MESSAGES) {
             let message = |body| MigratingMessage::Ready { seq, body };
             if !self.add_message(queue.index.id(seq), batch, message)? {
                 return Ok(());
@@ -269,7 +269,7 @@ impl WorkFinder<'_> {
         self.rows.scan(&from, &to, &mut |key, _| match keys::read_delayed(key) {
             Ok((_, due, id)) => {
                 found.push((due, id));
-                found.len() < MIGRATION_MESSAGES_MAX
+                found.len() < MAX_MIGRATION_MESSAGES
             }
             Err(error) => {
                 failure = Some(row_error(key, error));
@@ -286,7 +286,7 @@ impl WorkFinder<'_> {
         batch: &mut MigrationBatch,
         message: impl FnOnce(Bytes) -> MigratingMessage,
     ) -> Result<bool, StoreFailure> {
-        if batch.messages.len() >= MIGRATION_MESSAGES_MAX {
+        if batch.messages.len() >= MAX_MIGRATION_MESSAGES {
             return Ok(false);
         }
         match self.read_body(id)? {

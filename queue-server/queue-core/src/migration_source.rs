@@ -12,7 +12,7 @@ use crate::dedup::{DedupEntry, DedupWindow};
 use crate::due_work::WorkOutcome;
 use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::{MIGRATIONS_MAX, RECORD_DEDUP_IDS_MAX};
+use crate::limits::{MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS};
 use crate::message::{self, MessageRow};
 use crate::migration::{MigrationPhase, OutgoingMigration};
 use crate::migration_batch::{MigratingMessage, MigrationBatch};
@@ -41,7 +41,7 @@ impl QueueMachine {
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
         let is_known = self.outgoing.contains_key(stored_name(name));
-        Refusal::TooManyQueues.unless(is_known || self.outgoing.len() < MIGRATIONS_MAX)?;
+        Refusal::TooManyQueues.unless(is_known || self.outgoing.len() < MAX_MIGRATIONS)?;
         check_group(Some(to))?;
         let is_redriven =
             self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
@@ -271,7 +271,7 @@ fn send(migration: &OutgoingMigration, message: MigrationMessage, rows: &mut Row
 }
 
 fn send_windows(migration: &mut OutgoingMigration, windows: &[DedupWindow], rows: &mut Rows) {
-    for windows in windows.chunks(RECORD_DEDUP_IDS_MAX) {
+    for windows in windows.chunks(MAX_RECORD_DEDUP_IDS) {
         let mut ids = Vec::with_capacity(windows.len());
         for window in windows.iter().copied() {
             let row = rows.get(&keys::dedup_window(migration.queue, window));

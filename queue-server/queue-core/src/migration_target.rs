@@ -13,7 +13,7 @@ use crate::half_messages::HalfMessage;
 use crate::ids::QueueId;
 use crate::keys;
 use crate::leases::Lease;
-use crate::limits::{LANES_MAX, LANES_PER_QUEUE_MAX, QUEUE_SLOTS_MAX, QUEUES_MAX, UNSETTLED_MAX};
+use crate::limits::{MAX_LANES, MAX_LANES_PER_QUEUE, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
 use crate::location_update::LocationUpdate;
 use crate::message::MessageRow;
 use crate::migration::IncomingMigration;
@@ -86,13 +86,13 @@ impl QueueMachine {
         // with the redirect.
         let former = self.outgoing.get(stored_name(&request.name));
         Refusal::QueueMigrating.unless(former.is_none_or(|it| !it.phase.is_running()))?;
-        let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUE_SLOTS_MAX;
+        let has_room = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_room)?;
         Refusal::TooManyLeased
-            .unless(self.unsettled.saturating_add(request.unsettled) <= UNSETTLED_MAX)?;
+            .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         let lanes_fit =
-            request.lanes <= self.lane_room() && request.lanes <= LANES_PER_QUEUE_MAX / 2;
+            request.lanes <= self.lane_room() && request.lanes <= MAX_LANES_PER_QUEUE / 2;
         Refusal::TooManyLanes.unless(lanes_fit)?;
         let id = self.assign_id(rows)?;
         let attributes = request.attributes.relative_to(context.group);
@@ -236,14 +236,14 @@ impl Queue {
     /// one before all messages have arrived. A message that waited for one of them would block the
     /// migration.
     fn has_lane_for_migrated(&self, row: &MessageRow, room: u64) -> bool {
-        let has_room = room > 0 && self.lanes.count() < LANES_MAX;
+        let has_room = room > 0 && self.lanes.count() < MAX_LANES;
         has_room
             || (self.lanes.exists(&row.lane_name())
                 && self.lanes.exists(&self.lanes.lane_for_new(row.lane_name())))
     }
 
     fn has_any_lane_for(&self, row: &MessageRow) -> bool {
-        self.lanes.count() < LANES_MAX
+        self.lanes.count() < MAX_LANES
             || self.lanes.exists(&self.lanes.lane_for_new(row.lane_name()))
     }
 

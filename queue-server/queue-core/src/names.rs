@@ -1,6 +1,6 @@
 //! Names of queues, topics and subscriptions. They are case-sensitive.
 
-use crate::limits::NAME_CHARS_MAX;
+use crate::limits::MAX_NAME_CHARS;
 
 /// The end of the name of a FIFO queue in SQS. It has no meaning here.
 const FIFO_SUFFIX: &str = ".fifo";
@@ -11,14 +11,14 @@ const FIFO_SUFFIX: &str = ".fifo";
 /// Source: Amazon SQS API reference, CreateQueue. CMQ's names are a subset.
 #[must_use]
 pub fn is_queue_name(name: &str) -> bool {
-    name.len() <= NAME_CHARS_MAX && is_stem(name.strip_suffix(FIFO_SUFFIX).unwrap_or(name))
+    name.len() <= MAX_NAME_CHARS && is_stem(name.strip_suffix(FIFO_SUFFIX).unwrap_or(name))
 }
 
 /// Whether a valid name can start with `prefix`.
 pub(crate) fn is_name_prefix(prefix: &str) -> bool {
     let (stem, suffix) = prefix.split_at(prefix.find('.').unwrap_or(prefix.len()));
     let is_valid = is_stem(stem) && FIFO_SUFFIX.starts_with(suffix);
-    prefix.is_empty() || (is_valid && prefix.len() <= NAME_CHARS_MAX)
+    prefix.is_empty() || (is_valid && prefix.len() <= MAX_NAME_CHARS)
 }
 
 fn is_stem(stem: &str) -> bool {

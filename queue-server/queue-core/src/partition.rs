@@ -14,7 +14,7 @@
 use machine::TimestampMs;
 
 use crate::ids::{DeliveryNumber, QueueId};
-use crate::limits::{DELIVERY_BITS, ID_SKIP_DIVISOR, PARTITIONS_MAX, QUEUE_ID_MAX};
+use crate::limits::{DELIVERY_BITS, ID_SKIP_DIVISOR, MAX_PARTITIONS, MAX_QUEUE_ID};
 use crate::names::is_queue_name;
 
 const PARTITION_BITS: u32 = 6;
@@ -24,14 +24,14 @@ const DAY_MS: u64 = 86_400_000;
 const DELIVERIES_PER_MS: u64 = 10_000;
 /// The count of a partition starts above this. A lower count means that it has overflowed into the
 /// day.
-const COUNT_MIN: u64 = 1 << 20;
+const MIN_COUNT: u64 = 1 << 20;
 
 const _: () = assert!(1 + PARTITION_BITS + DAY_BITS + DELIVERY_BITS == u64::BITS);
-const _: () = assert!(PARTITIONS_MAX == 1 << PARTITION_BITS);
+const _: () = assert!(MAX_PARTITIONS == 1 << PARTITION_BITS);
 // After a restore, the count skips more than a day's worth of numbers, so a partition that is
 // recreated on that day reuses no receipt.
 const _: () =
-    assert!(COUNT_MIN + DAY_MS * DELIVERIES_PER_MS < (1 << DELIVERY_BITS) / ID_SKIP_DIVISOR);
+    assert!(MIN_COUNT + DAY_MS * DELIVERIES_PER_MS < (1 << DELIVERY_BITS) / ID_SKIP_DIVISOR);
 
 /// Splits the name of a partition into queue and partition. `None`: the name is that of a whole
 /// queue.
@@ -39,7 +39,7 @@ const _: () =
 pub fn split_partition_name(name: &str) -> (&str, Option<u32>) {
     let Some((queue, digits)) = name.rsplit_once('.') else { return (name, None) };
     let is_canonical = digits == "0" || !digits.starts_with(['0', '+']);
-    match digits.parse().ok().filter(|number| is_canonical && *number < PARTITIONS_MAX) {
+    match digits.parse().ok().filter(|number| is_canonical && *number < MAX_PARTITIONS) {
         Some(number) => (queue, Some(number)),
         None => (name, None),
     }
@@ -75,14 +75,14 @@ pub(crate) fn first_delivery(name: &str, now: TimestampMs) -> u64 {
     let (day, time_of_day) = (now.0.wrapping_div(DAY_MS), now.0.wrapping_rem(DAY_MS));
     let day = day & ((1 << DAY_BITS) - 1);
     let prefix = 1 << (PARTITION_BITS + DAY_BITS) | u64::from(partition) << DAY_BITS | day;
-    let count = COUNT_MIN.saturating_add(time_of_day.saturating_mul(DELIVERIES_PER_MS));
+    let count = MIN_COUNT.saturating_add(time_of_day.saturating_mul(DELIVERIES_PER_MS));
     prefix << DELIVERY_BITS | count
 }
 
 /// Whether a delivery count contains its prefix, as those of partitions and migrated queues do, and
 /// has not overflowed.
 const fn has_prefix(count: u64) -> bool {
-    count >> DELIVERY_BITS != 0 && count & ((1 << DELIVERY_BITS) - 1) >= COUNT_MIN
+    count >> DELIVERY_BITS != 0 && count & ((1 << DELIVERY_BITS) - 1) >= MIN_COUNT
 }
 
 /// The largest delivery count with the same prefix. A count that has overflowed is larger.
@@ -102,8 +102,8 @@ impl DeliveryNumber {
 /// id, since the new one may be smaller, and receipts must keep growing.
 pub(crate) fn delivery_count_after_migration(queue: QueueId, count: u64) -> u64 {
     // The first bit marks partitions.
-    let prefix = u64::from(queue.0 & (QUEUE_ID_MAX >> 1));
-    if has_prefix(count) { count } else { prefix << DELIVERY_BITS | count.max(COUNT_MIN) }
+    let prefix = u64::from(queue.0 & (MAX_QUEUE_ID >> 1));
+    if has_prefix(count) { count } else { prefix << DELIVERY_BITS | count.max(MIN_COUNT) }
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
             (1, own),
             (own, own),
             (own + 1, own),
-            (prefixed | COUNT_MIN, prefixed | own),
+            (prefixed | MIN_COUNT, prefixed | own),
             ((prefixed | own) + 1, own),
         ];
         for (count, last) in table {

@@ -74,7 +74,7 @@ mod tests {
     use crate::directory_command::{
         AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     };
-    use crate::limits::PARTITIONS_MAX;
+    use crate::limits::MAX_PARTITIONS;
 
     fn assign(name: &str) -> DirectoryCommand {
         let groups = vec![GroupId(1), GroupId(2)];
@@ -98,8 +98,8 @@ mod tests {
             (set("orders", 1), DirectoryReply::Partitions(1)),
             (set("orders", 3), DirectoryReply::Partitions(3)),
             (set("orders", 2), DirectoryReply::Partitions(3)),
-            (set("orders", PARTITIONS_MAX), DirectoryReply::Partitions(PARTITIONS_MAX)),
-            (set("orders", PARTITIONS_MAX + 1), too_many),
+            (set("orders", MAX_PARTITIONS), DirectoryReply::Partitions(MAX_PARTITIONS)),
+            (set("orders", MAX_PARTITIONS + 1), too_many),
             (set("orders", 0), DirectoryReply::Partitions(1)),
             (set("orders", 0), DirectoryReply::Partitions(1)),
             (set("orders", 2), DirectoryReply::Partitions(2)),
@@ -110,7 +110,8 @@ mod tests {
         for (index, (command, expected)) in (2..).zip(table) {
             let reply = store.run(&mut host, LogIndex(index), TimestampMs(index), &command);
             assert_eq!(reply.expect("command is valid"), expected, "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let row = store.rows().find(|(key, _)| key.first() == Some(&ROW));

@@ -12,7 +12,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::filter::{check_tags, is_routing_key};
 use crate::ids::{MessageId, QueueId, TopicId};
 use crate::keys;
-use crate::limits::{BATCH_MAX, PUBLISH_BYTES_MAX, PUBLISH_COPIES_MAX, SEND_BYTES_MAX};
+use crate::limits::{MAX_BATCH, MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES, MAX_SEND_BYTES};
 use crate::message::{MessageRow, TopicOrigin, headers_fit, size};
 use crate::message_attributes::check_body;
 use crate::queue_machine::QueueMachine;
@@ -34,12 +34,12 @@ impl QueueMachine {
         messages: &[Publication],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::CountOutOfRange.unless((1..=BATCH_MAX).contains(&messages.len()))?;
+        Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&messages.len()))?;
         let topic = self.topics.by_id.get(&id);
         let refusals = messages.iter().filter_map(|message| check_message(topic, message).err());
         refusals.min().map_or(Ok(()), Err)?;
         let bytes = messages.iter().map(publication_bytes).fold(0, usize::saturating_add);
-        Refusal::SendTooLarge.unless(bytes <= SEND_BYTES_MAX)?;
+        Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)?;
         let matches = topic.map(|topic| self.matches(topic, messages)).unwrap_or_default();
         for (queue, indexes) in &matches {
             self.check_subscription_queue(context, *queue, indexes.len())?;
@@ -153,8 +153,8 @@ fn message_ids(
 
 /// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
 fn check_message(topic: Option<&Topic>, message: &Publication) -> Result<(), Refusal> {
-    let bytes_max = topic.map_or(u32::MAX, |topic| topic.definition.attributes.max_message_bytes);
-    check_body(&message.body, message.attribute_bytes, bytes_max)?;
+    let max_bytes = topic.map_or(u32::MAX, |topic| topic.definition.attributes.max_message_bytes);
+    check_body(&message.body, message.attribute_bytes, max_bytes)?;
     Refusal::HeadersOutOfRange.unless(headers_fit(&message.headers))
 }
 
@@ -172,7 +172,7 @@ fn check_size(matches: &Matches, messages: &[Publication]) -> Result<(), Refusal
         copies = copies.saturating_add(1);
         bytes = bytes.saturating_add(sizes.get(*index).copied().unwrap_or(0));
     }
-    Refusal::PublishTooLarge.unless(copies <= PUBLISH_COPIES_MAX && bytes <= PUBLISH_BYTES_MAX)
+    Refusal::PublishTooLarge.unless(copies <= MAX_PUBLISH_COPIES && bytes <= MAX_PUBLISH_BYTES)
 }
 
 fn publication_bytes(message: &Publication) -> usize {

@@ -9,7 +9,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::ids::DeliveryNumber;
 use crate::lanes::lane_start;
 use crate::leases::Lease;
-use crate::limits::ERASE_MAX;
+use crate::limits::MAX_ERASE;
 use crate::queue::Queue;
 
 impl Queue {
@@ -41,9 +41,9 @@ impl Queue {
 
     /// Erases a limited number of dropped messages; of a deleted queue, leased ones too.
     pub(crate) fn erase_some(&mut self, rows: &mut Rows) -> WorkOutcome {
-        let mut stale = self.take_stale(ERASE_MAX);
-        stale.append(&mut self.retained.take_stale(ERASE_MAX.saturating_sub(stale.len())));
-        let room = ERASE_MAX.saturating_sub(stale.len());
+        let mut stale = self.take_stale(MAX_ERASE);
+        stale.append(&mut self.retained.take_stale(MAX_ERASE.saturating_sub(stale.len())));
+        let room = MAX_ERASE.saturating_sub(stale.len());
         let leased =
             if self.definition.is_deleted { self.list_leases(room, |_| true) } else { Vec::new() };
         if stale.is_empty() && leased.is_empty() {

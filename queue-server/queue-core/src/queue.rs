@@ -22,7 +22,7 @@ use crate::keys::{self, pack_of};
 use crate::lane::LaneName;
 use crate::lanes::{DEFAULT_LANE, Lanes, lane_end, lane_of};
 use crate::leases::{Lease, Leases};
-use crate::limits::LANES_PER_QUEUE_MAX;
+use crate::limits::MAX_LANES_PER_QUEUE;
 use crate::message::{self, MessageRow};
 use crate::message_index::{MessageIndex, RemovedMessage};
 use crate::packed_messages::{MessagePack, OpenPack};
@@ -32,7 +32,7 @@ use crate::rows::{CountersRow, QueueCounters, QueueDefinition};
 
 /// Lanes of a queue while it is migrated here: half is reserved for messages that have not arrived
 /// yet.
-const ARRIVING_LANES_MAX: u64 = LANES_PER_QUEUE_MAX / 2;
+const MAX_ARRIVING_LANES: u64 = MAX_LANES_PER_QUEUE / 2;
 
 /// A queue, live or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +188,7 @@ impl Queue {
     /// create.
     pub(crate) fn has_lane_capacity(&self, count: usize, room: u64) -> bool {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
-        let max = if self.lanes.is_arriving { ARRIVING_LANES_MAX } else { LANES_PER_QUEUE_MAX };
+        let max = if self.lanes.is_arriving { MAX_ARRIVING_LANES } else { MAX_LANES_PER_QUEUE };
         count <= room && self.lanes.count().saturating_add(count) <= max
     }
 

@@ -5,7 +5,7 @@ use machine::{Context, Layout, Rows, TimestampMs};
 use crate::attributes::{AttributeChanges, Attributes};
 use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::{METADATA_BYTES_MAX, QUEUE_SLOTS_MAX, QUEUES_MAX};
+use crate::limits::{MAX_METADATA_BYTES, MAX_QUEUE_SLOTS, MAX_QUEUES};
 use crate::names::{is_queue_name, stored_name};
 use crate::partition::{first_delivery, is_storable_name};
 use crate::queue::Queue;
@@ -29,7 +29,7 @@ impl QueueMachine {
         let attributes = attributes.relative_to(context.group);
         attributes.check()?;
         self.check_dead_letter_queue(&name, &attributes)?;
-        let has_room = self.names.len() < QUEUES_MAX && self.queues.len() < QUEUE_SLOTS_MAX;
+        let has_room = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_room)?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         attributes.check_policies()?;
@@ -167,7 +167,7 @@ impl QueueMachine {
     fn check_metadata_room(&self, replaced: usize, attributes: &Attributes) -> Result<(), Refusal> {
         let added = attributes.metadata.bytes().saturating_sub(replaced);
         let sizes = self.queues.values().map(|queue| queue.definition.attributes.metadata.bytes());
-        let fits = added == 0 || sizes.fold(added, usize::saturating_add) <= METADATA_BYTES_MAX;
+        let fits = added == 0 || sizes.fold(added, usize::saturating_add) <= MAX_METADATA_BYTES;
         Refusal::TooMuchMetadata.unless(fits)
     }
 

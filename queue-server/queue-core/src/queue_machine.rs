@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use machine::TimestampMs;
 
 use crate::ids::{QueueId, TopicId};
-use crate::limits::LANES_MAX;
+use crate::limits::MAX_LANES;
 use crate::migration::{IncomingMigration, OutgoingMigration};
 use crate::names::stored_name;
 use crate::queue::Queue;
@@ -117,6 +117,6 @@ impl QueueMachine {
 
     /// How many lanes may still be created.
     pub(crate) const fn lane_room(&self) -> u64 {
-        LANES_MAX.saturating_sub(self.lanes)
+        MAX_LANES.saturating_sub(self.lanes)
     }
 }

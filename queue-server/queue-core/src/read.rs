@@ -12,7 +12,7 @@ use crate::ids::QueueId;
 use crate::keys::{self, pack_of};
 use crate::lanes::lane_of;
 use crate::leases::Lease;
-use crate::limits::{LIST_MAX, SEARCH_ROWS_MAX};
+use crate::limits::{MAX_LIST, MAX_SEARCH_ROWS};
 use crate::load::row_error;
 use crate::message::MessageRow;
 use crate::migration::{IncomingMigration, OutgoingMigration};
@@ -152,7 +152,7 @@ impl QueueMachine {
             .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
-        let page = found.iter().skip(offset).take(limit.min(LIST_MAX));
+        let page = found.iter().skip(offset).take(limit.min(MAX_LIST));
         let queues =
             page.filter_map(|id| Some((*id, self.live(*id)?.definition.name.clone()))).collect();
         QueueList { total: found.len(), queues }
@@ -323,7 +323,7 @@ impl QueueMachine {
             let first = first_leased.entry(lane_of(seq)).or_insert(seq);
             *first = seq.min(*first);
         }
-        let seqs: Vec<u64> = first_leased.into_values().take(SEARCH_ROWS_MAX).collect();
+        let seqs: Vec<u64> = first_leased.into_values().take(MAX_SEARCH_ROWS).collect();
         let leased = self.messages(rows, queue.id, &seqs)?;
         let oldest = leased.into_iter().flatten().map(|row| row.enqueued).min();
         self.older_visible(rows, queue, (oldest, usize::MAX))
@@ -337,18 +337,18 @@ impl QueueMachine {
         queue: QueueId,
     ) -> Result<Option<TimestampMs>, StoreFailure> {
         let Some(queue) = self.live(queue) else { return Ok(None) };
-        self.older_visible(rows, queue, (None, LIST_MAX))
+        self.older_visible(rows, queue, (None, MAX_LIST))
     }
 
-    /// The earlier of `oldest` and the time of the oldest visible message in the first `lanes_max`
+    /// The earlier of `oldest` and the time of the oldest visible message in the first `max_lanes`
     /// lanes by age.
     fn older_visible(
         &self,
         rows: &dyn RowSource,
         queue: &Queue,
-        (mut oldest, lanes_max): (Option<TimestampMs>, usize),
+        (mut oldest, max_lanes): (Option<TimestampMs>, usize),
     ) -> Result<Option<TimestampMs>, StoreFailure> {
-        for (bound, lane) in queue.lanes.by_age().take(lanes_max) {
+        for (bound, lane) in queue.lanes.by_age().take(max_lanes) {
             // No message in the remaining lanes is older than this bound.
             if oldest.is_some_and(|oldest| oldest <= bound) {
                 break;

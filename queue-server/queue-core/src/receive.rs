@@ -9,7 +9,7 @@ use crate::ids::DeliveryNumber;
 use crate::lane::QueueLane;
 use crate::lanes::{lane_end, lane_of};
 use crate::leases::Lease;
-use crate::limits::{BATCH_MAX, LEASE_MS_MAX, UNSETTLED_PER_QUEUE_MAX};
+use crate::limits::{MAX_BATCH, MAX_LEASE_MS, MAX_UNSETTLED_PER_QUEUE};
 use crate::queue::Queue;
 use crate::refusal::Refusal;
 use crate::reply::{LeasedMessage, Reply};
@@ -37,12 +37,12 @@ impl Queue {
         if !self.lanes.has_ready() {
             return Ok(Reply::Empty);
         }
-        let mut room = options.room.min(UNSETTLED_PER_QUEUE_MAX.saturating_sub(self.unsettled()));
+        let mut room = options.room.min(MAX_UNSETTLED_PER_QUEUE.saturating_sub(self.unsettled()));
         let mut deliveries = Vec::new();
         while deliveries.len() < options.count {
             // Once there is a message to return, the search for more is limited.
-            let lanes_max = if deliveries.is_empty() { usize::MAX } else { BATCH_MAX };
-            let Some(next) = self.next_lane(room, lanes_max) else { break };
+            let max_lanes = if deliveries.is_empty() { usize::MAX } else { MAX_BATCH };
+            let Some(next) = self.next_lane(room, max_lanes) else { break };
             let wanted = options.count.saturating_sub(deliveries.len());
             let taken = match self.take_positions(next, wanted, &mut room) {
                 Ok(taken) => taken,
@@ -111,14 +111,14 @@ impl Queue {
     fn lease_ms(&self, options: ReceiveOptions) -> Result<u64, Refusal> {
         let default_ms = self.definition.attributes.visibility_timeout_ms();
         let lease_ms = options.lease_ms.unwrap_or(default_ms);
-        Refusal::LeaseOutOfRange.unless(lease_ms <= LEASE_MS_MAX).map(|()| lease_ms)
+        Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS).map(|()| lease_ms)
     }
 
     /// The lane to serve, whether it is the only one that can be served, and the position to start
     /// from. Normally it is the lane that is next in turn. At the limit of unsettled messages, it
     /// is the first lane in turn with a redelivery, which already counts as unsettled. `None`: no
     /// lane can be served.
-    fn next_lane(&self, room: u64, lanes_max: usize) -> Option<(u32, bool, u64)> {
+    fn next_lane(&self, room: u64, max_lanes: usize) -> Option<(u32, bool, u64)> {
         let (next, is_only) = self.lanes.next()?;
         if room > 0 {
             return Some((next, is_only, 0));
@@ -126,7 +126,7 @@ impl Queue {
         if let Some(seq) = self.first_attempted(next) {
             return Some((next, is_only, seq));
         }
-        let lane = self.next_attempted_lane(lanes_max);
+        let lane = self.next_attempted_lane(max_lanes);
         let attempted = lane.and_then(|lane| Some((lane, false, self.first_attempted(lane)?)));
         Some(attempted.unwrap_or((next, is_only, 0)))
     }
@@ -144,14 +144,14 @@ impl Queue {
     }
 
     /// The first lane in turn with a message that was received before, searching at most
-    /// `lanes_max` lanes.
+    /// `max_lanes` lanes.
     ///
     /// There may be 100,000 lanes with new messages only, or as many with messages that were
     /// received before. So two searches run side by side, one through the lanes in turn and one
     /// through the messages that were received before; the first to finish gives the result.
-    fn next_attempted_lane(&self, lanes_max: usize) -> Option<u32> {
+    fn next_attempted_lane(&self, max_lanes: usize) -> Option<u32> {
         let (mut from, mut first): (u64, Option<ServiceKey>) = (0, None);
-        for lane in self.lanes.in_service_order().take(lanes_max) {
+        for lane in self.lanes.in_service_order().take(max_lanes) {
             if self.first_attempted(lane).is_some() {
                 return Some(lane);
             }

@@ -17,7 +17,7 @@ use crate::address::{BlockedReason, QueueAddress, TransferTarget, check_group};
 use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
 use crate::ids::QueueId;
-use crate::limits::REDRIVE_RATE_MAX;
+use crate::limits::MAX_REDRIVE_RATE;
 use crate::message::{Header, MessageRow, headers_fit};
 use crate::refusal::Refusal;
 
@@ -30,7 +30,7 @@ pub struct RedriveOptions {
     /// Which messages are moved.
     pub filter: RedriveFilter,
     /// Most messages to move. `None`: all that match.
-    pub messages_max: Option<u64>,
+    pub max_messages: Option<u64>,
     /// Messages per second. `None`: not limited.
     pub rate: Option<u32>,
     /// Only count the messages that match.
@@ -55,9 +55,9 @@ pub struct RedriveFilter {
     /// It came from the queue with this name.
     pub origin: Option<String>,
     /// Minimum number of failures in the queue it came from, or else in this queue.
-    pub failed_min: u32,
+    pub min_failed: u32,
     /// Minimum number of receives in the queue it came from, or else in this queue.
-    pub received_min: u32,
+    pub min_received: u32,
 }
 
 /// The state of a redrive.
@@ -120,8 +120,8 @@ impl RedriveOptions {
 
     /// Refuses: `RateOutOfRange`.
     pub(crate) fn check_rate(&self) -> Result<(), Refusal> {
-        let fits = self.rate.is_none_or(|rate| (1..=REDRIVE_RATE_MAX).contains(&rate));
-        Refusal::RateOutOfRange.unless(fits && self.messages_max != Some(0))
+        let fits = self.rate.is_none_or(|rate| (1..=MAX_REDRIVE_RATE).contains(&rate));
+        Refusal::RateOutOfRange.unless(fits && self.max_messages != Some(0))
     }
 }
 
@@ -164,7 +164,8 @@ impl RedriveJob {
 
     /// How many messages may still be moved.
     pub(crate) fn left(&self) -> u64 {
-        let max = self.options.messages_max.filter(|_| !self.options.is_dry_run).unwrap_or(u64::MAX);
+        let max =
+            self.options.max_messages.filter(|_| !self.options.is_dry_run).unwrap_or(u64::MAX);
         max.saturating_sub(self.moved)
     }
 
@@ -202,7 +203,7 @@ impl RedriveJob {
             && filter.sent_from.is_none_or(|time| row.sent >= time)
             && filter.reason.is_none_or(|wanted| reason == Some(wanted))
             && filter.origin.as_ref().is_none_or(is_from)
-            && attempts.failed >= filter.failed_min
-            && attempts.received >= filter.received_min
+            && attempts.failed >= filter.min_failed
+            && attempts.received >= filter.min_received
     }
 }

@@ -12,8 +12,8 @@ use crate::due_work::{DueWork, RedriveBatch, RedrivePick, WorkOutcome};
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{
-    DEDUP_ID_BYTES_MAX, REDRIVE_PICKS_MAX, REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX,
-    REDRIVES_KEPT, TICK_REDRIVES_MAX,
+    MAX_DEDUP_ID_BYTES, MAX_REDRIVE_PICKS, MAX_REDRIVE_SCAN, MAX_TICK_REDRIVES, REDRIVE_POLL_MS,
+    REDRIVE_RETRY_MS, REDRIVES_KEPT,
 };
 use crate::message::{MessageRow, Origin};
 use crate::queue::Queue;
@@ -46,7 +46,7 @@ impl WorkFinder<'_> {
         };
         let mut jobs: Vec<_> = machine.redrives.iter().filter_map(is_due).collect();
         jobs.sort_unstable();
-        for (_, id) in jobs.into_iter().take(TICK_REDRIVES_MAX) {
+        for (_, id) in jobs.into_iter().take(MAX_TICK_REDRIVES) {
             let (Some(queue), Some(job)) = (machine.live(id), machine.redrives.get(&id)) else {
                 continue;
             };
@@ -64,11 +64,11 @@ impl WorkFinder<'_> {
         queue: &Queue,
         job: &RedriveJob,
     ) -> Result<Option<RedriveBatch>, StoreFailure> {
-        let seqs = queue.visible_from(job.cursor, REDRIVE_SCAN_MAX);
-        let is_last = seqs.len() < REDRIVE_SCAN_MAX;
+        let seqs = queue.visible_from(job.cursor, MAX_REDRIVE_SCAN);
+        let is_last = seqs.len() < MAX_REDRIVE_SCAN;
         let end = seqs.last().filter(|_| !is_last).map_or(u64::MAX, |last| last.saturating_add(1));
-        let picks_max = job.left().min(job.options.rate.map_or(u64::MAX, u64::from));
-        let picks_max = usize::try_from(picks_max).unwrap_or(usize::MAX).min(REDRIVE_PICKS_MAX);
+        let max_picks = job.left().min(job.options.rate.map_or(u64::MAX, u64::from));
+        let max_picks = usize::try_from(max_picks).unwrap_or(usize::MAX).min(MAX_REDRIVE_PICKS);
         let mut batch = RedriveBatch { from: job.cursor, to: end, picks: Vec::new() };
         let rows = self.machine.messages(self.rows, queue.id, &seqs)?;
         for (seq, row) in seqs.into_iter().zip(rows) {
@@ -76,7 +76,7 @@ impl WorkFinder<'_> {
             let Some(row) = row.filter(|row| job.matches(queue.id, row, attempts)) else {
                 continue;
             };
-            if batch.picks.len() >= picks_max {
+            if batch.picks.len() >= max_picks {
                 batch.to = seq;
                 break;
             }
@@ -121,7 +121,7 @@ impl QueueMachine {
             let exists = is_remote || target.is_some() || self.redirect(&address.queue).is_some();
             Refusal::RedriveTargetMissing.unless(exists && address.is_valid())?;
         }
-        Refusal::RedriveIdOutOfRange.unless(options.id.len() <= DEDUP_ID_BYTES_MAX)?;
+        Refusal::RedriveIdOutOfRange.unless(options.id.len() <= MAX_DEDUP_ID_BYTES)?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         let options = RedriveOptions { to, ..options };
         let job = RedriveJob::new(options, context.group, queue.lanes.visible(), context.now);

@@ -21,7 +21,7 @@ use crate::attributes::DeadLetterCount;
 use crate::event::{EventKind, NewEvent};
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::leases::Lease;
-use crate::limits::{DEAD_LETTER_RETRY_MS, IN_TRANSIT_MAX};
+use crate::limits::{DEAD_LETTER_RETRY_MS, MAX_IN_TRANSIT};
 use crate::outbox_record::{ACCEPTED, OutboxRecord};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -130,7 +130,7 @@ impl Queue {
     /// Whether one more message may be in transit. `is_rejecting`: the target rejected the last
     /// one.
     pub(crate) fn has_transit_capacity(&self, is_rejecting: bool) -> bool {
-        self.in_transit.len() < if is_rejecting { 1 } else { IN_TRANSIT_MAX }
+        self.in_transit.len() < if is_rejecting { 1 } else { MAX_IN_TRANSIT }
     }
 
     /// Puts the message at `seq` in transit. `lease`: its present lease and attempts; `None`: it is

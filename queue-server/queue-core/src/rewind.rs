@@ -17,7 +17,7 @@ use crate::ids::QueueId;
 use crate::keys::{self, pack_of, pack_start};
 use crate::lane::OldestMessage;
 use crate::lanes::lane_of;
-use crate::limits::REWIND_POSITIONS_MAX;
+use crate::limits::MAX_REWIND_POSITIONS;
 use crate::load::row_error;
 use crate::message::MessageRow;
 use crate::packed_messages::MessagePack;
@@ -90,7 +90,7 @@ impl QueueMachine {
     /// The positions for a rewind of `queue` to the time `to`: in each lane with messages that
     /// would be restored, the first message, retained or not, that was enqueued at `to` or later.
     ///
-    /// At most [`REWIND_POSITIONS_MAX`] are returned. For the remaining lanes call it again with
+    /// At most [`MAX_REWIND_POSITIONS`] are returned. For the remaining lanes call it again with
     /// `after`, the last position; messages that were restored may be consumed by then, so the same
     /// lanes must not be rewound twice.
     ///
@@ -108,7 +108,7 @@ impl QueueMachine {
         for lane in queue.retained.lanes().filter(is_after) {
             let first = first_since(rows, queue, lane, to)?;
             positions.extend(first.filter(|first| queue.retained.first(lane, *first).is_some()));
-            if positions.len() == REWIND_POSITIONS_MAX {
+            if positions.len() == MAX_REWIND_POSITIONS {
                 break;
             }
         }

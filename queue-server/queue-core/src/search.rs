@@ -11,7 +11,7 @@ use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{LIST_MAX, SEARCH_BODY_BYTES_MAX, SEARCH_BYTES_MAX, SEARCH_ROWS_MAX};
+use crate::limits::{MAX_LIST, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_BYTES, MAX_SEARCH_ROWS};
 use crate::message::Header;
 use crate::peek::{MessageView, PeekState, read_delayed_from};
 use crate::queue::Queue;
@@ -29,9 +29,9 @@ pub struct SearchFilter {
     /// It was sent before this time.
     pub sent_before: Option<TimestampMs>,
     /// Minimum number of receives.
-    pub received_min: u32,
+    pub min_received: u32,
     /// Minimum number of failures.
-    pub failed_min: u32,
+    pub min_failed: u32,
     /// It came from the queue with this name.
     pub origin: Option<String>,
     /// It is a dead letter for this reason.
@@ -96,7 +96,7 @@ impl SearchCandidates {
     ) -> Result<SearchPage, StoreFailure> {
         let (mut messages, mut bytes, mut last) = (Vec::new(), 0_usize, None);
         for (cursor, view) in self.messages {
-            if messages.len() >= limit.min(LIST_MAX) || bytes >= SEARCH_BODY_BYTES_MAX {
+            if messages.len() >= limit.min(MAX_LIST) || bytes >= MAX_SEARCH_BODY_BYTES {
                 return Ok(SearchPage { messages, next: last });
             }
             last = Some(cursor);
@@ -149,8 +149,8 @@ impl QueueMachine {
         candidates.is_full = false;
         let Some(queue) = self.live(queue) else { return Ok(false) };
         let matches_all = *filter == SearchFilter::default();
-        let rows_max = if matches_all { limit.clamp(1, LIST_MAX) } else { SEARCH_ROWS_MAX };
-        let step = rows_max.saturating_sub(candidates.messages.len()).min(LIST_MAX);
+        let max_rows = if matches_all { limit.clamp(1, MAX_LIST) } else { MAX_SEARCH_ROWS };
+        let step = max_rows.saturating_sub(candidates.messages.len()).min(MAX_LIST);
         let after = candidates.messages.last().map(|(cursor, _)| *cursor).or(after);
         let mut messages = self.read_after(rows, queue, (state, after), step)?;
         for (_, view) in &mut messages {
@@ -158,16 +158,16 @@ impl QueueMachine {
         }
         candidates.is_full = messages.len() >= step;
         candidates.messages.append(&mut messages);
-        Ok(candidates.is_full && candidates.messages.len() < rows_max)
+        Ok(candidates.is_full && candidates.messages.len() < max_rows)
     }
 
-    /// The next messages in `state`, at most `rows_max`.
+    /// The next messages in `state`, at most `max_rows`.
     fn read_after(
         &self,
         rows: &dyn RowSource,
         queue: &Queue,
         (state, after): (PeekState, Option<SearchCursor>),
-        rows_max: usize,
+        max_rows: usize,
     ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
         let next_position = match after {
             Some(SearchCursor::Position(seq)) => seq.saturating_add(1),
@@ -180,23 +180,23 @@ impl QueueMachine {
             self.read_views(rows, queue.id, found.collect())
         };
         match state {
-            PeekState::Visible => at_positions(queue.visible_from(next_position, rows_max)),
-            PeekState::Rewindable => at_positions(queue.retained.list(next_position, rows_max)),
+            PeekState::Visible => at_positions(queue.visible_from(next_position, max_rows)),
+            PeekState::Rewindable => at_positions(queue.retained.list(next_position, max_rows)),
             PeekState::Leased => {
-                self.read_views(rows, queue.id, list_leases(queue, after, false, rows_max))
+                self.read_views(rows, queue.id, list_leases(queue, after, false, max_rows))
             }
             PeekState::Half => {
                 let first = match after {
                     Some(SearchCursor::Half(id)) => id.plus(1),
                     _ => MessageId(0),
                 };
-                let halves = queue.halves.iter_from(first).take(rows_max);
+                let halves = queue.halves.iter_from(first).take(max_rows);
                 let views =
                     self.read_halves(rows, queue.id, halves.map(|(id, half)| (id, half.next)))?;
                 let cursor = |view: &MessageView| SearchCursor::Half(view.message.id);
                 Ok(views.into_iter().map(|view| (cursor(&view), Some(view))).collect())
             }
-            PeekState::Delayed => self.read_delayed_after(rows, queue, after, rows_max),
+            PeekState::Delayed => self.read_delayed_after(rows, queue, after, max_rows),
         }
     }
 
@@ -207,17 +207,17 @@ impl QueueMachine {
         rows: &dyn RowSource,
         queue: &Queue,
         after: Option<SearchCursor>,
-        rows_max: usize,
+        max_rows: usize,
     ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
         let epoch = queue.counters.delay_epoch;
         let (parked, from) = match after {
             Some(SearchCursor::Delayed { due, id }) => {
                 (Vec::new(), keys::delayed(queue.id, epoch, due, id.plus(1)))
             }
-            _ => (list_leases(queue, after, true, rows_max), keys::delayed_epoch(queue.id, epoch)),
+            _ => (list_leases(queue, after, true, max_rows), keys::delayed_epoch(queue.id, epoch)),
         };
         let mut messages = self.read_views(rows, queue.id, parked)?;
-        let room = rows_max.saturating_sub(messages.len());
+        let room = max_rows.saturating_sub(messages.len());
         for view in read_delayed_from(rows, queue, &from, room)? {
             let (due, id) = (view.message.enqueued, view.message.id);
             messages.push((SearchCursor::Delayed { due, id }, Some(view)));
@@ -246,7 +246,7 @@ fn list_leases(
     queue: &Queue,
     after: Option<SearchCursor>,
     is_parked: bool,
-    rows_max: usize,
+    max_rows: usize,
 ) -> Vec<(SearchCursor, MessageState)> {
     let last = match after {
         Some(SearchCursor::Delivery(delivery)) => delivery,
@@ -256,7 +256,7 @@ fn list_leases(
     let found = leases.map(|(delivery, lease)| {
         (SearchCursor::Delivery(delivery), (lease.seq, lease.attempts, Some(lease.deadline)))
     });
-    found.take(rows_max).collect()
+    found.take(max_rows).collect()
 }
 
 impl SearchFilter {
@@ -270,8 +270,8 @@ impl SearchFilter {
             && self.header.as_ref().is_none_or(|header| message.headers.contains(header))
             && self.sent_from.is_none_or(|from| message.sent >= from)
             && self.sent_before.is_none_or(|before| message.sent < before)
-            && attempts.received >= self.received_min
-            && attempts.failed >= self.failed_min
+            && attempts.received >= self.min_received
+            && attempts.failed >= self.min_failed
             && self.origin.as_ref().is_none_or(is_from)
             && self.tenant.as_ref().is_none_or(|tenant| message.tenant == *tenant)
             && self.group.as_ref().is_none_or(|group| message.group == *group)
@@ -280,6 +280,6 @@ impl SearchFilter {
 }
 
 fn contains(body: &[u8], wanted: &[u8]) -> bool {
-    let fits = wanted.len() <= SEARCH_BYTES_MAX;
+    let fits = wanted.len() <= MAX_SEARCH_BYTES;
     wanted.is_empty() || (fits && body.windows(wanted.len()).any(|window| window == wanted))
 }

@@ -11,8 +11,8 @@ use crate::ids::MessageId;
 use crate::keys;
 use crate::lane::LaneName;
 use crate::limits::{
-    DEDUP_ID_BYTES_MAX, DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, GROUP_BYTES_MAX,
-    HALF_MESSAGES_PER_QUEUE_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SEND_BYTES_MAX, TENANT_BYTES_MAX,
+    MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_DELAYED_PER_QUEUE, MAX_GROUP_BYTES,
+    MAX_HALF_MESSAGES_PER_QUEUE, MAX_PRIORITY, MAX_SEND_BYTES, MAX_TENANT_BYTES, PRIORITY_DEFAULT,
 };
 use crate::message::{MessageRow, headers_fit, size};
 use crate::message_attributes::check_body;
@@ -184,7 +184,7 @@ impl Queue {
         let refusals = messages.iter().filter_map(|message| self.check_message(message).err());
         refusals.min().map_or(Ok(()), Err)?;
         let bytes = messages.iter().map(|message| size(&message.body, &message.headers));
-        Refusal::SendTooLarge.unless(bytes.fold(0, usize::saturating_add) <= SEND_BYTES_MAX)?;
+        Refusal::SendTooLarge.unless(bytes.fold(0, usize::saturating_add) <= MAX_SEND_BYTES)?;
         let count = u64::try_from(new.len()).unwrap_or(u64::MAX);
         let after = self.count().saturating_add(count);
         Refusal::QueueFull
@@ -192,7 +192,7 @@ impl Queue {
         let delayed = new.iter().filter(|message| self.delay_ms(message) > 0).count();
         let delayed_after =
             self.delays.count().saturating_add(u64::try_from(delayed).unwrap_or(u64::MAX));
-        Refusal::TooManyDelayed.unless(delayed == 0 || delayed_after <= DELAYED_PER_QUEUE_MAX)?;
+        Refusal::TooManyDelayed.unless(delayed == 0 || delayed_after <= MAX_DELAYED_PER_QUEUE)?;
         let last = self.counters.next_message.saturating_add(count.saturating_sub(1));
         Refusal::NumbersExhausted
             .unless(count == 0 || MessageId::new(context.group, self.id, last).is_some())
@@ -208,12 +208,12 @@ impl Queue {
         room: u64,
     ) -> Result<(), Refusal> {
         let all = |rule: fn(&NewMessage) -> bool| messages.iter().all(rule);
-        Refusal::PriorityOutOfRange.unless(all(|message| message.priority <= PRIORITY_MAX))?;
+        Refusal::PriorityOutOfRange.unless(all(|message| message.priority <= MAX_PRIORITY))?;
         Refusal::TenantOutOfRange
-            .unless(all(|message| message.tenant.len() <= TENANT_BYTES_MAX))?;
+            .unless(all(|message| message.tenant.len() <= MAX_TENANT_BYTES))?;
         Refusal::MessageGroupOutOfRange
-            .unless(all(|message| message.group.len() <= GROUP_BYTES_MAX))?;
-        let ids_fit = all(|message| message.dedup_id.len() <= DEDUP_ID_BYTES_MAX);
+            .unless(all(|message| message.group.len() <= MAX_GROUP_BYTES))?;
+        let ids_fit = all(|message| message.dedup_id.len() <= MAX_DEDUP_ID_BYTES);
         Refusal::DedupIdOutOfRange.unless(ids_fit && key.is_none_or(DedupKey::is_valid))?;
         let has_lane_name = |message: &&&NewMessage| {
             message.priority != PRIORITY_DEFAULT
@@ -239,14 +239,14 @@ impl Queue {
             !is_transactional || messages.iter().all(|message| self.delay_ms(message) == 0),
         )?;
         Refusal::NotTransactional.unless(halves == 0 || is_transactional)?;
-        let room = room.min(HALF_MESSAGES_PER_QUEUE_MAX.saturating_sub(self.halves.len()));
+        let room = room.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.halves.len()));
         Refusal::TooManyHalves.unless(halves <= room)
     }
 
     fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {
-        let bytes_max = self.definition.attributes.max_message_bytes;
-        Refusal::DelayOutOfRange.unless(self.delay_ms(message) <= DELAY_MS_MAX)?;
-        check_body(&message.body, message.attribute_bytes, bytes_max)?;
+        let max_bytes = self.definition.attributes.max_message_bytes;
+        Refusal::DelayOutOfRange.unless(self.delay_ms(message) <= MAX_DELAY_MS)?;
+        check_body(&message.body, message.attribute_bytes, max_bytes)?;
         Refusal::HeadersOutOfRange.unless(headers_fit(&message.headers))
     }
 }

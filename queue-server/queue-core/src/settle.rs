@@ -12,7 +12,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::ids::DeliveryNumber;
 use crate::lanes::lane_of;
 use crate::leases::Lease;
-use crate::limits::{DELAY_MS_MAX, LEASE_MS_MAX};
+use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS};
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
 use crate::refusal::Refusal;
@@ -84,7 +84,7 @@ impl Queue {
         lease_ms: u64,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::LeaseOutOfRange.unless((1..=LEASE_MS_MAX).contains(&lease_ms))?;
+        Refusal::LeaseOutOfRange.unless((1..=MAX_LEASE_MS).contains(&lease_ms))?;
         let deadline = context.now.plus(lease_ms);
         let mut extend_one = |receipt: DeliveryNumber| {
             let lease = self.valid_lease(context, receipt)?;
@@ -116,7 +116,7 @@ impl Queue {
         options: ReleaseOptions,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::DelayOutOfRange.unless(options.delay_ms <= DELAY_MS_MAX)?;
+        Refusal::DelayOutOfRange.unless(options.delay_ms <= MAX_DELAY_MS)?;
         let results =
             receipts.iter().map(|receipt| self.release_one(context, *receipt, options, rows).err());
         Ok(Reply::Settled { results: results.collect() })
@@ -192,7 +192,7 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let Settlement { receipt, message, action } = settlement;
         if let SettleAction::SetLease(lease_ms) = action {
-            Refusal::LeaseOutOfRange.unless(lease_ms <= LEASE_MS_MAX)?;
+            Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS)?;
         }
         let lease = self.leases.valid(receipt, context.now).copied();
         let Some(lease) = lease.filter(|lease| self.index.id(lease.seq) == message) else {
@@ -206,7 +206,7 @@ impl Queue {
             }
             SettleAction::SetLease(lease_ms) => {
                 let lease = lease.until(context.now.plus(lease_ms));
-                Refusal::LeaseTooLong.unless(u64::from(lease.length_ms) <= LEASE_MS_MAX)?;
+                Refusal::LeaseTooLong.unless(u64::from(lease.length_ms) <= MAX_LEASE_MS)?;
                 self.set_lease(context, receipt, lease, rows);
                 Ok(())
             }

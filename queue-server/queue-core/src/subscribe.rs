@@ -6,7 +6,7 @@ use crate::address::QueueAddress;
 use crate::ids::{QueueId, TopicId};
 use crate::keys;
 use crate::limits::{
-    QUEUE_SLOTS_MAX, SECRET_OVERLAP_MS, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_TOPIC_MAX,
+    MAX_QUEUE_SLOTS, MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC, SECRET_OVERLAP_MS,
 };
 use crate::names::is_queue_name;
 use crate::queue_kind::QueueKind;
@@ -36,9 +36,9 @@ impl QueueMachine {
         Refusal::SubscriptionExists.unless(!topic.subscriptions.contains_key(&name))?;
         attributes.check(topic.definition.attributes.filter)?;
         self.check_endpoint(&attributes.endpoint)?;
-        let has_room = topic.subscriptions.len() < SUBSCRIPTIONS_PER_TOPIC_MAX
-            && self.topics.subscriptions.len() < SUBSCRIPTIONS_MAX
-            && self.queues.len() < QUEUE_SLOTS_MAX;
+        let has_room = topic.subscriptions.len() < MAX_SUBSCRIPTIONS_PER_TOPIC
+            && self.topics.subscriptions.len() < MAX_SUBSCRIPTIONS
+            && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManySubscriptions.unless(has_room)?;
         let queue_attributes = attributes.queue_attributes(&topic.definition.attributes);
         let queue_name = format!("{}/{name}", topic.definition.name);

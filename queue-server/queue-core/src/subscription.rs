@@ -8,7 +8,7 @@ use crate::attributes::{Attributes, DeadLetterCount, DeadLetterPolicy};
 use crate::filter::FilterKind;
 use crate::ids::TopicId;
 use crate::key_pairs::Secret;
-use crate::limits::{MAX_MESSAGE_BYTES_MAX, MAX_MESSAGES_MAX, URL_BYTES_MAX};
+use crate::limits::{MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_MESSAGES_UPPER_BOUND, MAX_URL_BYTES};
 use crate::queue_kind::QueueKind;
 use crate::refusal::Refusal;
 use crate::retry::RetryStrategy;
@@ -170,8 +170,8 @@ impl SubscriptionAttributes {
             limit,
         };
         Attributes {
-            max_messages: MAX_MESSAGES_MAX,
-            max_message_bytes: MAX_MESSAGE_BYTES_MAX,
+            max_messages: MAX_MESSAGES_UPPER_BOUND,
+            max_message_bytes: MAX_MESSAGE_BYTES_UPPER_BOUND,
             retention_s,
             trace: topic.trace,
             dead_letter: self.dead_letter.as_ref().map(policy),
@@ -202,6 +202,6 @@ impl SubscriptionEndpoint {
 fn is_url(url: &str) -> bool {
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let is_allowed = |byte: u8| byte.is_ascii_graphic() || !byte.is_ascii();
-    url.len() <= URL_BYTES_MAX
+    url.len() <= MAX_URL_BYTES
         && host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_allowed))
 }

@@ -15,7 +15,7 @@ use crate::keys;
 use crate::lane::OldestMessage;
 use crate::lanes::lane_of;
 use crate::leases::Lease;
-use crate::limits::TICK_ITEMS_MAX;
+use crate::limits::MAX_TICK_ITEMS;
 use crate::message::{self, MessageRow};
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -37,7 +37,7 @@ impl QueueMachine {
         items: Vec<DueWork>,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::CountOutOfRange.unless((1..=TICK_ITEMS_MAX).contains(&items.len()))?;
+        Refusal::CountOutOfRange.unless((1..=MAX_TICK_ITEMS).contains(&items.len()))?;
         let mut moved: u32 = 0;
         let mut readied = BTreeSet::new();
         for item in items {

@@ -13,8 +13,8 @@ use machine::{Layout, TimestampMs};
 use crate::filter::FilterKind;
 use crate::ids::QueueId;
 use crate::limits::{
-    MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_MAX, MAX_MESSAGE_BYTES_MIN, RETENTION_S_MIN,
-    TOPIC_RETENTION_S_MAX,
+    MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_LOWER_BOUND, MAX_MESSAGE_BYTES_UPPER_BOUND,
+    MAX_TOPIC_RETENTION_S, MIN_RETENTION_S,
 };
 use crate::refusal::Refusal;
 
@@ -77,7 +77,7 @@ impl Default for TopicAttributes {
     fn default() -> Self {
         Self {
             max_message_bytes: MAX_MESSAGE_BYTES_DEFAULT,
-            retention_s: TOPIC_RETENTION_S_MAX,
+            retention_s: MAX_TOPIC_RETENTION_S,
             filter: FilterKind::Tags,
             trace: false,
         }
@@ -87,11 +87,11 @@ impl Default for TopicAttributes {
 impl TopicAttributes {
     /// Refuses, in precedence: `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`.
     pub fn check(&self) -> Result<(), Refusal> {
-        let message_bytes = MAX_MESSAGE_BYTES_MIN..=MAX_MESSAGE_BYTES_MAX;
+        let message_bytes = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
         Refusal::MaxMessageBytesOutOfRange
             .unless(message_bytes.contains(&self.max_message_bytes))?;
         Refusal::RetentionOutOfRange
-            .unless((RETENTION_S_MIN..=TOPIC_RETENTION_S_MAX).contains(&self.retention_s))
+            .unless((MIN_RETENTION_S..=MAX_TOPIC_RETENTION_S).contains(&self.retention_s))
     }
 
     /// These attributes with `changes` applied.

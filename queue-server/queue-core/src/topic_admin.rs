@@ -4,7 +4,7 @@ use machine::{Context, Layout, Rows};
 
 use crate::ids::TopicId;
 use crate::keys;
-use crate::limits::TOPICS_MAX;
+use crate::limits::MAX_TOPICS;
 use crate::names::is_queue_name;
 use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
@@ -56,7 +56,7 @@ impl QueueMachine {
         attributes.check()?;
         Refusal::NumbersExhausted.unless(self.last_queue.next().is_some())?;
         Refusal::TopicExists.unless(self.topic_id(&name).is_none())?;
-        Refusal::TooManyTopics.unless(self.topics.by_id.len() < TOPICS_MAX)?;
+        Refusal::TooManyTopics.unless(self.topics.by_id.len() < MAX_TOPICS)?;
         let id = TopicId(self.assign_id(rows)?.0);
         self.topics.names.insert(name.clone(), id);
         let definition =

@@ -5,7 +5,7 @@ use machine::TimestampMs;
 use crate::address::BlockedReason;
 use crate::ids::{QueueId, TopicId};
 use crate::key_pairs::Secret;
-use crate::limits::LIST_MAX;
+use crate::limits::MAX_LIST;
 use crate::names::matches_search;
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
@@ -111,7 +111,7 @@ impl QueueMachine {
             .map(|(_, id)| *id)
             .collect();
         let named = |id: &TopicId| Some((*id, self.topics.by_id.get(id)?.definition.name.clone()));
-        let page = found.iter().skip(offset).take(limit.min(LIST_MAX));
+        let page = found.iter().skip(offset).take(limit.min(MAX_LIST));
         TopicList { total: found.len(), topics: page.filter_map(named).collect() }
     }
 
@@ -132,7 +132,7 @@ impl QueueMachine {
             .map(|(_, id)| *id)
             .collect();
         let named = |id: &QueueId| Some((*id, self.topics.subscriptions.get(id)?.name.clone()));
-        let page = found.iter().skip(offset).take(limit.min(LIST_MAX));
+        let page = found.iter().skip(offset).take(limit.min(MAX_LIST));
         SubscriptionList { total: found.len(), subscriptions: page.filter_map(named).collect() }
     }
 

@@ -15,8 +15,8 @@ use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::leases::Lease;
 use crate::limits::{
-    EVENT_MS_MAX, EVENTS_ERASE_MAX, TICK_BYTES_MAX, TICK_ERASES_MAX, TICK_EVENT_ERASES_MAX,
-    TICK_FORWARDS_MAX, TICK_ITEMS_MAX,
+    MAX_EVENT_MS, MAX_EVENTS_ERASE, MAX_TICK_BYTES, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES,
+    MAX_TICK_FORWARDS, MAX_TICK_ITEMS,
 };
 use crate::load::row_error;
 use crate::queue::Queue;
@@ -85,7 +85,7 @@ pub(crate) enum BodyForTick<T> {
 impl WorkFinder<'_> {
     /// Reads the body of a message if the tick may contain more bytes.
     pub(crate) fn read_body(&mut self, id: MessageId) -> Result<BodyForTick<Bytes>, StoreFailure> {
-        if self.bytes >= TICK_BYTES_MAX {
+        if self.bytes >= MAX_TICK_BYTES {
             return Ok(BodyForTick::TickFull);
         }
         let Some(body) = self.rows.body(id.body())? else { return Ok(BodyForTick::Missing) };
@@ -103,7 +103,7 @@ impl WorkFinder<'_> {
         if !is_remote {
             return Ok(BodyForTick::Found(None));
         }
-        if self.bytes >= TICK_BYTES_MAX / 2 {
+        if self.bytes >= MAX_TICK_BYTES / 2 {
             return Ok(BodyForTick::TickFull);
         }
         Ok(match self.read_body(id)? {
@@ -115,7 +115,7 @@ impl WorkFinder<'_> {
 
     /// How many items may still be added.
     fn room(&self) -> usize {
-        TICK_ITEMS_MAX.saturating_sub(self.items.len())
+        MAX_TICK_ITEMS.saturating_sub(self.items.len())
     }
 
     fn count_items(&self, is_kind: fn(&DueWork) -> bool) -> usize {
@@ -179,7 +179,7 @@ impl WorkFinder<'_> {
         let forwards = self.count_items(|item| matches!(item, DueWork::Forward { .. }));
         // After a rejection, one message is enough to see whether the endpoint accepts messages
         // again.
-        let most = if queue.counters.failing.is_some() { 1 } else { TICK_FORWARDS_MAX };
+        let most = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
         let room = self.room().min(most.saturating_sub(forwards));
         for seq in queue.visible_from(0, room) {
             match self.read_body_if(is_remote, queue.index.id(seq))? {
@@ -306,11 +306,11 @@ impl WorkFinder<'_> {
     /// Adds the first events that are dropped or too old, and the first that stays.
     fn add_events(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let events = self.count_items(|item| matches!(item, DueWork::Events { .. }));
-        if self.room() == 0 || events >= TICK_EVENT_ERASES_MAX {
+        if self.room() == 0 || events >= MAX_TICK_EVENT_ERASES {
             return Ok(());
         }
         let (from, floor) = (queue.events.erased, queue.events.floor);
-        let end = from.saturating_add(EVENTS_ERASE_MAX).min(queue.events.next);
+        let end = from.saturating_add(MAX_EVENTS_ERASE).min(queue.events.next);
         let (mut to, mut failure) = (from, None);
         self.rows.scan(
             &keys::event(queue.id, from),
@@ -318,7 +318,7 @@ impl WorkFinder<'_> {
             &mut |key, value| {
                 to = to.saturating_add(1);
                 match NewEvent::from_bytes(&Bytes::copy_from_slice(value)) {
-                    Ok(event) => to <= floor || event.time.plus(EVENT_MS_MAX) <= self.now,
+                    Ok(event) => to <= floor || event.time.plus(MAX_EVENT_MS) <= self.now,
                     Err(error) => {
                         failure = Some(row_error(key, error));
                         false
@@ -368,7 +368,7 @@ impl WorkFinder<'_> {
         let erases = self.count_items(|item| matches!(item, DueWork::Erase { .. }));
         let is_stale = queue.lanes.stale() > 0 || queue.retained.stale() > 0;
         let has_more = is_stale || (queue.definition.is_deleted && queue.leases.len() > 0);
-        if has_more && erases < TICK_ERASES_MAX && self.room() > 0 {
+        if has_more && erases < MAX_TICK_ERASES && self.room() > 0 {
             self.items.push(DueWork::Erase { queue: queue.id });
         }
         Ok(())

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use machine::{GroupId, Host, LogIndex, MemoryStore, TimestampMs};
-use queue_core::limits::{BATCH_MAX, QUEUES_MAX};
+use queue_core::limits::{MAX_BATCH, MAX_QUEUES};
 use queue_core::{Attributes, Command, NewMessage, QueueId, QueueMachine};
 
 struct Counting;
@@ -38,13 +38,13 @@ unsafe impl GlobalAlloc for Counting {
 const QUEUE: QueueId = QueueId(1);
 const YEAR_MS: u64 = 365 * 86_400_000;
 /// Memory with a tenth of the ready messages. Units: bytes.
-const READY_BYTES_MAX: usize = 64 * 1024;
+const MAX_READY_BYTES: usize = 64 * 1024;
 /// A backlog needs only one count for each page of 4096 messages.
 const MESSAGES_PER_BYTE: usize = 128;
 /// Memory with a million delayed messages. Units: bytes.
-const DELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
+const MAX_DELAYED_BYTES: usize = 64 * 1024 * 1024;
 /// Memory of an empty queue. Units: bytes.
-const QUEUE_BYTES_MAX: usize = 4 * 1024;
+const MAX_QUEUE_BYTES: usize = 4 * 1024;
 const MILLION: usize = 1_000_000;
 
 /// Fills a queue with `count` messages. Returns the memory of a state machine that is loaded from
@@ -62,7 +62,7 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
     run(&Command::CreateQueue { name: "q".to_owned(), attributes: Attributes::default() });
     let mut left = count;
     while left > 0 {
-        let batch = left.min(BATCH_MAX);
+        let batch = left.min(MAX_BATCH);
         let body = Bytes::from_static(b"x");
         let new = |_| NewMessage {
             body: body.clone(),
@@ -85,7 +85,7 @@ fn bytes_of(count: usize, mut delay_ms: impl FnMut() -> u64) -> usize {
 fn bytes_of_queues() -> usize {
     let mut store = MemoryStore::default();
     let mut host: Host<QueueMachine> = store.host(GroupId(7)).expect("empty store");
-    for index in (1..).take(QUEUES_MAX) {
+    for index in (1..).take(MAX_QUEUES) {
         let name = format!("celery-worker-{index}-pidbox");
         let create = Command::CreateQueue { name, attributes: Attributes::default() };
         store.run(&mut host, LogIndex(index), TimestampMs(1), &create).expect("it is applied");
@@ -93,7 +93,7 @@ fn bytes_of_queues() -> usize {
     drop(host);
     let before = HELD.load(Ordering::Relaxed);
     let host: Host<QueueMachine> = store.host(GroupId(7)).expect("rows are valid");
-    assert_eq!(host.machine().queue_names().count(), QUEUES_MAX, "all were created");
+    assert_eq!(host.machine().queue_names().count(), MAX_QUEUES, "all were created");
     HELD.load(Ordering::Relaxed) - before
 }
 
@@ -108,14 +108,14 @@ fn main() {
     let ready = if has_argument("huge") { 10 * MILLION } else { size };
     let few = bytes_of(ready / 10, || 0);
     let many = bytes_of(ready, || 0);
-    check("ready messages", ready / 10, few, READY_BYTES_MAX);
+    check("ready messages", ready / 10, few, MAX_READY_BYTES);
     check("ready messages", ready, many, few + ready / MESSAGES_PER_BYTE);
-    check("queues", QUEUES_MAX, bytes_of_queues(), QUEUES_MAX * QUEUE_BYTES_MAX);
+    check("queues", MAX_QUEUES, bytes_of_queues(), MAX_QUEUES * MAX_QUEUE_BYTES);
     // A linear congruential generator: the delays must only be spread, and equal in each run.
     let mut seed = 1_u64;
     let bytes = bytes_of(size, || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         1 + (seed >> 20) % YEAR_MS
     });
-    check("delayed messages", size, bytes, DELAYED_BYTES_MAX / (MILLION / size));
+    check("delayed messages", size, bytes, MAX_DELAYED_BYTES / (MILLION / size));
 }

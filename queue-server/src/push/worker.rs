@@ -36,9 +36,9 @@ use crate::node::Node;
 use crate::service::request_counters::{CountedRequest, RequestCounters};
 
 /// Concurrent requests to one endpoint.
-const CONCURRENCY_MAX: usize = 16;
+const MAX_CONCURRENCY: usize = 16;
 /// Permits for the concurrent requests of a node.
-const PERMITS_MAX: usize = 4_096;
+const MAX_PERMITS: usize = 4_096;
 /// A request needs one permit per this many bytes of its topic's maximum message size. Subscribers
 /// that hang therefore hold at most 256 MiB.
 const BYTES_PER_PERMIT: u32 = 64 * 1024;
@@ -59,7 +59,7 @@ pub(crate) async fn run(
     tls: TlsClient,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let posts = Arc::new(Semaphore::new(PERMITS_MAX));
+    let posts = Arc::new(Semaphore::new(MAX_PERMITS));
     let pusher = |group| {
         let (tls, posts, request_counters) =
             (tls.clone(), Arc::clone(&posts), Arc::clone(node.request_counters()));
@@ -175,8 +175,8 @@ impl Drop for WorkerGuard {
 }
 
 /// The permits for one request, by the maximum message size of its topic.
-fn permits_per_push(message_bytes_max: u32) -> u32 {
-    message_bytes_max.div_ceil(BYTES_PER_PERMIT).max(1)
+fn permits_per_push(max_message_bytes: u32) -> u32 {
+    max_message_bytes.div_ceil(BYTES_PER_PERMIT).max(1)
 }
 
 /// A subscription as its worker needs it.
@@ -218,7 +218,7 @@ impl Pusher {
     /// again when its lease expires.
     async fn work(&self, queue: QueueId) {
         let mut in_flight = FuturesUnordered::new();
-        let mut concurrency = CONCURRENCY_MAX;
+        let mut concurrency = MAX_CONCURRENCY;
         loop {
             let free = concurrency.saturating_sub(in_flight.len());
             let found = self.group.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
@@ -232,7 +232,7 @@ impl Pusher {
             // The timeout picks up new messages while a request hangs.
             match timeout(POLL_INTERVAL, in_flight.next()).await {
                 Ok(Some(is_delivered)) => {
-                    concurrency = if is_delivered { CONCURRENCY_MAX } else { 1 }
+                    concurrency = if is_delivered { MAX_CONCURRENCY } else { 1 }
                 }
                 Ok(None) => {
                     // Visible messages could not be received. The pause prevents a busy loop.
@@ -385,7 +385,7 @@ mod tests {
     #[test]
     fn large_messages_allow_fewer_concurrent_pushes() {
         for (bytes, most) in [(1_024, 4_096), (65_536, 4_096), (65_537, 2_048), (1_048_576, 256)] {
-            assert_eq!(PERMITS_MAX / permits_per_push(bytes) as usize, most, "{bytes}");
+            assert_eq!(MAX_PERMITS / permits_per_push(bytes) as usize, most, "{bytes}");
         }
     }
 }

@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use proto::admin::v1::*;
-use queue_core::{DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, Secret};
+use queue_core::{
+    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, Secret,
+};
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
 
@@ -16,7 +18,7 @@ use super::router::unexpected;
 
 /// Characters of an id after `AKID`, and of a secret: as many as Tencent's have.
 const RANDOM_CHARS: usize = 32;
-const READ_MAX: Duration = Duration::from_secs(3);
+const MAX_READ: Duration = Duration::from_secs(3);
 
 impl QueueService {
     pub(super) async fn create_key(&self, call: CreateKeyRequest) -> ServiceResult<CreateKeyReply> {
@@ -31,7 +33,7 @@ impl QueueService {
         let directory = self.router().directory()?;
         let read = |pairs: Vec<Key>| key_page(pairs, &call.after, limit);
         let pairs = directory
-            .read_via_leader(READ_MAX, |view| view.machine.key_pairs().map(to_wire_key).collect());
+            .read_via_leader(MAX_READ, |view| view.machine.key_pairs().map(to_wire_key).collect());
         pairs.await.map(read).map_err(ServiceError::not_applied)
     }
 
@@ -72,9 +74,15 @@ fn grants(list: Vec<KeyGrant>) -> Vec<Grant> {
             (grant.receive, Permission::Receive),
             (grant.manage, Permission::Manage),
         ];
-        given.into_iter().filter(|(is_given, _)| *is_given).map(|(_, permission)| permission as u8).sum()
+        given
+            .into_iter()
+            .filter(|(is_given, _)| *is_given)
+            .map(|(_, permission)| permission as u8)
+            .sum()
     };
-    list.into_iter().map(|grant| Grant { permissions: permissions(&grant), pattern: grant.pattern }).collect()
+    list.into_iter()
+        .map(|grant| Grant { permissions: permissions(&grant), pattern: grant.pattern })
+        .collect()
 }
 
 fn to_wire_key(pair: &KeyPair) -> Key {

@@ -14,7 +14,7 @@
 use super::error::ServiceResult;
 
 /// Bytes of a text that are written. No valid name is longer.
-const TEXT_BYTES_MAX: usize = 256;
+const MAX_TEXT_BYTES: usize = 256;
 
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
 pub(crate) struct AuditEntry {
@@ -62,7 +62,7 @@ impl Drop for AuditEntry {
 }
 
 fn cut(text: &str) -> &str {
-    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
+    text.get(..text.floor_char_boundary(MAX_TEXT_BYTES)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -72,6 +72,6 @@ mod tests {
     #[test]
     fn a_long_text_is_cut_between_characters() {
         assert_eq!(cut("orders"), "orders");
-        assert_eq!(cut(&"包".repeat(100)), "包".repeat(TEXT_BYTES_MAX / "包".len()));
+        assert_eq!(cut(&"包".repeat(100)), "包".repeat(MAX_TEXT_BYTES / "包".len()));
     }
 }

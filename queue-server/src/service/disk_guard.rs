@@ -13,14 +13,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum of free space, and the last value.
 #[derive(Debug)]
 pub(crate) struct DiskGuard {
-    free_min: u64,
+    min_free: u64,
     seen: Mutex<Option<(Instant, u64)>>,
 }
 
 impl DiskGuard {
-    /// `free_min`: bytes; 0 = no limit.
-    pub(crate) const fn new(free_min: u64) -> Self {
-        Self { free_min, seen: Mutex::new(None) }
+    /// `min_free`: bytes; 0 = no limit.
+    pub(crate) const fn new(min_free: u64) -> Self {
+        Self { min_free, seen: Mutex::new(None) }
     }
 
     /// Errors: `read_free_bytes` returned less than the minimum.
@@ -36,12 +36,12 @@ impl DiskGuard {
                 }
             }
         };
-        if free >= self.free_min {
+        if free >= self.min_free {
             return Ok(());
         }
         Err(format!(
             "the disk is nearly full: {free} bytes are free, and below {} no message is accepted",
-            self.free_min
+            self.min_free
         ))
     }
 }

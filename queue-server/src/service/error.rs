@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use machine::{SessionRefusal, StoreFailure};
 use proto::outcome::{
-    self, API_REFUSALS, Hint, QUEUE_MIGRATED, NAME_UNKNOWN, Outcome, PERMISSION_DENIED, REQUEST_ID_REUSED,
-    REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
+    self, API_REFUSALS, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED, QUEUE_MIGRATED,
+    REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
-use queue_core::limits::PARTITIONS_MAX;
+use queue_core::limits::MAX_PARTITIONS;
 use queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
 use replica::{Leader, ProposeError, ReadError};
 use tonic::{Code, Status};
@@ -89,7 +89,7 @@ pub(crate) enum ServiceRefusal {
          the queue: send those of each partition by themselves"
     )]
     SeveralPartitions = 33,
-    #[error("a queue has 1 to {} partitions", PARTITIONS_MAX)]
+    #[error("a queue has 1 to {} partitions", MAX_PARTITIONS)]
     PartitionsOutOfRange = 34,
     /// Receipts hold the id of the queue; half of the ids are set aside for receipts of partitions.
     #[error(

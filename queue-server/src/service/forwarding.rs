@@ -35,16 +35,16 @@ use super::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use super::{QueueService, ServiceState};
 
 /// How long a call waits for a leader.
-pub(super) const LEADER_MAX: Duration = Duration::from_millis(2_500);
+pub(super) const MAX_LEADER: Duration = Duration::from_millis(2_500);
 /// The first and the longest pause between attempts.
 const PAUSE: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A rewind of a queue with very many lanes takes several commands.
-pub(super) const REWIND_MAX: Duration = Duration::from_secs(10);
+pub(super) const MAX_REWIND: Duration = Duration::from_secs(10);
 /// A change of a group's members takes two entries, and the new member must be reached.
-const MEMBER_CHANGE_MAX: Duration = Duration::from_secs(9);
+const MAX_MEMBER_CHANGE: Duration = Duration::from_secs(9);
 
 /// A request that runs at the leader of a group.
 pub(crate) trait LeaderCall: Message + Default + Clone {
@@ -131,7 +131,7 @@ leader_calls! {
     SendRequest -> SendReply: send_in on Queue queue, id request;
     ReceiveRequest -> ReceiveReply: receive_in on Queue queue, id request, wait |call| {
         // The queue's default wait has the same upper limit.
-        Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::WAIT_MS_MAX).into())
+        Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::MAX_WAIT_MS).into())
     };
     FindReceiveRequest -> bool: find_receive_in on Queue queue;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
@@ -147,7 +147,7 @@ leader_calls! {
     SearchRequest -> SearchReply: search_in on Queue queue;
     ExplainRequest -> ExplainReply: explain_in on Queue queue;
     ListEventsRequest -> ListEventsReply: list_events_in on Queue queue;
-    RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| REWIND_MAX;
+    RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| MAX_REWIND;
     StartRedriveRequest -> StartRedriveReply: start_redrive_in on Queue queue, id request;
     StopRedriveRequest -> StopRedriveReply: stop_redrive_in on Queue queue, id request;
     GetRedriveRequest -> GetRedriveReply: get_redrive_in on Queue queue;
@@ -170,16 +170,16 @@ leader_calls! {
 
     QueuesRequest -> QueuesReply: queue_overview_in;
     OutboxStatusRequest -> OutboxStatusReply: outbox_status_in;
-    AddMemberRequest -> AddMemberReply: add_member_in, wait |_| MEMBER_CHANGE_MAX;
-    PromoteMemberRequest -> PromoteMemberReply: promote_member_in, wait |_| MEMBER_CHANGE_MAX;
-    RemoveMemberRequest -> RemoveMemberReply: remove_member_in, wait |_| MEMBER_CHANGE_MAX;
+    AddMemberRequest -> AddMemberReply: add_member_in, wait |_| MAX_MEMBER_CHANGE;
+    PromoteMemberRequest -> PromoteMemberReply: promote_member_in, wait |_| MAX_MEMBER_CHANGE;
+    RemoveMemberRequest -> RemoveMemberReply: remove_member_in, wait |_| MAX_MEMBER_CHANGE;
 }
 
 impl QueueService {
     /// Runs a call at the leader of the group that its queue or topic is in.
     pub(super) async fn at_leader<C: NamedCall>(&self, call: C) -> ServiceResult<C::Reply> {
         let mut moved = None;
-        let until = Instant::now() + LEADER_MAX;
+        let until = Instant::now() + MAX_LEADER;
         let mut pause = PAUSE;
         loop {
             let group = match moved.take() {
@@ -204,7 +204,7 @@ impl QueueService {
         call: &C,
     ) -> ServiceResult<C::Reply> {
         let group = self.router().group(group)?;
-        let until = Instant::now() + LEADER_MAX;
+        let until = Instant::now() + MAX_LEADER;
         let mut pause = PAUSE;
         loop {
             match self.at_leader_of(&group, call).await {
@@ -328,7 +328,7 @@ async fn wait_for_leader(
     }
     group.refresh_leader();
     sleep(pause).await;
-    Some(PAUSE_MAX.min(pause * 2))
+    Some(MAX_PAUSE.min(pause * 2))
 }
 
 /// The request id in the state machine's form. Errors: it belongs to another group.

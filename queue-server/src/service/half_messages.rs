@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use machine::{RequestId, StoreFailure};
-use proto::limits::WAIT_MS_MAX;
+use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::*;
 use queue_core::{
     Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck, partition_address,
@@ -55,19 +55,27 @@ impl QueueService {
     /// Takes the due transaction checks, and waits for the first one.
     ///
     /// Refuses: `WaitTooLong`.
-    pub(super) async fn take_transaction_checks(&self, call: TakeTransactionChecksRequest) -> ServiceResult<TakeTransactionChecksReply> {
+    pub(super) async fn take_transaction_checks(
+        &self,
+        call: TakeTransactionChecksRequest,
+    ) -> ServiceResult<TakeTransactionChecksReply> {
         let partitions = self.partitions(&call.queue)?;
         if partitions == 1 {
             return self.at_leader(call).await;
         }
-        if call.wait_ms > WAIT_MS_MAX {
+        if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         loop {
             for partition in 0..partitions {
                 let queue = partition_address(&call.queue, partition);
-                let share = TakeTransactionChecksRequest { request: None, queue, wait_ms: 0, ..call.clone() };
+                let share = TakeTransactionChecksRequest {
+                    request: None,
+                    queue,
+                    wait_ms: 0,
+                    ..call.clone()
+                };
                 let reply = self.at_leader(share).await?;
                 if !reply.messages.is_empty() {
                     return Ok(reply);
@@ -85,7 +93,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: TakeTransactionChecksRequest,
     ) -> ServiceResult<TakeTransactionChecksReply> {
-        if call.wait_ms > WAIT_MS_MAX {
+        if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
@@ -95,7 +103,7 @@ impl QueueService {
         // reply.
         let fitting = status.map_or(u32::MAX, |status| fitting(&status.attributes));
         let command =
-            Command::TakeTransactionChecks { queue, count: call.messages_max.min(fitting) };
+            Command::TakeTransactionChecks { queue, count: call.max_messages.min(fitting) };
         loop {
             // At every poll: an earlier attempt may be applied while this one waits.
             if request != RequestId::NONE

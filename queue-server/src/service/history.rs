@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use machine::{RequestId, StoreFailure, TimestampMs};
 use proto::queue::v1::*;
-use queue_core::limits::{LANES_MAX, REWIND_POSITIONS_MAX};
+use queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use queue_core::{
     Command, MessageId, QueueMachine, Refusal, Reply, SearchCandidates, SearchPage, TopicCommand,
 };
@@ -13,18 +13,18 @@ use tokio::time::{Instant, timeout_at};
 use super::QueueService;
 use super::convert;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::{REWIND_MAX, propose, propose_change};
+use super::forwarding::{MAX_REWIND, propose, propose_change};
 use super::partitions::{QueueCall as _, merge_redrive};
 
 const MESSAGES_DEFAULT: u32 = 20;
-const MESSAGES_MAX: u32 = 128;
+const MAX_MESSAGES: u32 = 128;
 const EVENTS_DEFAULT: u32 = 100;
-const EVENTS_MAX: u32 = 1_000;
+const MAX_EVENTS: u32 = 1_000;
 
 /// Each round of a rewind restores up to 1024 lanes. A migrated queue may use every lane number.
-const REWIND_ROUNDS_MAX: usize = 1_024;
+const MAX_REWIND_ROUNDS: usize = 1_024;
 
-const _: () = assert!((REWIND_ROUNDS_MAX * REWIND_POSITIONS_MAX) as u64 >= 2 * LANES_MAX);
+const _: () = assert!((MAX_REWIND_ROUNDS * MAX_REWIND_POSITIONS) as u64 >= 2 * MAX_LANES);
 
 /// The limit of a page; 0 selects the default. Refuses: `BadPage`.
 fn limited(limit: u32, default: u32, most: u32) -> ServiceResult<usize> {
@@ -56,7 +56,7 @@ impl QueueService {
     ) -> ServiceResult<SearchReply> {
         let state = call.state();
         let wanted = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
-        let limit = limited(call.limit, MESSAGES_DEFAULT, MESSAGES_MAX)?;
+        let limit = limited(call.limit, MESSAGES_DEFAULT, MAX_MESSAGES)?;
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
         let (queue, _) = self.queue_in(group, &call.queue, None).await?;
@@ -137,7 +137,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ListEventsRequest,
     ) -> ServiceResult<ListEventsReply> {
-        let limit = limited(call.limit, EVENTS_DEFAULT, EVENTS_MAX)?;
+        let limit = limited(call.limit, EVENTS_DEFAULT, MAX_EVENTS)?;
         let after = match call.after.as_ref() {
             [] => None,
             number => {
@@ -176,16 +176,16 @@ impl QueueService {
         {
             return Ok(RewindReply { messages });
         }
-        let (to, until) = (TimestampMs(call.to_ms), Instant::now() + REWIND_MAX);
+        let (to, until) = (TimestampMs(call.to_ms), Instant::now() + MAX_REWIND);
         let (mut messages, mut after) = (0_u64, None);
-        for round in 0..REWIND_ROUNDS_MAX {
+        for round in 0..MAX_REWIND_ROUNDS {
             let places = group
                 .read(|view| view.machine.rewind_positions(view.rows, queue, to, after))
                 .await??;
             if places.is_empty() && round > 0 {
                 break;
             }
-            let (last, has_more) = (places.last().copied(), places.len() == REWIND_POSITIONS_MAX);
+            let (last, has_more) = (places.last().copied(), places.len() == MAX_REWIND_POSITIONS);
             // The first round has the request id; a repeat gets its reply.
             let request = if round == 0 { request } else { RequestId::NONE };
             let command = Command::Rewind { queue, to, positions: places };

@@ -19,7 +19,7 @@ use crate::node::Node;
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 
 /// Characters of the operator's secret.
-const SECRET_CHARS_MIN: usize = 16;
+const MIN_SECRET_CHARS: usize = 16;
 
 pub(crate) struct KeyRing {
     directory: Option<Arc<Node>>,
@@ -123,11 +123,11 @@ pub(crate) fn read_operator(file: &Path) -> Result<KeyPair, String> {
     }
     let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
     match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [id, secret] if id.starts_with("AKID") && secret.len() >= SECRET_CHARS_MIN => {
+        [id, secret] if id.starts_with("AKID") && secret.len() >= MIN_SECRET_CHARS => {
             Ok(pair(id, secret, vec![Grant::everything()]))
         }
         _ => Err(failed(format!(
-            "it must hold AKID… and a secret of {SECRET_CHARS_MIN} characters or more"
+            "it must hold AKID… and a secret of {MIN_SECRET_CHARS} characters or more"
         ))),
     }
 }
@@ -197,9 +197,8 @@ mod tests {
             assert_eq!(read.is_ok(), is_good, "{text:?} {mode:o}");
             assert!(
                 read.is_err()
-                    || read
-                        .is_ok_and(|pair| pair.id == "AKIDop"
-                            && pair.allows(queue_core::Permission::Manage, ""))
+                    || read.is_ok_and(|pair| pair.id == "AKIDop"
+                        && pair.allows(queue_core::Permission::Manage, ""))
             );
         }
         assert!(read_operator(&folder.path().join("none")).is_err());

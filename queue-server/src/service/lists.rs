@@ -16,13 +16,13 @@ use super::forwarding::LeaderCall;
 use super::pages::all;
 
 const PAGE_DEFAULT: usize = 20;
-const PAGE_MAX: u32 = 1_000;
+const MAX_PAGE: u32 = 1_000;
 
 /// Refuses: `BadPage`.
 pub(super) fn page_limit(limit: u32) -> ServiceResult<usize> {
     match limit {
         0 => Ok(PAGE_DEFAULT),
-        limit @ 1..=PAGE_MAX => Ok(limit as usize),
+        limit @ 1..=MAX_PAGE => Ok(limit as usize),
         _ => Err(ServiceRefusal::BadPage.because("a page holds at most 1000 names")),
     }
 }

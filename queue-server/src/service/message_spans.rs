@@ -14,14 +14,14 @@ use machine::GroupId;
 use proto::queue::v1::Message;
 use proto::traces::{self, TRACEPARENT};
 use proto::{remote_span, request_span};
-use queue_core::limits::HEADERS_MAX;
+use queue_core::limits::MAX_HEADERS;
 use queue_core::{Header, NewMessage};
 use replica::{RaftNode, Receipt};
 use telemetry::{Proposal, is_tracing};
 use tracing::Span;
 
 /// Only the first messages of a call get spans.
-const TRACED_MESSAGES_MAX: usize = 16;
+const MAX_TRACED_MESSAGES: usize = 16;
 
 /// The spans of the messages of one send. `None`: the node exports no traces.
 pub(super) struct SendSpans(Option<(Instant, Vec<Span>)>);
@@ -35,7 +35,7 @@ impl SendSpans {
         }
         let mut spans = Vec::new();
         let mut may_start_trace = true;
-        for NewMessage { headers, .. } in messages.iter_mut().take(TRACED_MESSAGES_MAX) {
+        for NewMessage { headers, .. } in messages.iter_mut().take(MAX_TRACED_MESSAGES) {
             let header = headers.iter().find(|header| header.name == TRACEPARENT);
             let parent = header.map(|header| header.value.as_str());
             let span = if parent.is_none() && std::mem::take(&mut may_start_trace) {
@@ -54,7 +54,7 @@ impl SendSpans {
                 )
             };
             let Some(value) = traces::traceparent_of(&span) else { continue };
-            if parent.is_none() && headers.len() < HEADERS_MAX {
+            if parent.is_none() && headers.len() < MAX_HEADERS {
                 headers.push(Header { name: TRACEPARENT.to_owned(), value });
             }
             spans.push(span);
@@ -90,7 +90,7 @@ pub(super) fn record_receives(
     }
     let (group, index) = (receipt.group, Some(receipt.index));
     let proposal = Proposal { group, index, began, fsyncs: &replica.recent_fsyncs() };
-    for message in messages.iter().take(TRACED_MESSAGES_MAX) {
+    for message in messages.iter().take(MAX_TRACED_MESSAGES) {
         if let Some(traceparent) = message.headers.get(TRACEPARENT) {
             proposal.record_receive(queue, traceparent);
         }

@@ -11,7 +11,10 @@ use super::forwarding::{propose_change, request_id};
 
 impl QueueService {
     /// Refuses: `GroupNotFound`.
-    pub(super) async fn migrate_queue(&self, call: MigrateQueueRequest) -> ServiceResult<MigrateQueueReply> {
+    pub(super) async fn migrate_queue(
+        &self,
+        call: MigrateQueueRequest,
+    ) -> ServiceResult<MigrateQueueReply> {
         self.router().group(GroupId(call.group))?;
         self.at_leader(call).await
     }
@@ -39,7 +42,10 @@ impl QueueService {
     }
 
     /// The latest migration of a queue, from all groups.
-    pub(super) async fn get_migration(&self, call: GetMigrationRequest) -> ServiceResult<GetMigrationReply> {
+    pub(super) async fn get_migration(
+        &self,
+        call: GetMigrationRequest,
+    ) -> ServiceResult<GetMigrationReply> {
         let migrations = self.in_all_groups(&call).await?;
         Ok(migrations.into_iter().max_by_key(|one| one.started_ms).unwrap_or_default())
     }
@@ -66,7 +72,9 @@ fn progress_reply(from: GroupId, migration: &OutgoingMigration, left: u64) -> Ge
         queue_core::MigrationPhase::Leases => (MigrationPhase::Leases, String::new()),
         queue_core::MigrationPhase::Backlog => (MigrationPhase::Backlog, String::new()),
         queue_core::MigrationPhase::Done => (MigrationPhase::Done, String::new()),
-        queue_core::MigrationPhase::Rejected(refusal) => (MigrationPhase::Declined, refusal.to_string()),
+        queue_core::MigrationPhase::Rejected(refusal) => {
+            (MigrationPhase::Declined, refusal.to_string())
+        }
         queue_core::MigrationPhase::Cancelled => (MigrationPhase::Cancelled, String::new()),
     };
     GetMigrationReply {

@@ -15,9 +15,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::select_all;
 use machine::GroupId;
-use proto::limits::WAIT_MS_MAX;
+use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::*;
-use queue_core::limits::{PARTITIONS_MAX, QUEUE_ID_MAX};
+use queue_core::limits::{MAX_PARTITIONS, MAX_QUEUE_ID};
 use queue_core::{
     NameKind, QueueMachine, Refusal, partition_address, partition_name, split_partition_name,
 };
@@ -182,7 +182,7 @@ impl QueueService {
         let partitions = partitions.max(existing);
         let get = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
         let first = get().await?;
-        if partitions > 1 && first.queue_id > QUEUE_ID_MAX / 2 {
+        if partitions > 1 && first.queue_id > MAX_QUEUE_ID / 2 {
             return Err(ServiceRefusal::PartitionsUnusable.into());
         }
         let attributes = complete(first.attributes);
@@ -269,7 +269,7 @@ impl QueueService {
 
     /// Refuses: `WaitTooLong`.
     pub(super) async fn find_ready(&self, call: FindReadyRequest) -> ServiceResult<FindReadyReply> {
-        if call.wait_ms > WAIT_MS_MAX {
+        if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
@@ -326,7 +326,7 @@ impl QueueService {
 
 /// Refuses: `PartitionsOutOfRange`.
 pub(super) fn check_partitions(partitions: u32) -> ServiceResult<()> {
-    let is_valid = (1..=PARTITIONS_MAX).contains(&partitions);
+    let is_valid = (1..=MAX_PARTITIONS).contains(&partitions);
     if is_valid { Ok(()) } else { Err(ServiceRefusal::PartitionsOutOfRange.into()) }
 }
 
@@ -489,13 +489,13 @@ mod tests {
 
     #[test]
     fn the_state_machine_and_the_clients_address_partitions_alike() {
-        for partition in [0, 1, PARTITIONS_MAX - 1] {
+        for partition in [0, 1, MAX_PARTITIONS - 1] {
             let address = proto::partitions::partition_address("orders", partition);
             assert_eq!(partition_address("orders", partition), address);
             assert_eq!(split_partition_name(&address), ("orders", Some(partition)));
             assert!(check_partitions(partition + 1).is_ok());
         }
-        assert!(check_partitions(0).is_err() && check_partitions(PARTITIONS_MAX + 1).is_err());
+        assert!(check_partitions(0).is_err() && check_partitions(MAX_PARTITIONS + 1).is_err());
     }
 
     #[test]

@@ -57,7 +57,9 @@ impl<'a> RequiredPermission<'a> {
             Self::AnyOn(name) => {
                 [Send, Receive, Manage].into_iter().any(|permission| pair.allows(permission, name))
             }
-            Self::All(permissions) => permissions.iter().all(|(permission, name)| pair.allows(*permission, name)),
+            Self::All(permissions) => {
+                permissions.iter().all(|(permission, name)| pair.allows(*permission, name))
+            }
         }
     }
 

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use queue_core::limits::KEY_PAIRS_MAX;
+use queue_core::limits::MAX_KEY_PAIRS;
 
 /// The burst: after a pause, the calls of one second may come at once.
-const AHEAD_NS_MAX: u64 = 1_000_000_000;
+const MAX_AHEAD_NS: u64 = 1_000_000_000;
 
 /// The theoretical arrival times of all key pairs.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl RateLimits {
             return RateLimit(Some(Arc::clone(mark)));
         }
         let now = Instant::now();
-        if marks.len() >= KEY_PAIRS_MAX {
+        if marks.len() >= MAX_KEY_PAIRS {
             // Keep the entries of key pairs with open streams or recent calls.
             marks.retain(|_, mark| Arc::strong_count(mark) > 1 || mark.is_ahead(now));
         }
@@ -71,7 +71,7 @@ impl RateLimit {
 
 impl Mark {
     fn new(per_s: u32, now: Instant) -> Self {
-        let step_ns = AHEAD_NS_MAX.checked_div(per_s.into()).unwrap_or_default();
+        let step_ns = MAX_AHEAD_NS.checked_div(per_s.into()).unwrap_or_default();
         Self { began: now, step_ns, at_ns: AtomicU64::new(0) }
     }
 
@@ -81,7 +81,7 @@ impl Mark {
 
     fn take(&self, now: Instant) -> Result<(), Duration> {
         let now = self.ns(now);
-        let most = now.saturating_add(AHEAD_NS_MAX);
+        let most = now.saturating_add(MAX_AHEAD_NS);
         let moved =
             |at: u64| Some(at.max(now).saturating_add(self.step_ns)).filter(|at| *at <= most);
         let taken = self.at_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
@@ -124,10 +124,10 @@ mod tests {
         let (again, other) = (rates.of("AKIDx"), rates.of("AKIDy"));
         assert!(matches!((&stream.0, &again.0), (Some(one), Some(same)) if Arc::ptr_eq(one, same)));
         assert!(other.take().is_ok(), "each has its own");
-        for number in 0..3 * KEY_PAIRS_MAX {
+        for number in 0..3 * MAX_KEY_PAIRS {
             drop(rates.of(&number.to_string()));
         }
-        assert!(rates.marks.lock().len() <= KEY_PAIRS_MAX);
+        assert!(rates.marks.lock().len() <= MAX_KEY_PAIRS);
         assert!(rates.marks.lock().contains_key("AKIDx"), "its stream is open");
         let open = RateLimits::new(0).of("AKIDx");
         assert!((0..1_000).all(|_| open.take().is_ok()), "no limit");

@@ -7,10 +7,10 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use machine::{GroupId, RequestId, StoreFailure};
-use proto::limits::{BODY_BYTES_PER_CALL_MAX, MESSAGES_PER_CALL_MAX, WAIT_MS_MAX, WIRE_BYTES_MAX};
+use proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES};
 use proto::partitions::partition_of_receipt;
 use proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
-use queue_core::limits::{DEDUP_ID_BYTES_MAX, PARTITIONS_MAX};
+use queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PARTITIONS};
 use queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
     partition_address,
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::QueueService;
 use super::convert::delivered_message;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::{LEADER_MAX, propose, request_id};
+use super::forwarding::{MAX_LEADER, propose, request_id};
 use super::message_spans::record_receives;
 use super::partitions::in_turn;
 use super::request_counters::CountedRequest;
@@ -43,7 +43,7 @@ impl Default for ReplyRoom {
     fn default() -> Self {
         // Reserved for the other fields of the reply.
         const FRAME_BYTES: usize = 1_024;
-        Self(WIRE_BYTES_MAX - FRAME_BYTES)
+        Self(MAX_WIRE_BYTES - FRAME_BYTES)
     }
 }
 
@@ -156,7 +156,7 @@ impl QueueService {
         let began = Instant::now();
         match self.at_leader(call).await {
             // The leader has changed during a long poll.
-            Err(ServiceError::NotLeader { .. }) if began.elapsed() > LEADER_MAX => {
+            Err(ServiceError::NotLeader { .. }) if began.elapsed() > MAX_LEADER => {
                 Ok(ReceiveReply::default())
             }
             answer => answer,
@@ -177,12 +177,12 @@ impl QueueService {
             let partition = self.partition_of(&call.queue, request, partitions).await;
             return self.at_leader(from(partition)).await;
         }
-        if !(1..=MESSAGES_PER_CALL_MAX).contains(&(call.messages_max as usize)) {
+        if !(1..=MAX_MESSAGES_PER_CALL).contains(&(call.max_messages as usize)) {
             // The state machine refuses it.
             return self.at_leader(from(0)).await;
         }
         let wait_ms = match call.wait_ms {
-            Some(wait_ms) if wait_ms > WAIT_MS_MAX => {
+            Some(wait_ms) if wait_ms > MAX_WAIT_MS => {
                 return Err(ServiceRefusal::WaitTooLong.into());
             }
             Some(wait_ms) => wait_ms,
@@ -255,7 +255,7 @@ impl QueueService {
         {
             return partition_of_receipt(first.receipt.0, partitions);
         }
-        let turn = u32::try_from(request.sequence % u64::from(PARTITIONS_MAX)).unwrap_or(0);
+        let turn = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
         self.partition_where(queue, turn, |group| group.id().0 == request.group).await.unwrap_or(0)
     }
 
@@ -307,11 +307,11 @@ impl QueueService {
         call: ReceiveRequest,
         mut cancelled: Pin<&mut (impl Future<Output = ()> + Send)>,
     ) -> ServiceResult<Vec<Message>> {
-        if call.wait_ms.is_some_and(|wait| wait > WAIT_MS_MAX) {
+        if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
-        let most = call.messages_max as usize;
+        let most = call.max_messages as usize;
         let count_request =
             |request| self.node().request_counters().count(group.id(), queue.0, request);
         count_request(CountedRequest::receive(most));
@@ -326,10 +326,10 @@ impl QueueService {
         let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
         let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
         let is_valid =
-            (1..=MESSAGES_PER_CALL_MAX).contains(&most) && key.len() <= DEDUP_ID_BYTES_MAX;
+            (1..=MAX_MESSAGES_PER_CALL).contains(&most) && key.len() <= MAX_DEDUP_ID_BYTES;
         let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
         let until = Instant::now() + wait;
-        let count = messages_to_lease(group, queue, &attributes, call.messages_max)?;
+        let count = messages_to_lease(group, queue, &attributes, call.max_messages)?;
         let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
         let command = if key.is_empty() {
             Command::Receive { queue, count, lease_ms }
@@ -401,7 +401,7 @@ async fn return_messages(
 
 /// How many messages fit into a reply if all have the queue's maximum message size.
 pub(super) fn fitting(attributes: &Attributes) -> u32 {
-    let fitting = BODY_BYTES_PER_CALL_MAX / (attributes.max_message_bytes as usize).max(1);
+    let fitting = MAX_BODY_BYTES_PER_CALL / (attributes.max_message_bytes as usize).max(1);
     u32::try_from(fitting.max(1)).unwrap_or(u32::MAX)
 }
 
@@ -419,7 +419,7 @@ fn messages_to_lease(
     }
     let totals = group.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
-    let estimate = mean_bytes.and_then(|mean| (BODY_BYTES_PER_CALL_MAX as u64).checked_div(mean));
+    let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));
     let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
     Ok(requested.min(estimate.unwrap_or(always_fitting)).max(1))
 }
@@ -492,7 +492,7 @@ mod tests {
             let messages: Vec<_> =
                 (0..128).map_while(|_| room.takes(&message).then(|| message.clone())).collect();
             assert_eq!(messages.len(), fits, "{body_bytes}");
-            assert!(proto::Message::encoded_len(&ReceiveReply { messages }) <= WIRE_BYTES_MAX);
+            assert!(proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_WIRE_BYTES);
         }
     }
 
@@ -508,7 +508,7 @@ mod tests {
         ] {
             let queue = || queue.to_owned();
             let attributes = Some(wire::QueueAttributes {
-                message_bytes_max: Some(1 << 20),
+                max_message_bytes: Some(1 << 20),
                 ..Default::default()
             });
             let create =
@@ -522,7 +522,7 @@ mod tests {
                 node.service.call(&caller, send).await.expect("the messages are sent");
             }
             let receive =
-                ReceiveRequest { queue: queue(), messages_max: 128, ..Default::default() };
+                ReceiveRequest { queue: queue(), max_messages: 128, ..Default::default() };
             let received = node.service.call(&caller, receive).await.expect("a reply");
             let status = node.service.call(&caller, wire::GetQueueRequest { queue: queue() }).await;
             let leased = status.expect("the queue exists").counters.unwrap_or_default().leased;

@@ -48,13 +48,13 @@ impl CountedRequest {
     }
 
     /// The kind of a receive with this maximum number of messages.
-    pub(crate) const fn receive(messages_max: usize) -> Self {
-        if messages_max == 1 { Self::Receive } else { Self::ReceiveBatch }
+    pub(crate) const fn receive(max_messages: usize) -> Self {
+        if max_messages == 1 { Self::Receive } else { Self::ReceiveBatch }
     }
 
     /// The kind of such a receive if it returned no messages.
-    pub(crate) const fn empty_receive(messages_max: usize) -> Self {
-        if messages_max == 1 { Self::EmptyReceive } else { Self::EmptyReceiveBatch }
+    pub(crate) const fn empty_receive(max_messages: usize) -> Self {
+        if max_messages == 1 { Self::EmptyReceive } else { Self::EmptyReceiveBatch }
     }
 
     /// The kind of a publish with this number of messages.
@@ -71,7 +71,7 @@ type CounterKey = (GroupId, u32);
 
 /// Most entries, above the number of queues and topics that can exist. At the limit the oldest
 /// entries are evicted.
-const ENTRIES_MAX: usize = 65_536;
+const MAX_ENTRIES: usize = 65_536;
 
 /// The counters of a node.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl RequestCounters {
     /// Adds `more`.
     pub(crate) fn add(&self, group: GroupId, id: u32, request: CountedRequest, more: u64) {
         let mut counts = self.0.lock();
-        if counts.len() >= ENTRIES_MAX && !counts.contains_key(&(group, id)) {
+        if counts.len() >= MAX_ENTRIES && !counts.contains_key(&(group, id)) {
             // The lowest ids are the oldest queues.
             counts.pop_first();
         }

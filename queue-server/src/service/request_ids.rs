@@ -81,9 +81,9 @@ mod tests {
             messages,
             ..SendRequest::default()
         };
-        let receive = |messages_max, wait_ms| ReceiveRequest {
+        let receive = |max_messages, wait_ms| ReceiveRequest {
             queue: queue(),
-            messages_max,
+            max_messages,
             wait_ms,
             ..ReceiveRequest::default()
         };

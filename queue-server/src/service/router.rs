@@ -17,7 +17,7 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::node::Node;
 
 /// Timeout of a linearizable read of the directory, or of a write to it.
-pub(super) const DIRECTORY_MAX: Duration = Duration::from_secs(3);
+pub(super) const MAX_DIRECTORY: Duration = Duration::from_secs(3);
 /// Redirects that one lookup follows.
 const MAX_REDIRECTS: usize = 8;
 
@@ -65,7 +65,7 @@ impl Router {
     pub(super) async fn resolve_fresh(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         let directory = self.directory()?;
         let found =
-            directory.read_via_leader(DIRECTORY_MAX, |view| find(view.machine, kind, name)).await;
+            directory.read_via_leader(MAX_DIRECTORY, |view| find(view.machine, kind, name)).await;
         match found.map_err(ServiceError::not_applied)? {
             Some(found) => self.route(kind, name, found),
             None if kind == NameKind::Topic => Err(ServiceError::topic_not_found()),
@@ -158,7 +158,7 @@ impl Router {
     /// Changes of the directory have no request ids: a repeat does nothing, or is refused.
     pub(super) async fn change(&self, command: DirectoryCommand) -> ServiceResult<DirectoryReply> {
         let directory = self.directory()?;
-        Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_MAX).await?.reply)
+        Ok(directory.propose_via_leader(RequestId::NONE, &command, MAX_DIRECTORY).await?.reply)
     }
 }
 

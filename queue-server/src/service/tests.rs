@@ -39,7 +39,7 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
 
         let receive = ReceiveRequest {
             queue: queue(),
-            messages_max: 9,
+            max_messages: 9,
             idempotency_key: key(),
             ..Default::default()
         };

@@ -8,7 +8,7 @@
 use machine::{GroupId, Layout, TimestampMs};
 
 use crate::ids::{AccountId, PacketId};
-use crate::limits::{BALANCE_FEN_MAX, CURRENCIES_MAX};
+use crate::limits::{MAX_BALANCE_FEN, MAX_CURRENCIES};
 use crate::money::{Currency, Fen};
 use crate::operation::{OpenAccount, RestrictAccount};
 use crate::refusal::Refusal;
@@ -255,7 +255,7 @@ impl Account {
 /// Checks a limit that an operator sets. Refuses: `LimitInvalid`.
 pub(crate) fn check_limit(limit: Option<Fen>) -> Result<(), Refusal> {
     match limit {
-        Some(fen) if fen < Fen::ZERO || fen.0 > BALANCE_FEN_MAX => Err(Refusal::LimitInvalid),
+        Some(fen) if fen < Fen::ZERO || fen.0 > MAX_BALANCE_FEN => Err(Refusal::LimitInvalid),
         _ => Ok(()),
     }
 }
@@ -283,7 +283,7 @@ impl Transaction<'_> {
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::AccountDiffers) };
         }
         if !self.state.sums.contains_key(&open.currency) {
-            if self.state.sums.len() >= CURRENCIES_MAX {
+            if self.state.sums.len() >= MAX_CURRENCIES {
                 return Err(Refusal::TooManyCurrencies);
             }
             self.state.sums.entry(open.currency).or_default();

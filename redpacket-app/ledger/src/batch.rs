@@ -9,7 +9,11 @@ use crate::transaction::Transaction;
 
 impl Transaction<'_> {
     /// Applies an operation, or returns the stored result if it is a repeat.
-    pub(crate) fn apply(&mut self, operation: &Operation, is_first_attempt: bool) -> OperationResult {
+    pub(crate) fn apply(
+        &mut self,
+        operation: &Operation,
+        is_first_attempt: bool,
+    ) -> OperationResult {
         let Some(key) = operation.idempotency_key() else { return self.execute(operation) };
         let slot = self.result_slot(key);
         if let Some(result) = self.first_result(&slot, operation) {

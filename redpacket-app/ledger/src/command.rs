@@ -9,7 +9,7 @@ use machine::{Key, Layout};
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, PendingCreditKey, TransferId};
-use crate::limits::{BATCH_ITEMS_DECODED_MAX, BATCH_ITEMS_MAX, TICK_HOLDS_MAX};
+use crate::limits::{MAX_BATCH_ITEMS, MAX_BATCH_ITEMS_DECODED, MAX_TICK_HOLDS};
 use crate::operation::{BatchItem, CreditShare, Operation};
 use crate::row_key::{KeyList, RowKey};
 use crate::rows;
@@ -26,11 +26,11 @@ pub enum Command {
     Single(Operation),
     /// Many operations, each with its own result. Refuses as a whole: `BatchTooLarge`.
     #[layout(tag = 64)]
-    Batch(#[layout(max = BATCH_ITEMS_DECODED_MAX)] Vec<BatchItem>),
+    Batch(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<BatchItem>),
     /// Ends holds that have expired by the entry's time. Proposed by the leader. Refuses as a
     /// whole: `BatchTooLarge`.
     #[layout(tag = 65)]
-    Tick(#[layout(max = BATCH_ITEMS_DECODED_MAX)] Vec<DueHold>),
+    Tick(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<DueHold>),
     /// Stores up to which entry the journal was published. The number never decreases, and never
     /// exceeds the end of the journal.
     #[layout(tag = 66)]
@@ -62,8 +62,8 @@ impl Command {
     pub(crate) const fn is_too_large(&self) -> bool {
         match self {
             Self::Single(_) | Self::Published(_) => false,
-            Self::Batch(items) => items.len() > BATCH_ITEMS_MAX,
-            Self::Tick(due) => due.len() > TICK_HOLDS_MAX,
+            Self::Batch(items) => items.len() > MAX_BATCH_ITEMS,
+            Self::Tick(due) => due.len() > MAX_TICK_HOLDS,
         }
     }
 
@@ -91,7 +91,7 @@ impl Command {
 }
 
 impl Operation {
-    /// Appends the keys of the rows that it reads; at most `KEYS_PER_OPERATION_MAX`.
+    /// Appends the keys of the rows that it reads; at most `MAX_KEYS_PER_OPERATION`.
     fn keys(&self, list: &mut KeyList) {
         let mut add = |key: RowKey| list.push(&key);
         self.for_each_idempotency_key(&mut |key| add(rows::bucket(key).0));

@@ -20,7 +20,7 @@ use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredTransfer};
 use crate::ids::{AccountId, OrderId, PacketId};
-use crate::limits::DETAILS_BYTES_MAX;
+use crate::limits::MAX_DETAILS_BYTES;
 use crate::money::{Currency, Fen};
 use crate::operation::{CreditShare, PayPacket, RefundPacket};
 use crate::refusal::Refusal;
@@ -60,7 +60,7 @@ impl Transaction<'_> {
     pub(crate) fn pay_packet(&mut self, pay: &PayPacket) -> OperationResult {
         let PayPacket { order, packet, payer, money, ref details } = *pay;
         money.amount.check_amount()?;
-        if details.len() > DETAILS_BYTES_MAX {
+        if details.len() > MAX_DETAILS_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
         let mut debit = self.debit_account(payer, money.currency)?;

@@ -15,7 +15,7 @@ use crate::command::DueHold;
 use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
 use crate::idempotency::{IdempotencyKey, StoredTransfer};
 use crate::ids::{AccountId, TransferId, memo};
-use crate::limits::HOLD_MS_MAX;
+use crate::limits::MAX_HOLD_MS;
 use crate::money::{Fen, Money};
 use crate::operation::{Hold, PostHold, VoidHold};
 use crate::refusal::Refusal;
@@ -68,7 +68,7 @@ impl Transaction<'_> {
     pub(crate) fn hold(&mut self, hold: &Hold) -> OperationResult {
         let Hold { id, debit, credit, to_group, money, hold_ms, code, memo } = *hold;
         money.amount.check_amount()?;
-        if hold_ms == 0 || hold_ms > HOLD_MS_MAX {
+        if hold_ms == 0 || hold_ms > MAX_HOLD_MS {
             return Err(Refusal::HoldTimeInvalid);
         }
         check_group(to_group)?;

@@ -36,7 +36,7 @@ use crate::state::State;
 use crate::statement::{self, EntryRef};
 
 /// Discrepancies that one report contains.
-const DISCREPANCIES_MAX: usize = 64;
+const MAX_DISCREPANCIES: usize = 64;
 
 /// The result of an incremental audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -193,7 +193,7 @@ impl IncrementalAudit {
     }
 
     fn report(&mut self, discrepancy: Discrepancy) {
-        if self.report.discrepancies.len() < DISCREPANCIES_MAX {
+        if self.report.discrepancies.len() < MAX_DISCREPANCIES {
             self.report.discrepancies.push(discrepancy);
         }
     }

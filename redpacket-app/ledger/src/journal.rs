@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber};
-use crate::limits::JOURNAL_PAGE_ENTRIES_MAX;
+use crate::limits::MAX_JOURNAL_PAGE_ENTRIES;
 use crate::money::{Fen, Money};
 use crate::order::{PAYMENT_CODE, REFUND_CODE};
 use crate::statement::EntryKind;
@@ -32,7 +32,7 @@ const VERSION: u8 = 1;
 /// Bytes of a page before its entries, without the time: version, hash, count.
 const HEADER_BYTES: usize = 1 + 32 + 1;
 /// Bytes of the entries of a full page, about: three ids each, and some small numbers.
-const ENTRIES_BYTES: usize = 72 * JOURNAL_PAGE_ENTRIES_MAX as usize;
+const ENTRIES_BYTES: usize = 72 * MAX_JOURNAL_PAGE_ENTRIES as usize;
 const KEY_KIND: u8 = 0x07;
 const DEBIT_IS_CUSTOMER: u8 = 0x08;
 const CREDIT_IS_CUSTOMER: u8 = 0x10;
@@ -255,7 +255,7 @@ impl OpenPage {
     pub(crate) fn push(&mut self, entry: &JournalEntry) -> bool {
         entry.encode(&mut self.entries);
         self.count = self.count.saturating_add(1);
-        self.count >= JOURNAL_PAGE_ENTRIES_MAX
+        self.count >= MAX_JOURNAL_PAGE_ENTRIES
     }
 
     /// Completes the page after the one with the hash `previous`.

@@ -2,7 +2,7 @@
 
 use machine::{DecodeError, Layout, Reader, Writer};
 
-use crate::limits::{AMOUNT_FEN_MAX, BALANCE_FEN_MAX};
+use crate::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
 use crate::refusal::Refusal;
 use crate::varint;
 
@@ -27,14 +27,14 @@ impl Fen {
     }
 
     const fn is_balance(self) -> bool {
-        self.0 <= BALANCE_FEN_MAX && self.0 >= -BALANCE_FEN_MAX
+        self.0 <= MAX_BALANCE_FEN && self.0 >= -MAX_BALANCE_FEN
     }
 
     /// Checks that one entry may move this amount. Refuses: `AmountNotPositive`, `AmountTooLarge`.
     pub const fn check_amount(self) -> Result<(), Refusal> {
         if self.0 <= 0 {
             Err(Refusal::AmountNotPositive)
-        } else if self.0 > AMOUNT_FEN_MAX {
+        } else if self.0 > MAX_AMOUNT_FEN {
             Err(Refusal::AmountTooLarge)
         } else {
             Ok(())

@@ -224,9 +224,9 @@ pub struct SetSpendingLimit {
     /// The account.
     pub account: AccountId,
     /// Maximum of one payment; 0: no limit.
-    pub payment_max: Option<Fen>,
+    pub max_payment: Option<Fen>,
     /// Maximum sum of the payments of a day; 0: no limit.
-    pub day_max: Option<Fen>,
+    pub max_day: Option<Fen>,
     /// Changes nothing if the account has limits already: for the default limits of a new account.
     pub is_initial: bool,
 }

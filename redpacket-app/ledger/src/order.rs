@@ -22,7 +22,7 @@ use crate::account::{AccountKey, CustomerKind};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
-use crate::limits::{CODE_MAX, ORDER_MS_MAX, ORDER_NUMBER_BYTES_MAX, ORDER_SUBJECT_BYTES_MAX};
+use crate::limits::{MAX_CODE, MAX_ORDER_MS, MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
 use crate::money::{Fen, Money};
 use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder};
 use crate::refusal::Refusal;
@@ -36,7 +36,7 @@ pub const PAYMENT_CODE: u16 = 0xff01;
 /// The code of an order's refund. The memo is the order.
 pub const REFUND_CODE: u16 = 0xff02;
 
-const _: () = assert!(CODE_MAX < PAYMENT_CODE && CODE_MAX < REFUND_CODE);
+const _: () = assert!(MAX_CODE < PAYMENT_CODE && MAX_CODE < REFUND_CODE);
 
 /// The payment of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
@@ -151,10 +151,10 @@ impl Transaction<'_> {
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::IdReused) };
         }
         money.amount.check_amount()?;
-        if number.len() > ORDER_NUMBER_BYTES_MAX || subject.len() > ORDER_SUBJECT_BYTES_MAX {
+        if number.len() > MAX_ORDER_NUMBER_BYTES || subject.len() > MAX_ORDER_SUBJECT_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
-        if lifetime_ms == 0 || lifetime_ms > ORDER_MS_MAX {
+        if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_MS {
             return Err(Refusal::HoldTimeInvalid);
         }
         let account = self.open_customer(merchant)?;
@@ -279,7 +279,7 @@ impl Transaction<'_> {
         let RefundOrder { id, order, merchant, payer, to_group, money, number: ref refund_number } =
             *refund;
         money.amount.check_amount()?;
-        if refund_number.len() > ORDER_NUMBER_BYTES_MAX {
+        if refund_number.len() > MAX_ORDER_NUMBER_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
         check_group(to_group)?;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use machine::{Layout, TimestampMs};
 
 use crate::idempotency::Fingerprint;
-use crate::limits::{PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS, PASSWORD_HASH_BYTES_MAX};
+use crate::limits::{MAX_PASSWORD_HASH_BYTES, PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
 use crate::operation::{PasswordCheck, SetPasswordHash};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -57,7 +57,7 @@ impl PasswordAttempts {
 
 impl Transaction<'_> {
     pub(crate) fn set_password_hash(&mut self, set: &SetPasswordHash) -> OperationResult {
-        if set.hash.is_empty() || set.hash.len() > PASSWORD_HASH_BYTES_MAX {
+        if set.hash.is_empty() || set.hash.len() > MAX_PASSWORD_HASH_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
         self.open_customer(set.account)?;

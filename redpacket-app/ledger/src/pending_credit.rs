@@ -9,7 +9,7 @@ use machine::{Layout, TimestampMs};
 
 use crate::idempotency::IdempotencyKey;
 use crate::ids::PendingCreditKey;
-use crate::limits::PENDING_CREDITS_PER_ACCOUNT_MAX;
+use crate::limits::MAX_PENDING_CREDITS_PER_ACCOUNT;
 use crate::money::Money;
 use crate::operation::AddPendingCredit;
 use crate::refusal::Refusal;
@@ -53,7 +53,7 @@ impl Transaction<'_> {
             return Err(Refusal::CurrencyMismatch);
         }
         let pending = account.customer().map_or(0, |customer| customer.pending_credits);
-        if pending >= PENDING_CREDITS_PER_ACCOUNT_MAX {
+        if pending >= MAX_PENDING_CREDITS_PER_ACCOUNT {
             return Err(Refusal::TooManyPendingCredits);
         }
         self.update_customer(key.account, |customer| {

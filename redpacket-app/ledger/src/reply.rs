@@ -5,7 +5,7 @@
 use machine::{Layout, TimestampMs};
 
 use crate::ids::JournalNumber;
-use crate::limits::BATCH_ITEMS_MAX;
+use crate::limits::MAX_BATCH_ITEMS;
 use crate::refusal::Refusal;
 use crate::varint;
 
@@ -116,7 +116,7 @@ pub enum ReplyBody {
     Single(OperationResult),
     /// For a batch: one result for each item, in order.
     #[layout(tag = 2)]
-    Batch(#[layout(max = BATCH_ITEMS_MAX)] Vec<OperationResult>),
+    Batch(#[layout(max = MAX_BATCH_ITEMS)] Vec<OperationResult>),
     /// For a tick: how many holds it ended.
     #[layout(tag = 3)]
     Ticked(u32),

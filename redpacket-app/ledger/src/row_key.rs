@@ -4,22 +4,22 @@ use bytes::Bytes;
 use machine::Key;
 
 /// Bytes of the longest key, with some headroom.
-const KEY_BYTES_MAX: usize = 48;
+const MAX_KEY_BYTES: usize = 48;
 /// Bytes of a typical key: two tags and an id.
 const TYPICAL_KEY_BYTES: usize = 18;
 
-const _: () = assert!(KEY_BYTES_MAX <= u8::MAX as usize);
+const _: () = assert!(MAX_KEY_BYTES <= u8::MAX as usize);
 
 /// A key on the stack. Most keys are only looked up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowKey {
-    bytes: [u8; KEY_BYTES_MAX],
+    bytes: [u8; MAX_KEY_BYTES],
     length: usize,
 }
 
 impl RowKey {
     pub(crate) const fn new() -> Self {
-        Self { bytes: [0; KEY_BYTES_MAX], length: 0 }
+        Self { bytes: [0; MAX_KEY_BYTES], length: 0 }
     }
 
     /// A key that begins with the tag of a kind of row.

@@ -12,7 +12,7 @@ use crate::command::{Command, DueHold};
 use crate::hold::HoldAccounts;
 use crate::ids::{JournalNumber, TransferId};
 use crate::journal::ChainHash;
-use crate::limits::TICK_HOLDS_MAX;
+use crate::limits::MAX_TICK_HOLDS;
 use crate::money::Currency;
 use crate::refusal::Refusal;
 use crate::reply::{Reply, ReplyBody};
@@ -53,7 +53,7 @@ impl LedgerMachine {
         self.state.counts
     }
 
-    /// Up to `TICK_HOLDS_MAX` holds that have expired at `now`.
+    /// Up to `MAX_TICK_HOLDS` holds that have expired at `now`.
     fn due_holds(
         &self,
         rows: &dyn RowSource,
@@ -70,7 +70,7 @@ impl LedgerMachine {
         let mut add = |(_, hold): (TimestampMs, TransferId), accounts| {
             let HoldAccounts { debit, credit } = accounts;
             due.push(DueHold { hold, debit, credit });
-            due.len() < TICK_HOLDS_MAX
+            due.len() < MAX_TICK_HOLDS
         };
         match rows::scan(rows, from.as_slice(), to.as_slice(), &mut add) {
             Ok(()) => Ok(due),

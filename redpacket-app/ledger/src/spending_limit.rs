@@ -32,9 +32,9 @@ const fn day_of(now: TimestampMs) -> u64 {
 #[layout(version = 1)]
 pub struct SpendingLimit {
     /// Maximum of one payment; 0: no limit.
-    pub payment_max: Fen,
+    pub max_payment: Fen,
     /// Maximum sum of the payments of a day; 0: no limit.
-    pub day_max: Fen,
+    pub max_day: Fen,
     /// The day of the last payment in China, counted from 1970.
     #[layout(with = varint)]
     pub day: u64,
@@ -52,10 +52,10 @@ impl SpendingLimit {
     /// The row after a payment. Refuses: `PaymentLimit`, `DayLimit`.
     fn after(self, amount: Fen, now: TimestampMs) -> Result<Self, Refusal> {
         let spent = Fen(self.spent_on(now).0.saturating_add(amount.0));
-        if self.payment_max > Fen::ZERO && amount > self.payment_max {
+        if self.max_payment > Fen::ZERO && amount > self.max_payment {
             return Err(Refusal::PaymentLimit);
         }
-        if self.day_max > Fen::ZERO && spent > self.day_max {
+        if self.max_day > Fen::ZERO && spent > self.max_day {
             return Err(Refusal::DayLimit);
         }
         Ok(Self { day: day_of(now), spent, ..self })
@@ -64,9 +64,9 @@ impl SpendingLimit {
 
 impl Transaction<'_> {
     pub(crate) fn set_spending_limit(&mut self, set: &SetSpendingLimit) -> OperationResult {
-        let SetSpendingLimit { account, payment_max, day_max, is_initial } = *set;
-        check_limit(payment_max)?;
-        check_limit(day_max)?;
+        let SetSpendingLimit { account, max_payment, max_day, is_initial } = *set;
+        check_limit(max_payment)?;
+        check_limit(max_day)?;
         self.open_customer(account)?;
         let current: Option<SpendingLimit> = self.get(rows::spending_limit(account));
         if is_initial && current.is_some() {
@@ -74,8 +74,8 @@ impl Transaction<'_> {
         }
         // The payments of today still count.
         let mut limit = current.unwrap_or_default();
-        limit.payment_max = payment_max.unwrap_or(limit.payment_max);
-        limit.day_max = day_max.unwrap_or(limit.day_max);
+        limit.max_payment = max_payment.unwrap_or(limit.max_payment);
+        limit.max_day = max_day.unwrap_or(limit.max_day);
         self.put(rows::spending_limit(account), limit.to_bytes());
         Ok(Effect::Updated)
     }

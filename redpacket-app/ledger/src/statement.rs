@@ -18,7 +18,7 @@ use crate::ids::{AccountId, JournalNumber};
 use crate::journal::JournalEntry;
 use crate::journal_reader::JournalReader;
 use crate::limits::{
-    PAGE_MAX, STATEMENT_LINES_SCANNED_MAX, STATEMENT_ROW_BYTES, STATEMENT_ROW_LINES,
+    MAX_PAGE, MAX_STATEMENT_LINES_SCANNED, STATEMENT_ROW_BYTES, STATEMENT_ROW_LINES,
 };
 use crate::money::Fen;
 use crate::state::State;
@@ -116,7 +116,7 @@ impl StatementTail {
         self.lines = self.lines.saturating_add(1);
         (self.count, self.last) = (self.count.saturating_add(1), number);
         let free_bytes = STATEMENT_ROW_BYTES.saturating_sub(end);
-        if self.count < STATEMENT_ROW_LINES && free_bytes >= varint::VARINT_BYTES_MAX {
+        if self.count < STATEMENT_ROW_LINES && free_bytes >= varint::MAX_VARINT_BYTES {
             return None;
         }
         let first = decode_first(self.as_slice()).unwrap_or(number);
@@ -215,7 +215,7 @@ pub struct StatementQuery {
     pub kinds: Vec<EntryKind>,
     /// [`StatementPage::next`] of the page before; `None`: the first page.
     pub cursor: Option<JournalNumber>,
-    /// Maximum lines to return, up to `PAGE_MAX`.
+    /// Maximum lines to return, up to `MAX_PAGE`.
     pub limit: usize,
 }
 
@@ -272,7 +272,7 @@ impl LineFilter<'_> {
         }
         self.scanned = self.scanned.saturating_add(1);
         let is_match = self.query.kinds.is_empty() || self.query.kinds.contains(&kind);
-        if self.scanned > STATEMENT_LINES_SCANNED_MAX
+        if self.scanned > MAX_STATEMENT_LINES_SCANNED
             || (is_match && self.found.len() >= self.limit)
         {
             self.next = Some(number);
@@ -305,7 +305,7 @@ pub(crate) fn page(
     let tail = customer.statement.read();
     let tail = tail.map_err(|error| LoadError::row(key.as_slice(), error))?;
     let (from, before) = number_range(rows, query, tail.last().copied())?;
-    let limit = query.limit.clamp(1, PAGE_MAX);
+    let limit = query.limit.clamp(1, MAX_PAGE);
     let mut filter =
         LineFilter { query, from, before, limit, found: Vec::new(), scanned: 0, next: None };
     match query.order {

@@ -2,7 +2,7 @@
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
-use crate::limits::CODE_MAX;
+use crate::limits::MAX_CODE;
 use crate::operation::{ExternalTransfer, Transfer};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -10,7 +10,7 @@ use crate::transaction::{Posting, Transaction};
 
 /// Checks that a caller may use the code. Refuses: `CodeReserved`.
 pub(crate) const fn check_code(code: u16) -> Result<(), Refusal> {
-    if code > CODE_MAX { Err(Refusal::CodeReserved) } else { Ok(()) }
+    if code > MAX_CODE { Err(Refusal::CodeReserved) } else { Ok(()) }
 }
 
 impl Transaction<'_> {

@@ -8,7 +8,7 @@ use machine::{DecodeError, Reader, TimestampMs, Writer};
 use crate::ids::JournalNumber;
 
 /// Bytes of the longest integer.
-pub(crate) const VARINT_BYTES_MAX: usize = 10;
+pub(crate) const MAX_VARINT_BYTES: usize = 10;
 
 /// A type that is stored as a variable-length integer: `#[layout(with = varint)]`.
 pub(crate) trait Varint: Copy {
@@ -59,8 +59,8 @@ impl Varint for JournalNumber {
 }
 
 /// The bytes of an integer, and how many they are.
-pub(crate) fn bytes_of(mut value: u64) -> ([u8; VARINT_BYTES_MAX], usize) {
-    let mut bytes = [0; VARINT_BYTES_MAX];
+pub(crate) fn bytes_of(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
+    let mut bytes = [0; MAX_VARINT_BYTES];
     let mut length: usize = 0;
     for byte in &mut bytes {
         let [low, ..] = value.to_le_bytes();

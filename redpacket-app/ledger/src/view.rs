@@ -8,7 +8,7 @@ use crate::idempotency::{IdempotencyKey, StoredTransfer};
 use crate::ids::{AccountId, JournalNumber, OrderId, PendingCreditKey, TransferId};
 use crate::journal::{JournalEntry, JournalPage};
 use crate::journal_reader::JournalReader;
-use crate::limits::{PAGE_MAX, PENDING_CREDITS_PER_ACCOUNT_MAX};
+use crate::limits::{MAX_PAGE, MAX_PENDING_CREDITS_PER_ACCOUNT};
 use crate::money::Fen;
 use crate::order::Order;
 use crate::password::PasswordHash;
@@ -51,7 +51,7 @@ impl<'a> LedgerView<'a> {
         self.get(rows::order(order))
     }
 
-    /// Up to `limit` (and `PAGE_MAX`) orders of a merchant, newest first. `after`: the last order
+    /// Up to `limit` (and `MAX_PAGE`) orders of a merchant, newest first. `after`: the last order
     /// of the previous page, with the time at which it was placed.
     pub fn orders_of(
         &self,
@@ -69,7 +69,7 @@ impl<'a> LedgerView<'a> {
         let mut ids = Vec::new();
         self.rows.scan_back(prefix.as_slice(), &end, &mut |key, _| {
             ids.extend(key.last_chunk().map(|id| OrderId(u128::from_be_bytes(*id))));
-            ids.len() < limit.min(PAGE_MAX)
+            ids.len() < limit.min(MAX_PAGE)
         })?;
         let mut orders = Vec::new();
         for id in ids.into_iter().take(limit) {
@@ -100,9 +100,9 @@ impl<'a> LedgerView<'a> {
         JournalReader::new(self.rows).entry(number)
     }
 
-    /// Up to `limit` (and `PAGE_MAX`) journal entries, beginning with `from`, and their hashes.
+    /// Up to `limit` (and `MAX_PAGE`) journal entries, beginning with `from`, and their hashes.
     pub fn journal(&self, from: JournalNumber, limit: usize) -> Result<JournalPage, LoadError> {
-        JournalReader::new(self.rows).range(from, limit.min(PAGE_MAX))
+        JournalReader::new(self.rows).range(from, limit.min(MAX_PAGE))
     }
 
     /// The first entry booked at `at` or later, of a journal that ends with `last`; the number
@@ -138,21 +138,21 @@ impl<'a> LedgerView<'a> {
     ) -> Result<Vec<(PendingCreditKey, PendingCredit)>, LoadError> {
         let prefix = rows::pending_credits(account);
         let prefix = prefix.as_slice();
-        let limit = usize::try_from(PENDING_CREDITS_PER_ACCOUNT_MAX).unwrap_or(usize::MAX);
+        let limit = usize::try_from(MAX_PENDING_CREDITS_PER_ACCOUNT).unwrap_or(usize::MAX);
         let mut credits: Vec<(PendingCreditKey, PendingCredit)> =
             self.page(prefix, &prefix_end(prefix), limit)?;
         credits.sort_by_key(|(key, credit)| (credit.since, *key));
         Ok(credits)
     }
 
-    /// Up to `limit` (and `PAGE_MAX`) suspense items after `after`; 0: from the oldest one.
+    /// Up to `limit` (and `MAX_PAGE`) suspense items after `after`; 0: from the oldest one.
     pub fn suspense_items(
         &self,
         after: JournalNumber,
         limit: usize,
     ) -> Result<Vec<(JournalNumber, SuspenseItem)>, LoadError> {
         let from = rows::suspense_item(after.next());
-        self.page(from.as_slice(), &prefix_end(&[rows::SUSPENSE_ITEM]), limit.min(PAGE_MAX))
+        self.page(from.as_slice(), &prefix_end(&[rows::SUSPENSE_ITEM]), limit.min(MAX_PAGE))
     }
 
     fn page<K: Layout, V: Layout>(

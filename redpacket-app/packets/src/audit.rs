@@ -9,7 +9,7 @@ use crate::counts::PacketCounts;
 use crate::fen::Fen;
 use crate::ids::{AccountId, PacketId};
 use crate::invariants;
-use crate::limits::{AUDIT_PACKETS_MAX, VIOLATIONS_MAX};
+use crate::limits::{MAX_AUDIT_PACKETS, MAX_VIOLATIONS};
 use crate::packet::{Packet, PacketPhase};
 use crate::read::{PacketView, from_slice, shares};
 use crate::rows::{self, ScanDirection};
@@ -41,7 +41,7 @@ pub struct InvariantViolation {
 pub struct AuditReport {
     /// The counts calculated from the rows.
     pub counts: PacketCounts,
-    /// The first [`VIOLATIONS_MAX`] violations.
+    /// The first [`MAX_VIOLATIONS`] violations.
     pub violations: Vec<InvariantViolation>,
     /// The number of all violations.
     pub violation_count: u64,
@@ -65,7 +65,7 @@ impl AuditReport {
             return;
         }
         self.violation_count = self.violation_count.saturating_add(1);
-        if self.violations.len() < VIOLATIONS_MAX {
+        if self.violations.len() < MAX_VIOLATIONS {
             self.violations.push(InvariantViolation { packet, invariant, what });
         }
     }
@@ -113,7 +113,7 @@ pub fn audit(
     loop {
         let range = (&*from, &*end);
         let page =
-            rows::scan(source, range, ScanDirection::Forward, AUDIT_PACKETS_MAX, |key, value| {
+            rows::scan(source, range, ScanDirection::Forward, MAX_AUDIT_PACKETS, |key, value| {
                 Ok((PacketId::decode(key)?, from_slice::<Packet>(value)?))
             })?;
         let Some((last, _)) = page.last() else { break };

@@ -8,7 +8,7 @@ use machine::{Layout, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::{ChatId, UserId};
-use crate::limits::CHAT_MEMBERS_MAX;
+use crate::limits::MAX_CHAT_MEMBERS;
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
@@ -69,7 +69,7 @@ pub(crate) fn join(
     if context.is_member(id, user) {
         return Ok(Reply::Done);
     }
-    if chat.members >= CHAT_MEMBERS_MAX {
+    if chat.members >= MAX_CHAT_MEMBERS {
         return Err(Refusal::ChatFull);
     }
     chat.members = chat.members.saturating_add(1);

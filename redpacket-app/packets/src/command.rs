@@ -9,7 +9,7 @@ use machine::{Key, Layout, TimestampMs};
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
-use crate::limits::{NAME_BYTES_MAX, SHARES_MAX, TICK_PACKETS_MAX};
+use crate::limits::{MAX_NAME_BYTES, MAX_SHARES, MAX_TICK_PACKETS};
 use crate::login::Login;
 use crate::packet::{PacketPasswordHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;
@@ -123,7 +123,7 @@ pub enum Command {
         /// The packet.
         packet: PacketId,
     },
-    /// Closes the expired ones of the first [`TICK_PACKETS_MAX`] packets and ignores the others.
+    /// Closes the expired ones of the first [`MAX_TICK_PACKETS`] packets and ignores the others.
     #[layout(tag = 10)]
     Tick {
         /// The packets.
@@ -173,14 +173,14 @@ impl Command {
                 keys.extend([rows::packet(*packet), rows::progress(*packet)]);
             }
             Self::Tick { packets } => {
-                for packet in packets.iter().take(TICK_PACKETS_MAX) {
+                for packet in packets.iter().take(MAX_TICK_PACKETS) {
                     keys.extend([rows::packet(*packet), rows::progress(*packet)]);
                 }
             }
             Self::PutLogin { user, login } => {
                 keys.extend([rows::user(*user), rows::login(*user)]);
                 // A longer username is refused before its row is read.
-                if login.username.len() <= NAME_BYTES_MAX {
+                if login.username.len() <= MAX_NAME_BYTES {
                     keys.push(rows::username(&login.username));
                 }
             }
@@ -205,7 +205,7 @@ fn create_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<Key>) {
         // A longer list is refused before any membership is read.
         PacketType::Exclusive { chat, users } => {
             keys.extend(
-                users.iter().take(usize::from(SHARES_MAX)).map(|user| rows::member(*chat, *user)),
+                users.iter().take(usize::from(MAX_SHARES)).map(|user| rows::member(*chat, *user)),
             );
         }
         PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => {}

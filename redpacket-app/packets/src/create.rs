@@ -15,8 +15,8 @@ use crate::expiry::close;
 use crate::fen::Fen;
 use crate::ids::PacketId;
 use crate::limits::{
-    COVER_BYTES_MAX, GREETING_BYTES_MAX, MAX_LIFETIME_MS, MIN_LIFETIME_MS, SHARE_FEN_MAX, SHARE_FEN_MIN,
-    SHARES_MAX, TOTAL_FEN_MAX,
+    MAX_COVER_BYTES, MAX_GREETING_BYTES, MAX_LIFETIME_MS, MAX_SHARE_FEN, MAX_SHARES, MAX_TOTAL_FEN,
+    MIN_LIFETIME_MS, MIN_SHARE_FEN,
 };
 use crate::machine::CommandContext;
 use crate::packet::{Packet, PacketProgress, PacketTerms, PacketType};
@@ -34,10 +34,10 @@ pub(crate) struct OrderPacket(pub(crate) PacketId);
 /// Refuses, in this order: `GreetingTooLong`, `CoverTooLong`, `BadShares`, `TooManyShares`,
 /// `ShareBelowOneFen`, `ShareAboveLimit`, `BadTotal`, `BadLifetime`, `SenderIsRecipient`.
 pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
-    if terms.greeting.len() > GREETING_BYTES_MAX {
+    if terms.greeting.len() > MAX_GREETING_BYTES {
         return Err(Refusal::GreetingTooLong);
     }
-    if terms.cover.len() > COVER_BYTES_MAX {
+    if terms.cover.len() > MAX_COVER_BYTES {
         return Err(Refusal::CoverTooLong);
     }
     let has_valid_shares = match &terms.kind {
@@ -50,7 +50,7 @@ pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
     if !has_valid_shares {
         return Err(Refusal::BadShares);
     }
-    if terms.shares > SHARES_MAX {
+    if terms.shares > MAX_SHARES {
         return Err(Refusal::TooManyShares);
     }
     check_total(terms.total, terms.shares, terms.kind.is_lucky())?;
@@ -65,10 +65,10 @@ pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
 
 fn check_total(total: Fen, shares: u16, is_lucky: bool) -> Result<(), Refusal> {
     let count = i64::from(shares);
-    if total.0 < count.saturating_mul(SHARE_FEN_MIN) {
+    if total.0 < count.saturating_mul(MIN_SHARE_FEN) {
         return Err(Refusal::ShareBelowOneFen);
     }
-    if total.0 > count.saturating_mul(SHARE_FEN_MAX) {
+    if total.0 > count.saturating_mul(MAX_SHARE_FEN) {
         return Err(Refusal::ShareAboveLimit);
     }
     if !is_lucky && total.0.checked_rem(count) != Some(0) {
@@ -163,10 +163,10 @@ pub(crate) fn refund_orphaned_payment(
     if context.rows.get(&rows::order(order)).is_some() {
         return Err(Refusal::AlreadyExists);
     }
-    if total.0 < SHARE_FEN_MIN {
+    if total.0 < MIN_SHARE_FEN {
         return Err(Refusal::ShareBelowOneFen);
     }
-    if total.0 > TOTAL_FEN_MAX {
+    if total.0 > MAX_TOTAL_FEN {
         return Err(Refusal::ShareAboveLimit);
     }
     let user = rows::get::<User>(context.rows, &rows::user(sender)).ok_or(Refusal::UserUnknown)?;

@@ -4,7 +4,7 @@
 //! expected value of a share is the remaining amount divided by the remaining shares.
 
 use crate::fen::Fen;
-use crate::limits::{SHARE_FEN_MAX, SHARE_FEN_MIN};
+use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
 
 /// The output function of SplitMix64.
 ///
@@ -42,7 +42,7 @@ impl SplitMix {
 
 /// The minimum and maximum of the next share, if `left` is divided into `shares` shares.
 ///
-/// Invariant: if `shares <= left <= shares * SHARE_FEN_MAX`, the same holds for the rest.
+/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN`, the same holds for the rest.
 #[must_use]
 pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
     let count = i64::from(shares).max(1);
@@ -50,11 +50,11 @@ pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
     if others == 0 {
         return (left, left);
     }
-    let min = left.0.saturating_sub(others.saturating_mul(SHARE_FEN_MAX)).max(SHARE_FEN_MIN);
+    let min = left.0.saturating_sub(others.saturating_mul(MAX_SHARE_FEN)).max(MIN_SHARE_FEN);
     let twice_mean = left.0.saturating_mul(2).checked_div(count).unwrap_or(left.0);
     let max = twice_mean
-        .min(left.0.saturating_sub(others.saturating_mul(SHARE_FEN_MIN)))
-        .min(SHARE_FEN_MAX);
+        .min(left.0.saturating_sub(others.saturating_mul(MIN_SHARE_FEN)))
+        .min(MAX_SHARE_FEN);
     (Fen(min), Fen(max))
 }
 

@@ -10,7 +10,7 @@ use machine::{Layout, LoadError, RowSource, StoreFailure, TimestampMs};
 use crate::claim::Refund;
 use crate::command::{Command, Reply};
 use crate::ids::PacketId;
-use crate::limits::TICK_PACKETS_MAX;
+use crate::limits::MAX_TICK_PACKETS;
 use crate::machine::CommandContext;
 use crate::open::{end, read_progress};
 use crate::packet::{Packet, PacketPhase, PacketProgress};
@@ -20,7 +20,7 @@ use crate::rows::{self, ScanDirection};
 /// Closes the expired ones of `packets` and ignores the others.
 pub(crate) fn tick(context: &mut CommandContext<'_>, packets: &[PacketId]) -> Reply {
     let mut refunds = Vec::new();
-    for id in packets.iter().copied().take(TICK_PACKETS_MAX) {
+    for id in packets.iter().copied().take(MAX_TICK_PACKETS) {
         let Ok((packet, mut progress)) = read_packet(context, id) else { continue };
         if progress.phase == PacketPhase::Live && context.now() >= packet.expires() {
             refunds.push(close(context, id, &packet, &mut progress));
@@ -75,7 +75,7 @@ pub(crate) fn due(
     let from = rows::from_time(rows::EXPIRY, TimestampMs(0));
     let to = rows::from_time(rows::EXPIRY, now.plus(1));
     let packets =
-        rows::scan(source, (&from, &to), ScanDirection::Forward, TICK_PACKETS_MAX, |key, _| {
+        rows::scan(source, (&from, &to), ScanDirection::Forward, MAX_TICK_PACKETS, |key, _| {
             TimestampMs::decode(key)?;
             PacketId::decode(key)
         });

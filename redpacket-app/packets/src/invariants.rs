@@ -7,7 +7,7 @@ use crate::chat::Chat;
 use crate::claim::{Claim, Share};
 use crate::create::OrderPacket;
 use crate::fen::Fen;
-use crate::limits::{SHARE_FEN_MAX, SHARE_FEN_MIN, SHARES_MAX, YEARS_MAX};
+use crate::limits::{MAX_SHARE_FEN, MAX_SHARES, MAX_YEARS, MIN_SHARE_FEN};
 use crate::packet::{LargestShare, PacketPhase};
 use crate::read::{PacketView, from_slice};
 use crate::rows::{self, ScanDirection};
@@ -35,7 +35,7 @@ pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
         ),
         (progress.taken <= terms.shares, "more shares are claimed than the packet has"),
         (
-            shares.iter().all(|share| (SHARE_FEN_MIN..=SHARE_FEN_MAX).contains(&share.fen.0)),
+            shares.iter().all(|share| (MIN_SHARE_FEN..=MAX_SHARE_FEN).contains(&share.fen.0)),
             "a share is below the minimum or above the maximum",
         ),
         (
@@ -84,7 +84,7 @@ pub(crate) fn check_claims(
     report.check(Some(view.id), are_equal, (Invariant::Sums, what));
     let prefix = rows::prefix(rows::CLAIM, view.id.bits());
     let range = (&*prefix, &*prefix_end(&prefix));
-    let limit = usize::from(SHARES_MAX).saturating_add(1);
+    let limit = usize::from(MAX_SHARES).saturating_add(1);
     let claims = rows::scan(source, range, ScanDirection::Forward, limit, |_, _| Ok(()))?;
     let what = "the packet has more claims than claimed shares";
     report.check(Some(view.id), claims.len() == view.shares.len(), (Invariant::Sums, what));
@@ -132,7 +132,7 @@ pub(crate) fn check_users(
     let mut is_complete = true;
     let users = visit_rows(source, rows::USER, from_slice::<User>, &mut |user| {
         // With the maximum number of years, older ones may be deleted.
-        is_complete = is_complete && user.years.len() < YEARS_MAX;
+        is_complete = is_complete && user.years.len() < MAX_YEARS;
         for year in user.years.values() {
             sent = (sent.0.saturating_add(year.sent), sent.1.plus(year.sent_fen));
             received =
@@ -183,7 +183,8 @@ pub(crate) fn check_row_counts(
         let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };
         report.check(None, row_count(source, tag)? == count, (invariant, what));
     }
-    let shown = row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
+    let shown =
+        row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has another packet";
     report.check(None, shown == counts.packets, (Invariant::Lists, what));
     Ok(())

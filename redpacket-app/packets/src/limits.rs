@@ -2,21 +2,21 @@
 //! replicas must use the same values.
 
 /// Minimum of a share in fen.
-pub const SHARE_FEN_MIN: i64 = 1;
+pub const MIN_SHARE_FEN: i64 = 1;
 /// Maximum of a share in fen: 200 yuan.
-pub const SHARE_FEN_MAX: i64 = 20_000;
+pub const MAX_SHARE_FEN: i64 = 20_000;
 /// Maximum number of shares of a packet.
-pub const SHARES_MAX: u16 = 100;
+pub const MAX_SHARES: u16 = 100;
 /// Maximum of a packet in fen.
-pub const TOTAL_FEN_MAX: i64 = SHARE_FEN_MAX * SHARES_MAX as i64;
+pub const MAX_TOTAL_FEN: i64 = MAX_SHARE_FEN * MAX_SHARES as i64;
 /// Maximum bytes of a greeting (UTF-8).
-pub const GREETING_BYTES_MAX: usize = 128;
+pub const MAX_GREETING_BYTES: usize = 128;
 /// Maximum bytes of the name of a cover picture.
-pub const COVER_BYTES_MAX: usize = 64;
+pub const MAX_COVER_BYTES: usize = 64;
 /// Maximum bytes of the name of a user or chat (UTF-8).
-pub const NAME_BYTES_MAX: usize = 64;
+pub const MAX_NAME_BYTES: usize = 64;
 /// Maximum number of members of a chat.
-pub const CHAT_MEMBERS_MAX: u32 = 500;
+pub const MAX_CHAT_MEMBERS: u32 = 500;
 
 /// Default lifetime of a packet: 24 hours.
 pub const DEFAULT_LIFETIME_MS: u64 = 24 * 3_600_000;
@@ -28,30 +28,30 @@ pub const MIN_LIFETIME_MS: u64 = 1;
 pub const CREDIT_RETRY_MS: u64 = 60_000;
 
 /// Maximum number of packets closed by one `Tick`.
-pub const TICK_PACKETS_MAX: usize = 256;
+pub const MAX_TICK_PACKETS: usize = 256;
 /// Maximum number of items in a page of a list.
-pub const PAGE_ITEMS_MAX: usize = 100;
+pub const MAX_PAGE_ITEMS: usize = 100;
 /// Maximum number of claims or refunds read by one sweep.
-pub const SWEEP_ITEMS_MAX: usize = 1024;
+pub const MAX_SWEEP_ITEMS: usize = 1024;
 /// Number of years for which a user has totals. The oldest year is deleted first.
-pub const YEARS_MAX: usize = 32;
+pub const MAX_YEARS: usize = 32;
 /// Time zone of the yearly totals: China, UTC+8.
 pub const YEAR_ZONE_MS: u64 = 8 * 3_600_000;
 
 /// Maximum number of ended packets in a result cache.
-pub const CACHED_PACKETS_MAX: usize = 16_384;
+pub const MAX_CACHED_PACKETS: usize = 16_384;
 /// Maximum number of claims in a result cache.
-pub const CACHED_CLAIMS_MAX: usize = 65_536;
+pub const MAX_CACHED_CLAIMS: usize = 65_536;
 /// Number of packets that an audit reads at a time.
-pub const AUDIT_PACKETS_MAX: usize = 256;
+pub const MAX_AUDIT_PACKETS: usize = 256;
 /// Maximum number of violations in an audit report. Further ones are only counted.
-pub const VIOLATIONS_MAX: usize = 100;
+pub const MAX_VIOLATIONS: usize = 100;
 
-const _: () = assert!(SHARE_FEN_MIN >= 1 && SHARE_FEN_MIN < SHARE_FEN_MAX);
+const _: () = assert!(MIN_SHARE_FEN >= 1 && MIN_SHARE_FEN < MAX_SHARE_FEN);
 // The lowest byte of a transfer id is the number of a share (from 1), or 0xff for the refund.
-const _: () = assert!(SHARES_MAX >= 1 && SHARES_MAX < 0xff);
+const _: () = assert!(MAX_SHARES >= 1 && MAX_SHARES < 0xff);
 const _: () = assert!(MIN_LIFETIME_MS >= 1 && DEFAULT_LIFETIME_MS <= MAX_LIFETIME_MS);
 const _: () = assert!(CREDIT_RETRY_MS < DEFAULT_LIFETIME_MS);
 // CreatePacket reads a row for each named user and a few more. Tick reads two rows per packet.
-const _: () = assert!(SHARES_MAX as usize + 8 <= machine::limits::ROWS_PER_COMMAND_MAX);
-const _: () = assert!(2 * TICK_PACKETS_MAX <= machine::limits::ROWS_PER_COMMAND_MAX);
+const _: () = assert!(MAX_SHARES as usize + 8 <= machine::limits::MAX_ROWS_PER_COMMAND);
+const _: () = assert!(2 * MAX_TICK_PACKETS <= machine::limits::MAX_ROWS_PER_COMMAND);

@@ -7,7 +7,7 @@ use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::claim::{Claim, Share};
 use crate::ids::{ChatId, PacketId, UserId};
-use crate::limits::PAGE_ITEMS_MAX;
+use crate::limits::MAX_PAGE_ITEMS;
 use crate::packet::{Packet, PacketProgress};
 use crate::rows::{self, ScanDirection};
 
@@ -173,7 +173,7 @@ fn page(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<(Vec<ListCursor>, Option<ListCursor>), LoadError> {
-    let limit = limit.clamp(1, PAGE_ITEMS_MAX);
+    let limit = limit.clamp(1, MAX_PAGE_ITEMS);
     let end = match after {
         Some(cursor) => [prefix.as_ref(), &cursor.to_bytes()].concat(),
         None => prefix_end(prefix),
@@ -199,7 +199,7 @@ fn ids<T: Layout>(
     limit: usize,
 ) -> Result<Vec<T>, LoadError> {
     let from = after.map_or_else(|| prefix.to_vec(), |key| rows::after(&key));
-    let limit = limit.clamp(1, PAGE_ITEMS_MAX);
+    let limit = limit.clamp(1, MAX_PAGE_ITEMS);
     rows::scan(source, (&from, &prefix_end(prefix)), ScanDirection::Forward, limit, |key, _| {
         key.u128()?;
         T::decode(key)

@@ -8,7 +8,7 @@ use machine::{Layout, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::UserId;
-use crate::limits::NAME_BYTES_MAX;
+use crate::limits::MAX_NAME_BYTES;
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
@@ -78,7 +78,7 @@ pub(crate) fn put(
     if stored.as_ref() == Some(login) {
         return Ok(Reply::Done);
     }
-    if login.username.len() > NAME_BYTES_MAX {
+    if login.username.len() > MAX_NAME_BYTES {
         return Err(Refusal::BadName);
     }
     context.check_user(user)?;

@@ -8,7 +8,7 @@ use machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefi
 use crate::chat::Chat;
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::ids::{ChatId, PacketId, UserId};
-use crate::limits::SHARES_MAX;
+use crate::limits::MAX_SHARES;
 use crate::login::{Login, UsernameOwner};
 use crate::packet::{Packet, PacketProgress, PacketTerms};
 use crate::refusal::Refusal;
@@ -147,7 +147,7 @@ pub fn credit(
 pub(crate) fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>, LoadError> {
     let prefix = rows::prefix(rows::SHARE, id.bits());
     let range = (&*prefix, &*prefix_end(&prefix));
-    let limit = usize::from(SHARES_MAX);
+    let limit = usize::from(MAX_SHARES);
     rows::scan(source, range, ScanDirection::Forward, limit, |_, value| from_slice(value))
 }
 

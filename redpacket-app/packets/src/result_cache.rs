@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::claim::Credit;
 use crate::ids::{PacketId, UserId};
-use crate::limits::{CACHED_CLAIMS_MAX, CACHED_PACKETS_MAX};
+use crate::limits::{MAX_CACHED_CLAIMS, MAX_CACHED_PACKETS};
 use crate::refusal::Refusal;
 
 /// A final result of an open.
@@ -62,15 +62,15 @@ pub struct ResultCache {
 
 impl Default for ResultCache {
     fn default() -> Self {
-        Self::new(CACHED_PACKETS_MAX, CACHED_CLAIMS_MAX)
+        Self::new(MAX_CACHED_PACKETS, MAX_CACHED_CLAIMS)
     }
 }
 
 impl ResultCache {
-    /// A cache for at most `packets_max` ended packets and `claims_max` claims.
+    /// A cache for at most `max_packets` ended packets and `max_claims` claims.
     #[must_use]
-    pub const fn new(packets_max: usize, claims_max: usize) -> Self {
-        Self { ended: BoundedMap::new(packets_max), claims: BoundedMap::new(claims_max) }
+    pub const fn new(max_packets: usize, max_claims: usize) -> Self {
+        Self { ended: BoundedMap::new(max_packets), claims: BoundedMap::new(max_claims) }
     }
 
     /// The final result of an open of `packet` by `user`, if it is known.

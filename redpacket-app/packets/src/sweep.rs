@@ -8,7 +8,7 @@ use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 use crate::claim::{Credit, CreditState, Refund, Share};
 use crate::expiry::refund;
 use crate::ids::PacketId;
-use crate::limits::SWEEP_ITEMS_MAX;
+use crate::limits::MAX_SWEEP_ITEMS;
 use crate::lists::ListCursor;
 use crate::packet::{Packet, PacketProgress};
 use crate::rows::{self, ScanDirection};
@@ -63,7 +63,7 @@ fn uncredited_shares(
         |cursor| rows::after(&rows::uncredited(cursor.since, cursor.packet, cursor.share)),
     );
     let to = rows::from_time(rows::UNCREDITED, older_than.plus(1));
-    let limit = limit.min(SWEEP_ITEMS_MAX);
+    let limit = limit.min(MAX_SWEEP_ITEMS);
     let cursors = rows::scan(source, (&from, &to), ScanDirection::Forward, limit, |key, _| {
         UncreditedCursor::decode(key)
     })?;
@@ -114,7 +114,7 @@ pub fn pending_refunds(
         |cursor| rows::after(&rows::timed(rows::REFUND, cursor.at, cursor.packet)),
     );
     let range = (&*from, &*prefix_end(&[rows::REFUND]));
-    let limit = limit.min(SWEEP_ITEMS_MAX);
+    let limit = limit.min(MAX_SWEEP_ITEMS);
     let ids = rows::scan(source, range, ScanDirection::Forward, limit, |key, _| {
         ListCursor::decode(key).map(|cursor| cursor.packet)
     })?;

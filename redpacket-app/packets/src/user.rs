@@ -10,7 +10,7 @@ use machine::{Layout, TimestampMs};
 use crate::command::Reply;
 use crate::fen::Fen;
 use crate::ids::{AccountId, UserId};
-use crate::limits::{NAME_BYTES_MAX, YEAR_ZONE_MS, YEARS_MAX};
+use crate::limits::{MAX_NAME_BYTES, MAX_YEARS, YEAR_ZONE_MS};
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
@@ -51,7 +51,7 @@ pub struct User {
     pub name: String,
     /// When the user was registered.
     pub registered: TimestampMs,
-    /// Totals by year: the last [`YEARS_MAX`] years with any packets.
+    /// Totals by year: the last [`MAX_YEARS`] years with any packets.
     pub years: BTreeMap<u16, YearTotals>,
 }
 
@@ -67,7 +67,7 @@ impl User {
     fn add(&mut self, now: TimestampMs, totals: YearTotals) {
         let year = self.years.entry(year_of(now)).or_default();
         *year = year.plus(totals);
-        while self.years.len() > YEARS_MAX {
+        while self.years.len() > MAX_YEARS {
             self.years.pop_first();
         }
     }
@@ -75,7 +75,7 @@ impl User {
 
 /// Refuses: `BadName`.
 pub(crate) const fn check_name(name: &str) -> Result<(), Refusal> {
-    if name.is_empty() || name.len() > NAME_BYTES_MAX { Err(Refusal::BadName) } else { Ok(()) }
+    if name.is_empty() || name.len() > MAX_NAME_BYTES { Err(Refusal::BadName) } else { Ok(()) }
 }
 
 /// Registers a user. Refuses: `AlreadyExists` (with another account or name), `BadName`.

@@ -27,7 +27,7 @@ use crate::access::proxies::TrustedProxies;
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::limits::{ADMISSION_DELAY_MAX, RATE_BURST, REQUESTS_IN_FLIGHT_MAX};
+use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
 
 /// A request that is being processed. Dropping it frees its permit.
 pub(crate) struct AdmittedRequest {
@@ -72,7 +72,7 @@ impl AdmissionControl {
         Self {
             shedder: Mutex::default(),
             queue_delay: Mutex::default(),
-            permits: Arc::new(Semaphore::new(REQUESTS_IN_FLIGHT_MAX)),
+            permits: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
             started: Instant::now(),
             users: KeyedRateLimiter::per_second(config.user_rate(), RATE_BURST),
             addresses: KeyedRateLimiter::per_second(config.address_rate, RATE_BURST),
@@ -124,7 +124,7 @@ impl AdmissionControl {
         self.users.check(&user)?;
         self.degradation.check(class)?;
         let now_ms = self.now_ms();
-        let (level, limit_max) = (level(class, user.0, now_ms), self.queue_limit(now_ms));
+        let (level, max_limit) = (level(class, user.0, now_ms), self.queue_limit(now_ms));
         let is_rejected = class == RequestClass::Send
             && level >= self.queue_delay.lock().limit_for_sends(self.in_flight(), now_ms);
         {
@@ -132,12 +132,12 @@ impl AdmissionControl {
             if is_rejected {
                 shedder.reject(level, now_ms);
             }
-            if is_rejected || !shedder.admit_below(limit_max, level, now_ms) {
+            if is_rejected || !shedder.admit_below(max_limit, level, now_ms) {
                 return Err(Failure::Busy { after_ms: shedder.retry_after_ms(level) });
             }
         }
         yield_now().await;
-        let permit = timeout(ADMISSION_DELAY_MAX, Arc::clone(&self.permits).acquire_owned()).await;
+        let permit = timeout(MAX_ADMISSION_DELAY, Arc::clone(&self.permits).acquire_owned()).await;
         let delay_us = u64::try_from(arrived.elapsed().as_micros()).unwrap_or(u64::MAX);
         let now_ms = self.now_ms();
         self.queue_delay.lock().record(delay_us, now_ms);
@@ -161,7 +161,7 @@ impl AdmissionControl {
     }
 
     fn in_flight(&self) -> usize {
-        REQUESTS_IN_FLIGHT_MAX - self.permits.available_permits()
+        MAX_REQUESTS_IN_FLIGHT - self.permits.available_permits()
     }
 
     /// Rejected requests since the start, by class.

@@ -15,7 +15,7 @@ use sha2::Sha256;
 /// The environment variable with the secret, if there is no file.
 pub(crate) const SECRET_VARIABLE: &str = "TERCET_SESSION_KEY";
 /// Minimum length of the cluster's secret and of a program's secret.
-pub(crate) const SECRET_BYTES_MIN: usize = 32;
+pub(crate) const MIN_SECRET_BYTES: usize = 32;
 
 const BLOCK_BYTES: usize = 64;
 
@@ -126,11 +126,11 @@ pub(crate) fn write_secret(file: &Path, text: &str) {
 
 /// Errors: the secret is too short. `source` is its file or variable.
 pub(crate) fn check_secret(secret: &str, source: &str) -> Result<(), String> {
-    if secret.len() >= SECRET_BYTES_MIN {
+    if secret.len() >= MIN_SECRET_BYTES {
         return Ok(());
     }
     Err(format!(
-        "{source}: the secret has {} bytes, but needs at least {SECRET_BYTES_MIN}: create one with \
+        "{source}: the secret has {} bytes, but needs at least {MIN_SECRET_BYTES}: create one with \
          `openssl rand -hex 32`",
         secret.len()
     ))

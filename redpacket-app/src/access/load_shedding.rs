@@ -37,7 +37,7 @@ mod spike_simulation;
 #[cfg(test)]
 mod tests;
 
-use retry_schedule::{RETRY_AFTER_MS_MIN, RetrySchedule};
+use retry_schedule::{MIN_RETRY_AFTER_MS, RetrySchedule};
 
 /// Request classes, highest priority first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,19 +67,19 @@ pub(crate) const LEVELS: u32 = (RequestClass::List as u32 + 1) * USER_LEVELS;
 const WINDOW_REQUESTS: u32 = 2000;
 const WINDOW_MS: u64 = 1000;
 /// Mean queueing delay above which load is shed.
-const DELAY_US_MAX: u64 = 20_000;
+const MAX_DELAY_US: u64 = 20_000;
 /// Mean queueing delay above which opens are shed too. An open goes through the run queue dozens of
 /// times, so at this delay it takes more than a second.
-const OPENS_DELAY_US_MAX: u64 = 40_000;
+const MAX_OPENS_DELAY_US: u64 = 40_000;
 /// Windows with fewer requests are never an overload.
-const OVERLOAD_REQUESTS_MIN: u32 = 50;
+const MIN_OVERLOAD_REQUESTS: u32 = 50;
 /// After an overload this part of the processed requests passes, and at least this part of the
 /// accepted ones.
 const FALL_PERCENT: u64 = 95;
-const FALL_PERCENT_MIN: u64 = 50;
+const MIN_FALL_PERCENT: u64 = 50;
 /// Increase after the first calm window, and the largest one.
 const RISE_PERCENT: u64 = 1;
-const RISE_PERCENT_MAX: u64 = 4;
+const MAX_RISE_PERCENT: u64 = 4;
 /// Increase after each calm window that follows a burst.
 const RISE_PERCENT_AFTER_BURST: u64 = 25;
 /// An overload after this many calm windows without shedding is a burst.
@@ -89,9 +89,9 @@ const CAPACITY_PERCENT: u64 = 80;
 const SHUFFLE_MS: u64 = 3_600_000;
 /// Longest retry-after time by class. It is short for opens, so that the node does not idle once
 /// the load has fallen.
-const RETRY_AFTER_MS_MAX: [u64; CLASSES] = [RETRY_AFTER_MS_MIN, 2000, 15_000, 15_000];
+const MAX_RETRY_AFTER_MS: [u64; CLASSES] = [MIN_RETRY_AFTER_MS, 2000, 15_000, 15_000];
 /// Shortest time from which a rate is computed.
-const RATE_MS_MIN: u64 = 100;
+const MIN_RATE_MS: u64 = 100;
 
 /// The level of a request: its class, then the user's position in this hour's shuffle.
 pub(crate) fn level(class: RequestClass, user: u128, now_ms: u64) -> u32 {
@@ -147,7 +147,7 @@ impl AdvertisedLimit {
     /// When the client of a rejected request should retry, in milliseconds.
     pub(crate) fn retry_after_ms(self, level: u32) -> u64 {
         let tenths = self.retry_after.get(class_of(level));
-        let ms = tenths.map_or(RETRY_AFTER_MS_MIN, |tenths| 100 * u64::from(*tenths));
+        let ms = tenths.map_or(MIN_RETRY_AFTER_MS, |tenths| 100 * u64::from(*tenths));
         spread(ms, level)
     }
 }
@@ -221,13 +221,13 @@ impl LoadShedder {
     }
 
     /// As [`Self::admit`], with an upper bound for the limit, which [`queue_delay`] provides.
-    pub(crate) fn admit_below(&mut self, limit_max: u32, level: u32, now_ms: u64) -> bool {
+    pub(crate) fn admit_below(&mut self, max_limit: u32, level: u32, now_ms: u64) -> bool {
         // Windows must end even if nothing is accepted, or the limit would never rise again.
         self.advance(now_ms);
         if let Some(count) = self.requested.get_mut(level as usize) {
             *count = count.saturating_add(1);
         }
-        let (is_accepted, class) = (level < self.limit.min(limit_max), class_of(level));
+        let (is_accepted, class) = (level < self.limit.min(max_limit), class_of(level));
         if !is_accepted {
             self.count_shed(class, 1);
         } else if let Some(accepted) = self.accepted.get_mut(class) {
@@ -248,7 +248,7 @@ impl LoadShedder {
             *shed = shed.saturating_add(count);
         }
         if let Some((retries, max_ms)) =
-            self.retries.get_mut(class).zip(RETRY_AFTER_MS_MAX.get(class))
+            self.retries.get_mut(class).zip(MAX_RETRY_AFTER_MS.get(class))
         {
             retries.add(count, per_s, *max_ms, self.now_ms);
         }
@@ -261,13 +261,13 @@ impl LoadShedder {
         let [before, now] = [self.accepted_per_s, self.accepted]
             .map(|counts| counts.get(class).copied().unwrap_or(0));
         let last_second = before * WINDOW_MS.saturating_sub(elapsed_ms) / WINDOW_MS + now;
-        last_second.max(now * 1000 / elapsed_ms.max(RATE_MS_MIN))
+        last_second.max(now * 1000 / elapsed_ms.max(MIN_RATE_MS))
     }
 
     /// When the client of a rejected request should retry, in milliseconds.
     pub(crate) fn retry_after_ms(&self, level: u32) -> u64 {
         let ms = self.retry_after().get(class_of(level)).copied();
-        spread(ms.unwrap_or(RETRY_AFTER_MS_MIN), level)
+        spread(ms.unwrap_or(MIN_RETRY_AFTER_MS), level)
     }
 
     fn retry_after(&self) -> [u64; CLASSES] {
@@ -333,24 +333,24 @@ impl LoadShedder {
         let accepted: u64 = self.accepted.iter().sum();
         let processed_per_s = u64::from(self.processed) * 1000 / elapsed_ms;
         let requested = self.requested.iter().fold(0_u32, |sum, count| sum.saturating_add(*count));
-        if mean_delay_us > DELAY_US_MAX && requested >= OVERLOAD_REQUESTS_MIN {
+        if mean_delay_us > MAX_DELAY_US && requested >= MIN_OVERLOAD_REQUESTS {
             // Money requests are never shed, so the cut applies to the other classes only. On a
             // ledger shard most requests are money requests: cutting 5 % of the total would reject
             // all others and hardly reduce the load.
             let money = self.accepted[RequestClass::Money as usize];
             let processed = accepted.min(u64::from(self.processed)).saturating_sub(money);
             let target =
-                (processed * FALL_PERCENT / 100).max((accepted - money) * FALL_PERCENT_MIN / 100);
+                (processed * FALL_PERCENT / 100).max((accepted - money) * MIN_FALL_PERCENT / 100);
             if self.calm_windows > 0 {
                 let is_burst = self.calm_windows >= CALM_WINDOWS && self.limit == LEVELS;
                 self.rise_percent = if is_burst { RISE_PERCENT_AFTER_BURST } else { RISE_PERCENT };
             }
             self.calm_windows = 0;
             let lowest = self.limit_for(money + target).clamp(USER_LEVELS, self.limit);
-            self.limit = if mean_delay_us > OPENS_DELAY_US_MAX {
+            self.limit = if mean_delay_us > MAX_OPENS_DELAY_US {
                 lowest
             } else {
-                let highest = self.limit_for(accepted + accepted * RISE_PERCENT_MAX / 100);
+                let highest = self.limit_for(accepted + accepted * MAX_RISE_PERCENT / 100);
                 OPENS_END.clamp(lowest, highest.max(self.limit + 1))
             };
             self.capacity_per_s = processed_per_s.max(self.capacity_per_s / 2);
@@ -362,7 +362,7 @@ impl LoadShedder {
             // adds.
             self.limit = self.limit_for(target).max(self.limit + 1).min(LEVELS);
             let next_rise = self.rise_percent * 2;
-            self.rise_percent = next_rise.min(self.rise_percent.max(RISE_PERCENT_MAX));
+            self.rise_percent = next_rise.min(self.rise_percent.max(MAX_RISE_PERCENT));
             self.calm_windows = self.calm_windows.saturating_add(1);
         }
         (self.window_start_ms, self.delay_us, self.processed) = (self.now_ms, 0, 0);

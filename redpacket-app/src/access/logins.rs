@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::access::session::UserSession;
 use crate::failure::{Failure, RequestError, after_done, unexpected};
 use crate::limits::{
-    COMMAND_DEADLINE, DEVICE_NAME_CHARS_MAX, LOGIN_WRITE_ATTEMPTS_MAX, RATE_KEYS_MAX, SESSIONS_MAX,
+    COMMAND_DEADLINE, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS, MAX_RATE_KEYS, MAX_SESSIONS,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::shard_map::ShardMap;
@@ -41,7 +41,7 @@ impl Logins {
         changes: Arc<ChangeCounters>,
         session_ms: u64,
     ) -> Self {
-        Self { shards, changes, session_ms, cache: Mutex::new(LruCache::sparse(RATE_KEYS_MAX)) }
+        Self { shards, changes, session_ms, cache: Mutex::new(LruCache::sparse(MAX_RATE_KEYS)) }
     }
 
     /// The current login of a user; an empty one if there is none.
@@ -67,7 +67,7 @@ impl Logins {
         mut change: impl FnMut(&mut Login, TimestampMs) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let shard = self.shards.directory();
-        for _ in 0..LOGIN_WRITE_ATTEMPTS_MAX {
+        for _ in 0..MAX_LOGIN_WRITE_ATTEMPTS {
             let read = shard
                 .read_linearizable_with_time(|state| (read::login(state.rows, user), state.now));
             let (stored, now) = read.await?;
@@ -109,7 +109,7 @@ impl Logins {
             change(login)?;
             ends = began.plus(self.session_ms);
             login.sessions.push(LoginSession { id, device: device_name(device), began, ends });
-            if login.sessions.len() > SESSIONS_MAX {
+            if login.sessions.len() > MAX_SESSIONS {
                 login.sessions.remove(0);
             }
             Ok(())
@@ -157,5 +157,5 @@ impl Logins {
 
 /// The stored part of a device's name. The name is only displayed.
 pub(crate) fn device_name(device: &str) -> String {
-    device.chars().take(DEVICE_NAME_CHARS_MAX).collect()
+    device.chars().take(MAX_DEVICE_NAME_CHARS).collect()
 }

@@ -35,7 +35,7 @@ use crate::access::logins::{Logins, device_name};
 use crate::access::session::UserSession;
 use crate::access::sign_in::check_unchanged;
 use crate::failure::{Failure, RequestError};
-use crate::limits::PASSKEYS_MAX;
+use crate::limits::MAX_PASSKEYS;
 
 /// The address at which browsers reach the page, such as `https://pay.example.com`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -268,7 +268,7 @@ impl Passkeys {
 
 /// Refuses: `TooManyPasskeys`.
 fn check_passkey_limit(login: &Login) -> Result<(), RequestError> {
-    if login.passkeys.len() < PASSKEYS_MAX { Ok(()) } else { Err(RequestError::TooManyPasskeys) }
+    if login.passkeys.len() < MAX_PASSKEYS { Ok(()) } else { Err(RequestError::TooManyPasskeys) }
 }
 
 /// The client gets no reason: it could show whether a passkey exists.

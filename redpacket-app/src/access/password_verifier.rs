@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    COMMAND_DEADLINE, PASSWORD_CHECKS_MAX, PASSWORD_WAIT_MAX, PASSWORDS_WAITING_MAX,
+    COMMAND_DEADLINE, MAX_PASSWORD_CHECKS, MAX_PASSWORD_WAIT, MAX_PASSWORDS_WAITING,
 };
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -33,8 +33,8 @@ impl PasswordVerifier {
     pub(crate) fn new(ledger_writer: LedgerWriter) -> Self {
         Self {
             ledger_writer,
-            hashing: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
-            waiting: Semaphore::new(PASSWORDS_WAITING_MAX),
+            hashing: Arc::new(Semaphore::new(MAX_PASSWORD_CHECKS)),
+            waiting: Semaphore::new(MAX_PASSWORDS_WAITING),
         }
     }
 
@@ -83,7 +83,7 @@ impl PasswordVerifier {
     async fn permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let busy = || Failure::Busy { after_ms: 1000 };
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
-        match timeout(PASSWORD_WAIT_MAX, Arc::clone(&self.hashing).acquire_owned()).await {
+        match timeout(MAX_PASSWORD_WAIT, Arc::clone(&self.hashing).acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(busy()),
         }
@@ -148,7 +148,7 @@ mod tests {
         let one = hash(permit().await, "123456").await.expect("hashed");
         let two = hash(permit().await, "123456").await.expect("hashed");
         assert_ne!(one, two);
-        assert!(one.len() <= ledger::limits::PASSWORD_HASH_BYTES_MAX);
+        assert!(one.len() <= ledger::limits::MAX_PASSWORD_HASH_BYTES);
         for (password, expected) in [("123456", true), ("123457", false), ("", false)] {
             assert_eq!(matches(permit().await, &one, password).await, Ok(expected), "{password}");
         }

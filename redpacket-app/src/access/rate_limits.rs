@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
-use crate::limits::{GUESSES_MAX, LOCKOUT, RATE_KEYS_MAX};
+use crate::limits::{LOCKOUT, MAX_GUESSES, MAX_RATE_KEYS};
 
 /// The limiter states of the most recently used keys.
 struct RecentKeys<K: Eq + Hash>(Mutex<LruCache<K, InMemoryState>>);
@@ -56,7 +56,7 @@ impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
     }
 
     fn new(quota: Option<Quota>) -> Self {
-        let states = || RecentKeys(Mutex::new(LruCache::sparse(RATE_KEYS_MAX)));
+        let states = || RecentKeys(Mutex::new(LruCache::sparse(MAX_RATE_KEYS)));
         Self(quota.map(|quota| RateLimiter::new(quota, states(), DefaultClock::default())))
     }
 
@@ -84,7 +84,7 @@ pub(crate) struct GuessLimiter<K: Eq + Hash>(Mutex<LruCache<K, WrongGuesses>>);
 
 impl<K: Eq + Hash> Default for GuessLimiter<K> {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(RATE_KEYS_MAX)))
+        Self(Mutex::new(LruCache::sparse(MAX_RATE_KEYS)))
     }
 }
 
@@ -92,7 +92,7 @@ impl<K: Eq + Hash> GuessLimiter<K> {
     /// Whether `key` must wait because of too many recent wrong guesses.
     pub(crate) fn is_locked(&self, key: &K, now: Instant) -> bool {
         let guesses = self.0.lock().peek(key).copied();
-        guesses.is_some_and(|guesses| guesses.count >= GUESSES_MAX && !guesses.is_old(now))
+        guesses.is_some_and(|guesses| guesses.count >= MAX_GUESSES && !guesses.is_old(now))
     }
 
     /// Counts a wrong guess.
@@ -150,19 +150,19 @@ mod tests {
     fn memory_is_bounded_for_any_number_of_keys() {
         let (limiter, guesses, now) =
             (KeyedRateLimiter::per_minute(1), GuessLimiter::default(), Instant::now());
-        for key in 0..2 * RATE_KEYS_MAX.get() {
+        for key in 0..2 * MAX_RATE_KEYS.get() {
             assert_eq!(limiter.check(&key), Ok(()));
             guesses.count(key, now);
         }
         let states = limiter.0.expect("it has a quota").into_state_store();
-        assert_eq!(states.0.lock().len(), RATE_KEYS_MAX.get());
-        assert_eq!(guesses.0.lock().len(), RATE_KEYS_MAX.get());
+        assert_eq!(states.0.lock().len(), MAX_RATE_KEYS.get());
+        assert_eq!(guesses.0.lock().len(), MAX_RATE_KEYS.get());
     }
 
     #[test]
     fn wrong_guesses_lock_for_a_while() {
         let (guesses, start) = (GuessLimiter::default(), Instant::now());
-        for _ in 1..GUESSES_MAX {
+        for _ in 1..MAX_GUESSES {
             guesses.count(1, start);
         }
         assert!(!guesses.is_locked(&1, start));
@@ -171,7 +171,7 @@ mod tests {
         assert!(!guesses.is_locked(&1, start + LOCKOUT));
         guesses.count(1, start + LOCKOUT);
         assert!(!guesses.is_locked(&1, start + LOCKOUT), "the count starts again");
-        for _ in 0..GUESSES_MAX {
+        for _ in 0..MAX_GUESSES {
             guesses.count(3, start);
         }
         guesses.uncount(&3);

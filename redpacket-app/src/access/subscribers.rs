@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::failure::Failure;
 use crate::limits::{
-    CHANGE_CHECK_EVERY, CHANGE_CHECKS_PER_S_MAX, STATE_READS_PER_S_MAX, SUBSCRIBERS_CLOSING_MAX,
-    SUBSCRIBERS_MAX, SUBSCRIBERS_PER_USER_MAX,
+    CHANGE_CHECK_EVERY, MAX_CHANGE_CHECKS_PER_S, MAX_STATE_READS_PER_S, MAX_SUBSCRIBERS,
+    MAX_SUBSCRIBERS_CLOSING, MAX_SUBSCRIBERS_PER_USER,
 };
 
 /// Retry-after time if the limit of streams is reached.
@@ -56,15 +56,15 @@ impl Subscribers {
     pub(crate) fn add(&self, user: UserId) -> Result<Subscriber, Failure> {
         let mut streams = self.streams.lock();
         let of_user = streams.by_user.get(&user).map_or(0, Vec::len);
-        let of_user_max = SUBSCRIBERS_PER_USER_MAX + SUBSCRIBERS_CLOSING_MAX;
-        if streams.count >= SUBSCRIBERS_MAX || of_user >= of_user_max {
+        let max_per_user = MAX_SUBSCRIBERS_PER_USER + MAX_SUBSCRIBERS_CLOSING;
+        if streams.count >= MAX_SUBSCRIBERS || of_user >= max_per_user {
             return Err(Failure::Busy { after_ms: RETRY_AFTER_MS });
         }
         streams.count += 1;
         let is_replaced = Arc::new(AtomicBool::new(false));
         let own = streams.by_user.entry(user).or_default();
         own.push(Arc::clone(&is_replaced));
-        for oldest in own.iter().rev().skip(SUBSCRIBERS_PER_USER_MAX) {
+        for oldest in own.iter().rev().skip(MAX_SUBSCRIBERS_PER_USER) {
             oldest.store(true, Ordering::Relaxed);
         }
         drop(streams);
@@ -79,7 +79,7 @@ impl Subscribers {
     /// Pause between two checks of one stream.
     fn check_pause(&self) -> Duration {
         let count = u32::try_from(self.count()).unwrap_or(u32::MAX);
-        let pause = Duration::from_secs(1).saturating_mul(count) / CHANGE_CHECKS_PER_S_MAX;
+        let pause = Duration::from_secs(1).saturating_mul(count) / MAX_CHANGE_CHECKS_PER_S;
         CHANGE_CHECK_EVERY.max(pause)
     }
 
@@ -92,7 +92,7 @@ impl Subscribers {
         if turn > now {
             sleep_until(turn).await;
         }
-        *next = Some(turn + Duration::from_secs(1) / STATE_READS_PER_S_MAX);
+        *next = Some(turn + Duration::from_secs(1) / MAX_STATE_READS_PER_S);
     }
 }
 
@@ -135,11 +135,11 @@ mod tests {
         let subscribers = Subscribers::default();
         let add = |user| subscribers.add(UserId(user));
         let mut streams: Vec<Subscriber> = Vec::new();
-        for count in 1..=SUBSCRIBERS_PER_USER_MAX + SUBSCRIBERS_CLOSING_MAX {
+        for count in 1..=MAX_SUBSCRIBERS_PER_USER + MAX_SUBSCRIBERS_CLOSING {
             streams.push(add(1).expect("the newest is added"));
             let replaced: Vec<bool> = streams.iter().map(Subscriber::is_replaced).collect();
             let expected: Vec<bool> =
-                (1..=count).map(|number| number + SUBSCRIBERS_PER_USER_MAX <= count).collect();
+                (1..=count).map(|number| number + MAX_SUBSCRIBERS_PER_USER <= count).collect();
             assert_eq!(replaced, expected);
         }
         assert_eq!(add(1).err(), Some(Failure::Busy { after_ms: RETRY_AFTER_MS }), "too many");
@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reads_are_spread_over_time() {
         let subscribers = Subscribers::default();
-        let (start, reads) = (Instant::now(), STATE_READS_PER_S_MAX / 10);
+        let (start, reads) = (Instant::now(), MAX_STATE_READS_PER_S / 10);
         for _ in 0..=reads {
             subscribers.wait_for_read().await;
         }
@@ -171,10 +171,10 @@ mod tests {
         let subscribers = Subscribers::default();
         assert_eq!(subscribers.check_pause(), CHANGE_CHECK_EVERY);
         let streams: Vec<_> =
-            (0..SUBSCRIBERS_MAX as u128).map(|user| subscribers.add(UserId(user))).collect();
+            (0..MAX_SUBSCRIBERS as u128).map(|user| subscribers.add(UserId(user))).collect();
         assert!(streams.iter().all(Result::is_ok));
         assert!(subscribers.add(UserId(u128::MAX)).is_err());
-        let per_s = SUBSCRIBERS_MAX as u128 * 1000 / subscribers.check_pause().as_millis();
-        assert_eq!(per_s, u128::from(CHANGE_CHECKS_PER_S_MAX));
+        let per_s = MAX_SUBSCRIBERS as u128 * 1000 / subscribers.check_pause().as_millis();
+        assert_eq!(per_s, u128::from(MAX_CHANGE_CHECKS_PER_S));
     }
 }

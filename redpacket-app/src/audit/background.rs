@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use crate::audit::ledger_invariants::{SHARD_INVARIANTS, violated_invariant};
 use crate::failure::Failure;
 use crate::limits::{
-    AUDIT_RECORDS_MAX, BACKGROUND_AUDIT_EVERY, BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS,
+    BACKGROUND_AUDIT_EVERY, BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS, MAX_AUDIT_RECORDS,
 };
 use crate::shard::ShardState;
 use crate::shard_map::LedgerShard;
@@ -134,7 +134,7 @@ async fn log_details(shard: &Arc<impl AuditedShard>) {
     let group = shard.group().0;
     let logged = async {
         let counts = shard.read(|state| state.machine.counts())?;
-        let parts = (counts.accounts + counts.holds + counts.packets) / AUDIT_RECORDS_MAX;
+        let parts = (counts.accounts + counts.holds + counts.packets) / MAX_AUDIT_RECORDS;
         let of = u32::try_from(parts).unwrap_or(u32::MAX).saturating_add(1);
         for index in 0..of {
             let shard = Arc::clone(shard);

@@ -12,7 +12,7 @@ use packets::{CreditState, Invariant, PacketId, PacketPhase, Share};
 use crate::audit::ledger_invariants::violated_invariant;
 use crate::audit::snapshot::{PacketGroupSnapshot, PacketSnapshot};
 use crate::ids::wallet_of;
-use crate::limits::AUDIT_DETAILS_MAX;
+use crate::limits::MAX_AUDIT_DETAILS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
@@ -186,7 +186,7 @@ impl<'a> Checker<'a> {
     fn violation(&mut self, number: u32, detail: String) {
         if let Some(item) = self.report.items.iter_mut().find(|item| item.number == number) {
             item.broken += 1;
-            if item.details.len() < AUDIT_DETAILS_MAX {
+            if item.details.len() < MAX_AUDIT_DETAILS {
                 item.details.push(detail);
             }
         }

@@ -29,7 +29,7 @@ use tokio::sync::Mutex;
 
 use crate::audit::check::{FullAuditReport, Snapshots};
 use crate::failure::Failure;
-use crate::limits::AUDIT_RECORDS_MAX;
+use crate::limits::MAX_AUDIT_RECORDS;
 use crate::shard_map::ShardMap;
 
 /// Runs a full audit. Waits if another one is running. Errors: `NotApplied`, a shard cannot be
@@ -81,7 +81,7 @@ fn slice_count(shards: &ShardMap) -> Result<u32, Failure> {
             state.machine.counts().packets + 2 * state.machine.counts().claims
         })?;
     }
-    Ok(u32::try_from(records / AUDIT_RECORDS_MAX).unwrap_or(u32::MAX).saturating_add(1))
+    Ok(u32::try_from(records / MAX_AUDIT_RECORDS).unwrap_or(u32::MAX).saturating_add(1))
 }
 
 async fn audit_slice(

@@ -16,7 +16,7 @@ use crate::audit::audit;
 use crate::audit::check::FullAuditReport;
 use crate::failure::Failure;
 use crate::limits::{
-    AUDIT_GRACE_MS, FULL_AUDIT_EVERY, FULL_AUDIT_PAUSE_FACTOR, PERIODIC_AUDIT_RECORDS_MAX,
+    AUDIT_GRACE_MS, FULL_AUDIT_EVERY, FULL_AUDIT_PAUSE_FACTOR, MAX_PERIODIC_AUDIT_RECORDS,
 };
 use crate::shard_map::ShardMap;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(
     while timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_err() {
         pause = FULL_AUDIT_EVERY;
         let is_first = shards.ledger_shards().next().is_some_and(|shard| shard.group.is_leader());
-        let is_small = records(&shards).is_ok_and(|records| records <= PERIODIC_AUDIT_RECORDS_MAX);
+        let is_small = records(&shards).is_ok_and(|records| records <= MAX_PERIODIC_AUDIT_RECORDS);
         if !is_first || !is_small {
             status.0.lock().clear();
             continue;

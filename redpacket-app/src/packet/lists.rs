@@ -98,7 +98,7 @@ pub(crate) fn chats(
     let shard = shards.directory();
     let chats = shard.read_local(|state| {
         let mut chats = Vec::new();
-        for id in lists::chats_of(state.rows, user, after, packets::limits::PAGE_ITEMS_MAX)? {
+        for id in lists::chats_of(state.rows, user, after, packets::limits::MAX_PAGE_ITEMS)? {
             chats.extend(read::chat(state.rows, id)?.map(|chat| (id, chat)));
         }
         Ok::<_, LoadError>(chats)
@@ -114,7 +114,7 @@ pub(crate) fn members(
 ) -> Result<Vec<(UserId, String)>, Failure> {
     let shard = shards.directory();
     let members = shard.read_local(|state| {
-        let members = lists::members(state.rows, chat, after, packets::limits::PAGE_ITEMS_MAX)?;
+        let members = lists::members(state.rows, chat, after, packets::limits::MAX_PAGE_ITEMS)?;
         let users = read::users(state.rows, &members)?;
         let names = users.into_iter().map(|user| user.map(|user| user.name).unwrap_or_default());
         Ok::<_, LoadError>(members.into_iter().zip(names).collect())

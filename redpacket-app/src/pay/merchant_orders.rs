@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::failure::{Failure, after_done, unexpected};
 use crate::ids::derive_id;
-use crate::limits::{COMMAND_DEADLINE, PAYMENT_ATTEMPTS_MAX, SETTLEMENT_TIMEOUT};
+use crate::limits::{COMMAND_DEADLINE, MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::Accounts;
@@ -71,7 +71,7 @@ fn next_attempt(
     mut was_returned: impl FnMut(TransferId) -> Result<Option<bool>, LoadError>,
 ) -> Result<NextAttempt, LoadError> {
     let mut last = None;
-    for attempt in 0..PAYMENT_ATTEMPTS_MAX {
+    for attempt in 0..MAX_PAYMENT_ATTEMPTS {
         let id = payment_id(order, payer, attempt);
         match (was_returned(id)?, last) {
             (None, Some(last)) if !is_open => return Ok(NextAttempt::Repeat(last)),
@@ -303,8 +303,8 @@ mod tests {
     #[test]
     fn next_attempt_is_new_only_if_the_last_one_was_returned() {
         let id = |attempt| payment_id(OrderId(1), AccountId(2), attempt);
-        let last = id(PAYMENT_ATTEMPTS_MAX - 1);
-        let all = vec![true; PAYMENT_ATTEMPTS_MAX as usize];
+        let last = id(MAX_PAYMENT_ATTEMPTS - 1);
+        let all = vec![true; MAX_PAYMENT_ATTEMPTS as usize];
         let table = [
             // whether each attempt was returned; expected for an open and for a closed order
             (vec![], NextAttempt::New(id(0)), NextAttempt::New(id(0))),

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
 use crate::limits::{
-    BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS, ORPHAN_SEARCHES, REFUNDS_IN_FLIGHT_MAX,
+    BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS, MAX_REFUNDS_IN_FLIGHT, ORPHAN_SEARCHES,
     SWEEP_EVERY,
 };
 use crate::pay::packet_creator::{PacketCreator, orphan};
@@ -111,7 +111,7 @@ impl OrphanSearch {
             u64::from(closed.is_err())
         });
         stream::iter(work)
-            .buffer_unordered(REFUNDS_IN_FLIGHT_MAX)
+            .buffer_unordered(MAX_REFUNDS_IN_FLIGHT)
             .fold(0, |sum, failed| async move { sum + failed })
             .await
     }

@@ -39,21 +39,21 @@ pub(crate) struct SentPacket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PacketLimits {
     /// Minimum average share.
-    pub(crate) share_fen_min: i64,
+    pub(crate) min_share_fen: i64,
     /// Largest average share.
-    pub(crate) share_fen_max: i64,
-    pub(crate) shares_max: u16,
+    pub(crate) max_share_fen: i64,
+    pub(crate) max_shares: u16,
 }
 
 impl PacketLimits {
     /// Refuses: `TooManyShares`, `ShareBelowOneFen`, `ShareAboveLimit`.
     fn check(&self, terms: &PacketTerms) -> Result<(), Refusal> {
         let shares = i64::from(terms.shares);
-        if terms.shares > self.shares_max {
+        if terms.shares > self.max_shares {
             Err(Refusal::TooManyShares)
-        } else if terms.total.0 < shares.saturating_mul(self.share_fen_min) {
+        } else if terms.total.0 < shares.saturating_mul(self.min_share_fen) {
             Err(Refusal::ShareBelowOneFen)
-        } else if terms.total.0 > shares.saturating_mul(self.share_fen_max) {
+        } else if terms.total.0 > shares.saturating_mul(self.max_share_fen) {
             Err(Refusal::ShareAboveLimit)
         } else {
             Ok(())
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn operator_limits_apply_to_the_average_share() {
-        let limits = PacketLimits { share_fen_min: 5, share_fen_max: 100, shares_max: 10 };
+        let limits = PacketLimits { min_share_fen: 5, max_share_fen: 100, max_shares: 10 };
         let table = [
             (50, 10, Ok(())),
             (49, 10, Err(Refusal::ShareBelowOneFen)),

@@ -12,7 +12,7 @@ use super::common_passwords::is_common;
 use crate::access::password_verifier::PasswordVerifier;
 use crate::failure::{Failure, RequestError, unexpected};
 use crate::ids::wallet_of;
-use crate::limits::{COMMAND_DEADLINE, PASSWORD_AGE_MAX};
+use crate::limits::{COMMAND_DEADLINE, MAX_PASSWORD_AGE};
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -69,7 +69,7 @@ impl PaymentPasswords {
     ///
     /// Sends are frequent, so the hash comes from a read that may be a second stale.
     pub(crate) async fn check_if_set(&self, user: UserId, password: &str) -> Result<(), Failure> {
-        let stored = self.stored(user, PASSWORD_AGE_MAX).await?;
+        let stored = self.stored(user, MAX_PASSWORD_AGE).await?;
         self.verify_if_set(user, stored.as_ref(), password).await
     }
 

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::{Failure, RequestError};
-use crate::limits::{RISK_BURST, RISK_DEADLINE, RISK_FAIL_OPEN_FEN_MAX, RISK_PAYMENT_FEN_MAX};
+use crate::limits::{MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_PAYMENT_FEN, RISK_BURST, RISK_DEADLINE};
 
 /// A payment before it is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl RiskCheck {
     /// Refuses: `TooRisky`. Errors: `Busy`, too many payments at once; `NotApplied`, no answer from
     /// the risk system.
     pub(crate) async fn check(&self, attempt: PaymentAttempt) -> Result<(), Failure> {
-        if attempt.fen > RISK_PAYMENT_FEN_MAX {
+        if attempt.fen > MAX_RISK_PAYMENT_FEN {
             return Err(RequestError::TooRisky.into());
         }
         if attempt.merchant.is_some() {
@@ -64,7 +64,7 @@ impl RiskCheck {
             Err(_) => "no reply in time".to_owned(),
         };
         tracing::warn!(error, fen = attempt.fen, "the risk system does not answer");
-        if attempt.fen <= RISK_FAIL_OPEN_FEN_MAX {
+        if attempt.fen <= MAX_RISK_FAIL_OPEN_FEN {
             return Ok(());
         }
         Err(Failure::NotApplied("the risk system does not answer".to_owned()))
@@ -90,7 +90,7 @@ mod tests {
     #[tokio::test]
     async fn only_small_payments_are_allowed_without_an_answer() {
         let (small, large, too_large) =
-            (RISK_FAIL_OPEN_FEN_MAX, RISK_FAIL_OPEN_FEN_MAX + 1, RISK_PAYMENT_FEN_MAX + 1);
+            (MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_FAIL_OPEN_FEN + 1, MAX_RISK_PAYMENT_FEN + 1);
         let refused = || Err(Failure::from(RequestError::TooRisky));
         let fails = || Err(Failure::NotApplied("the risk system does not answer".to_owned()));
         let table = [

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use crate::access::keys::HmacKey;
 use crate::ids::derive_id;
-use crate::limits::WEBHOOKS_IN_FLIGHT_MAX;
+use crate::limits::MAX_WEBHOOKS_IN_FLIGHT;
 use crate::pay::merchant_keys::MerchantKeys;
 use crate::queues::Queues;
 
@@ -75,7 +75,7 @@ impl WebhookPublisher {
             let published = self.queues.publish(&topic(merchant), &key, vec![body]).await;
             publish_result(merchant, published).map_err(|error| error.to_string())
         });
-        futures::stream::iter(work).buffer_unordered(WEBHOOKS_IN_FLIGHT_MAX).try_collect().await
+        futures::stream::iter(work).buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT).try_collect().await
     }
 }
 

@@ -41,9 +41,9 @@ pub(crate) struct AccountView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InitialLimits {
     /// Largest payment.
-    pub(crate) payment_max: Fen,
+    pub(crate) max_payment: Fen,
     /// Sum of the payments of a day.
-    pub(crate) day_max: Fen,
+    pub(crate) max_day: Fen,
 }
 
 /// Opens, funds and reads accounts.
@@ -64,11 +64,11 @@ impl Accounts {
         // Set the limits before the user has a session and can pay. Limits set by an operator are
         // kept.
         if self.initial_limits != InitialLimits::default() {
-            let InitialLimits { payment_max, day_max } = self.initial_limits;
+            let InitialLimits { max_payment, max_day } = self.initial_limits;
             let limit = SetSpendingLimit {
                 account,
-                payment_max: Some(payment_max),
-                day_max: Some(day_max),
+                max_payment: Some(max_payment),
+                max_day: Some(max_day),
                 is_initial: true,
             };
             self.ledger_writer

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::limits::BATCH_ITEMS_MAX;
+use ledger::limits::MAX_BATCH_ITEMS;
 use ledger::{
     BatchItem, Command, Effect, JournalNumber, Operation, OperationResult, Reply, ReplyBody,
 };
@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_REQUESTS_WAITING_MAX, BATCHES_IN_FLIGHT_MAX, COMMAND_DEADLINE,
-    LARGE_BATCH_OPERATIONS,
+    COMMAND_DEADLINE, LARGE_BATCH_OPERATIONS, MAX_BATCH_BYTES, MAX_BATCH_REQUESTS_WAITING,
+    MAX_BATCHES_IN_FLIGHT,
 };
 use crate::shard_map::LedgerShard;
 
@@ -68,7 +68,7 @@ impl BatchRequest {
 
     /// Permits for a batch that begins with this request: a small batch takes all of them.
     fn permits(&self) -> u32 {
-        if self.steps.len() < LARGE_BATCH_OPERATIONS { BATCHES_IN_FLIGHT_MAX } else { 1 }
+        if self.steps.len() < LARGE_BATCH_OPERATIONS { MAX_BATCHES_IN_FLIGHT } else { 1 }
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct LedgerBatcher {
 impl LedgerBatcher {
     /// Starts the background task of a shard; it ends with the last clone.
     pub(crate) fn start(shard: Arc<LedgerShard>) -> Self {
-        let (requests, receiver) = mpsc::channel(BATCH_REQUESTS_WAITING_MAX);
+        let (requests, receiver) = mpsc::channel(MAX_BATCH_REQUESTS_WAITING);
         tokio::spawn(run(shard, receiver));
         Self { requests }
     }
@@ -115,7 +115,7 @@ fn encoded_bytes(step: &BatchItem) -> usize {
 }
 
 async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>) {
-    let in_flight = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX as usize));
+    let in_flight = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT as usize));
     let mut next = None;
     loop {
         let first = match next.take() {
@@ -149,8 +149,8 @@ fn collect(
             // The caller has given up, and nothing was proposed yet.
             continue;
         }
-        let is_full = steps + request.steps.len() > BATCH_ITEMS_MAX
-            || bytes + request.bytes > BATCH_BYTES_MAX;
+        let is_full = steps + request.steps.len() > MAX_BATCH_ITEMS
+            || bytes + request.bytes > MAX_BATCH_BYTES;
         if is_full && !batch.is_empty() {
             return (batch, Some(request));
         }
@@ -223,14 +223,14 @@ mod tests {
 
     #[test]
     fn requests_share_a_batch_until_it_is_full_or_a_chain_is_open() {
-        const HALF: usize = BATCH_ITEMS_MAX / 2;
+        const HALF: usize = MAX_BATCH_ITEMS / 2;
         type Requests = &'static [(usize, bool)];
         let table: [(Requests, usize, bool); 5] = [
             // requests as (operations, open chain); size of the first batch; whether one is left
             (&[(1, false), (2, false), (3, false)], 3, false),
             (&[(HALF, false), (HALF, false), (1, false)], 2, true),
             (&[(1, false), (2, true), (3, false)], 2, false),
-            (&[(BATCH_ITEMS_MAX + 1, false), (1, false)], 1, true),
+            (&[(MAX_BATCH_ITEMS + 1, false), (1, false)], 1, true),
             (&[(1, false)], 1, false),
         ];
         for (requests, size, has_rest) in table {
@@ -246,10 +246,10 @@ mod tests {
     #[test]
     fn only_large_batches_overlap() {
         for (count, others) in
-            [(LARGE_BATCH_OPERATIONS - 1, 0), (LARGE_BATCH_OPERATIONS, 1), (BATCH_ITEMS_MAX, 1)]
+            [(LARGE_BATCH_OPERATIONS - 1, 0), (LARGE_BATCH_OPERATIONS, 1), (MAX_BATCH_ITEMS, 1)]
         {
             let (request, _receiver) = request(count, false);
-            assert_eq!(BATCHES_IN_FLIGHT_MAX - request.permits(), others, "{count} operations");
+            assert_eq!(MAX_BATCHES_IN_FLIGHT - request.permits(), others, "{count} operations");
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::access::downstream::BACKGROUND_LEVEL;
 use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_DEADLINE, STATUS_UPDATES_IN_FLIGHT_MAX, STATUS_UPDATES_WAITING_MAX};
+use crate::limits::{COMMAND_DEADLINE, MAX_STATUS_UPDATES_IN_FLIGHT, MAX_STATUS_UPDATES_WAITING};
 use crate::shard_map::ShardMap;
 
 /// Reads and updates the status of credits.
@@ -25,7 +25,7 @@ pub(crate) struct CreditStatusUpdater {
 impl CreditStatusUpdater {
     /// Starts the background task; it ends with the last clone.
     pub(crate) fn start(shards: Arc<ShardMap>) -> Self {
-        let (background, updates) = mpsc::channel(STATUS_UPDATES_WAITING_MAX);
+        let (background, updates) = mpsc::channel(MAX_STATUS_UPDATES_WAITING);
         tokio::spawn(run(Arc::clone(&shards), updates));
         Self { shards, background }
     }
@@ -68,7 +68,7 @@ impl CreditStatusUpdater {
 }
 
 async fn run(shards: Arc<ShardMap>, mut updates: mpsc::Receiver<(PacketId, u16)>) {
-    let in_flight = Arc::new(Semaphore::new(STATUS_UPDATES_IN_FLIGHT_MAX));
+    let in_flight = Arc::new(Semaphore::new(MAX_STATUS_UPDATES_IN_FLIGHT));
     while let Some((packet, share)) = updates.recv().await {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
         let shards = Arc::clone(&shards);

@@ -11,7 +11,7 @@ use ledger::{
 use tokio::sync::watch;
 
 use crate::failure::Failure;
-use crate::limits::WATCH_LINES_MAX;
+use crate::limits::MAX_WATCH_LINES;
 use crate::shard_map::LedgerShard;
 
 /// A position in a shard's journal.
@@ -70,7 +70,7 @@ pub(crate) async fn next_statement_lines(
     let query = StatementQuery {
         order: StatementOrder::OldestFirst,
         cursor: Some(cursor.next),
-        limit: WATCH_LINES_MAX,
+        limit: MAX_WATCH_LINES,
         ..StatementQuery::default()
     };
     let (page, last) = shard.read_local(|state| {

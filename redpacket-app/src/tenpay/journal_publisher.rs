@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::access::downstream::BACKGROUND_LEVEL;
 use crate::limits::{
-    COMMAND_DEADLINE, JOURNAL_MESSAGE_POSTINGS, JOURNAL_MESSAGES_MAX, JOURNAL_RETRY_AFTER,
+    COMMAND_DEADLINE, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
     OUTBOX_POLL,
 };
 use crate::queues::Queues;
@@ -102,7 +102,7 @@ fn next_pages(
     last: JournalNumber,
 ) -> Result<(Vec<JournalPage>, JournalNumber), LoadError> {
     let (mut pages, mut position) = (Vec::new(), published);
-    while position < last && pages.len() < JOURNAL_MESSAGES_MAX {
+    while position < last && pages.len() < MAX_JOURNAL_MESSAGES {
         let page = view.journal(position.next(), JOURNAL_MESSAGE_POSTINGS)?;
         let Some((end, _)) = page.entries.last() else { break };
         position = *end;

@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use packets::{Command, Refund, Reply, sweep};
 
 use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_DEADLINE, REFUNDS_IN_FLIGHT_MAX, SWEEP_BATCH};
+use crate::limits::{COMMAND_DEADLINE, MAX_REFUNDS_IN_FLIGHT, SWEEP_BATCH};
 use crate::shard_map::PacketShard;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -31,7 +31,7 @@ impl PacketRefunds {
                 }
             });
             futures::stream::iter(work)
-                .buffer_unordered(REFUNDS_IN_FLIGHT_MAX)
+                .buffer_unordered(MAX_REFUNDS_IN_FLIGHT)
                 .for_each(|()| async {})
                 .await;
         }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
 use crate::limits::{
-    COMMAND_DEADLINE, IMMEDIATE_CREDIT_TIMEOUT, PENDING_CREDITS_MAX, PENDING_CREDITS_TIMEOUT,
+    COMMAND_DEADLINE, IMMEDIATE_CREDIT_TIMEOUT, MAX_PENDING_CREDITS, PENDING_CREDITS_TIMEOUT,
 };
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::Accounts;
@@ -80,7 +80,7 @@ impl PendingCredits {
                         self.ledger_writer.credit_share(step, PENDING_CREDITS_TIMEOUT).await;
                     if state == Ok(SettlementState::Settled) { claim.money.amount.0 } else { 0 }
                 })
-                .buffered(PENDING_CREDITS_MAX / 8);
+                .buffered(MAX_PENDING_CREDITS / 8);
             while settled < missing
                 && let Some(fen) = credits.next().await
             {
@@ -156,7 +156,7 @@ impl PendingCredits {
             shard.read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
         let claims = read.await??;
         let mut funded = Vec::new();
-        for (key, claim) in claims.into_iter().take(PENDING_CREDITS_MAX) {
+        for (key, claim) in claims.into_iter().take(MAX_PENDING_CREDITS) {
             match self.payer(&key, &claim).await {
                 Ok(Some(payer)) => funded.push(FundedClaim { key, claim, payer }),
                 Ok(None) => self.remove(key).await,

@@ -71,7 +71,8 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         ..packet(FOREIGN)
     };
     let secret = SendPacketRequest { password: "year".to_owned(), ..packet(PROTECTED) };
-    for sent in [packet(HALF), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
+    for sent in
+        [packet(HALF), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
     {
         phone.send_packet(sent).await.expect("sent");
     }
@@ -264,9 +265,9 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
     for (what, transfer, number) in table {
         refused(ledger_client.transfer(transfer).await, number, what);
     }
-    let unknown = GetAccountRequest { account: id(77), stale_ms_max: 0 };
+    let unknown = GetAccountRequest { account: id(77), max_stale_ms: 0 };
     refused(ledger_client.get_account(unknown).await, 20, "nobody");
-    let ancient = GetAccountRequest { account: id(SENDER), stale_ms_max: u64::MAX };
+    let ancient = GetAccountRequest { account: id(SENDER), max_stale_ms: u64::MAX };
     refused(ledger_client.get_account(ancient).await, 20_002, "any age");
     assert_unchanged(&channel, taken).await;
 }

@@ -67,7 +67,7 @@ async fn only_its_user_can_use_a_wallet() {
     refused(phone.register_user(showing(&token, register(1, 0))).await, BAD_TOKEN, "a renewal");
     let again = session(&mut phone, 1).await;
     assert_eq!(balance(&mut phone, 1, &again).await, 0);
-    let account = GetAccountRequest { account: id(1), stale_ms_max: 0 };
+    let account = GetAccountRequest { account: id(1), max_stale_ms: 0 };
     let mut ledger_client = LedgerClient::new(channel);
     refused(
         ledger_client.get_account(showing(&token, account.clone())).await,

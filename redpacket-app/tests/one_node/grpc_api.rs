@@ -6,11 +6,11 @@ use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::ledger::v1::ledger_client::LedgerClient;
 use proto::ledger::v1::{
-    AccountKind, BalanceAtRequest, BatchRequest, StatementLineKind, StatementRequest, CloseAccountRequest,
-    FollowJournalRequest, FundRequest, GetAccountRequest, GetPaymentLimitsRequest,
-    GetTransferRequest, HoldRequest, LimitPaymentsRequest, OpenAccountRequest, PostRequest,
-    RestrictAccountRequest, TransferRequest, TransferState, VoidRequest, WatchAccountRequest,
-    WithdrawRequest,
+    AccountKind, BalanceAtRequest, BatchRequest, CloseAccountRequest, FollowJournalRequest,
+    FundRequest, GetAccountRequest, GetPaymentLimitsRequest, GetTransferRequest, HoldRequest,
+    LimitPaymentsRequest, OpenAccountRequest, PostRequest, RestrictAccountRequest,
+    StatementLineKind, StatementRequest, TransferRequest, TransferState, VoidRequest,
+    WatchAccountRequest, WithdrawRequest,
 };
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
@@ -115,7 +115,7 @@ async fn packets_are_sent_opened_and_audited() {
 async fn refused_requests_have_no_effect() {
     // Shares outside the permitted average are refused.
     let (_node, channel) =
-        start(&["--open-registration", "--share-fen-max", "399", "--shares-max", "4"]).await;
+        start(&["--open-registration", "--max-share-fen", "399", "--max-shares", "4"]).await;
     let mut phone = RedPacketClient::new(channel);
     let register = RegisterUserRequest { user: id(1), name: "one".to_owned(), fund_fen: 500 };
     phone.register_user(register).await.expect("registered");
@@ -174,7 +174,7 @@ fn pay(number: u128, debit: u128, credit: u128, fen: i64) -> TransferRequest {
 }
 
 async fn balance(ledger_client: &mut LedgerApi, account: u128) -> i64 {
-    let request = GetAccountRequest { account: id(account), stale_ms_max: 0 };
+    let request = GetAccountRequest { account: id(account), max_stale_ms: 0 };
     ledger_client.get_account(request).await.expect("it is open").into_inner().balance_fen
 }
 
@@ -305,7 +305,7 @@ async fn void_ends_only_its_own_hold() {
         let status = ledger_client.void(void(number, hold)).await.expect_err(what);
         assert_eq!(outcome_of(&status), Outcome::Refused { number: refusal }, "{what}");
     }
-    let held = GetAccountRequest { account: id(ann), stale_ms_max: 0 };
+    let held = GetAccountRequest { account: id(ann), max_stale_ms: 0 };
     assert_eq!(
         ledger_client.get_account(held.clone()).await.expect("shown").into_inner().held_fen,
         200,
@@ -365,7 +365,7 @@ async fn transfer_uses_the_requested_currency() {
 #[tokio::test]
 async fn daily_limit_applies_to_packets() {
     let (_node, channel) =
-        start(&["--open-registration", "--payment-fen-max", "1000", "--day-fen-max", "5000"]).await;
+        start(&["--open-registration", "--max-payment-fen", "1000", "--max-day-fen", "5000"]).await;
     let mut phone = RedPacketClient::new(channel.clone());
     let mut ledger_client = LedgerClient::new(channel);
     let register = RegisterUserRequest { user: id(1), name: "user 1".to_owned(), fund_fen: 10_000 };
@@ -381,8 +381,8 @@ async fn daily_limit_applies_to_packets() {
         .await
         .expect_err("a new wallet has the limits of the flags");
     assert_eq!(outcome_of(&status), Outcome::Refused { number: 21_041 });
-    for (payment_fen_max, day_fen_max) in [(Some(1_500), None), (None, Some(1_800))] {
-        let limit = LimitPaymentsRequest { account: id(1), payment_fen_max, day_fen_max };
+    for (max_payment_fen, max_day_fen) in [(Some(1_500), None), (None, Some(1_800))] {
+        let limit = LimitPaymentsRequest { account: id(1), max_payment_fen, max_day_fen };
         ledger_client.limit_payments(limit).await.expect("limited");
     }
     phone
@@ -409,7 +409,7 @@ async fn daily_limit_applies_to_packets() {
         .expect("shown")
         .into_inner();
     assert_eq!(
-        (shown.payment_fen_max, shown.day_fen_max, shown.day_fen_spent),
+        (shown.max_payment_fen, shown.max_day_fen, shown.day_fen_spent),
         (1_500, 1_800, 1_800)
     );
 }
@@ -438,14 +438,16 @@ async fn statements_and_journals_are_filtered_and_streamed() {
     }
     assert_eq!(seen, (1..=40).map(|number| (10, 1_000 + 10 * number)).collect::<Vec<_>>());
 
-    let statement = StatementRequest { account: id(ann), limit: 100, ..StatementRequest::default() };
-    let of_kind = StatementRequest { kinds: vec![StatementLineKind::Funded.into()], ..statement.clone() };
+    let statement =
+        StatementRequest { account: id(ann), limit: 100, ..StatementRequest::default() };
+    let of_kind =
+        StatementRequest { kinds: vec![StatementLineKind::Funded.into()], ..statement.clone() };
     let funded = ledger_client.statement(of_kind).await.expect("shown").into_inner().lines;
     assert_eq!(funded.iter().map(|line| line.amount_fen).collect::<Vec<_>>(), [1_000]);
     let early = StatementRequest {
         before_ms: first.booked_ms,
         oldest_first: true,
-        stale_ms_max: 60_000,
+        max_stale_ms: 60_000,
         ..statement
     };
     assert_eq!(ledger_client.statement(early).await.expect("shown").into_inner().lines, funded);

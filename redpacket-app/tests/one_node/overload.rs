@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use proto::limits::WIRE_BYTES_MAX;
+use proto::limits::MAX_WIRE_BYTES;
 use proto::outcome::{Hint, Outcome, outcome_of};
 use proto::packet::v1::RegisterUserRequest;
 use proto::packet::v1::red_packet_client::RedPacketClient;
@@ -25,7 +25,7 @@ use crate::http_api::id;
 use crate::node::{self, Node, start};
 
 /// Longest wait for the end of a connection, also on a busy machine.
-const RESPONSE_MAX: Duration = Duration::from_secs(120);
+const MAX_RESPONSE: Duration = Duration::from_secs(120);
 /// Interval between the bytes of a slow client.
 const DRIP_EVERY: Duration = Duration::from_secs(1);
 /// Incomplete requests of the largest size, more than the node has memory for.
@@ -52,7 +52,7 @@ const INCOMPLETE_BODY: &[u8] =
 async fn response(address: String, behavior: ClientBehavior) -> String {
     let mut stream = TcpStream::connect(&address).await.expect("the node listens");
     let mut back = Vec::new();
-    let ended = timeout(RESPONSE_MAX, async {
+    let ended = timeout(MAX_RESPONSE, async {
         match behavior {
             ClientBehavior::Stops(said) => {
                 // The node may close the connection earlier.
@@ -120,12 +120,12 @@ async fn slow_clients_are_disconnected() {
     tokio::task::spawn_blocking(move || node.register(1, 0)).await.expect("the node serves");
 }
 
-/// A request of [`WIRE_BYTES_MAX`] bytes without its last byte.
+/// A request of [`MAX_WIRE_BYTES`] bytes without its last byte.
 fn incomplete_call(node: &str, method: &str) -> http::Request<tonic::body::Body> {
-    let bytes = u32::try_from(WIRE_BYTES_MAX).expect("a message's length has 32 bits");
+    let bytes = u32::try_from(MAX_WIRE_BYTES).expect("a message's length has 32 bits");
     let head = Bytes::from([&[0][..], &bytes.to_be_bytes()].concat());
     let piece = Bytes::from_static(&[0; 64 * 1024]);
-    let pieces = std::iter::repeat_n(piece.clone(), WIRE_BYTES_MAX / piece.len() - 1);
+    let pieces = std::iter::repeat_n(piece.clone(), MAX_WIRE_BYTES / piece.len() - 1);
     let last = piece.slice(1..);
     let said = futures::stream::iter(
         std::iter::once(head).chain(pieces).chain([last]).map(Ok::<_, Infallible>),
@@ -153,7 +153,7 @@ async fn incomplete_requests_use_limited_memory() {
         });
     }
     let answered =
-        timeout(RESPONSE_MAX, calls.join_next()).await.expect("in time").expect("there are some");
+        timeout(MAX_RESPONSE, calls.join_next()).await.expect("in time").expect("there are some");
     let answered = answered.expect("it is answered");
     let said = Status::from_header_map(answered.headers()).expect("a status");
     let outcome = outcome_of(&said);
@@ -161,7 +161,7 @@ async fn incomplete_requests_use_limited_memory() {
     assert!(!calls.is_empty(), "those that found room wait for their last byte");
     let mut phone = RedPacketClient::new(channel);
     let register = RegisterUserRequest { user: node::id(1), name: "one".to_owned(), fund_fen: 0 };
-    let until = Instant::now() + RESPONSE_MAX;
+    let until = Instant::now() + MAX_RESPONSE;
     while let Err(status) = phone.register_user(register.clone()).await {
         assert!(
             matches!(outcome_of(&status), Outcome::NotApplied(_)) && Instant::now() < until,
@@ -169,7 +169,7 @@ async fn incomplete_requests_use_limited_memory() {
         );
     }
     while let Some(given_up) =
-        timeout(RESPONSE_MAX, calls.join_next()).await.expect("no call is waited for without end")
+        timeout(MAX_RESPONSE, calls.join_next()).await.expect("no call is waited for without end")
     {
         let said = Status::from_header_map(given_up.expect("it is answered").headers());
         assert!(said.is_some_and(|said| said.code() != Code::Ok), "half a call comes to nothing");
@@ -201,7 +201,7 @@ async fn idle_connections_do_not_block_others() {
         .await
         .expect("it is sent");
     let mut said = String::new();
-    timeout(RESPONSE_MAX, other.read_to_string(&mut said))
+    timeout(MAX_RESPONSE, other.read_to_string(&mut said))
         .await
         .expect("in time")
         .expect("readable");

@@ -8,7 +8,7 @@ use proto::admin::v1::AuditRequest;
 use proto::admin::v1::admin_client::AdminClient;
 use proto::outcome::{Outcome, outcome_of};
 use proto::packet::v1::red_packet_client::RedPacketClient;
-use proto::packet::v1::{StatementRequest, PacketKind, RegisterUserRequest, SendPacketRequest};
+use proto::packet::v1::{PacketKind, RegisterUserRequest, SendPacketRequest, StatementRequest};
 use proto::pay::v1::merchants_client::MerchantsClient;
 use proto::pay::v1::risk_server::{Risk, RiskServer};
 use proto::pay::v1::wallet_client::WalletClient;
@@ -140,7 +140,8 @@ impl Fixture {
 
     /// Number of lines of the payer's statement, and the balance after the last one.
     async fn statement(&mut self) -> (usize, i64) {
-        let lines = self.phone.statement(StatementRequest { user: id(PAYER), cursor: 0, limit: 0 }).await;
+        let lines =
+            self.phone.statement(StatementRequest { user: id(PAYER), cursor: 0, limit: 0 }).await;
         let lines = lines.expect("a wallet").into_inner().lines;
         (lines.len(), lines.first().map_or(0, |line| line.balance_fen))
     }

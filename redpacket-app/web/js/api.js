@@ -6,11 +6,11 @@ import { ERROR, errorText } from "./text.js";
 /** Timeout of one attempt. The server's own timeouts are shorter. */
 const ATTEMPT_MS = 12_000;
 const BACKOFF_FIRST_MS = 250;
-const BACKOFF_MAX_MS = 4000;
-const RETRY_BUDGET_MAX = 20;
+const MAX_BACKOFF_MS = 4000;
+const MAX_RETRY_BUDGET = 20;
 
 /** Retries that all calls of the page share. It refills by one a second. */
-const retryBudget = { left: RETRY_BUDGET_MAX, at: performance.now() };
+const retryBudget = { left: MAX_RETRY_BUDGET, at: performance.now() };
 
 export class ApiError extends Error {
   /** @param {any} body of the response; null: there was none */
@@ -31,13 +31,13 @@ export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Half of the delay is random, so that phones that failed together do not retry together. */
 export function backoffMs(failures) {
-  const delay = Math.min(BACKOFF_FIRST_MS * 2 ** failures, BACKOFF_MAX_MS);
+  const delay = Math.min(BACKOFF_FIRST_MS * 2 ** failures, MAX_BACKOFF_MS);
   return (delay * (1 + Math.random())) / 2;
 }
 
 function takeRetry() {
   const now = performance.now();
-  retryBudget.left = Math.min(RETRY_BUDGET_MAX, retryBudget.left + (now - retryBudget.at) / 1000);
+  retryBudget.left = Math.min(MAX_RETRY_BUDGET, retryBudget.left + (now - retryBudget.at) / 1000);
   retryBudget.at = now;
   if (retryBudget.left < 1) return false;
   retryBudget.left -= 1;

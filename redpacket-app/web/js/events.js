@@ -4,7 +4,7 @@ import { backoffMs, handleEndedSession } from "./api.js";
 import { isOffline, userState } from "./state.js";
 
 /** The server sends a comment every 15 seconds. */
-const SILENCE_MAX_MS = 40_000;
+const MAX_SILENCE_MS = 40_000;
 
 /** Yields the blocks of a stream of server-sent events as maps of their fields. */
 async function* readEvents(body) {
@@ -32,7 +32,7 @@ export function subscribeToState(caller, chat) {
 
   async function connect() {
     connection = new AbortController();
-    let silence = setTimeout(() => connection.abort(), SILENCE_MAX_MS);
+    let silence = setTimeout(() => connection.abort(), MAX_SILENCE_MS);
     try {
       const query = new URLSearchParams({ user: caller.user, chat });
       const headers = { authorization: `Bearer ${caller.token}`, "last-event-id": lastId };
@@ -45,7 +45,7 @@ export function subscribeToState(caller, chat) {
       if (!response.ok) return;
       for await (const { id, data } of readEvents(response.body)) {
         clearTimeout(silence);
-        silence = setTimeout(() => connection.abort(), SILENCE_MAX_MS);
+        silence = setTimeout(() => connection.abort(), MAX_SILENCE_MS);
         failures = 0;
         if (!data || isStopped) continue;
         lastId = id;

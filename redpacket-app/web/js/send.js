@@ -9,8 +9,8 @@ import { session } from "./state.js";
 import { ERROR, errorText, t } from "./text.js";
 import { Field, Form, InputError, Loading, Screen, Select, useLoad } from "./ui.js";
 
-const SHARE_FEN_MAX = 20_000;
-const SHARES_MAX = 100;
+const MAX_SHARE_FEN = 20_000;
+const MAX_SHARES = 100;
 
 /** Reports invalid terms before the payment password is entered. The server checks them again. */
 function checkTerms(kind, shares, total) {
@@ -18,16 +18,16 @@ function checkTerms(kind, shares, total) {
     throw new InputError(text);
   };
   if (kind === "exclusive" && shares === 0) fail(t("chooseRecipients"));
-  if (!Number.isInteger(shares) || shares < 1 || shares > SHARES_MAX) fail(t("invalidShares"));
+  if (!Number.isInteger(shares) || shares < 1 || shares > MAX_SHARES) fail(t("invalidShares"));
   if (!(total > 0)) fail(t("invalidAmount"));
   if (total < shares) fail(errorText({ refusal: ERROR.shareTooSmall }));
-  if (total > shares * SHARE_FEN_MAX) fail(t("shareTooLarge", yuan(SHARE_FEN_MAX)));
+  if (total > shares * MAX_SHARE_FEN) fail(t("shareTooLarge", yuan(MAX_SHARE_FEN)));
 }
 
 /** `recipient`: the user for a direct packet; otherwise the packet is for the chat. */
 function PacketForm({ chat, members, recipient, next }) {
   const [kind, setKind] = useState(recipient ? "direct" : "lucky");
-  const [count, setCount] = useState(String(Math.min(members.length, SHARES_MAX)));
+  const [count, setCount] = useState(String(Math.min(members.length, MAX_SHARES)));
   const [amount, setAmount] = useState("");
   const [chosen, setChosen] = useState(/** @type {string[]} */ (recipient ? [recipient] : []));
   const hasRecipients = kind === "direct" || kind === "exclusive";

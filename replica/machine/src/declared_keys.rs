@@ -16,7 +16,7 @@ use std::cell::Cell;
 const LOOKAHEAD: usize = 3;
 /// After this many misses in a row, the state machine is assumed to read in another order, and only
 /// the hash index is used.
-const MISSES_MAX: u8 = 8;
+const MAX_MISSES: u8 = 8;
 
 /// The positions of the declared rows, in the order of declaration.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl DeclaredKeys {
             return Some(position);
         }
         self.misses.set(self.misses.get().saturating_add(1));
-        if self.misses.get() >= MISSES_MAX {
+        if self.misses.get() >= MAX_MISSES {
             self.next.set(usize::MAX);
         }
         None
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn prediction_stops_after_repeated_misses() {
         let declared = DeclaredKeys::new(vec![1, 2]);
-        for _ in 0..MISSES_MAX {
+        for _ in 0..MAX_MISSES {
             assert_eq!(declared.find_next(|_| false), None);
         }
         assert_eq!(declared.find_next(|_| true), None, "nothing is compared any more");

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::Layout;
 use crate::ids::{Destination, FeatureLevel, GroupId, LogIndex, OutboxStream, TimestampMs};
 use crate::layout::{DecodeError, Reader, Writer};
-use crate::limits::{COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_SOFT, OUTBOX_BATCH_MAX};
+use crate::limits::{ENTRY_BYTES_SOFT, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH};
 
 const VERSION: u8 = 1;
 const KIND_SYSTEM: u8 = 0;
@@ -43,10 +43,10 @@ impl RequestId {
     /// For commands that have ids of their own, such as transfers, or that can safely be applied
     /// twice.
     pub const NONE: Self = Self { session: 0, sequence: 0, owner: 0, digest: 0 };
-    const BYTES_MAX: usize = 4 * 8;
+    const MAX_BYTES: usize = 4 * 8;
 
     const fn encoded_bytes(&self) -> usize {
-        if self.session == 0 { 8 } else { Self::BYTES_MAX }
+        if self.session == 0 { 8 } else { Self::MAX_BYTES }
     }
 }
 
@@ -103,7 +103,7 @@ pub enum SystemCommand {
         /// Sequence number of the first record.
         first: u64,
         /// Consecutive records.
-        #[layout(max = OUTBOX_BATCH_MAX)]
+        #[layout(max = MAX_OUTBOX_BATCH)]
         records: Vec<Bytes>,
     },
     /// Deletes records from the outbox that `target` has applied.
@@ -153,8 +153,8 @@ impl EntryWriter {
     /// Whether a command of `bytes` fits into this entry. An empty entry takes any command.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
-        let is_full = self.commands.len() >= COMMANDS_PER_ENTRY_MAX;
-        let header_bytes = RequestId::BYTES_MAX.saturating_add(COMMAND_HEADER_BYTES);
+        let is_full = self.commands.len() >= MAX_COMMANDS_PER_ENTRY;
+        let header_bytes = RequestId::MAX_BYTES.saturating_add(COMMAND_HEADER_BYTES);
         let after = self.written().saturating_add(bytes).saturating_add(header_bytes);
         !is_full && (self.commands.is_empty() || after <= ENTRY_BYTES_SOFT)
     }
@@ -211,7 +211,7 @@ impl EntryView {
         }
         let (timestamp, seed) = (TimestampMs(input.u64()?), input.u64()?);
         let count = usize::from(input.u16()?);
-        if count > COMMANDS_PER_ENTRY_MAX {
+        if count > MAX_COMMANDS_PER_ENTRY {
             return Err(DecodeError::Invalid("number of commands"));
         }
         let mut commands = Vec::with_capacity(count);

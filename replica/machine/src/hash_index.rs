@@ -15,7 +15,7 @@ pub(crate) struct HashIndex(Vec<u32>);
 
 const VACANT: u32 = u32::MAX;
 /// Slots that are probed before a look-up gives up.
-const PROBES_MAX: usize = 16;
+const MAX_PROBES: usize = 16;
 
 /// The result of a look-up.
 pub(crate) enum Lookup {
@@ -37,7 +37,7 @@ impl HashIndex {
     pub(crate) fn find(&self, key: &[u8], is_at: impl Fn(usize) -> bool) -> Lookup {
         let mask = self.0.len().saturating_sub(1);
         let first = slot_hash(key);
-        for probe in 0..PROBES_MAX {
+        for probe in 0..MAX_PROBES {
             let slot = first.wrapping_add(probe) & mask;
             match self.0.get(slot) {
                 Some(&VACANT) => return Lookup::Vacant(slot),

@@ -188,15 +188,15 @@ impl<M: Machine> Host<M> {
         self.outbox.has_records()
     }
 
-    /// The first records that wait for `target`: at most `bytes_max` bytes, but at least one
+    /// The first records that wait for `target`: at most `max_bytes` bytes, but at least one
     /// record.
     pub fn outbox_records(
         &self,
         target: impl Into<Destination>,
-        bytes_max: usize,
+        max_bytes: usize,
         rows: &dyn RowSource,
     ) -> Result<Vec<PendingRecord>, StoreFailure> {
-        self.outbox.records(target.into(), bytes_max, rows)
+        self.outbox.records(target.into(), max_bytes, rows)
     }
 
     /// Applies committed entries in order. After an error nothing has changed.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Elements for which a list allocates memory before it has decoded any.
-const PREALLOCATED_MAX: usize = 4096;
+const MAX_PREALLOCATED: usize = 4096;
 
 /// Why bytes do not decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -494,7 +494,7 @@ impl Reader {
     /// A count of at most `max`, and the values.
     pub fn list<T: Layout>(&mut self, max: usize) -> Result<Vec<T>, DecodeError> {
         let count = self.count(max)?;
-        let mut values = Vec::with_capacity(count.min(self.0.len()).min(PREALLOCATED_MAX));
+        let mut values = Vec::with_capacity(count.min(self.0.len()).min(MAX_PREALLOCATED));
         for _ in 0..count {
             values.push(T::decode(self)?);
         }

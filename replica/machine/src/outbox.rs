@@ -17,7 +17,7 @@ use crate::Layout;
 use crate::contract::LoadError;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
 use crate::ids::{Destination, GroupId};
-use crate::limits::OUTBOX_BATCH_MAX;
+use crate::limits::MAX_OUTBOX_BATCH;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
 /// A target's reply to a delivery of records.
@@ -131,12 +131,12 @@ impl Outbox {
         self.streams.values().any(|position| position.waiting() > 0)
     }
 
-    /// The first records that wait for `target`: at most [`OUTBOX_BATCH_MAX`] and `bytes_max`
+    /// The first records that wait for `target`: at most [`MAX_OUTBOX_BATCH`] and `max_bytes`
     /// bytes, but at least one.
     pub(crate) fn records(
         &self,
         target: Destination,
-        bytes_max: usize,
+        max_bytes: usize,
         rows: &dyn RowSource,
     ) -> Result<Vec<PendingRecord>, StoreFailure> {
         let (mut records, mut total_bytes) = (Vec::new(), 0_usize);
@@ -146,8 +146,8 @@ impl Outbox {
         let to = HostKey::OutboxRecord { target, sequence: position.next }.to_bytes();
         rows.scan(&from, &to, &mut |_, value| {
             total_bytes = total_bytes.saturating_add(value.len());
-            let is_full = total_bytes > bytes_max && !records.is_empty();
-            if is_full || records.len() >= OUTBOX_BATCH_MAX {
+            let is_full = total_bytes > max_bytes && !records.is_empty();
+            if is_full || records.len() >= MAX_OUTBOX_BATCH {
                 return false;
             }
             records.push(PendingRecord { sequence, bytes: Bytes::copy_from_slice(value) });

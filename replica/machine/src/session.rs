@@ -23,8 +23,8 @@ use crate::ids::{LogIndex, TimestampMs};
 use crate::key::Key;
 use crate::layout::Writer;
 use crate::limits::{
-    SESSION_IDLE_MS, SESSION_REPLY_BYTES_MAX, SESSION_REPLY_OVERHEAD_BYTES, SESSION_WINDOW,
-    SESSIONS_MAX,
+    MAX_SESSION_REPLY_BYTES, MAX_SESSIONS, SESSION_IDLE_MS, SESSION_REPLY_OVERHEAD_BYTES,
+    SESSION_WINDOW,
 };
 use crate::rows::{RowSource, Rows};
 
@@ -158,7 +158,7 @@ impl SessionTable {
             return Ok(());
         }
         let own = self.callers.get(&owner).map_or(0, |caller| caller.by_last_use.len());
-        if own >= SESSIONS_MAX.saturating_sub(self.sessions.len()) {
+        if own >= MAX_SESSIONS.saturating_sub(self.sessions.len()) {
             let oldest = self.callers.values().filter_map(|it| it.by_last_use.first()).min();
             let idle = oldest.filter(|(used, _)| now.since(*used) >= SESSION_IDLE_MS);
             let Some((_, oldest)) = idle.copied() else {
@@ -252,7 +252,7 @@ impl SessionTable {
             // A row is kept whole until its last reply leaves the window. So a session can have
             // many bytes with few replies, and is limited by both.
             while session.replies.len() > SESSION_WINDOW
-                || (session.reply_bytes > SESSION_REPLY_BYTES_MAX / 2 && session.replies.len() > 1)
+                || (session.reply_bytes > MAX_SESSION_REPLY_BYTES / 2 && session.replies.len() > 1)
             {
                 let freed = session.drop_oldest_reply(*id, rows);
                 caller.reply_bytes = caller.reply_bytes.saturating_sub(freed);
@@ -260,7 +260,7 @@ impl SessionTable {
             }
             HostKey::Session { id: *id }.put(&session.row, rows);
         }
-        while self.reply_bytes > SESSION_REPLY_BYTES_MAX {
+        while self.reply_bytes > MAX_SESSION_REPLY_BYTES {
             // The least recently used session of the caller with the most bytes.
             let candidates = self.callers.values().filter_map(|caller| {
                 let (_, oldest) = caller.by_last_use.first()?;

@@ -20,11 +20,11 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::handle::Group;
-use crate::limits::{EXPORT_PART_BYTES, EXPORT_PARTS_WAITING_MAX, WRITE_PAUSE_MAX};
+use crate::limits::{EXPORT_PART_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE};
 use crate::state::{SnapshotData, SnapshotFile, visit_all, visit_checkpoint_rows};
 
 /// How long an export waits until this replica has applied all acknowledged entries.
-const BARRIER_MAX: Duration = Duration::from_secs(10);
+const MAX_BARRIER: Duration = Duration::from_secs(10);
 
 /// One message of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl<M: Machine> Group<M> {
     /// See [`crate::RaftNode::pause_writes`]. Fails if this node does not lead the group, or no
     /// majority answers.
     pub(super) async fn pause_writes(&self, at_most: Duration) -> Result<u64, String> {
-        let at_most = at_most.min(WRITE_PAUSE_MAX);
+        let at_most = at_most.min(MAX_WRITE_PAUSE);
         self.0.in_flight.pause(at_most).await?;
         let index = self.confirmed_index(at_most).await;
         if index.is_err() {
@@ -79,7 +79,7 @@ impl<M: Machine> Group<M> {
 
     /// See [`crate::RaftNode::resume_writes`]. The pause also ends if this fails.
     pub(super) async fn resume_writes(&self) -> Result<u64, String> {
-        let index = self.confirmed_index(WRITE_PAUSE_MAX).await;
+        let index = self.confirmed_index(MAX_WRITE_PAUSE).await;
         self.0.in_flight.resume();
         index
     }
@@ -103,10 +103,10 @@ impl<M: Machine> Group<M> {
         &self,
         work: impl FnOnce(&Self, &PartSender) -> Result<(), String> + Send + 'static,
     ) -> ExportStream {
-        let (parts, receiver) = mpsc::channel(EXPORT_PARTS_WAITING_MAX);
+        let (parts, receiver) = mpsc::channel(MAX_EXPORT_PARTS_WAITING);
         let group = self.clone();
         tokio::spawn(async move {
-            if let Err(error) = group.read_via_leader(BARRIER_MAX, |_| ()).await {
+            if let Err(error) = group.read_via_leader(MAX_BARRIER, |_| ()).await {
                 // The receiver may be gone, here and below.
                 let _ = parts.send(Err(error.to_string())).await;
                 return;

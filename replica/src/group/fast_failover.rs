@@ -26,9 +26,9 @@ use crate::raft_types::{Config, Vote};
 const STAGGER: Duration = Duration::from_millis(20);
 /// The first pause between two campaigns. Another voter may not have noticed the exit yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(80);
+const MAX_RETRY_PAUSE: Duration = Duration::from_millis(80);
 /// After this many campaigns only the election timeout is left.
-const CAMPAIGNS_MAX: usize = 12;
+const MAX_CAMPAIGNS: usize = 12;
 
 type ServerMetrics = WatchReceiverOf<Config, RaftServerMetrics<Config>>;
 
@@ -116,14 +116,14 @@ async fn campaign<M: Machine>(
         return false;
     }
     let (mut pause, mut next_pause) = (STAGGER.saturating_mul(leader.ahead), RETRY_PAUSE);
-    for _ in 0..CAMPAIGNS_MAX {
+    for _ in 0..MAX_CAMPAIGNS {
         if let Ok(is_running) = timeout(pause, wait_for_change(metrics, leader)).await {
             return is_running;
         }
         if !group.0.leadership.is_drained() && raft.trigger().elect(true).await.is_err() {
             return false;
         }
-        (pause, next_pause) = (next_pause, (next_pause * 2).min(RETRY_PAUSE_MAX));
+        (pause, next_pause) = (next_pause, (next_pause * 2).min(MAX_RETRY_PAUSE));
     }
     wait_for_change(metrics, leader).await
 }

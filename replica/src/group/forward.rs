@@ -22,7 +22,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first and the longest pause while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
+const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a deposed leader may still reply for entries that it has committed.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
@@ -85,7 +85,7 @@ impl<M: Machine> Group<M> {
                 Err(ProposeError::NotLeader { .. }) if remaining > pause => {
                     self.0.leadership.request_refresh();
                     self.pause_for_leader(pause).await;
-                    pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                    pause = (pause * 2).min(MAX_RETRY_PAUSE);
                 }
                 other => return other,
             }

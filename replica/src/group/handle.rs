@@ -22,7 +22,7 @@ use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, bytes_of};
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{BACKGROUND_LINGER, OUTBOX_DELIVERY_BYTES_MAX};
+use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
 use crate::log::GroupLog;
 use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
@@ -266,7 +266,7 @@ impl<M: Machine> Group<M> {
     ) -> Result<(Answer, LogId), ProposeError> {
         let not_applied = |reason: &str| ProposeError::NotApplied(reason.to_owned());
         if let Command::Machine(bytes) = &command
-            && bytes.len() > machine::limits::COMMAND_BYTES_MAX
+            && bytes.len() > machine::limits::MAX_COMMAND_BYTES
         {
             return Err(not_applied("the command is larger than a log entry may be"));
         }
@@ -457,7 +457,7 @@ impl<M: Machine> Group<M> {
     ) -> Result<Vec<PendingRecord>, StoreFailure> {
         let host = self.0.state.read_host();
         let target = Destination { group: GroupId::OUTSIDE, stream };
-        host.outbox_records(target, OUTBOX_DELIVERY_BYTES_MAX, &*self.0.state.rows)
+        host.outbox_records(target, MAX_OUTBOX_DELIVERY_BYTES, &*self.0.state.rows)
     }
 
     pub(super) fn with_host<T>(&self, read: impl FnOnce(&Host<M>, &dyn RowSource) -> T) -> T {

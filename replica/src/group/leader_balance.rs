@@ -20,7 +20,7 @@ use crate::net::{ConnectionClass, Request, call};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each transfer interrupts writes briefly, so a node that keeps losing the election gives up.
-const TRANSFERS_MAX: u32 = 3;
+const MAX_TRANSFERS: u32 = 3;
 
 /// The preferred leader among `voters`, which are sorted by id.
 pub(super) fn preferred_leader(group: GroupId, voters: &[u64]) -> Option<u64> {
@@ -56,7 +56,7 @@ fn next_step(status: &GroupStatus, node: u64, last_leader: Option<u64>) -> Balan
 pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
     let (mut last_leader, mut transfers) = (None, 0);
     let mut is_leading = group.0.clock.running();
-    while transfers < TRANSFERS_MAX && !group.0.leadership.is_drained() {
+    while transfers < MAX_TRANSFERS && !group.0.leadership.is_drained() {
         let status = group.status();
         match (next_step(&status, group.0.node, last_leader), group.leader()) {
             (BalanceStep::Done, _) => return,

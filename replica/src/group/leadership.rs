@@ -32,7 +32,7 @@ pub(super) struct Leadership {
     group: GroupId,
     node: u64,
     lease: Duration,
-    election_timeout_min: Duration,
+    min_election_timeout: Duration,
     /// When Raft last accepted a heartbeat or entries from a leader.
     leader_heard_at: Mutex<Option<Instant>>,
     heartbeat_acks: Arc<HeartbeatAcks>,
@@ -58,12 +58,12 @@ impl Leadership {
         timers: RaftTimers,
         failed: watch::Sender<Option<String>>,
     ) -> Self {
-        let lease = Duration::from_millis(timers.election_ms_max);
+        let lease = Duration::from_millis(timers.max_election_ms);
         Self {
             group,
             node,
             lease,
-            election_timeout_min: Duration::from_millis(timers.election_ms_min),
+            min_election_timeout: Duration::from_millis(timers.min_election_ms),
             leader_heard_at: Mutex::new(None),
             heartbeat_acks: Arc::default(),
             exited_leader: Mutex::new(None),
@@ -174,7 +174,7 @@ impl Leadership {
     /// Whether a leader's message arrived within the shortest election timeout. If so, no election
     /// is due for at least one more lease.
     pub(super) fn has_heard_leader(&self) -> bool {
-        self.leader_heard_at.lock().is_some_and(|at| at.elapsed() < self.election_timeout_min)
+        self.leader_heard_at.lock().is_some_and(|at| at.elapsed() < self.min_election_timeout)
     }
 
     /// Records that the process of the leader with this vote has exited.

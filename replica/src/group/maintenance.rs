@@ -18,7 +18,7 @@ use crate::net::{ConnectionClass, Hello, Request, call};
 /// How often a leader checks the timers while entries are applied or a timer is about to expire.
 const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Commands for expired timers in one round, so that the other duties are not starved.
-const DUE_AT_ONCE_MAX: u32 = 256;
+const MAX_DUE_AT_ONCE: u32 = 256;
 const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -101,7 +101,7 @@ fn expires_soon<M: Machine>(group: &Group<M>) -> bool {
 
 /// Proposes commands for expired timers until none is left or a proposal fails.
 async fn propose_due<M: Machine>(group: &Group<M>) {
-    for _ in 0..DUE_AT_ONCE_MAX {
+    for _ in 0..MAX_DUE_AT_ONCE {
         let now = group.0.clock.now();
         match group.with_host(|host, rows| host.machine().due(rows, now)) {
             Ok(Some(command)) => {

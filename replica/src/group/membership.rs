@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::handle::{Group, READ_ONLY};
 use super::peer_queries::{hello_at, membership_at};
-use crate::limits::{MIN_REPLICAS, MEMBERS_MAX, NODE_ADDRESS_BYTES_MAX, PROMOTE_LAG_ENTRIES_MAX};
+use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES, MAX_PROMOTE_LAG_ENTRIES, MIN_REPLICAS};
 use crate::raft_types::Config;
 
 /// A member counts as alive if it has answered the leader within this time.
@@ -104,7 +104,9 @@ pub enum MemberError {
         node: u64,
     },
     /// A group must keep at least three voters.
-    #[error("{left} voters would be left, and {MIN_REPLICAS} replicas are promised: add a node first")]
+    #[error(
+        "{left} voters would be left, and {MIN_REPLICAS} replicas are promised: add a node first"
+    )]
     TooFewVoters {
         /// Voters that would be left.
         left: usize,
@@ -188,9 +190,9 @@ impl MemberProgress {
             }
             None => {}
         }
-        if address.is_empty() || address.len() > NODE_ADDRESS_BYTES_MAX {
+        if address.is_empty() || address.len() > MAX_NODE_ADDRESS_BYTES {
             return Err(MemberError::Limit(format!(
-                "an address must have 1 to {NODE_ADDRESS_BYTES_MAX} bytes"
+                "an address must have 1 to {MAX_NODE_ADDRESS_BYTES} bytes"
             )));
         }
         if let Some((other, _)) = self.addresses.iter().find(|(_, existing)| *existing == address) {
@@ -198,8 +200,8 @@ impl MemberProgress {
                 "node {other} already has the address {address}"
             )));
         }
-        if self.addresses.len() >= MEMBERS_MAX {
-            return Err(MemberError::Limit(format!("a group has at most {MEMBERS_MAX} members")));
+        if self.addresses.len() >= MAX_MEMBERS {
+            return Err(MemberError::Limit(format!("a group has at most {MAX_MEMBERS} members")));
         }
         Ok(Some(ChangeMembers::AddNodes([(node, BasicNode { addr: address.to_owned() })].into())))
     }
@@ -220,7 +222,7 @@ impl MemberProgress {
         let matched = self.matched.get(&node).copied();
         let behind = self.last.saturating_sub(matched.unwrap_or(0));
         // A member that has acknowledged nothing has no copy, however short the log is.
-        if behind > PROMOTE_LAG_ENTRIES_MAX || matched.is_none() {
+        if behind > MAX_PROMOTE_LAG_ENTRIES || matched.is_none() {
             return Err(MemberError::Behind { node, behind });
         }
         Ok(())

@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Between two checks of a node that has a leader.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest pause between two polls, however many callers wait for a leader.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs on every node. `seed_nodes`: the nodes that this one was started with.
 pub(super) async fn run<M: Machine>(
@@ -70,7 +70,7 @@ async fn poll_membership<M: Machine>(
         }
         let pause =
             if leader_as_member(group).is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
-        let earliest = sleep(PAUSE_MIN);
+        let earliest = sleep(MIN_PAUSE);
         is_requested = tokio::select! {
             () = group.0.ticker.sleep(pause) => false,
             () = group.0.leadership.refresh_requested() => true,

@@ -27,7 +27,7 @@ use crate::clock::{MachineClock, WallClock};
 use crate::cluster_epoch::ClusterEpoch;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
-use crate::limits::{PROPOSALS_WAITING_BYTES_MAX, PROPOSALS_WAITING_MAX};
+use crate::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
 use crate::log::GroupLog;
 use crate::net::{CatchUpThrottle, GroupRouter, Peers, Transport};
 use crate::raft_types::Config;
@@ -90,7 +90,7 @@ impl GroupSetup {
         let raft =
             self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
         let clock = Arc::new(MachineClock::new(Arc::clone(&self.wall)));
-        let (proposals, waiting) = mpsc::channel(PROPOSALS_WAITING_MAX);
+        let (proposals, waiting) = mpsc::channel(MAX_PROPOSALS_WAITING);
         let (admission, in_flight) = (GroupAdmission::default(), InFlightSlots::default());
         let proposer = Proposer {
             raft: raft.clone(),
@@ -115,7 +115,7 @@ impl GroupSetup {
             admission,
             linger: self.linger,
             in_flight,
-            waiting_bytes: Arc::new(Semaphore::new(PROPOSALS_WAITING_BYTES_MAX)),
+            waiting_bytes: Arc::new(Semaphore::new(MAX_PROPOSALS_WAITING_BYTES)),
             closed: watch::Sender::new(false),
             outbox_backoffs: OutboxBackoffs::default(),
             sending: Arc::new(Semaphore::new(1)),
@@ -171,8 +171,8 @@ impl GroupSetup {
         let config = RaftConfig {
             cluster_name: format!("group-{}", self.id.0),
             heartbeat_interval: self.timers.heartbeat_ms,
-            election_timeout_min: self.timers.election_ms_min,
-            election_timeout_max: self.timers.election_ms_max,
+            election_timeout_min: self.timers.min_election_ms,
+            election_timeout_max: self.timers.max_election_ms,
             install_snapshot_timeout: 10_000,
             max_payload_entries: 1024,
             // A follower needs a snapshot only if entries that it lacks are purged.

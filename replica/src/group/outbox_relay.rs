@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep};
 
 use super::errors::ProposeError;
 use super::handle::Group;
-use crate::limits::{OUTBOX_DELIVERY_BYTES_MAX, OUTBOX_STREAMS_AT_ONCE};
+use crate::limits::{MAX_OUTBOX_DELIVERY_BYTES, OUTBOX_STREAMS_AT_ONCE};
 
 const DELIVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failed delivery.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(8);
 
 /// The streams of a group for which the last delivery failed.
 pub(super) type OutboxBackoffs = Mutex<BTreeMap<Destination, OutboxBackoff>>;
@@ -39,7 +39,7 @@ pub(super) struct OutboxBackoff {
 impl OutboxBackoff {
     /// `before` is the last pause, if the delivery before this one failed too.
     fn after(before: Option<Duration>, reason: String) -> Self {
-        let pause = before.map_or(RETRY_PAUSE, |before| (before * 2).min(RETRY_PAUSE_MAX));
+        let pause = before.map_or(RETRY_PAUSE, |before| (before * 2).min(MAX_RETRY_PAUSE));
         Self { reason, pause, until: Instant::now() + pause }
     }
 }
@@ -120,10 +120,10 @@ async fn deliver_stream<M: Machine>(
     target: Destination,
     is_retry: bool,
 ) -> Result<(), String> {
-    let bytes_max = if is_retry { 0 } else { OUTBOX_DELIVERY_BYTES_MAX };
+    let max_bytes = if is_retry { 0 } else { MAX_OUTBOX_DELIVERY_BYTES };
     let (records, epoch) = group
         .with_host(|host, rows| {
-            host.outbox_records(target, bytes_max, rows)
+            host.outbox_records(target, max_bytes, rows)
                 .map(|records| (records, host.outbox_epoch()))
         })
         .map_err(|error| error.to_string())?;

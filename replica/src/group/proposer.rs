@@ -24,7 +24,7 @@ use super::errors::{Leader, ProposeError};
 use super::leadership::Leadership;
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{ENTRIES_IN_FLIGHT_BYTES_MAX, LINGERING_COMMANDS_MAX};
+use crate::limits::{MAX_ENTRIES_IN_FLIGHT_BYTES, MAX_LINGERING_COMMANDS};
 use crate::raft_types::{Config, LogId, Payload, WriteCallback};
 use crate::rng;
 use crate::state::ApplyLoop;
@@ -39,7 +39,7 @@ pub(super) struct Proposal {
     pub request: RequestId,
     pub command: Command,
     pub reply: oneshot::Sender<ProposalResult>,
-    /// This command's share of [`crate::limits::PROPOSALS_WAITING_BYTES_MAX`].
+    /// This command's share of [`crate::limits::MAX_PROPOSALS_WAITING_BYTES`].
     pub waiting_bytes: OwnedSemaphorePermit,
     /// The command enters an entry at this time at the latest: its arrival plus its linger time.
     pub due: Instant,
@@ -79,7 +79,7 @@ impl Proposer {
     }
 
     async fn propose_entries(&mut self) {
-        let bytes_in_flight = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_BYTES_MAX));
+        let bytes_in_flight = Arc::new(Semaphore::new(MAX_ENTRIES_IN_FLIGHT_BYTES));
         while self.collect().await {
             let Some(slot) = self.in_flight.acquire().await else { return };
             if !self.wait_until_writable().await {
@@ -119,7 +119,7 @@ impl Proposer {
             if replies.is_empty() {
                 continue;
             }
-            let bytes = u32::try_from(bytes.min(ENTRIES_IN_FLIGHT_BYTES_MAX)).unwrap_or(u32::MAX);
+            let bytes = u32::try_from(bytes.min(MAX_ENTRIES_IN_FLIGHT_BYTES)).unwrap_or(u32::MAX);
             let Ok(bytes) = Arc::clone(&bytes_in_flight).acquire_many_owned(bytes).await else {
                 return;
             };
@@ -143,7 +143,7 @@ impl Proposer {
             let Some(first) = self.proposals.recv().await else { return false };
             self.pending.push_back(first);
         }
-        while self.pending.len() < LINGERING_COMMANDS_MAX
+        while self.pending.len() < MAX_LINGERING_COMMANDS
             && let Some(due) = self.pending.iter().map(|proposal| proposal.due).min()
             && due > Instant::now()
         {

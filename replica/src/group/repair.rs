@@ -6,7 +6,7 @@
 //! A damaged entry that Raft reads, to apply it or to send it to a follower, is fetched at once.
 //!
 //! A leader that cannot repair a body transfers its leadership. A replica stops if all other
-//! members have lacked the body for [`REPAIR_MAX`]. While one of them is down, it keeps waiting and
+//! members have lacked the body for [`MAX_REPAIR`]. While one of them is down, it keeps waiting and
 //! shows that in its status.
 
 use std::collections::BTreeMap;
@@ -22,20 +22,20 @@ use super::handle::Group;
 use super::retention::{flush, stop};
 use super::status::GroupControl as _;
 use crate::codec;
-use crate::limits::{BODY_BYTES_MAX, MESSAGE_BYTES_MAX, REPAIRS_AT_ONCE_MAX};
+use crate::limits::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES, MAX_REPAIRS_AT_ONCE};
 use crate::log::RemoteLog;
 use crate::net::{ConnectionClass, Request, Transport, call};
 use crate::raft_types::Entry;
 use crate::state::AppliedState;
 
 /// How long a replica continues with a damaged body that no member has.
-const REPAIR_MAX: Duration = Duration::from_secs(10);
+const MAX_REPAIR: Duration = Duration::from_secs(10);
 /// Between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for one body from one peer.
-const FETCH_MAX: Duration = Duration::from_millis(500);
+const MAX_FETCH: Duration = Duration::from_millis(500);
 /// The timeout for one entry, which may be large.
-const FETCH_ENTRY_MAX: Duration = Duration::from_secs(2);
+const MAX_FETCH_ENTRY: Duration = Duration::from_secs(2);
 
 /// The result of fetching one body from the other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         };
         // Round robin, so that unavailable bodies do not block the others.
         let from = cursor % damaged.len();
-        let count = REPAIRS_AT_ONCE_MAX.min(damaged.len());
+        let count = MAX_REPAIRS_AT_ONCE.min(damaged.len());
         let bodies: Vec<BodyRef> =
             damaged.iter().cycle().skip(from).take(count).map(|(body, _)| *body).collect();
         cursor = from + count;
@@ -93,14 +93,14 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         if !fetched.contains(&FetchResult::Missing) {
             missing_since = None;
         } else if let Some(since) = missing_since {
-            if since.elapsed() > REPAIR_MAX && is_wanted(&group, &bodies, &fetched) {
+            if since.elapsed() > MAX_REPAIR && is_wanted(&group, &bodies, &fetched) {
                 return stop(&group, &format!("{reason}; no member has it")).await;
             }
         } else if has_caught_up(&group).await {
             missing_since = Some(Instant::now());
         }
         // The next leader may be damaged too, so transfers must be rare.
-        let may_transfer = transferred_at.is_none_or(|at| at.elapsed() > REPAIR_MAX);
+        let may_transfer = transferred_at.is_none_or(|at| at.elapsed() > MAX_REPAIR);
         if repaired == 0 && may_transfer && group.is_leader() {
             transferred_at = Some(Instant::now());
             tracing::error!(group = group.0.id.0, reason, "damaged: transferring the leadership");
@@ -113,7 +113,7 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
 /// Whether this replica has applied all committed entries. One that lags or is halted may still
 /// need a body that the others have deleted.
 async fn has_caught_up<M: Machine>(group: &Group<M>) -> bool {
-    group.halted().is_none() && group.read_via_leader(REPAIR_MAX, |_| ()).await.is_ok()
+    group.halted().is_none() && group.read_via_leader(MAX_REPAIR, |_| ()).await.is_ok()
 }
 
 /// Whether a body that no member has is still in quarantine.
@@ -132,12 +132,12 @@ async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
     for (_, address) in group.members().into_iter().filter(|(node, _)| *node != group.0.node) {
         let request = Request::Body { body }.encode(group.0.id);
         let Ok(response) =
-            call(&*group.0.transport, ConnectionClass::Forward, &address, request, FETCH_MAX).await
+            call(&*group.0.transport, ConnectionClass::Forward, &address, request, MAX_FETCH).await
         else {
             outcome = FetchResult::Unknown;
             continue;
         };
-        let Some(bytes) = read_optional_bytes(response, BODY_BYTES_MAX) else { continue };
+        let Some(bytes) = read_optional_bytes(response, MAX_BODY_BYTES) else { continue };
         match group.0.state.rows.repair(body, &bytes) {
             Ok(true) => return FetchResult::Repaired,
             Ok(false) => tracing::warn!(
@@ -156,10 +156,10 @@ async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
 }
 
 /// The bytes that a peer sent. `None`: it does not have them.
-fn read_optional_bytes(response: Bytes, bytes_max: usize) -> Option<Bytes> {
+fn read_optional_bytes(response: Bytes, max_bytes: usize) -> Option<Bytes> {
     let mut input = Reader::new(response);
     let bytes = if input.bool().ok()? { input.bytes().ok() } else { None };
-    bytes.filter(|bytes| bytes.len() <= bytes_max)
+    bytes.filter(|bytes| bytes.len() <= max_bytes)
 }
 
 /// Fetches damaged log entries from the other members.
@@ -190,10 +190,10 @@ impl<M: Machine> PeerLogReader<M> {
     async fn fetch_from(&self, address: &str, index: u64) -> Option<Entry> {
         let request = Request::Entry { index }.encode(self.id);
         let response =
-            call(&*self.transport, ConnectionClass::Forward, address, request, FETCH_ENTRY_MAX)
+            call(&*self.transport, ConnectionClass::Forward, address, request, MAX_FETCH_ENTRY)
                 .await
                 .ok()?;
-        let entry = codec::read_entry(&read_optional_bytes(response, MESSAGE_BYTES_MAX)?).ok()?;
+        let entry = codec::read_entry(&read_optional_bytes(response, MAX_MESSAGE_BYTES)?).ok()?;
         (entry.log_id.index == index).then_some(entry)
     }
 }
@@ -201,7 +201,7 @@ impl<M: Machine> PeerLogReader<M> {
 impl<M: Machine> RemoteLog for PeerLogReader<M> {
     fn fetch(&self, index: u64) -> BoxFuture<'_, Option<Entry>> {
         Box::pin(async move {
-            let until = Instant::now() + REPAIR_MAX;
+            let until = Instant::now() + MAX_REPAIR;
             while Instant::now() < until {
                 for address in self.addresses() {
                     if let Some(entry) = self.fetch_from(&address, index).await {

@@ -4,7 +4,7 @@
 //!  purged | up to LOG_BYTES_SLACK, until a flush relocates its bodies | LOG_BYTES_KEPT | newest
 //! ```
 //! The kept part serves followers that were away briefly. It grows while half of it is live
-//! bodies. For a slow member, or one that receives a snapshot, up to `LOG_KEPT_TIMES_MAX` times as
+//! bodies. For a slow member, or one that receives a snapshot, up to `MAX_LOG_KEPT_TIMES` times as
 //! much is kept. A member that needs more gets a snapshot.
 //!
 //! The bytes count for all groups together. An idle group is flushed and purged too, or its few old
@@ -78,7 +78,7 @@ impl Retention {
         let damaged =
             group.0.state.damaged_purge_index(&group.0.log).filter(|damaged| *damaged <= applied);
         if let Some(damaged) = damaged.filter(|damaged| *damaged > relocated) {
-            group.0.state.unrelocated_max.fetch_min(applied - damaged, Ordering::Relaxed);
+            group.0.state.max_unrelocated.fetch_min(applied - damaged, Ordering::Relaxed);
             flush(group).await;
         }
         let upto = group.0.state.retention_index(&group.0.log).max(damaged.unwrap_or(0));

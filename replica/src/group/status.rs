@@ -102,8 +102,8 @@ pub(crate) trait GroupControl: OutboxSink {
     fn flush(&self, kept: u64) -> BoxFuture<'_, Result<(), String>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
     fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String>;
-    /// Checks the stored bodies from id `from` on, up to `bytes_max`.
-    fn scrub_store(&self, from: u64, bytes_max: u64) -> Result<StoreScrubStep, String>;
+    /// Checks the stored bodies from id `from` on, up to `max_bytes`.
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, String>;
     fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream;
     fn export_hash(&self, at: Option<u64>) -> ExportStream;
     fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, String>>;
@@ -276,7 +276,7 @@ impl<M: Machine> GroupControl for Group<M> {
                     return Err("the rows could not be flushed in time".to_owned());
                 }
                 // A flush that was already running may have missed this request, so it is repeated.
-                state.unrelocated_max.store(kept, Ordering::Relaxed);
+                state.max_unrelocated.store(kept, Ordering::Relaxed);
                 raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
                 tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
             }
@@ -289,8 +289,8 @@ impl<M: Machine> GroupControl for Group<M> {
         self.0.state.rows.scrub_entries(entries).map_err(|failure| failure.0)
     }
 
-    fn scrub_store(&self, from: u64, bytes_max: u64) -> Result<StoreScrubStep, String> {
-        self.0.state.rows.scrub_store(from, bytes_max).map_err(|failure| failure.0)
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, String> {
+        self.0.state.rows.scrub_store(from, max_bytes).map_err(|failure| failure.0)
     }
 
     fn export(&self, at: Option<u64>, known: Vec<Bytes>) -> ExportStream {

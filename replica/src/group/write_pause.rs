@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::limits::ENTRIES_IN_FLIGHT_MAX;
+use crate::limits::MAX_ENTRIES_IN_FLIGHT;
 
 /// One slot for each entry that may be in flight.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ impl Default for InFlightSlots {
     fn default() -> Self {
         let state = WritePause { number: 0, permits: None, ended: Instant::now() };
         Self {
-            free: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
+            free: Arc::new(Semaphore::new(MAX_ENTRIES_IN_FLIGHT)),
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -55,7 +55,7 @@ impl InFlightSlots {
     /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
     /// pause.
     pub(super) async fn pause(&self, at_most: Duration) -> Result<(), String> {
-        let all = u32::try_from(ENTRIES_IN_FLIGHT_MAX).unwrap_or(u32::MAX);
+        let all = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
         let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(all)).await;
         let permits = permits
             .ok()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::codec::payload_bytes;
-use crate::limits::{TAIL_CACHE_BYTES, TAIL_CACHE_SHARE_BYTES_MIN};
+use crate::limits::{MIN_TAIL_CACHE_SHARE_BYTES, TAIL_CACHE_BYTES};
 use crate::raft_types::Entry;
 
 /// The memory of the caches of all groups of a process.
@@ -56,7 +56,7 @@ impl TailCache {
     /// memory.
     pub(super) fn release_if_idle(&mut self) {
         if !std::mem::take(&mut self.is_used) {
-            while self.bytes > TAIL_CACHE_SHARE_BYTES_MIN && self.may_drop_first() {
+            while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES && self.may_drop_first() {
                 self.pop_front();
             }
             self.entries.shrink_to_fit();
@@ -110,16 +110,16 @@ impl TailCache {
         self.entries.front().map(|entry| entry.log_id.index)
     }
 
-    /// Entries `from..to`, at most about `bytes_max` bytes, but at least one. `None`: `from` is not
+    /// Entries `from..to`, at most about `max_bytes` bytes, but at least one. `None`: `from` is not
     /// in the cache.
-    pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub(super) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let first = self.first()?;
         let skip = usize::try_from(from.checked_sub(first)?).ok()?;
         let mut bytes = 0;
         let mut out = Vec::new();
         for entry in self.entries.iter().skip(skip).take_while(|entry| entry.log_id.index < to) {
             bytes += cost(entry);
-            if bytes > bytes_max && !out.is_empty() {
+            if bytes > max_bytes && !out.is_empty() {
                 break;
             }
             out.push(entry.clone());
@@ -134,7 +134,7 @@ impl TailCache {
     }
 
     fn shrink(&mut self) {
-        while self.bytes > TAIL_CACHE_SHARE_BYTES_MIN
+        while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES
             && self.budget.is_exceeded()
             && self.may_drop_first()
         {
@@ -183,7 +183,7 @@ mod tests {
             fill(cache, 2 * TAIL_CACHE_BYTES);
         }
         let used = |caches: &[TailCache]| caches.iter().map(|cache| cache.bytes).sum::<usize>();
-        let slack = 2 * ENTRY_BYTES + 3 * TAIL_CACHE_SHARE_BYTES_MIN;
+        let slack = 2 * ENTRY_BYTES + 3 * MIN_TAIL_CACHE_SHARE_BYTES;
         assert!(used(&caches) <= TAIL_CACHE_BYTES + slack, "{} bytes", used(&caches));
         assert_eq!(
             budget.0.load(Ordering::Relaxed),

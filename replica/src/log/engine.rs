@@ -100,9 +100,9 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// Passes a job to the writer.
     fn submit(&self, job: LogJob);
 
-    /// The frames of entries `from..to`, at most about `bytes_max` bytes, but at least one. Some
+    /// The frames of entries `from..to`, at most about `max_bytes` bytes, but at least one. Some
     /// may not be synced yet. Stops before a damaged record, and fails if that is the first one.
-    fn read(&self, group: GroupId, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Bytes>>;
+    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
     /// The bytes of a body. The caller checks them. `None`: the log does not have the entry.
     fn read_slice(
@@ -119,8 +119,8 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// is none.
     fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64>;
 
-    /// Checks about `bytes_max` of the sealed segments. A log in memory has none.
-    fn scrub(&self, _from: ScrubPosition, _bytes_max: u64) -> LogScrubStep {
+    /// Checks about `max_bytes` of the sealed segments. A log in memory has none.
+    fn scrub(&self, _from: ScrubPosition, _max_bytes: u64) -> LogScrubStep {
         LogScrubStep::default()
     }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 const BUCKETS: usize = 32;
 /// Recorded fsyncs. A request is answered within a few fsyncs of its own.
-const RECENT_MAX: usize = 256;
+const MAX_RECENT: usize = 256;
 
 /// An fsync of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl FsyncHistogram {
             }
         }
         let mut recent = recent.lock();
-        if recent.len() == RECENT_MAX {
+        if recent.len() == MAX_RECENT {
             recent.pop_front();
         }
         recent.push_back(RecentFsync { fsync, last_entries });
@@ -102,7 +102,7 @@ impl FsyncHistogram {
         };
         let first = recent.iter().position(has_entry)?;
         // If the list is full, an fsync before the first one may have had the entry.
-        let is_certain = first > 0 || recent.len() < RECENT_MAX;
+        let is_certain = first > 0 || recent.len() < MAX_RECENT;
         recent.get(first).filter(|_| is_certain).map(|recent| recent.fsync)
     }
 

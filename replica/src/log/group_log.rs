@@ -17,7 +17,7 @@ use super::cache::TailCache;
 use super::engine::{BodyLocation, GroupLogState, LogEngine, LogJob, LogOp, reset_id};
 use super::read_buffer::ReadBuffer;
 use crate::codec;
-use crate::limits::{APPEND_BYTES_MAX, APPLY_AHEAD_BYTES_MAX};
+use crate::limits::{MAX_APPEND_BYTES, MAX_APPLY_AHEAD_BYTES};
 use crate::raft_types::{Config, Entry, LogId, Vote};
 
 struct SharedState {
@@ -159,7 +159,7 @@ impl GroupLog {
     /// Waits while entry `index` is not durable and too many bytes of this log are not synced.
     pub(crate) async fn limit_unsynced(&self, index: u64) -> io::Result<()> {
         let is_near = |sync: &SyncState| {
-            sync.unsynced_bytes <= APPLY_AHEAD_BYTES_MAX || self.is_synced(sync, index)
+            sync.unsynced_bytes <= MAX_APPLY_AHEAD_BYTES || self.is_synced(sync, index)
         };
         self.wait_for(is_near).await
     }
@@ -217,7 +217,7 @@ impl GroupLog {
 
     /// Some of the entries from `from` on. Empty after the last one.
     pub(crate) fn entries(&self, from: u64) -> io::Result<Vec<Entry>> {
-        self.read(from, u64::MAX, APPEND_BYTES_MAX)
+        self.read(from, u64::MAX, MAX_APPEND_BYTES)
     }
 
     /// Entry `index`, if this node has it undamaged.
@@ -265,7 +265,7 @@ impl GroupLog {
 
     /// Entries from the cache and this disk. Stops before a damaged entry, and fails if that is the
     /// first one.
-    pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let (from, to, end) = {
             let shared = self.shared.lock();
             let first = shared.state.purged.as_ref().map_or(0, |id| id.index + 1);
@@ -274,17 +274,17 @@ impl GroupLog {
             if from >= to {
                 return Ok(Vec::new());
             }
-            if let Some(entries) = shared.tail.read(from, to, bytes_max) {
+            if let Some(entries) = shared.tail.read(from, to, max_bytes) {
                 return Ok(entries);
             }
             // Entries in the cache may not be on the disk yet.
             (from, shared.tail.first().map_or(to, |first| to.min(first)), to)
         };
-        let frames = self.engine.read(self.group, from, to, bytes_max)?;
+        let frames = self.engine.read(self.group, from, to, max_bytes)?;
         if frames.is_empty() {
             // The first entry of a log can have any index.
             let tail = &self.shared.lock().tail;
-            let cached = tail.first().and_then(|first| tail.read(first, end, bytes_max));
+            let cached = tail.first().and_then(|first| tail.read(first, end, max_bytes));
             return Ok(cached.unwrap_or_default());
         }
         let mut entries = Vec::with_capacity(frames.len());

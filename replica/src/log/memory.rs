@@ -228,13 +228,13 @@ impl LogEngine for MemoryLog {
         }
     }
 
-    fn read(&self, group: GroupId, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Bytes>> {
+    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
         let (image, damaged) = (self.current.lock(), self.disk.damaged.lock());
         let (mut frames, mut bytes) = (Vec::new(), 0);
         let entries = image.get(&group).into_iter().flat_map(|group| group.frames.range(from..to));
         for (index, frame) in entries {
             bytes += frame.len();
-            if bytes > bytes_max && !frames.is_empty() {
+            if bytes > max_bytes && !frames.is_empty() {
                 break;
             }
             let is_damaged = damaged.contains(&(group, *index));

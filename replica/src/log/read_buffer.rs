@@ -16,7 +16,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
-use crate::limits::{READ_BUFFER_BYTES, READ_BUFFER_GAP_BYTES_MAX};
+use crate::limits::{MAX_READ_BUFFER_GAP_BYTES, READ_BUFFER_BYTES};
 
 /// The buffer of one group.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ impl BufferedBytes {
         self.is_used = true;
         let last_end = std::mem::replace(&mut self.last_end, body.position + body.bytes as u64);
         let gap = body.position.abs_diff(last_end);
-        let is_neighbour = gap.max(body.bytes as u64) <= READ_BUFFER_GAP_BYTES_MAX as u64;
+        let is_neighbour = gap.max(body.bytes as u64) <= MAX_READ_BUFFER_GAP_BYTES as u64;
         let buffered = self.copy(body);
         if buffered.is_some() || !is_neighbour {
             return buffered;
@@ -134,7 +134,7 @@ mod tests {
     fn neighbours_are_read_with_one_call() {
         let (buffer, reads) = (ReadBuffer::default(), RefCell::new(Vec::new()));
         let far = 10 * READ_BUFFER_BYTES as u64;
-        let large = READ_BUFFER_GAP_BYTES_MAX + 1;
+        let large = MAX_READ_BUFFER_GAP_BYTES + 1;
         let table = [
             (far, 100, usize::MAX, Some(100), "the first body is read alone"),
             (far + 150, 100, usize::MAX, Some(READ_BUFFER_BYTES), "a neighbour"),

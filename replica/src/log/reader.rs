@@ -16,7 +16,7 @@ use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 
 use super::group_log::{GroupLog, RemoteLog};
-use crate::limits::APPEND_BYTES_MAX;
+use crate::limits::MAX_APPEND_BYTES;
 use crate::raft_types::{Config, Entry, Vote};
 
 impl GroupLog {
@@ -27,8 +27,8 @@ impl GroupLog {
     }
 
     /// As [`Self::read`]; if the first entry is damaged, it is fetched from another member.
-    async fn read_or_fetch(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        match self.read(from, to, bytes_max) {
+    async fn read_or_fetch(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        match self.read(from, to, max_bytes) {
             Err(damage) if is_damage(&damage) => {
                 self.fetch(from, damage).await.map(|entry| vec![entry])
             }
@@ -88,7 +88,7 @@ impl RaftLogReader<Config> for GroupLog {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let read = self.read_or_fetch(start, end, APPEND_BYTES_MAX).await;
+        let read = self.read_or_fetch(start, end, MAX_APPEND_BYTES).await;
         // Raft can purge entries that it still reads for a follower that has disconnected. The
         // reader must not get later entries instead, and the error must not stop the replica.
         let is_purged = self.state().purged.is_some_and(|purged| purged.index >= start);

@@ -24,7 +24,7 @@ use tonic_prost::ProstCodec;
 
 use super::vectored::VectoredMessage;
 use super::wire::Frame;
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::MAX_MESSAGE_BYTES;
 
 const PATH: &str = "/tercet.replica.v1.Replication/Append";
 /// The number of `Frame`'s first field.
@@ -104,7 +104,7 @@ pub(super) async fn append(
         return Err(status);
     }
     let (code, decoder) = (response.status(), ProstCodec::<Frame, Frame>::default().decoder());
-    Ok(Streaming::new_response(decoder, response.into_body(), code, None, Some(MESSAGE_BYTES_MAX)))
+    Ok(Streaming::new_response(decoder, response.into_body(), code, None, Some(MAX_MESSAGE_BYTES)))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::limits::{
     CATCH_UP_BYTES, CATCH_UP_BYTES_PER_S, CATCH_UP_ENTRIES, CATCH_UP_MEASURE_INTERVAL,
-    CATCH_UP_QUIET_BYTES_PER_S, CATCH_UP_SLEEP_MAX,
+    CATCH_UP_QUIET_BYTES_PER_S, MAX_CATCH_UP_SLEEP,
 };
 
 /// The catch-up budget that all groups of a node share.
@@ -57,7 +57,7 @@ impl CatchUpThrottle {
         let due = state.next.max(now);
         // The delay is limited, because a commit may come to depend on this follower.
         let next = due + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        state.next = next.min(now + CATCH_UP_SLEEP_MAX);
+        state.next = next.min(now + MAX_CATCH_UP_SLEEP);
         due
     }
 }

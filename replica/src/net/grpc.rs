@@ -25,7 +25,7 @@ use super::wire::replication_client::ReplicationClient;
 use super::wire::replication_server::Replication;
 use super::wire::{self, Frame};
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::MAX_MESSAGE_BYTES;
 use crate::store_id::{StoreIdentity, StoreIds};
 
 /// Short, because peers are close and a dead one must not delay an election.
@@ -128,8 +128,8 @@ impl GrpcTransport {
         address: &str,
     ) -> Result<ReplicationClient<Channel>, TransportError> {
         Ok(ReplicationClient::new(self.channel(class, address)?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 }
 

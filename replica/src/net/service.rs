@@ -22,7 +22,7 @@ use super::grpc::{GrpcHandler, NodeTls};
 use super::peer_identity::PeerIdentity;
 use super::wire::replication_server::ReplicationServer;
 use crate::limits::{
-    MESSAGE_BYTES_MAX, MESSAGE_TIMEOUT, PEER_BUFFER_BYTES_MAX, PEERS_BUFFER_BYTES_MAX,
+    MAX_MESSAGE_BYTES, MAX_PEER_BUFFER_BYTES, MAX_PEERS_BUFFER_BYTES, MESSAGE_TIMEOUT,
 };
 
 /// The call that streams requests.
@@ -39,9 +39,9 @@ pub struct ReplicationService {
 impl ReplicationService {
     pub(crate) fn new(handler: GrpcHandler, tls: Option<NodeTls>) -> Self {
         let handler = ReplicationServer::new(handler)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let bodies = Arc::new(SharedBudget::new(PEERS_BUFFER_BYTES_MAX, PEER_BUFFER_BYTES_MAX));
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let bodies = Arc::new(SharedBudget::new(MAX_PEERS_BUFFER_BYTES, MAX_PEER_BUFFER_BYTES));
         Self { handler, tls, bodies }
     }
 

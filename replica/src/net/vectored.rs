@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use machine::Writer;
 
 /// Each part needs its own HTTP/2 frame, so smaller ones are copied.
-const PART_BYTES_MIN: usize = 4 * 1024;
+const MIN_PART_BYTES: usize = 4 * 1024;
 
 /// One message in several buffers.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +52,7 @@ impl VectoredWriter {
 
     /// How many bytes [`Self::add`] copies of a payload of this size.
     pub(super) const fn copied(bytes: usize) -> usize {
-        if bytes < PART_BYTES_MIN { bytes } else { 0 }
+        if bytes < MIN_PART_BYTES { bytes } else { 0 }
     }
 
     /// Appends a payload, without its length.
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn large_parts_are_not_copied_and_stay_in_order() {
-        let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![7; PART_BYTES_MIN]));
+        let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![7; MIN_PART_BYTES]));
         let mut writer = VectoredWriter::default();
         writer.out.u8(1);
         writer.add(&small);

@@ -29,8 +29,8 @@ impl LogEngine for FailingLog {
         }
     }
 
-    fn read(&self, group: GroupId, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        self.inner.read(group, from, to, bytes_max)
+    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
+        self.inner.read(group, from, to, max_bytes)
     }
 
     fn read_slice(
@@ -126,8 +126,8 @@ impl RowEngine for FailingRows {
         self.inner.scrub_entries(entries)
     }
 
-    fn scrub_store(&self, from: u64, bytes_max: u64) -> Result<StoreScrubStep, StoreFailure> {
-        self.inner.scrub_store(from, bytes_max)
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure> {
+        self.inner.scrub_store(from, max_bytes)
     }
 
     fn position(&self) -> Result<Position, StoreFailure> {

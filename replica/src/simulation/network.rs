@@ -41,7 +41,7 @@ struct NetworkState {
     clogged: BTreeSet<(u64, u64)>,
     /// All messages from and to these nodes are held back.
     paused: BTreeSet<u64>,
-    delay_us_max: u64,
+    max_delay_us: u64,
     loss_per_mille: u32,
     fsync_us: Range<u64>,
     /// Extra fsync latency by node.
@@ -64,7 +64,7 @@ impl SimulatedNetwork {
             blocked: BTreeSet::new(),
             clogged: BTreeSet::new(),
             paused: BTreeSet::new(),
-            delay_us_max: 2_000,
+            max_delay_us: 2_000,
             loss_per_mille: 0,
             fsync_us: 100..3_000,
             slow_disks: BTreeMap::new(),
@@ -85,9 +85,9 @@ impl SimulatedNetwork {
     }
 
     /// Sets the longest message delay, and how many of 1,000 messages break their connection.
-    pub fn set_delay_and_loss(&self, delay_us_max: u64, loss_per_mille: u32) {
+    pub fn set_delay_and_loss(&self, max_delay_us: u64, loss_per_mille: u32) {
         let mut state = self.state.lock();
-        state.delay_us_max = delay_us_max;
+        state.max_delay_us = max_delay_us;
         state.loss_per_mille = loss_per_mille;
     }
 
@@ -179,8 +179,8 @@ impl SimulatedNetwork {
         if state.blocked.contains(&(from, to)) || state.rng.random_range(0..1_000) < lost {
             return MessageOutcome::Lost;
         }
-        let delay_us_max = state.delay_us_max.max(1);
-        MessageOutcome::Delayed(Duration::from_micros(state.rng.random_range(0..delay_us_max)))
+        let max_delay_us = state.max_delay_us.max(1);
+        MessageOutcome::Delayed(Duration::from_micros(state.rng.random_range(0..max_delay_us)))
     }
 
     /// Whether `from` can notice that `to` was killed. That needs an open link and a live host.

@@ -27,8 +27,8 @@ use crate::blocking::run_in_place;
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::limits::{
-    APPLY_LOCK_WAIT_MAX, LOG_BYTES_KEPT, LOG_BYTES_SLACK, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK,
-    LOG_KEPT_TIMES_MAX, LOG_SLACK_PART,
+    LOG_BYTES_KEPT, LOG_BYTES_SLACK, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, LOG_SLACK_PART,
+    MAX_APPLY_LOCK_WAIT, MAX_LOG_KEPT_TIMES,
 };
 use crate::log::GroupLog;
 use crate::raft_types::{Answers, Entry, LogId, SnapshotMeta, StoredMembership};
@@ -67,7 +67,7 @@ pub(crate) struct ApplyProgress {
     pub relocated_index: AtomicU64,
     /// How many of the newest entries can keep their bodies in the log at the next flush.
     /// `u64::MAX`: no request.
-    pub unrelocated_max: AtomicU64,
+    pub max_unrelocated: AtomicU64,
     /// The last applied entry.
     pub applied_index: watch::Sender<u64>,
     /// When the time of the state machine last changed here. Changed while the host is locked.
@@ -138,7 +138,7 @@ impl<M: Machine> AppliedState<M> {
             has_skipped: AtomicBool::new(false),
             unflushed_bytes: AtomicU64::new(0),
             relocated_index: AtomicU64::new(0),
-            unrelocated_max: AtomicU64::new(u64::MAX),
+            max_unrelocated: AtomicU64::new(u64::MAX),
             applied_index: watch::Sender::new(applied_index),
             time_updated: Mutex::new(Instant::now()),
             outbox_ready: Notify::new(),
@@ -152,14 +152,14 @@ impl<M: Machine> AppliedState<M> {
     /// on another thread.
     pub(crate) fn read_host(&self) -> RwLockReadGuard<'_, Host<M>> {
         self.host
-            .try_read_for(APPLY_LOCK_WAIT_MAX)
+            .try_read_for(MAX_APPLY_LOCK_WAIT)
             .unwrap_or_else(|| run_in_place(|| self.host.read()))
     }
 
     /// As [`Self::read_host`], for changes.
     fn write_host(&self) -> RwLockWriteGuard<'_, Host<M>> {
         self.host
-            .try_write_for(APPLY_LOCK_WAIT_MAX)
+            .try_write_for(MAX_APPLY_LOCK_WAIT)
             .unwrap_or_else(|| run_in_place(|| self.host.write()))
     }
 
@@ -360,8 +360,8 @@ impl ApplyProgress {
 
     /// The last entry that is not even kept for slow members; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &GroupLog) -> u64 {
-        let bytes = self.kept_bytes().unwrap_or(u64::MAX).saturating_mul(LOG_KEPT_TIMES_MAX);
-        log.behind(bytes, LOG_ENTRIES_KEPT * LOG_KEPT_TIMES_MAX).unwrap_or(0)
+        let bytes = self.kept_bytes().unwrap_or(u64::MAX).saturating_mul(MAX_LOG_KEPT_TIMES);
+        log.behind(bytes, LOG_ENTRIES_KEPT * MAX_LOG_KEPT_TIMES).unwrap_or(0)
     }
 
     /// Whether the log is so long that bodies should be relocated and old entries purged.

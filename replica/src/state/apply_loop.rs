@@ -24,12 +24,12 @@ use super::applied_state::Applier;
 use super::snapshot::SnapshotData;
 use crate::blocking::{run_blocking, run_in_place};
 use crate::codec::payload_bytes;
-use crate::limits::APPLY_INLINE_BYTES_MAX;
+use crate::limits::MAX_APPLY_INLINE_BYTES;
 use crate::log::GroupLog;
 use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
 
 /// Entries that are applied as one batch.
-const BATCH_ENTRIES_MAX: usize = 256;
+const MAX_BATCH_ENTRIES: usize = 256;
 
 /// The newest snapshot of a group.
 type CurrentSnapshot = Arc<Mutex<Option<Snapshot<SnapshotData>>>>;
@@ -160,7 +160,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
     where
         S: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(BATCH_ENTRIES_MAX);
+        let mut batches = entries.ready_chunks(MAX_BATCH_ENTRIES);
         while let Some(batch) = batches.next().await {
             let mut entries = Vec::with_capacity(batch.len());
             let mut responders: Vec<Option<ApplyResponder<Config>>> =
@@ -189,7 +189,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
             // This task has just woken Raft's core, which runs next on this thread. A large batch
             // would block it, so that nothing is appended, sent or committed meanwhile.
             let answers =
-                if bytes <= APPLY_INLINE_BYTES_MAX { apply()? } else { run_in_place(apply)? };
+                if bytes <= MAX_APPLY_INLINE_BYTES { apply()? } else { run_in_place(apply)? };
             for (responder, answer) in responders.into_iter().zip(answers) {
                 if let Some(responder) = responder {
                     responder.send(answer);
@@ -241,14 +241,14 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<SnapshotData>, io::Error> {
         let applied = self.state.position.lock().applied.as_ref().map_or(0, |id| id.index);
-        let requested = self.state.unrelocated_max.load(Ordering::Relaxed);
+        let requested = self.state.max_unrelocated.load(Ordering::Relaxed);
         let upto = match self.state.needs_relocation(&self.log) {
             true => self.state.retention_index(&self.log).min(applied),
             false => 0,
         };
         let snapshot = self.build(upto.max(applied.saturating_sub(requested))).await?;
         // Resets the request, unless there is a new one.
-        let _ = self.state.unrelocated_max.compare_exchange(
+        let _ = self.state.max_unrelocated.compare_exchange(
             requested,
             u64::MAX,
             Ordering::Relaxed,

@@ -16,7 +16,7 @@ use std::path::Path;
 use bytes::Bytes;
 use machine::{BodyRef, DecodeError, LogIndex, Reader, StoreFailure, Writer};
 
-use crate::limits::{BACKUP_CHUNK_BYTES, BODY_BYTES_MAX};
+use crate::limits::{BACKUP_CHUNK_BYTES, MAX_BODY_BYTES};
 use crate::log::BodyLocation;
 
 pub(super) const BODIES_FILE: &str = "bodies.log";
@@ -162,7 +162,7 @@ pub(super) fn decode_bodies(
         let mut fields = Reader::new(Bytes::copy_from_slice(&header));
         let short = |_: DecodeError| damaged("the file is truncated");
         let body = fields.u64().map_err(short)?;
-        let count = fields.count(BODY_BYTES_MAX).map_err(|_| damaged("a body is too large"))?;
+        let count = fields.count(MAX_BODY_BYTES).map_err(|_| damaged("a body is too large"))?;
         let checksum = fields.u32().map_err(short)?;
         bytes.resize(count, 0);
         input.read_exact(&mut bytes)?;

@@ -26,7 +26,7 @@ use super::live_bytes::BodyTotals;
 use super::quarantine::Quarantine;
 use super::tables::{BODIES, BODY_INDEX, FAMILIES, failed, family, no_wal};
 use crate::limits::{
-    COUNT_BATCH_BODIES, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES, RELOCATION_PAUSE_MAX,
+    COUNT_BATCH_BODIES, MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES,
 };
 use crate::log::GroupLog;
 
@@ -138,7 +138,7 @@ impl Throttle {
 
     /// Sleeps for as long as the last step took.
     fn pause(&mut self) {
-        thread::sleep(self.0.elapsed().min(RELOCATION_PAUSE_MAX));
+        thread::sleep(self.0.elapsed().min(MAX_RELOCATION_PAUSE));
         self.0 = Instant::now();
     }
 }

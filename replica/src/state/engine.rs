@@ -91,9 +91,9 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// damaged.
     fn scrub_entries(&self, entries: &BTreeSet<u64>) -> Result<(), StoreFailure>;
 
-    /// Reads about `bytes_max` of the bodies in the store, from body `from` on. Fails if one is
+    /// Reads about `max_bytes` of the bodies in the store, from body `from` on. Fails if one is
     /// damaged.
-    fn scrub_store(&self, from: u64, bytes_max: u64) -> Result<StoreScrubStep, StoreFailure>;
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure>;
 
     /// Makes all commits durable, and returns a copy of the store.
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure>;

@@ -25,7 +25,7 @@ use parking_lot::RwLock;
 use super::bloom::BloomFilter;
 use super::bodies::BodyIndexEntry;
 use super::engine::Position;
-use crate::limits::MEMTABLE_BYTES_MIN;
+use crate::limits::MIN_MEMTABLE_BYTES;
 
 /// Memory for each row besides its key and value: the map's node, and two allocations.
 const ROW_OVERHEAD_BYTES: usize = 128;
@@ -292,7 +292,7 @@ impl Memtables {
         used.fetch_add(active.bytes, Ordering::Relaxed);
         let used = used.fetch_sub(before, Ordering::Relaxed) - before;
         let is_over_budget = used > 2 * memtable_bytes;
-        active.bytes > *memtable_bytes || (active.bytes > MEMTABLE_BYTES_MIN && is_over_budget)
+        active.bytes > *memtable_bytes || (active.bytes > MIN_MEMTABLE_BYTES && is_over_budget)
     }
 
     /// The newest version of a row. `None`: RocksDB has it, if there is one.

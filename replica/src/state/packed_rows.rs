@@ -25,7 +25,7 @@ const SLOT_BITS: u8 = 0x0f;
 /// Bytes before each value in a record.
 const VALUE_HEADER_BYTES: usize = 1 + 4;
 /// Larger values get a record of their own, if they can change.
-const PACKED_VALUE_BYTES_MAX: usize = 128;
+const MAX_PACKED_VALUE_BYTES: usize = 128;
 
 /// A key and its value.
 pub(super) type StoredRow = (Box<[u8]>, Box<[u8]>);
@@ -49,7 +49,7 @@ pub(super) struct PackedRows<'db> {
     /// Length of the keys in `packed`.
     key_bytes: usize,
     /// Larger values are in `single`.
-    packed_value_bytes_max: usize,
+    max_packed_value_bytes: usize,
     /// If set, rows are read as they were at this snapshot.
     snapshot: Option<&'db Snapshot<'db>>,
 }
@@ -63,10 +63,10 @@ impl<'db> PackedRows<'db> {
             packed: family(db, PACKED_ROWS)?,
             single: Some(family(db, ROWS)?),
             key_bytes: dense.map_or(0, |dense| dense.key_bytes),
-            packed_value_bytes_max: if is_append_only {
+            max_packed_value_bytes: if is_append_only {
                 usize::MAX
             } else {
-                PACKED_VALUE_BYTES_MAX
+                MAX_PACKED_VALUE_BYTES
             },
             snapshot: None,
         })
@@ -79,7 +79,7 @@ impl<'db> PackedRows<'db> {
             packed: family(db, BODY_INDEX)?,
             single: None,
             key_bytes: size_of::<u64>(),
-            packed_value_bytes_max: usize::MAX,
+            max_packed_value_bytes: usize::MAX,
             snapshot: None,
         })
     }
@@ -99,7 +99,7 @@ impl<'db> PackedRows<'db> {
 
     /// Where the large values are, if any can be.
     fn large_values(&self) -> Option<&'db ColumnFamily> {
-        self.single.filter(|_| self.packed_value_bytes_max < usize::MAX)
+        self.single.filter(|_| self.max_packed_value_bytes < usize::MAX)
     }
 
     /// The value under a key.
@@ -182,7 +182,7 @@ impl<'db> PackedRows<'db> {
             let was_packed = value.is_some();
             *value = new_value.as_ref().map(AsRef::as_ref);
             let Some(large_values) = self.large_values() else { continue };
-            if let Some(large) = value.take_if(|it| it.len() > self.packed_value_bytes_max) {
+            if let Some(large) = value.take_if(|it| it.len() > self.max_packed_value_bytes) {
                 batch.put_cf(large_values, key, large);
             } else if *has_older && !was_packed {
                 batch.delete_cf(large_values, key);
@@ -393,7 +393,7 @@ mod tests {
         for (is_append_only, packed) in [(false, 0), (true, 2)] {
             let dense = DenseKeyRange { is_append_only, ..DENSE };
             let rows = PackedRows::of_rows(&db, Some(dense)).expect("families");
-            let large = vec![7; PACKED_VALUE_BYTES_MAX + 1];
+            let large = vec![7; MAX_PACKED_VALUE_BYTES + 1];
             let mut batch = WriteBatch::default();
             let changes = [0x20, 0x3f].map(|key| StoredChange {
                 key: [key],

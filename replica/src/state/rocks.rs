@@ -39,7 +39,7 @@ use super::scrub::{scrub_log_entries, scrub_stored};
 use super::snapshot::{SnapshotData, SnapshotWriter};
 use super::tables::{BODIES, BODY_INDEX, POSITION, ROWS, RocksBudget, failed, family, open_db};
 use crate::data_dir::replace_file;
-use crate::limits::{MULTI_GET_ROWS_MAX, SMALL_BODY_BYTES_MAX};
+use crate::limits::{MAX_MULTI_GET_ROWS, MAX_SMALL_BODY_BYTES};
 use crate::log::GroupLog;
 
 pub(super) const CURRENT: &str = "CURRENT";
@@ -169,7 +169,7 @@ impl RocksRows {
             BodyChange::Drop => return BodyState::Dropped,
         };
         match entries.locate(&bytes) {
-            Some(location) if bytes.len() > SMALL_BODY_BYTES_MAX => {
+            Some(location) if bytes.len() > MAX_SMALL_BODY_BYTES => {
                 BodyState::InLog(BodyIndexEntry { location, checksum: crc32fast::hash(&bytes) })
             }
             _ => BodyState::Stored(entries.detach(bytes)),
@@ -227,7 +227,7 @@ impl RowSource for RocksRows {
         let rows = family(&db, ROWS)?;
         let multi_get =
             |keys: &[&Key]| db.batched_multi_get_cf(rows, keys.iter().copied(), is_sorted);
-        let mut older = older.chunks(MULTI_GET_ROWS_MAX).flat_map(multi_get);
+        let mut older = older.chunks(MAX_MULTI_GET_ROWS).flat_map(multi_get);
         let row = |newest: Option<Option<Bytes>>| match newest {
             Some(newest) => Ok(newest),
             None => {
@@ -368,8 +368,8 @@ impl RowEngine for RocksRows {
         scrub_log_entries(&self.db(), &self.log, entries, &self.quarantine)
     }
 
-    fn scrub_store(&self, from: u64, bytes_max: u64) -> Result<StoreScrubStep, StoreFailure> {
-        self.store.read(|db| scrub_stored(db, from, bytes_max)).inspect_err(|failure| {
+    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure> {
+        self.store.read(|db| scrub_stored(db, from, max_bytes)).inspect_err(|failure| {
             self.damage.lock().get_or_insert_with(|| failure.0.clone());
         })
     }

@@ -37,11 +37,11 @@ pub(super) fn scrub_log_entries(
     })
 }
 
-/// Reads about `bytes_max` of the bodies in the store, from body `from` on.
+/// Reads about `max_bytes` of the bodies in the store, from body `from` on.
 pub(super) fn scrub_stored(
     db: &DB,
     from: u64,
-    bytes_max: u64,
+    max_bytes: u64,
 ) -> Result<StoreScrubStep, StoreFailure> {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
@@ -50,7 +50,7 @@ pub(super) fn scrub_stored(
     let mut step = StoreScrubStep::default();
     bodies.seek(from.to_be_bytes());
     while let Some((key, value)) = bodies.item() {
-        if step.bytes >= bytes_max {
+        if step.bytes >= max_bytes {
             step.next = Some(decode_body_ref(key)?.0);
             break;
         }

@@ -21,8 +21,8 @@ use rocksdb::{
 use super::live_bytes::LiveBytes;
 use super::memtable::MemtableBudget;
 use crate::limits::{
-    BLOCK_CACHE_SHARD_BITS, MEMTABLE_BYTES, ROW_STORE_MEMORY_BYTES, SMALL_BODY_BYTES_MAX,
-    TABLE_FILES_OPEN_MAX, WRITE_BUFFER_BYTES, WRITE_BUFFERS_BYTES,
+    BLOCK_CACHE_SHARD_BITS, MAX_SMALL_BODY_BYTES, MAX_TABLE_FILES_OPEN, MEMTABLE_BYTES,
+    ROW_STORE_MEMORY_BYTES, WRITE_BUFFER_BYTES, WRITE_BUFFERS_BYTES,
 };
 
 pub(super) const ROWS: &str = "rows";
@@ -151,7 +151,7 @@ pub(super) fn open_db(
     }
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(4);
-    options.set_max_open_files(TABLE_FILES_OPEN_MAX);
+    options.set_max_open_files(MAX_TABLE_FILES_OPEN);
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&budget.cache);
     table.set_bloom_filter(10.0, false);
@@ -174,7 +174,7 @@ pub(super) fn open_db(
     // Compactions copy the keys of relocated bodies, and not the bytes.
     let mut bodies = family.clone();
     bodies.set_enable_blob_files(true);
-    bodies.set_min_blob_size(SMALL_BODY_BYTES_MAX as u64);
+    bodies.set_min_blob_size(MAX_SMALL_BODY_BYTES as u64);
     bodies.set_enable_blob_gc(true);
     // Many rows are looked up before they are written for the first time.
     let mut rows = family.clone();

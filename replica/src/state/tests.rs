@@ -19,7 +19,7 @@ use super::{
     Position, RocksBudget, RocksRows, RowEngine as _, body_index, relocate_without_peers, visit_all,
 };
 use crate::codec;
-use crate::limits::{MULTI_GET_ROWS_MAX, QUARANTINE_MAX};
+use crate::limits::{MAX_MULTI_GET_ROWS, MAX_QUARANTINE};
 use crate::log::{GroupLog, LogEngine, LogJob, LogOp, SegmentLog};
 use crate::raft_types::{Entry, LogId, Payload};
 
@@ -181,7 +181,7 @@ fn keys(numbers: std::ops::Range<u8>) -> Vec<Key> {
 #[test]
 fn rows_are_found_in_any_order() {
     // More than one call to RocksDB.
-    let numbers = 0..u16::try_from(2 * MULTI_GET_ROWS_MAX + 10).expect("small");
+    let numbers = 0..u16::try_from(2 * MAX_MULTI_GET_ROWS + 10).expect("small");
     let rising: Vec<Key> =
         numbers.map(|number| Key::from([&[0x10][..], &number.to_be_bytes()].concat())).collect();
     let store = TestStore::new();
@@ -490,18 +490,18 @@ fn dropped_body_leaves_the_quarantine() {
 #[test]
 fn relocation_without_peers_drops_all_damaged_bodies() {
     let store = TestStore::new();
-    store.add_many_bodies(2 * QUARANTINE_MAX);
+    store.add_many_bodies(2 * MAX_QUARANTINE);
     store.add(3..=4);
     store.damage_body_2();
     let lost = relocate_without_peers(&store.rows, 4).expect("the others are relocated");
-    assert_eq!((lost.len(), store.rows.quarantine()), (2 * QUARANTINE_MAX, Vec::new()));
+    assert_eq!((lost.len(), store.rows.quarantine()), (2 * MAX_QUARANTINE, Vec::new()));
     assert_eq!((store.counts(), store.body(4)), ((0, 2), Ok(Some(text(4)))));
 }
 
 #[test]
 fn missing_bodies_of_replaced_rows_are_no_damage() {
     let store = TestStore::new();
-    store.add_many_bodies(QUARANTINE_MAX + 1);
+    store.add_many_bodies(MAX_QUARANTINE + 1);
     let (_, former) = store.rows.checkpoint().expect("a checkpoint");
     let overtaken = store.rows.recount_bodies(|_| {
         store.submit(LogOp::Purge { upto: id(2) });

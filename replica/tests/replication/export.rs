@@ -11,7 +11,7 @@ use crate::loopback::{DEADLINE, LoopbackCluster};
 use crate::register::Command;
 
 const GROUP: GroupId = GroupId(1);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 fn write_with_body(number: u64) -> Command {
     Command::Write {
@@ -45,11 +45,11 @@ async fn paused_group_is_exported_at_its_index_and_resumes() {
     let (leader, follower) = (cluster.leader(GROUP).await, cluster.follower(GROUP).await);
     let (leader, follower) = (&cluster.nodes[&leader].replica, &cluster.nodes[&follower].replica);
     assert!(
-        follower.pause_writes(GROUP, PAUSE_MAX).await.is_err(),
+        follower.pause_writes(GROUP, MAX_PAUSE).await.is_err(),
         "only the leader can pause writes"
     );
 
-    let index = leader.pause_writes(GROUP, PAUSE_MAX).await.expect("writes are paused");
+    let index = leader.pause_writes(GROUP, MAX_PAUSE).await.expect("writes are paused");
     let (group, late) = (cluster.group(leader.node(), GROUP).clone(), write_with_body(50));
     let late =
         tokio::spawn(
@@ -103,7 +103,7 @@ async fn replicas_under_load_report_equal_hashes_at_one_index() {
     });
     let leader = &cluster.nodes[&leader].replica;
     for _ in 0..3 {
-        let index = leader.pause_writes(GROUP, PAUSE_MAX).await.expect("writes are paused");
+        let index = leader.pause_writes(GROUP, MAX_PAUSE).await.expect("writes are paused");
         let mut streams = Vec::new();
         for node in cluster.nodes.values() {
             let mut hash =

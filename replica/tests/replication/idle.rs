@@ -10,10 +10,10 @@ use crate::loopback::{LoopbackCluster, wait_for, write};
 const GROUPS: u32 = 6;
 /// Heartbeats cause about a third of this. One task for each group that polls every 20 ms, or
 /// openraft's timer, exceeds it.
-const WAKEUPS_PER_S_MAX: u128 = 120;
+const MAX_WAKEUPS_PER_S: u128 = 120;
 const WINDOW: Duration = Duration::from_secs(1);
 /// An election or the start can disturb a window, so the best one counts.
-const WINDOWS_MAX: usize = 20;
+const MAX_WINDOWS: usize = 20;
 
 /// Whether each group is led by voter number (group mod 3).
 fn is_balanced(cluster: &LoopbackCluster) -> Option<()> {
@@ -29,8 +29,8 @@ async fn idle_nodes_wake_up_only_for_heartbeats() {
     }
     let wakeups = || cluster.nodes.keys().map(|node| cluster.wakeups(*node)).sum::<u64>();
     let mut rates = Vec::new();
-    while rates.last().is_none_or(|rate| *rate > WAKEUPS_PER_S_MAX) {
-        assert!(rates.len() < WINDOWS_MAX, "wakeups of a node in a second: {rates:?}");
+    while rates.last().is_none_or(|rate| *rate > MAX_WAKEUPS_PER_S) {
+        assert!(rates.len() < MAX_WINDOWS, "wakeups of a node in a second: {rates:?}");
         let (before, started) = (wakeups(), Instant::now());
         sleep(WINDOW).await;
         rates.push(u128::from(wakeups() - before) * 1000 / 3 / started.elapsed().as_millis());

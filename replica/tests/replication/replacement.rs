@@ -21,7 +21,7 @@ const SPARE: u64 = 4;
 /// Time until a killed node is restarted.
 const DOWNTIME: Duration = Duration::from_millis(500);
 /// Allowed outage after the restart: a leader lease, an election, and a margin.
-const RECOVERY_MAX: Duration = Duration::from_millis(1_500);
+const MAX_RECOVERY: Duration = Duration::from_millis(1_500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -126,7 +126,7 @@ async fn kill_during_a_replacement_costs_the_downtime_and_one_election() {
                     "{victim:?} killed after {steps_done} steps, leader lost: {is_leader_lost}"
                 );
                 eprintln!("{what}: {} ms", outage.as_millis());
-                assert!(outage < DOWNTIME + RECOVERY_MAX, "{what}: {outage:?}");
+                assert!(outage < DOWNTIME + MAX_RECOVERY, "{what}: {outage:?}");
             }
         }
     }

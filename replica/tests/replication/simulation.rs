@@ -31,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const HOUR_MS: i64 = 3_600_000;
 /// Largest allowed difference between machine time and true time. It covers the slew of one run and
 /// the lag that the leader's clock corrects without a step.
-const TIME_ERROR_MAX_MS: u64 = 15_000;
+const MAX_TIME_ERROR_MS: u64 = 15_000;
 /// Number of random seeds, and the real time after which no further seed starts.
 const RUNS: u64 = 50;
 const TIME_BUDGET: std::time::Duration = std::time::Duration::from_secs(45);
@@ -111,7 +111,7 @@ impl RegisterClient {
             Ok(applied) => {
                 let reply = applied.reply;
                 let ahead = reply.stamp.0.saturating_sub(run.cluster.true_time_ms());
-                if ahead > TIME_ERROR_MAX_MS {
+                if ahead > MAX_TIME_ERROR_MS {
                     run.report(format!(
                         "machine time of entry {} is {ahead} ms ahead",
                         reply.index
@@ -239,7 +239,7 @@ impl RegisterRun {
         tokio::time::sleep(CALL_TIMEOUT * 2).await;
         let leader = self.cluster.leader().unwrap_or(1);
         match self.cluster.read(leader, |view| view.now).await {
-            Ok(now) if now.0.abs_diff(self.cluster.true_time_ms()) <= TIME_ERROR_MAX_MS => {}
+            Ok(now) if now.0.abs_diff(self.cluster.true_time_ms()) <= MAX_TIME_ERROR_MS => {}
             other => {
                 self.report(format!("machine time is wrong after healing: {other:?}"));
             }

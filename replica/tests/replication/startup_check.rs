@@ -16,7 +16,7 @@ type Cluster = SimulatedCluster<Register>;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Upper bound of a start that waits for no timeout.
-const FAST_START_MAX: Duration = Duration::from_millis(500);
+const MAX_FAST_START: Duration = Duration::from_millis(500);
 
 /// Returns a cluster, its leader, and a follower that has acknowledged the whole log.
 async fn start_with_writes() -> (Cluster, u64, u64) {
@@ -70,7 +70,7 @@ async fn startup_waits_only_for_a_leader() {
         for result in join_all(nodes.iter().map(|node| cluster.restart(*node))).await {
             result.expect("the node restarts");
         }
-        assert!(started.elapsed() < FAST_START_MAX, "{what}: {:?}", started.elapsed());
+        assert!(started.elapsed() < MAX_FAST_START, "{what}: {:?}", started.elapsed());
     };
     let third = 6 - leader - follower;
     cluster.kill_host(third).await;

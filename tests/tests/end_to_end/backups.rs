@@ -44,7 +44,7 @@ impl DeadLetterLoad {
             let policy = DeadLetterPolicy {
                 queue: DEAD.into(),
                 count: DeadLetterCount::Failed.into(),
-                times_max: 1,
+                max_times: 1,
             };
             let attributes =
                 QueueAttributes { dead_letter: Some(policy), ..QueueAttributes::default() };
@@ -70,7 +70,7 @@ impl DeadLetterLoad {
             tasks.push(tokio::spawn(async move {
                 while !stopped.load(Ordering::Relaxed) {
                     let (wait, lease) = (Duration::from_millis(100), Some(Duration::from_secs(1)));
-                    let options = Receive { messages_max: 4, wait, lease, ..Receive::default() };
+                    let options = Receive { max_messages: 4, wait, lease, ..Receive::default() };
                     let messages = consumer.receive(queue, options).await.expect("receive");
                     let receipts: Vec<u64> =
                         messages.iter().map(|message| message.receipt).collect();
@@ -122,7 +122,7 @@ async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, 
         let mut is_empty = true;
         for queue in [WORK[0], WORK[1], DEAD] {
             let options = Receive {
-                messages_max: 128,
+                max_messages: 128,
                 wait: Duration::from_millis(300),
                 ..Receive::default()
             };

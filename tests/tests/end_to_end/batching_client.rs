@@ -71,7 +71,7 @@ async fn open(endpoints: &Endpoints, account: u128, fund_fen: i64) {
 async fn balance(endpoints: &Endpoints, account: u128) -> i64 {
     let account = Bytes::copy_from_slice(&id(account));
     let reply = endpoints.call(TIMEOUT, |channel| {
-        let request = GetAccountRequest { account: account.clone(), stale_ms_max: 0 };
+        let request = GetAccountRequest { account: account.clone(), max_stale_ms: 0 };
         async move { LedgerClient::new(channel).get_account(request).await }
     });
     reply.await.expect("get the account").balance_fen

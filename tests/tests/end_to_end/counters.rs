@@ -37,7 +37,7 @@ async fn make_counted_calls(client: &Client, queue: &str, topic: &str) {
     let message = || NewMessage { body: Bytes::from_static(b"12345"), ..NewMessage::default() };
     client.send(queue, vec![message()]).await.expect("send");
     client.send(queue, vec![message(), message()]).await.expect("send");
-    let one = Receive { messages_max: 1, ..Receive::default() };
+    let one = Receive { max_messages: 1, ..Receive::default() };
     let taken = client.receive(queue, one.clone()).await.expect("receive");
     client.ack(queue, &[taken[0].receipt]).await.expect("ack");
     client.receive(queue, Receive::default()).await.expect("receive");

@@ -18,7 +18,7 @@ async fn message_that_failed_twice_is_dead_lettered_with_its_origin() {
     let policy = DeadLetterPolicy {
         queue: "dead".into(),
         count: DeadLetterCount::Failed.into(),
-        times_max: 2,
+        max_times: 2,
     };
     let attributes = QueueAttributes { dead_letter: Some(policy), ..QueueAttributes::default() };
     client.create_queue("work", attributes).await.expect("create the queue");
@@ -31,7 +31,7 @@ async fn message_that_failed_twice_is_dead_lettered_with_its_origin() {
         .expect("send");
 
     let options =
-        || Receive { messages_max: 1, wait: Duration::from_secs(30), ..Receive::default() };
+        || Receive { max_messages: 1, wait: Duration::from_secs(30), ..Receive::default() };
     for _ in 0..2 {
         let messages = client.receive("work", options()).await.expect("receive");
         let receipt = messages.first().expect("the message is redelivered").receipt;
@@ -55,11 +55,11 @@ async fn dead_letters_above_the_size_limit_of_their_queue_can_be_received() {
     let policy = DeadLetterPolicy {
         queue: "dead".into(),
         count: DeadLetterCount::Failed.into(),
-        times_max: 1,
+        max_times: 1,
     };
     let attributes = QueueAttributes {
         dead_letter: Some(policy),
-        message_bytes_max: Some(1 << 20),
+        max_message_bytes: Some(1 << 20),
         ..QueueAttributes::default()
     };
     client.create_queue("work", attributes).await.expect("create the queue");

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 /// Above the server's longest connection timeout, with a margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The most memory that clients may add.
-const MEMORY_MAX: u64 = 512 * 1024 * 1024;
+const MAX_MEMORY: u64 = 512 * 1024 * 1024;
 /// The server's limit of connections per client address and listener.
 const PER_ADDRESS: usize = 1_024;
 
@@ -85,7 +85,7 @@ async fn assert_serving(node: &SingleNode, before: u64) {
     let response = cmq(&node.http, signed(&node.http, "Action=ListQueue").as_bytes()).await;
     assert!(response.contains("\"code\":0"), "{response}");
     let resident = node.resident_bytes();
-    assert!(resident < before + MEMORY_MAX, "memory grew from {before} to {resident} bytes");
+    assert!(resident < before + MAX_MEMORY, "memory grew from {before} to {resident} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,7 +265,7 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
     let other = get_readyz_from("127.0.0.2", &node.http).await;
     assert!(other.contains("ready"), "{other}");
     let resident = node.resident_bytes();
-    assert!(resident < before + MEMORY_MAX, "memory grew from {before} to {resident} bytes");
+    assert!(resident < before + MAX_MEMORY, "memory grew from {before} to {resident} bytes");
     drop((http, grpc));
     let mut flood = JoinSet::new();
     for number in 0..64_u32 {

@@ -21,7 +21,7 @@ use tonic::transport::Endpoint;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The most memory that clients may add: buffered responses, the rows read for them, and pages that
 /// the allocator has not yet returned.
-const MEMORY_MAX: u64 = 768 * 1024 * 1024;
+const MAX_MEMORY: u64 = 768 * 1024 * 1024;
 /// The server's limit of streams per connection.
 const STREAMS: u32 = 1_024;
 const BODY_BYTES: usize = 60_000;
@@ -87,7 +87,7 @@ async fn assert_serving(node: &SingleNode, before: u64) {
     client.ack("fine", &[taken[0].receipt]).await.expect("ack");
     let resident = node.resident_bytes();
     eprintln!("resident: {} MiB, before: {} MiB", resident >> 20, before >> 20);
-    assert!(resident < before + MEMORY_MAX, "memory grew from {before} to {resident} bytes");
+    assert!(resident < before + MAX_MEMORY, "memory grew from {before} to {resident} bytes");
 }
 
 /// Fills the queue `deep` beyond the server's budget for buffered responses.
@@ -209,7 +209,7 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
         sleep(Duration::from_millis(200)).await;
     }
     eprintln!("peak: {} MiB, before: {} MiB", peak >> 20, before >> 20);
-    assert!(peak < before + MEMORY_MAX, "memory grew from {before} to {peak} bytes");
+    assert!(peak < before + MAX_MEMORY, "memory grew from {before} to {peak} bytes");
     // Other clients are still served, because small responses bypass the budget.
     assert_serving(&node, before).await;
     drop(stalled);
@@ -247,7 +247,7 @@ async fn undelivered_messages_of_a_closed_connection_return_at_once_and_uncounte
     let policy = DeadLetterPolicy {
         queue: "dead".into(),
         count: DeadLetterCount::Received.into(),
-        times_max: 1,
+        max_times: 1,
     };
     let attributes = QueueAttributes { dead_letter: Some(policy), ..QueueAttributes::default() };
     client.create_queue("left", attributes).await.expect("create the queue");

@@ -55,7 +55,7 @@ async fn drain(client: &Client) -> BTreeMap<u64, Posting> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let options =
-            Receive { messages_max: 64, wait: Duration::from_secs(3), ..Receive::default() };
+            Receive { max_messages: 64, wait: Duration::from_secs(3), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() && next > last {
             return postings;

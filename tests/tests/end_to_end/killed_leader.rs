@@ -48,7 +48,7 @@ async fn drain(client: &Client) -> Vec<u64> {
     let mut numbers = Vec::new();
     loop {
         let options =
-            Receive { messages_max: 128, wait: Duration::from_millis(500), ..Receive::default() };
+            Receive { max_messages: 128, wait: Duration::from_millis(500), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() {
             return numbers;

@@ -48,7 +48,7 @@ async fn start_receives(
     let (before, mut waiting) = (receive_count(node), Waiting::new());
     for _ in 0..count {
         let client = client.clone();
-        let receive = Receive { messages_max: 1, wait: POLL_WAIT, lease, cancel: None };
+        let receive = Receive { max_messages: 1, wait: POLL_WAIT, lease, cancel: None };
         waiting.spawn(async move { client.receive(QUEUE, receive).await });
     }
     wait_for_receive_count(node, before + count).await;
@@ -91,17 +91,17 @@ fn message(delay_ms: u64) -> NewMessage {
 async fn waiting_receives_leave_room_for_other_calls_on_their_connection() {
     // More than the limit of waiting receives per connection.
     const REQUESTS: usize = 900;
-    const WAITING_MIN: usize = 600;
+    const MIN_WAITING: usize = 600;
     let (node, _client) = start_node().await;
     let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc)).expect("address");
     let client = QueueClient::new(endpoint.connect().await.expect("connect"));
     let mut receives = JoinSet::new();
     for _ in 0..REQUESTS {
         let (mut client, queue, wait_ms) = (client.clone(), QUEUE.to_owned(), Some(28_000));
-        let call = ReceiveRequest { queue, messages_max: 1, wait_ms, ..ReceiveRequest::default() };
+        let call = ReceiveRequest { queue, max_messages: 1, wait_ms, ..ReceiveRequest::default() };
         receives.spawn(async move { client.receive(call).await });
     }
-    wait_for_receive_count(&node, WAITING_MIN).await;
+    wait_for_receive_count(&node, MIN_WAITING).await;
     let message = proto::queue::v1::NewMessage { body: "x".into(), ..Default::default() };
     let send =
         SendRequest { queue: QUEUE.to_owned(), messages: vec![message], ..Default::default() };
@@ -118,7 +118,7 @@ async fn waiting_receives_leave_room_for_other_calls_on_their_connection() {
         }
     }
     assert_eq!(received, 1);
-    assert!((1..=REQUESTS - WAITING_MIN).contains(&refused), "{refused} receives were refused");
+    assert!((1..=REQUESTS - MIN_WAITING).contains(&refused), "{refused} receives were refused");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +171,7 @@ async fn retry_that_waits_beside_its_first_attempt_gets_the_same_message() {
         let receive = ReceiveRequest {
             request: Some(RequestId { session, sequence: 1, group, ..RequestId::default() }),
             queue: QUEUE.to_owned(),
-            messages_max: 1,
+            max_messages: 1,
             wait_ms: Some(10_000),
             ..ReceiveRequest::default()
         };

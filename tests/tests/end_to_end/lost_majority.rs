@@ -21,8 +21,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const USERS: u128 = 8;
 const HOUR_MS: u64 = 3_600_000;
 
-async fn balance(node: &Channel, user: u128, stale_ms_max: u64) -> Result<i64, Status> {
-    let request = GetAccountRequest { account: id(user), stale_ms_max };
+async fn balance(node: &Channel, user: u128, max_stale_ms: u64) -> Result<i64, Status> {
+    let request = GetAccountRequest { account: id(user), max_stale_ms };
     LedgerClient::new(node.clone())
         .get_account(request)
         .await

@@ -16,9 +16,9 @@ const SENDERS: usize = 4;
 /// Messages of each fill.
 const FILL: usize = 60_000;
 /// Allowed growth during the second fill, which adds 60 MiB of bodies and 30 MiB of rows.
-const GROWTH_BYTES_MAX: u64 = 12 * 1024 * 1024;
+const MAX_GROWTH_BYTES: u64 = 12 * 1024 * 1024;
 /// The sum of the budgets in `replica/src/limits.rs`, plus the runtime and the connections.
-const ANONYMOUS_BYTES_MAX: u64 = 112 * 1024 * 1024;
+const MAX_ANONYMOUS_BYTES: u64 = 112 * 1024 * 1024;
 /// The allocator returns unused pages after a second.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -72,12 +72,12 @@ async fn memory_does_not_grow_with_the_backlog() {
     fill(&client).await;
     let before = settled_bytes(&cluster, 0).await;
     fill(&client).await;
-    let target = ANONYMOUS_BYTES_MAX.min(before + GROWTH_BYTES_MAX);
+    let target = MAX_ANONYMOUS_BYTES.min(before + MAX_GROWTH_BYTES);
     let after = settled_bytes(&cluster, target).await;
     eprintln!("{} KiB after one fill, {} KiB after another", before / 1024, after / 1024);
     assert!(
-        after <= before + GROWTH_BYTES_MAX,
+        after <= before + MAX_GROWTH_BYTES,
         "memory grew with the backlog, from {before} to {after} bytes"
     );
-    assert!(after <= ANONYMOUS_BYTES_MAX, "{after} bytes exceed the memory budgets");
+    assert!(after <= MAX_ANONYMOUS_BYTES, "{after} bytes exceed the memory budgets");
 }

@@ -143,7 +143,7 @@ impl App {
 }
 
 fn account_request(account: u128) -> GetAccountRequest {
-    GetAccountRequest { account: id(account), stale_ms_max: 0 }
+    GetAccountRequest { account: id(account), max_stale_ms: 0 }
 }
 
 /// A merchant with its keys.

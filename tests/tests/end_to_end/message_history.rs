@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::fixtures::{bodies, message};
 
 async fn receive(client: &Client, queue: &str, wait: Duration) -> Vec<Message> {
-    let options = Receive { messages_max: 10, wait, ..Receive::default() };
+    let options = Receive { max_messages: 10, wait, ..Receive::default() };
     client.receive(queue, options).await.expect("receive")
 }
 
@@ -107,7 +107,7 @@ async fn dead_letter_is_found_and_redriven(client: &Client) {
     let policy = DeadLetterPolicy {
         queue: "dead".into(),
         count: DeadLetterCount::Failed.into(),
-        times_max: 1,
+        max_times: 1,
     };
     let attributes = QueueAttributes {
         dead_letter: Some(policy),

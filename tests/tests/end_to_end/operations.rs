@@ -285,7 +285,7 @@ async fn low_disk_space_refuses_sends_but_allows_receives() {
     cluster.run_ok(&["dev", "down"]);
     // More than any disk has.
     cluster
-        .run_ok_with_env(&["dev", "up"], &[("TERCET_DISK_FREE_MIN_BYTES", "9000000000000000000")]);
+        .run_ok_with_env(&["dev", "up"], &[("TERCET_MIN_DISK_FREE_BYTES", "9000000000000000000")]);
 
     let client = cluster.client().await;
     let deadline = Instant::now() + Duration::from_secs(30);

@@ -7,8 +7,8 @@ use tests::local::LocalCluster;
 
 use crate::fixtures::{bodies, message};
 
-async fn receive(client: &Client, queue: &str, messages_max: usize) -> Vec<Message> {
-    let options = Receive { messages_max, wait: Duration::from_secs(5), ..Receive::default() };
+async fn receive(client: &Client, queue: &str, max_messages: usize) -> Vec<Message> {
+    let options = Receive { max_messages, wait: Duration::from_secs(5), ..Receive::default() };
     client.receive(queue, options).await.expect("receive")
 }
 
@@ -35,7 +35,7 @@ async fn message_group_is_delivered_in_sequence(client: &Client) {
     let first = receive(client, "ordered", 10).await;
     assert_eq!(bodies(&first).len(), 2, "expected one message of each group");
     assert!(bodies(&first).contains(&"a1".to_owned()) && bodies(&first).contains(&"b1".to_owned()));
-    let options = Receive { messages_max: 10, wait: Duration::ZERO, ..Receive::default() };
+    let options = Receive { max_messages: 10, wait: Duration::ZERO, ..Receive::default() };
     let none = client.receive("ordered", options).await.expect("receive");
     assert!(none.is_empty(), "a2 must wait for a1: {:?}", bodies(&none));
     let a1 =

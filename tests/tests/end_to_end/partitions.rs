@@ -50,7 +50,7 @@ async fn consume(client: Client, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -
     loop {
         let is_last = stop.load(Ordering::Relaxed);
         let options =
-            Receive { messages_max: 8, wait: Duration::from_secs(1), ..Receive::default() };
+            Receive { max_messages: 8, wait: Duration::from_secs(1), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() {
             if is_last {
@@ -220,7 +220,7 @@ async fn each_node_serves_a_partitioned_queue_to_plain_grpc_clients() {
         while receipts.len() < 6 {
             let call = ReceiveRequest {
                 queue: queue(),
-                messages_max: 4,
+                max_messages: 4,
                 wait_ms: Some(5_000),
                 ..Default::default()
             };

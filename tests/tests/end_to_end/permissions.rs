@@ -54,7 +54,7 @@ fn queue_methods() -> Vec<Row> {
         "PurgeQueue" "m" PurgeQueueRequest { queue: name(), ..PurgeQueueRequest::default() };
         "Send" "s" SendRequest { queue: name(), ..SendRequest::default() };
         "Receive" "r" ReceiveRequest {
-            queue: name(), messages_max: 1, wait_ms: Some(0), ..Default::default()
+            queue: name(), max_messages: 1, wait_ms: Some(0), ..Default::default()
         };
         "Ack" "r" AckRequest { queue: name(), receipts: vec![1], ..AckRequest::default() };
         "Extend" "r" ExtendRequest { queue: name(), receipts: vec![1], ..ExtendRequest::default() };
@@ -62,7 +62,7 @@ fn queue_methods() -> Vec<Row> {
         "Settle" "r" SettleRequest { queue: name(), ..Default::default() };
         "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..Default::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
-        "TakeTransactionChecks" "s" TakeTransactionChecksRequest { queue: name(), messages_max: 1, ..Default::default() };
+        "TakeTransactionChecks" "s" TakeTransactionChecksRequest { queue: name(), max_messages: 1, ..Default::default() };
         "Peek" "m" PeekRequest {
             queue: name(), state: MessageState::Visible.into(), ..Default::default()
         };
@@ -416,7 +416,7 @@ impl Requests {
     async fn receive(&mut self, sequence: u64) -> Result<Vec<Bytes>, u16> {
         let (request, queue) = (self.id(sequence), self.queue.clone());
         let receive =
-            ReceiveRequest { request, queue, messages_max: 9, ..ReceiveRequest::default() };
+            ReceiveRequest { request, queue, max_messages: 9, ..ReceiveRequest::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Receive", receive).await?;
         let reply = ReceiveReply::decode(reply).expect("decode the reply");
         Ok(reply.messages.into_iter().map(|message| message.body).collect())

@@ -113,7 +113,7 @@ async fn check_partitioned_queue(grpc: &str) {
     while receipts.len() < 4 {
         let call = ReceiveRequest {
             queue: queue(),
-            messages_max: 4,
+            max_messages: 4,
             wait_ms: Some(5_000),
             ..Default::default()
         };
@@ -125,7 +125,7 @@ async fn check_partitioned_queue(grpc: &str) {
         node.ack(AckRequest { queue: queue(), receipts, request: None }).await.expect("call");
     assert!(acked.into_inner().results.iter().all(|result| result.refusal == 0));
     let call =
-        ReceiveRequest { queue: queue(), messages_max: 4, wait_ms: Some(0), ..Default::default() };
+        ReceiveRequest { queue: queue(), max_messages: 4, wait_ms: Some(0), ..Default::default() };
     assert!(
         node.receive(call)
             .await
@@ -259,7 +259,7 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     client.send("kept", message()).await.expect("send");
     assert_eq!(
         client
-            .receive("kept", Receive { messages_max: 9, ..Receive::default() })
+            .receive("kept", Receive { max_messages: 9, ..Receive::default() })
             .await
             .expect("receive")
             .len(),

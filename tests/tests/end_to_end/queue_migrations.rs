@@ -45,7 +45,7 @@ async fn consume(client: Client, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
         let is_last = stop.load(Ordering::Relaxed);
         let batch = if is_last { 128 } else { 4 };
         let options =
-            Receive { messages_max: batch, wait: Duration::from_secs(1), ..Receive::default() };
+            Receive { max_messages: batch, wait: Duration::from_secs(1), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() && is_last {
             return acknowledged;

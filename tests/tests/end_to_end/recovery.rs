@@ -54,7 +54,7 @@ fn message(number: usize) -> NewMessage {
 async fn drain(client: &Client) -> BTreeSet<Bytes> {
     let mut found = BTreeSet::new();
     loop {
-        let options = Receive { messages_max: 64, ..Receive::default() };
+        let options = Receive { max_messages: 64, ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() {
             return found;

@@ -20,7 +20,7 @@ async fn messages_leases_and_delays_survive_killing_all_nodes() {
     let delayed = NewMessage { delay_ms: Some(3_600_000), ..plain("later") };
     client.send("kept", vec![plain("leased"), plain("visible"), delayed]).await.expect("send");
     let options =
-        Receive { messages_max: 1, lease: Some(Duration::from_secs(3600)), ..Receive::default() };
+        Receive { max_messages: 1, lease: Some(Duration::from_secs(3600)), ..Receive::default() };
     let leased = client.receive("kept", options).await.expect("receive");
 
     for node in ["1", "2", "3"] {

@@ -30,7 +30,7 @@ async fn receive_count(client: &Client, queue: &str, count: usize) -> Vec<Messag
     let mut all = Vec::new();
     while all.len() < count {
         let options =
-            Receive { messages_max: count, wait: Duration::from_secs(30), ..Receive::default() };
+            Receive { max_messages: count, wait: Duration::from_secs(30), ..Receive::default() };
         let messages = client.receive(queue, options).await.expect("receive");
         assert!(!messages.is_empty(), "{queue}: expected {count} messages, got {}", all.len());
         all.extend(messages);
@@ -74,7 +74,7 @@ async fn tags_select_subscriptions(client: &Client) {
     assert_eq!((published.topic.as_str(), published.id), ("news", ids[1]));
     assert_eq!(bodies(&receive_count(client, "sport", 1).await), ["goal"]);
     assert_eq!(bodies(&receive_count(client, "go", 1).await), ["goal"]);
-    let options = Receive { messages_max: 10, wait: Duration::ZERO, ..Receive::default() };
+    let options = Receive { max_messages: 10, wait: Duration::ZERO, ..Receive::default() };
     assert!(client.receive("chess", options).await.expect("receive").is_empty());
     assert!(client.delete_topic("news").await.is_err(), "deleted a topic with subscriptions");
 }

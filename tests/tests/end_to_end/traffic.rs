@@ -19,7 +19,7 @@ pub(crate) const QUEUES: [&str; 4] = ["work-0", "work-1", "work-2", "work-3"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A leadership transfer and the clients' redirect take milliseconds. The rest is a margin for five
 /// nodes that share one disk and a few cores.
-const GAP_MAX: Duration = Duration::from_secs(3);
+const MAX_GAP: Duration = Duration::from_secs(3);
 const BASELINE_FACTOR: u32 = 4;
 
 /// An acknowledged send: the index of its queue, its number, and the time.
@@ -37,7 +37,7 @@ pub(crate) fn longest_gap(sent: &[Acknowledged], since: Instant) -> Duration {
 
 /// The longest gap that an operation may cause, given the gap without any operation.
 pub(crate) fn max_gap(baseline: Duration) -> Duration {
-    GAP_MAX + baseline * BASELINE_FACTOR
+    MAX_GAP + baseline * BASELINE_FACTOR
 }
 
 /// One producer per queue that sends numbered messages continuously.
@@ -99,7 +99,7 @@ pub(crate) async fn drain(client: &Client) -> BTreeSet<u64> {
     for queue in QUEUES {
         loop {
             let lease = Some(Duration::from_secs(600));
-            let options = Receive { messages_max: 32, lease, ..Receive::default() };
+            let options = Receive { max_messages: 32, lease, ..Receive::default() };
             let messages = client.receive(queue, options).await.expect("receive");
             if messages.is_empty() {
                 break;

@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// How much of the message each call tries to send.
 const CHUNKS: usize = 32;
 const CALLS_PER_METHOD: usize = 4;
-const MEMORY_MAX: u64 = 128 * 1024 * 1024;
+const MAX_MEMORY: u64 = 128 * 1024 * 1024;
 
 /// A request body that is never completed.
 struct IncompleteBody(usize);
@@ -217,6 +217,6 @@ async fn each_service_refuses_anonymous_callers_before_reading_the_body() {
         }
     }
     for (now, before) in [(queue.resident_bytes(), before.0), (app.resident_bytes(), before.1)] {
-        assert!(now < before + MEMORY_MAX, "memory grew from {before} to {now} bytes");
+        assert!(now < before + MAX_MEMORY, "memory grew from {before} to {now} bytes");
     }
 }

@@ -30,7 +30,10 @@ fn rolling_upgrade_under_load_raises_the_feature_level_and_blocks_a_downgrade() 
             "the feature level rose before all nodes were upgraded"
         );
         cluster.run_ok(&["dev", "kill", node]);
-        cluster.run_ok_with_env(&["dev", "start", node], &[("TERCET_MAX_FEATURE_LEVEL", &next.to_string())]);
+        cluster.run_ok_with_env(
+            &["dev", "start", node],
+            &[("TERCET_MAX_FEATURE_LEVEL", &next.to_string())],
+        );
     }
     let deadline = Instant::now() + TIMEOUT;
     while feature_levels(&cluster).len() < 9
@@ -49,6 +52,9 @@ fn rolling_upgrade_under_load_raises_the_feature_level_and_blocks_a_downgrade() 
     let text = output_text(&refused);
     let reason = format!("level {next}, but this release supports only up to {current}");
     assert!(!refused.status.success() && text.contains(&reason), "{text}");
-    cluster.run_ok_with_env(&["dev", "start", "2"], &[("TERCET_MAX_FEATURE_LEVEL", &next.to_string())]);
+    cluster.run_ok_with_env(
+        &["dev", "start", "2"],
+        &[("TERCET_MAX_FEATURE_LEVEL", &next.to_string())],
+    );
     load.stop_and_check();
 }

@@ -15,12 +15,12 @@ use crate::history::{
 use crate::run::QueueStats;
 
 /// Violations that are listed for each invariant.
-const LISTED_MAX: usize = 5;
+const MAX_LISTED: usize = 5;
 
 /// Shortens the violations of one invariant to a few examples and a count.
 pub(crate) fn summarize(mut violations: Vec<String>) -> Vec<String> {
-    let more = violations.len().saturating_sub(LISTED_MAX);
-    violations.truncate(LISTED_MAX);
+    let more = violations.len().saturating_sub(MAX_LISTED);
+    violations.truncate(MAX_LISTED);
     violations.extend((more > 0).then(|| format!("and {more} more")));
     violations
 }

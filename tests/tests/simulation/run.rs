@@ -30,11 +30,11 @@ pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
 const OPERATOR_INTERVAL: Duration = Duration::from_millis(700);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Machine time may be ahead of true time by at most the slew of one run.
-const TIME_ERROR_MAX_MS: u64 = 15_000;
+const MAX_TIME_ERROR_MS: u64 = 15_000;
 /// Long enough never to expire while the queues are drained.
 const LONG_LEASE_MS: u64 = 600_000;
 /// A message becomes a dead letter after this many failed attempts.
-const ATTEMPTS_MAX: u32 = 2;
+const MAX_ATTEMPTS: u32 = 2;
 
 /// The state that the tasks of one run share.
 pub(crate) struct QueueRun {
@@ -137,7 +137,7 @@ impl QueueRun {
     /// Checks that one skewed clock does not push machine time ahead.
     pub(crate) fn check_time(&self, timestamp: TimestampMs) {
         let ahead = timestamp.0.saturating_sub(self.harness.cluster.true_time_ms());
-        if ahead > TIME_ERROR_MAX_MS {
+        if ahead > MAX_TIME_ERROR_MS {
             self.report(format!("machine time is {ahead} ms ahead"));
         }
     }
@@ -160,7 +160,7 @@ impl QueueRun {
                 group: None,
                 queue: TestQueue::DeadLetters.name().to_owned(),
                 count: DeadLetterCount::Failed,
-                limit: ATTEMPTS_MAX,
+                limit: MAX_ATTEMPTS,
             };
             let attributes = Attributes {
                 dead_letter: (test_queue == TestQueue::Standard).then_some(policy),

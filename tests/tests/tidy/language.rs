@@ -29,12 +29,12 @@ const SPEECH_VERBS: WordLimit = WordLimit {
     max_per_10_000: 8,
 };
 
-const DUPLICATE_TYPES_MAX_PERCENT: usize = 8;
+const MAX_DUPLICATE_TYPES_PERCENT: usize = 8;
 /// By convention, many modules have their own type of these names.
 const CONVENTIONAL_TYPES: [&str; 4] = ["Args", "Config", "Error", "Options"];
 
-const COLUMNS_MAX: usize = 100;
-const LONG_LINES_MAX_PERCENT: usize = 1;
+const MAX_COLUMNS: usize = 100;
+const MAX_LONG_LINES_PERCENT: usize = 1;
 
 /// Words that no identifier, file name or metric name may contain.
 const RETIRED_WORDS: &str = include_str!("retired-words.txt");
@@ -172,7 +172,7 @@ fn check_duplicate_types(files: &[SourceFile]) -> Vec<String> {
     check_ratio(
         "type names in two files",
         (count, total),
-        (DUPLICATE_TYPES_MAX_PERCENT, 100),
+        (MAX_DUPLICATE_TYPES_PERCENT, 100),
         places,
     )
 }
@@ -183,12 +183,12 @@ fn check_long_lines(files: &[SourceFile]) -> Vec<String> {
         for (line, text) in (1..).zip(file.text.lines()) {
             total += 1;
             let columns = text.chars().count();
-            if columns > COLUMNS_MAX {
+            if columns > MAX_COLUMNS {
                 places.push(file.violation(line, &format!("{columns} columns")));
             }
         }
     }
-    check_ratio("long lines", (places.len(), total), (LONG_LINES_MAX_PERCENT, 100), places)
+    check_ratio("long lines", (places.len(), total), (MAX_LONG_LINES_PERCENT, 100), places)
 }
 
 fn check_retired_words(files: &[SourceFile], word_list: &str) -> Vec<String> {

@@ -72,7 +72,7 @@ impl NodeState {
     }
 
     /// Messages of a queue or partition; a repeated request gets the same ones.
-    fn take(&self, queue: &str, request: RequestId, messages_max: usize) -> Vec<Message> {
+    fn take(&self, queue: &str, request: RequestId, max_messages: usize) -> Vec<Message> {
         let mut received = self.received.lock();
         if let Some(former) = received.get(&(request.session, request.sequence)) {
             return former.clone();
@@ -80,7 +80,7 @@ impl NodeState {
         let mut messages = self.messages.lock();
         let mut taken = Vec::new();
         let mut index = 0;
-        while index < messages.len() && taken.len() < messages_max {
+        while index < messages.len() && taken.len() < max_messages {
             if self.is_in(queue, &messages[index]) {
                 taken.extend(messages.remove(index));
             } else {
@@ -95,7 +95,7 @@ impl NodeState {
 
     async fn receive(&self, call: ReceiveRequest) -> Result<ReceiveReply, Fault> {
         let request = call.request.unwrap_or_default();
-        let mut recorded = self.new_record("Receive", call.request, vec![call.messages_max.into()]);
+        let mut recorded = self.new_record("Receive", call.request, vec![call.max_messages.into()]);
         recorded.queue.clone_from(&call.queue);
         recorded.delay_ms = call.wait_ms().into();
         self.run_script(recorded).await?;
@@ -108,7 +108,7 @@ impl NodeState {
             let messages = self.take(
                 &call.queue,
                 request,
-                usize::try_from(call.messages_max).unwrap_or(usize::MAX),
+                usize::try_from(call.max_messages).unwrap_or(usize::MAX),
             );
             if !messages.is_empty() || timeout_at(wait_until, arrived).await.is_err() {
                 return Ok(ReceiveReply { messages });
@@ -155,8 +155,12 @@ impl NodeState {
         }
         let ids =
             (1..).map(|index| request.sequence * 1000 + index).take(call.messages.len()).collect();
-        let durability =
-            Some(Durability { group: request.group, term: 1, index: request.sequence, replicas: 2 });
+        let durability = Some(Durability {
+            group: request.group,
+            term: 1,
+            index: request.sequence,
+            replicas: 2,
+        });
         Ok(SendReply { ids, durability, ..SendReply::default() })
     }
 
@@ -385,10 +389,10 @@ impl Queue for Fake {
         call: Request<TakeTransactionChecksRequest>,
     ) -> Result<Response<TakeTransactionChecksReply>, Status> {
         let call = call.into_inner();
-        let (messages_max, wait_ms) = (call.messages_max, Some(call.wait_ms));
+        let (max_messages, wait_ms) = (call.max_messages, Some(call.wait_ms));
         let receive = ReceiveRequest {
             request: call.request,
-            messages_max,
+            max_messages,
             wait_ms,
             ..ReceiveRequest::default()
         };

@@ -1,6 +1,6 @@
 //! A large backlog: memory use depends on the gaps in it, not on its length.
 
-use queue_core::limits::BATCH_MAX;
+use queue_core::limits::MAX_BATCH;
 use queue_core::{Attributes, Command, LeasedMessage};
 
 use crate::test_group::{TestGroup, message};
@@ -9,8 +9,8 @@ use crate::test_group::{TestGroup, message};
 fn million_ready_messages_are_one_range_and_one_run() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
-    let batch = vec![message("x", 0); BATCH_MAX];
-    let sends = 1_000_000_usize.div_ceil(BATCH_MAX);
+    let batch = vec![message("x", 0); MAX_BATCH];
+    let sends = 1_000_000_usize.div_ceil(MAX_BATCH);
     for send in 0..sends {
         test.run_fast(&Command::Send { queue, messages: batch.clone() });
         if send % 100 == 0 {
@@ -18,7 +18,7 @@ fn million_ready_messages_are_one_range_and_one_run() {
         }
     }
     let status = test.status(queue);
-    assert_eq!(status.counts.visible, (sends * BATCH_MAX) as u64);
+    assert_eq!(status.counts.visible, (sends * MAX_BATCH) as u64);
     assert_eq!(
         (status.memory.ranges, status.memory.runs),
         (1, 1),
@@ -33,7 +33,7 @@ fn million_ready_messages_are_one_range_and_one_run() {
 fn acks_in_any_order_leave_no_rows_behind() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..80 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); BATCH_MAX] });
+        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
     }
     let mut all = Vec::new();
     for _ in 0..80 {
@@ -42,7 +42,7 @@ fn acks_in_any_order_leave_no_rows_behind() {
     let (even, odd): (Vec<LeasedMessage>, Vec<LeasedMessage>) =
         all.into_iter().partition(|delivery| delivery.seq % 2 == 0);
     for half in [even, odd] {
-        for receipts in half.chunks(BATCH_MAX) {
+        for receipts in half.chunks(MAX_BATCH) {
             let receipts: Vec<_> = receipts.iter().map(|delivery| delivery.receipt).collect();
             assert!(test.ack(queue, &receipts).iter().all(Option::is_none));
         }
@@ -56,7 +56,7 @@ fn acks_in_any_order_leave_no_rows_behind() {
 fn remaining_message_keeps_only_the_rows_of_its_page() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..40 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); BATCH_MAX] });
+        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
     }
     let mut stays = None;
     for _ in 0..40 {
@@ -77,7 +77,7 @@ fn remaining_message_keeps_only_the_rows_of_its_page() {
 fn purge_takes_effect_at_once_and_erases_in_steps() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..80 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); BATCH_MAX] });
+        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
     }
     test.run(&Command::Purge { queue });
     assert_eq!(test.counts(queue), (0, 0, 0));

@@ -1,14 +1,14 @@
 //! Delays: a message is invisible until its delay ends.
 
 use machine::Machine as _;
-use queue_core::limits::DELAY_MS_MAX;
+use queue_core::limits::MAX_DELAY_MS;
 use queue_core::{Attributes, Command, NewMessage, Reply};
 
 use crate::test_group::{TestGroup, message};
 
 #[test]
 fn every_delay_ends_and_none_early() {
-    for delay_ms in [1, 1_023, 1_024, 59_999, 3_600_000, DELAY_MS_MAX] {
+    for delay_ms in [1, 1_023, 1_024, 59_999, 3_600_000, MAX_DELAY_MS] {
         let (mut test, queue) = TestGroup::with_queue(Attributes::default());
         test.send(queue, &[("later", delay_ms)]);
         assert_eq!(test.counts(queue), (0, 0, 1));

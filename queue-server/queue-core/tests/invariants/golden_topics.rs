@@ -35,13 +35,13 @@ fn order() -> RedriveOptions {
         sent_from: None,
         reason: Some(DeadLetterCount::Failed),
         origin: Some("o".to_owned()),
-        failed_min: 2,
-        received_min: 3,
+        min_failed: 2,
+        min_received: 3,
     };
     RedriveOptions {
         to: Some(far()),
         filter,
-        messages_max: Some(7),
+        max_messages: Some(7),
         rate: Some(5),
         is_dry_run: true,
         id: "i".to_owned(),

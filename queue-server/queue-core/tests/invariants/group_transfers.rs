@@ -6,7 +6,7 @@ use machine::{
     DeliveryReply, GroupId, Layout as _, Machine as _, OutboxStatus, OutboxStream, SystemCommand,
 };
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
-use queue_core::limits::{DEAD_LETTER_RETRY_MS, LANES_PER_QUEUE_MAX, REDRIVE_RETRY_MS};
+use queue_core::limits::{DEAD_LETTER_RETRY_MS, MAX_LANES_PER_QUEUE, REDRIVE_RETRY_MS};
 use queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, DeadLetterPolicy,
     DueWork, NewMessage, QueueAddress, QueueId, RedriveFilter, RedriveOptions, RedriveState, Reply,
@@ -311,9 +311,9 @@ fn incoming_queue_rejects_messages_when_it_has_no_free_lane() {
     let table = [
         // Messages from the source arrive before the record that opens the queue, and lanes are
         // kept until then.
-        (LANES_PER_QUEUE_MAX, &None, &full),
+        (MAX_LANES_PER_QUEUE, &None, &full),
         // The other half is reserved for the migration.
-        (LANES_PER_QUEUE_MAX / 2, &None, &full),
+        (MAX_LANES_PER_QUEUE / 2, &None, &full),
     ];
     for (lanes, from_its_source, from_another) in table {
         let (mut near, mut there) = (TestGroup::new(), TestGroup::of(FAR));
@@ -555,7 +555,7 @@ impl Pair {
                 let order = RedriveOptions {
                     to: None,
                     filter,
-                    messages_max: None,
+                    max_messages: None,
                     rate: Some(3),
                     ..RedriveOptions::default()
                 };

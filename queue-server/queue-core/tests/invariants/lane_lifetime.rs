@@ -1,7 +1,7 @@
 //! Lanes and other features: half messages, rewinds, purges, redrives and deduplication. A lane
 //! exists as long as a message needs it.
 
-use queue_core::limits::{BATCH_MAX, LANES_PER_QUEUE_MAX};
+use queue_core::limits::{MAX_BATCH, MAX_LANES_PER_QUEUE};
 use queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, EventKind, MessageId, NewMessage,
     PeekState, QueueId, RedriveFilter, RedriveOptions, RedriveState, Refusal, Reply, SearchFilter,
@@ -193,7 +193,7 @@ fn redrive_covers_all_lanes_and_keeps_their_order() {
     let order = RedriveOptions {
         to: Some(address("orders")),
         filter: RedriveFilter::default(),
-        messages_max: None,
+        max_messages: None,
         rate: None,
         ..RedriveOptions::default()
     };
@@ -210,8 +210,8 @@ fn dead_letter_waits_for_a_free_lane() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
     let queue = test.create("orders", policy("dead", DeadLetterCount::Failed, 1));
-    let groups: Vec<String> = (0..LANES_PER_QUEUE_MAX).map(|number| format!("g{number}")).collect();
-    for groups in groups.chunks(BATCH_MAX) {
+    let groups: Vec<String> = (0..MAX_LANES_PER_QUEUE).map(|number| format!("g{number}")).collect();
+    for groups in groups.chunks(MAX_BATCH) {
         let in_group = |group: &String| NewMessage { group: group.clone(), ..message("x", 0) };
         let messages = groups.iter().map(in_group).collect();
         test.run_fast(&Command::Send { queue: dead, messages });

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use machine::TimestampMs;
-use queue_core::limits::{EVENT_MS_MAX, EVENTS_ERASE_MAX, SEARCH_ROWS_MAX};
+use queue_core::limits::{MAX_EVENT_MS, MAX_EVENTS_ERASE, MAX_SEARCH_ROWS};
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, EventKind, Header, MessageId,
     NewMessage, PeekState, QueueId, Reply, SearchCursor, SearchFilter, TransactionPolicy,
@@ -11,8 +11,9 @@ use queue_core::{
 use crate::settlements::settle;
 use crate::test_group::{GROUP, START, TestGroup, message, policy};
 use EventKind::{
-    Acked, Arrived, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired, Extended, Failed,
-    HalfSent, LeaseEnded, Purged, Checked, Received, Released, Rewound, RolledBack, Sent, Visible,
+    Acked, Arrived, Checked, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired,
+    Extended, Failed, HalfSent, LeaseEnded, Purged, Received, Released, Rewound, RolledBack, Sent,
+    Visible,
 };
 
 fn traced() -> Attributes {
@@ -182,7 +183,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
     test.ack(queue, &[receipt]);
     test.pass(60_000);
     let new = test.send(queue, &[("new", 0)])[0];
-    test.now = START.plus(EVENT_MS_MAX - 1);
+    test.now = START.plus(MAX_EVENT_MS - 1);
     assert_eq!((test.tick(), rows_of_events(&test)), (0, 8));
     test.pass(1);
     test.tick();
@@ -192,7 +193,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
     );
     assert_eq!(
         test.machine().next_due(),
-        Some(START.plus(60_000 + EVENT_MS_MAX)),
+        Some(START.plus(60_000 + MAX_EVENT_MS)),
         "the age of the first event is known"
     );
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
@@ -204,7 +205,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
 fn excess_events_are_erased_in_steps() {
     let (mut test, queue) = TestGroup::with_queue(traced());
     let id = test.send(queue, &[("first", 0)])[0];
-    for _ in 0..2 * EVENTS_ERASE_MAX / 128 {
+    for _ in 0..2 * MAX_EVENTS_ERASE / 128 {
         test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); 128] });
     }
     // As if the queue had kept only the last event: version u8, next, floor, erased, then the
@@ -366,7 +367,7 @@ fn search_applies_the_whole_filter() {
             SearchFilter { sent_before: Some(START.plus(1_000)), ..some() },
             &["red apple", "green apple"],
         ),
-        (PeekState::Visible, SearchFilter { failed_min: 1, ..some() }, &["red apple"]),
+        (PeekState::Visible, SearchFilter { min_failed: 1, ..some() }, &["red apple"]),
         (
             PeekState::Visible,
             SearchFilter { body_contains: Some(Bytes::from_static(b"red")), ..some() },
@@ -418,10 +419,10 @@ fn search_pages_through_every_state() {
 #[test]
 fn one_search_reads_a_limited_number_of_messages() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    for _ in 0..=SEARCH_ROWS_MAX / 100 {
+    for _ in 0..=MAX_SEARCH_ROWS / 100 {
         test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); 100] });
     }
-    let rare = SearchFilter { failed_min: 1, ..SearchFilter::default() };
+    let rare = SearchFilter { min_failed: 1, ..SearchFilter::default() };
     let look = |after| {
         let found =
             test.machine().search(&test.store, queue, (PeekState::Visible, &rare), after, 9);
@@ -430,7 +431,7 @@ fn one_search_reads_a_limited_number_of_messages() {
     let first = look(None);
     assert_eq!(
         (first.messages.len(), first.next),
-        (0, Some(SearchCursor::Position(SEARCH_ROWS_MAX as u64)))
+        (0, Some(SearchCursor::Position(MAX_SEARCH_ROWS as u64)))
     );
     assert_eq!(look(first.next).next, None);
 }

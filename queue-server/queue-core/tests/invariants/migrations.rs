@@ -5,7 +5,7 @@ use machine::{
     DeliveryReply, EntryWriter, GroupId, Layout as _, LogIndex, Machine as _, MemoryStore,
     RequestId, SystemCommand,
 };
-use queue_core::limits::{DEAD_LETTER_RETRY_MS, LANES_PER_QUEUE_MAX};
+use queue_core::limits::{DEAD_LETTER_RETRY_MS, MAX_LANES_PER_QUEUE};
 use queue_core::{
     AssignLocation, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DirectoryCommand,
     DirectoryMachine, DueWork, MessageId, MigrationPhase, NameKind, NewMessage, QueueId, Refusal,
@@ -23,7 +23,7 @@ pub(crate) const FAR: GroupId = GroupId(9);
 pub(crate) fn carry(
     from: &mut TestGroup,
     to: &mut TestGroup,
-    bytes_max: usize,
+    max_bytes: usize,
     is_acknowledged: bool,
 ) -> bool {
     let mut has_migrated = false;
@@ -32,7 +32,7 @@ pub(crate) fn carry(
     for status in streams.collect::<Vec<_>>() {
         let records = from
             .host
-            .outbox_records(status.target, bytes_max, &from.store)
+            .outbox_records(status.target, max_bytes, &from.store)
             .expect("rows can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
         let (source, stream, epoch) = (from.group, status.target.stream, from.host.outbox_epoch());
@@ -279,7 +279,7 @@ fn migration_completes_when_the_queue_has_no_free_lane() {
     start(&mut near, FAR);
     carry(&mut near, &mut there, 1 << 20, true);
     let target = there.machine().incoming_queue_id("orders").expect("it is on its way");
-    there.insert_rows((1..=LANES_PER_QUEUE_MAX).map(|number| lane(target, number)));
+    there.insert_rows((1..=MAX_LANES_PER_QUEUE).map(|number| lane(target, number)));
     settle(&mut near, &mut there);
     assert_eq!((phase(&near), near.remains()), (Some(MigrationPhase::Done), 0));
     assert_eq!(
@@ -550,8 +550,11 @@ fn migration_is_refused_in_precedence() {
 
 /// The records for the directory.
 fn directory_records(test: &TestGroup) -> Vec<SystemCommand> {
-    let streams =
-        test.host.outbox_status().into_iter().filter(|status| status.target.group == GroupId::DIRECTORY);
+    let streams = test
+        .host
+        .outbox_status()
+        .into_iter()
+        .filter(|status| status.target.group == GroupId::DIRECTORY);
     let deliver = |status: machine::OutboxStatus| {
         let records = test
             .host
@@ -581,7 +584,8 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
         let mut store = MemoryStore::default();
         let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let (name, groups) = ("orders".to_owned(), vec![GROUP]);
-        let place = AssignLocation { kind: NameKind::Queue, name, groups, colocate_with: String::new() };
+        let place =
+            AssignLocation { kind: NameKind::Queue, name, groups, colocate_with: String::new() };
         store
             .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(place))
             .expect("a location is assigned");

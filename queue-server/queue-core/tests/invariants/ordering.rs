@@ -1,7 +1,7 @@
 //! The order of messages: strict priorities, fair sharing between tenants, and message groups that
 //! are delivered one by one.
 
-use queue_core::limits::{BATCH_MAX, GROUP_BYTES_MAX, LANES_PER_QUEUE_MAX, TENANT_BYTES_MAX};
+use queue_core::limits::{MAX_BATCH, MAX_GROUP_BYTES, MAX_LANES_PER_QUEUE, MAX_TENANT_BYTES};
 use queue_core::{
     Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Refusal, Reply,
 };
@@ -36,7 +36,7 @@ fn higher_priority_is_received_first() {
 fn tenant_with_a_backlog_does_not_delay_others() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     for _ in 0..8 {
-        send(&mut test, queue, vec![of("many", (4, "big", "")); BATCH_MAX]);
+        send(&mut test, queue, vec![of("many", (4, "big", "")); MAX_BATCH]);
     }
     test.take(queue, 5, 60_000);
     send(
@@ -217,7 +217,7 @@ fn ordering_attributes_are_refused_in_precedence() {
     let long = |bytes: usize| "x".repeat(bytes + 1);
     let worst = NewMessage {
         dedup_id: long(128),
-        ..of("x", (10, &long(TENANT_BYTES_MAX), &long(GROUP_BYTES_MAX)))
+        ..of("x", (10, &long(MAX_TENANT_BYTES), &long(MAX_GROUP_BYTES)))
     };
     let tenant = NewMessage { priority: 9, ..worst.clone() };
     let group = NewMessage { tenant: "t".to_owned(), ..tenant.clone() };
@@ -237,12 +237,12 @@ fn ordering_attributes_are_refused_in_precedence() {
 #[test]
 fn send_is_refused_only_if_it_needs_a_lane_above_the_limit() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
-    let groups: Vec<String> = (0..LANES_PER_QUEUE_MAX).map(|number| format!("g{number}")).collect();
-    for groups in groups.chunks(BATCH_MAX) {
+    let groups: Vec<String> = (0..MAX_LANES_PER_QUEUE).map(|number| format!("g{number}")).collect();
+    for groups in groups.chunks(MAX_BATCH) {
         let messages = groups.iter().map(|group| of("x", (4, "", group))).collect();
         test.run_fast(&Command::Send { queue, messages });
     }
-    assert_eq!(test.status(queue).memory.lanes, LANES_PER_QUEUE_MAX);
+    assert_eq!(test.status(queue).memory.lanes, MAX_LANES_PER_QUEUE);
     let one_more = |group: &str| Command::Send { queue, messages: vec![of("x", (4, "", group))] };
     assert_eq!(test.run_fast(&one_more("new")), Reply::Refused(Refusal::TooManyLanes));
     assert!(matches!(test.run_fast(&one_more("g7")), Reply::Sent { .. }));

@@ -1,6 +1,6 @@
 //! Queues are created, changed and deleted by name.
 
-use queue_core::limits::{METADATA_BYTES_MAX, METADATA_BYTES_PER_QUEUE_MAX};
+use queue_core::limits::{MAX_METADATA_BYTES, MAX_METADATA_BYTES_PER_QUEUE};
 use queue_core::{AttributeChanges, Attributes, Command, Refusal, Reply};
 
 use crate::migrations::{FAR, settle, start};
@@ -123,7 +123,7 @@ fn metadata_changes_by_key_together_with_the_other_attributes() {
 #[test]
 fn metadata_is_limited_for_a_queue_and_for_its_group() {
     let (mut test, _) = TestGroup::with_queue(Attributes::default());
-    let value = "v".repeat(METADATA_BYTES_PER_QUEUE_MAX - 1);
+    let value = "v".repeat(MAX_METADATA_BYTES_PER_QUEUE - 1);
     let many = (0..257).map(|key: u32| (key.to_string(), Some(String::new()))).collect();
     for changes in [
         metadata(&[("", Some("v"))]),
@@ -134,7 +134,7 @@ fn metadata_is_limited_for_a_queue_and_for_its_group() {
         assert_eq!(test.set(changes), Reply::Refused(Refusal::MetadataOutOfRange));
     }
     let attributes = Attributes::default().changed(metadata(&[("k", Some(&value))]));
-    for number in 0..METADATA_BYTES_MAX / METADATA_BYTES_PER_QUEUE_MAX {
+    for number in 0..MAX_METADATA_BYTES / MAX_METADATA_BYTES_PER_QUEUE {
         let create =
             Command::CreateQueue { name: number.to_string(), attributes: attributes.clone() };
         assert!(matches!(test.run_fast(&create), Reply::Created { .. }));

@@ -217,11 +217,11 @@ impl History {
             Step::ApplyRewind => self.apply_prepared_rewind(),
             Step::Redrive { to_orders, is_dry_run, rate } => {
                 let to = to_orders.then(|| address("orders"));
-                let (filter, messages_max) = (RedriveFilter::default(), None);
+                let (filter, max_messages) = (RedriveFilter::default(), None);
                 let order = RedriveOptions {
                     to,
                     filter,
-                    messages_max,
+                    max_messages,
                     rate: *rate,
                     is_dry_run: *is_dry_run,
                     ..RedriveOptions::default()

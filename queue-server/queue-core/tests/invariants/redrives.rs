@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use machine::Layout as _;
-use queue_core::limits::{BATCH_MAX, REDRIVE_RETRY_MS, REDRIVE_SCAN_MAX};
+use queue_core::limits::{MAX_BATCH, MAX_REDRIVE_SCAN, REDRIVE_RETRY_MS};
 use queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, DueWork, Header, NewMessage, PeekState,
     QueueAddress, QueueId, RedriveFilter, RedriveJob, RedriveOptions, RedriveState, Refusal, Reply,
@@ -17,7 +17,7 @@ fn order(to: Option<&str>) -> RedriveOptions {
     RedriveOptions {
         to,
         filter: RedriveFilter::default(),
-        messages_max: None,
+        max_messages: None,
         rate: None,
         ..RedriveOptions::default()
     }
@@ -111,8 +111,8 @@ fn redrive_moves_messages_that_match_the_whole_filter() {
         (RedriveFilter { sent_from: Some(START.plus(10)), ..all.clone() }, vec!["b", "c"]),
         (RedriveFilter { reason: Some(DeadLetterCount::Received), ..all.clone() }, vec!["c"]),
         (RedriveFilter { origin: Some("orders".into()), ..all.clone() }, vec!["a", "b"]),
-        (RedriveFilter { failed_min: 1, ..all.clone() }, vec!["a", "b", "c"]),
-        (RedriveFilter { received_min: 2, ..all.clone() }, vec![]),
+        (RedriveFilter { min_failed: 1, ..all.clone() }, vec!["a", "b", "c"]),
+        (RedriveFilter { min_received: 2, ..all.clone() }, vec![]),
         (
             RedriveFilter { origin: Some("orders".into()), sent_from: Some(START.plus(10)), ..all },
             vec!["b"],
@@ -202,7 +202,7 @@ fn redrive_keeps_its_rate_with_any_ticks() {
 #[test]
 fn redrive_ends_at_its_limit_and_skips_later_messages() {
     let (mut test, [dead, orders, _]) = dead_letter_queue();
-    start(&mut test, dead, RedriveOptions { messages_max: Some(1), ..order(None) });
+    start(&mut test, dead, RedriveOptions { max_messages: Some(1), ..order(None) });
     test.tick();
     assert_eq!((job(&test, dead).state, job(&test, dead).moved), (RedriveState::Done, 1));
     start(&mut test, dead, RedriveOptions { rate: Some(1), ..order(None) });
@@ -227,7 +227,7 @@ fn redrive_ends_at_its_limit_and_skips_later_messages() {
 fn redrives_of_a_message_are_counted() {
     let (mut test, [dead, orders, _]) = dead_letter_queue();
     for _ in 0..2 {
-        start(&mut test, dead, RedriveOptions { messages_max: Some(1), ..order(None) });
+        start(&mut test, dead, RedriveOptions { max_messages: Some(1), ..order(None) });
         test.tick();
         let delivery = test.receive(orders, 1, 1_000)[0];
         test.release(orders, delivery.receipt, 0, true);
@@ -342,21 +342,21 @@ fn full_target_blocks_the_redrive() {
 fn long_queue_is_redriven_in_steps() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     test.create("other", Attributes::default());
-    let sends = REDRIVE_SCAN_MAX.div_ceil(BATCH_MAX) + 1;
+    let sends = MAX_REDRIVE_SCAN.div_ceil(MAX_BATCH) + 1;
     for _ in 0..sends {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); BATCH_MAX] });
+        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
     }
-    let filter = RedriveFilter { received_min: 1, ..RedriveFilter::default() };
+    let filter = RedriveFilter { min_received: 1, ..RedriveFilter::default() };
     start(&mut test, queue, RedriveOptions { filter, ..order(Some("other")) });
     assert_eq!(test.tick(), 2);
     let it = job(&test, queue);
     assert_eq!(
         (it.state, it.scanned, it.matched),
-        (RedriveState::Done, (sends * BATCH_MAX) as u64, 0)
+        (RedriveState::Done, (sends * MAX_BATCH) as u64, 0)
     );
     start(&mut test, queue, order(Some("other")));
     test.tick();
-    assert_eq!(job(&test, queue).moved, (sends * BATCH_MAX) as u64);
+    assert_eq!(job(&test, queue).moved, (sends * MAX_BATCH) as u64);
 }
 
 #[test]

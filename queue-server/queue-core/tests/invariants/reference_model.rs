@@ -692,7 +692,8 @@ impl Model {
             let check_count = check_count + 1;
             let wait_ms = (u64::from(policy.first_check_s) * 1_000) << check_count;
             let next = now.plus(wait_ms.min(MAX_CHECK_INTERVAL_MS));
-            message.state = State::Half { next, check_count, is_spent: check_count >= policy.max_checks };
+            message.state =
+                State::Half { next, check_count, is_spent: check_count >= policy.max_checks };
             checks.push(TransactionCheck { id, sent: message.sent, check_count, next });
         }
         let queue = queue.id;

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use queue_core::limits::{
-    DELAY_MS_MAX, DELAYED_PER_QUEUE_MAX, HALF_MESSAGES_PER_QUEUE_MAX, LEASE_MS_MAX, MESSAGE_BITS,
-    QUEUE_ID_MAX, QUEUES_MAX, REWIND_POSITIONS_MAX, TICK_ITEMS_MAX, UNSETTLED_PER_QUEUE_MAX,
+    MAX_DELAY_MS, MAX_DELAYED_PER_QUEUE, MAX_HALF_MESSAGES_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUE_ID,
+    MAX_QUEUES, MAX_REWIND_POSITIONS, MAX_TICK_ITEMS, MAX_UNSETTLED_PER_QUEUE, MESSAGE_BITS,
 };
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
@@ -115,11 +115,11 @@ fn create_is_refused_in_precedence() {
         refused(&mut test, &create("new", attributes), Refusal::TransactionOutOfRange);
     }
     let worst = Attributes { transaction: Some(broken_transactions()[0]), ..Attributes::default() };
-    test.insert_rows([(vec![0x10], [vec![1], QUEUE_ID_MAX.to_be_bytes().to_vec()].concat())]);
+    test.insert_rows([(vec![0x10], [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec()].concat())]);
     refused(&mut test, &create("new", worst.clone()), Refusal::NumbersExhausted);
 
     let mut test = TestGroup::new();
-    for number in 0..QUEUES_MAX {
+    for number in 0..MAX_QUEUES {
         test.run_fast(&create(&format!("q{number}"), Attributes::default()));
     }
     refused(&mut test, &create("new", ladder[8].0.clone()), Refusal::DeadLetterQueueMissing);
@@ -169,8 +169,8 @@ fn send_is_refused_in_precedence() {
         ..NewMessage::default()
     };
     let good = message("x", 0);
-    let late = new(&Bytes::new(), DELAY_MS_MAX + 1, &unnamed);
-    let empty = new(&Bytes::new(), DELAY_MS_MAX, &unnamed);
+    let late = new(&Bytes::new(), MAX_DELAY_MS + 1, &unnamed);
+    let empty = new(&Bytes::new(), MAX_DELAY_MS, &unnamed);
     let fat = new(&large, 0, &unnamed);
     let table: Vec<(QueueId, Vec<NewMessage>, Refusal)> = vec![
         (NOWHERE, vec![], Refusal::CountOutOfRange),
@@ -211,7 +211,7 @@ fn send_is_refused_at_the_limits_of_large_queues() {
         let count = u32::try_from(count).expect("the limit fits the row");
         [(key, [vec![1], 0_u32.to_be_bytes().to_vec(), count.to_be_bytes().to_vec()].concat())]
     };
-    test.insert_rows(span(DELAYED_PER_QUEUE_MAX - 1));
+    test.insert_rows(span(MAX_DELAYED_PER_QUEUE - 1));
     refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 1); 2] },
@@ -268,16 +268,16 @@ fn receive_is_refused_in_precedence() {
     test.send(queue, &[("x", 0)]);
     let receive =
         |queue, count, lease_ms| Command::Receive { queue, count, lease_ms: Some(lease_ms) };
-    test.insert_rows((0..UNSETTLED_PER_QUEUE_MAX).map(attempts_row(queue)));
+    test.insert_rows((0..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
     test.insert_rows([counters(&test, queue, |row| {
         row[9..17].copy_from_slice(&(1_u64 << 44).to_be_bytes());
     })]);
     let table = [
         (receive(NOWHERE, 0, 0), Refusal::CountOutOfRange),
         (receive(NOWHERE, 129, 0), Refusal::CountOutOfRange),
-        (receive(NOWHERE, 1, LEASE_MS_MAX + 1), Refusal::QueueMissing),
-        (receive(queue, 1, LEASE_MS_MAX + 1), Refusal::LeaseOutOfRange),
-        (receive(queue, 128, LEASE_MS_MAX), Refusal::TooManyLeased),
+        (receive(NOWHERE, 1, MAX_LEASE_MS + 1), Refusal::QueueMissing),
+        (receive(queue, 1, MAX_LEASE_MS + 1), Refusal::LeaseOutOfRange),
+        (receive(queue, 128, MAX_LEASE_MS), Refusal::TooManyLeased),
     ];
     for (command, refusal) in table {
         refused(&mut test, &command, refusal);
@@ -296,7 +296,7 @@ fn redeliveries_are_possible_at_the_limit_of_unsettled_messages() {
     test.send(queue, &[("tried", 0), ("fresh", 0)]);
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     test.release(queue, receipt, 0, false);
-    test.insert_rows((1..UNSETTLED_PER_QUEUE_MAX).map(attempts_row(queue)));
+    test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
     assert_eq!(test.take(queue, 128, 1_000), ["tried"]);
     refused(
         &mut test,
@@ -325,7 +325,7 @@ fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
         }
         let messages = new.iter().map(|priority| of("new", *priority, "")).collect();
         test.run(&Command::Send { queue, messages });
-        test.insert_rows((3..UNSETTLED_PER_QUEUE_MAX).map(attempts_row(queue)));
+        test.insert_rows((3..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
         let receive = Command::Receive { queue, count: 2, lease_ms: None };
         let first = test.receive(queue, 2, 60_000);
         assert_eq!(
@@ -352,7 +352,7 @@ fn redelivery_passes_new_messages_at_the_limit() {
         let taken = test.receive(queue, 2, 1_000);
         test.ack(queue, &[taken[0].receipt]);
         test.release(queue, taken[1].receipt, 0, false);
-        test.insert_rows((1..UNSETTLED_PER_QUEUE_MAX).map(attempts_row(queue)));
+        test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
         let places = test
             .machine()
             .rewind_positions(&test.store, queue, START, None)
@@ -398,17 +398,17 @@ fn commands_with_receipts_are_refused_in_precedence() {
         (extend(NOWHERE, 0, 0), Refusal::CountOutOfRange),
         (extend(NOWHERE, 1, 0), Refusal::QueueMissing),
         (extend(queue, 1, 0), Refusal::LeaseOutOfRange),
-        (extend(queue, 1, LEASE_MS_MAX + 1), Refusal::LeaseOutOfRange),
-        (release(NOWHERE, 129, DELAY_MS_MAX + 1), Refusal::CountOutOfRange),
-        (release(NOWHERE, 1, DELAY_MS_MAX + 1), Refusal::QueueMissing),
-        (release(queue, 1, DELAY_MS_MAX + 1), Refusal::DelayOutOfRange),
+        (extend(queue, 1, MAX_LEASE_MS + 1), Refusal::LeaseOutOfRange),
+        (release(NOWHERE, 129, MAX_DELAY_MS + 1), Refusal::CountOutOfRange),
+        (release(NOWHERE, 1, MAX_DELAY_MS + 1), Refusal::QueueMissing),
+        (release(queue, 1, MAX_DELAY_MS + 1), Refusal::DelayOutOfRange),
         (give_back(NOWHERE, 0), Refusal::CountOutOfRange),
         (give_back(NOWHERE, 129), Refusal::CountOutOfRange),
         (give_back(NOWHERE, 128), Refusal::QueueMissing),
         (Command::Purge { queue: NOWHERE }, Refusal::QueueMissing),
         (Command::Tick { items: vec![] }, Refusal::CountOutOfRange),
         (
-            Command::Tick { items: vec![DueWork::Erase { queue }; TICK_ITEMS_MAX + 1] },
+            Command::Tick { items: vec![DueWork::Erase { queue }; MAX_TICK_ITEMS + 1] },
             Refusal::CountOutOfRange,
         ),
     ];
@@ -417,13 +417,13 @@ fn commands_with_receipts_are_refused_in_precedence() {
     }
     let stale = vec![Some(Refusal::StaleReceipt)];
     assert_eq!(test.ack(queue, &[receipt]), stale);
-    let extended = test.run(&extend(queue, 1, LEASE_MS_MAX));
+    let extended = test.run(&extend(queue, 1, MAX_LEASE_MS));
     assert_eq!(
         extended,
-        Reply::Extended { deadline: test.now.plus(LEASE_MS_MAX), results: stale.clone() }
+        Reply::Extended { deadline: test.now.plus(MAX_LEASE_MS), results: stale.clone() }
     );
     assert_eq!(
-        test.run(&release(queue, 1, DELAY_MS_MAX)),
+        test.run(&release(queue, 1, MAX_DELAY_MS)),
         Reply::Settled { results: stale.clone() }
     );
     assert_eq!(test.run(&give_back(queue, 1)), Reply::Settled { results: stale });
@@ -442,7 +442,7 @@ fn half_messages_are_refused_in_precedence() {
                 .concat();
         (key, [vec![1], vec![0xff; 16], vec![0; 9]].concat())
     };
-    test.insert_rows((0..HALF_MESSAGES_PER_QUEUE_MAX).map(check_row));
+    test.insert_rows((0..MAX_HALF_MESSAGES_PER_QUEUE).map(check_row));
     let send = |queue, messages| Command::Send { queue, messages };
     let confirm =
         |queue, count| Command::Confirm { queue, ids: vec![MessageId(1); count], is_commit: true };
@@ -473,7 +473,7 @@ fn rewind_is_refused_in_precedence() {
     let rewind = |queue, places| Command::Rewind { queue, to: START, positions: places };
     refused(
         &mut test,
-        &rewind(NOWHERE, vec![1; REWIND_POSITIONS_MAX + 1]),
+        &rewind(NOWHERE, vec![1; MAX_REWIND_POSITIONS + 1]),
         Refusal::CountOutOfRange,
     );
     refused(&mut test, &rewind(NOWHERE, vec![1]), Refusal::QueueMissing);

@@ -1,6 +1,6 @@
 //! Rewinds: acked messages become visible again in their order, as long as they are retained.
 
-use queue_core::limits::{BATCH_MAX, PAGE};
+use queue_core::limits::{MAX_BATCH, PAGE};
 use queue_core::{
     AttributeChanges, Attributes, Command, NewMessage, PeekState, QueueId, Refusal, Reply,
 };
@@ -193,9 +193,9 @@ fn acked_messages_are_retained_and_then_erased() {
 #[test]
 fn switching_rewinds_off_drops_all_retained_messages() {
     let (mut test, queue) = kept(3_600);
-    let batches = usize::try_from(3 * PAGE).expect("a page is small") / BATCH_MAX;
+    let batches = usize::try_from(3 * PAGE).expect("a page is small") / MAX_BATCH;
     for _ in 0..batches {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); BATCH_MAX] });
+        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
         let receipts: Vec<_> =
             test.receive(queue, 128, 60_000).iter().map(|delivery| delivery.receipt).collect();
         test.ack(queue, &receipts);
@@ -219,17 +219,17 @@ fn switching_rewinds_off_drops_all_retained_messages() {
 fn rewind_of_a_long_queue_changes_few_rows() {
     let (mut test, queue) = kept(3_600);
     for _ in 0..80 {
-        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); BATCH_MAX] });
+        test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
         let receipts: Vec<_> =
             test.receive(queue, 128, 60_000).iter().map(|delivery| delivery.receipt).collect();
         test.ack(queue, &receipts);
         test.pass(1_000);
     }
-    assert_eq!(rewind(&mut test, queue, START.plus(40_000)), 40 * BATCH_MAX as u64);
+    assert_eq!(rewind(&mut test, queue, START.plus(40_000)), 40 * MAX_BATCH as u64);
     let status = test.status(queue);
     assert_eq!(
         (status.counts.visible, status.counts.rewindable),
-        (40 * BATCH_MAX as u64, 40 * BATCH_MAX as u64)
+        (40 * MAX_BATCH as u64, 40 * MAX_BATCH as u64)
     );
     assert_eq!((status.memory.ranges, status.memory.retained_ranges), (1, 1));
 }

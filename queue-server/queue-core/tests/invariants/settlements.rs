@@ -1,7 +1,7 @@
 //! Settlements: what a receipt can still do after its lease has ended, and leases of no duration.
 
 use queue_core::SettleAction::{Ack, AckLate, SetLease};
-use queue_core::limits::LEASE_MS_MAX;
+use queue_core::limits::MAX_LEASE_MS;
 use queue_core::{
     Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, QueueId, Refusal, Reply,
     SettleAction, Settlement,
@@ -109,18 +109,18 @@ fn lease_ends_at_most_twelve_hours_after_the_receive() {
     test.run(&Command::Extend { queue, receipts: vec![delivery.receipt], lease_ms: 5_000 });
     test.pass(2_500);
     for (lease_ms, expected) in [
-        (LEASE_MS_MAX + 1, Some(Refusal::LeaseOutOfRange)),
-        (LEASE_MS_MAX - 2_999, Some(Refusal::LeaseTooLong)),
-        (LEASE_MS_MAX - 3_000, None),
+        (MAX_LEASE_MS + 1, Some(Refusal::LeaseOutOfRange)),
+        (MAX_LEASE_MS - 2_999, Some(Refusal::LeaseTooLong)),
+        (MAX_LEASE_MS - 3_000, None),
         (10, None),
-        (LEASE_MS_MAX - 2_999, Some(Refusal::LeaseTooLong)),
+        (MAX_LEASE_MS - 2_999, Some(Refusal::LeaseTooLong)),
         (0, None),
     ] {
         assert_eq!(settle(&mut test, queue, delivery, SetLease(lease_ms)), expected, "{lease_ms}");
     }
     let again = test.receive(queue, 1, 1_000)[0];
     assert_eq!((again.attempts.received, again.attempts.failed), (2, 0));
-    assert_eq!(settle(&mut test, queue, again, SetLease(LEASE_MS_MAX)), None, "a new receive");
+    assert_eq!(settle(&mut test, queue, again, SetLease(MAX_LEASE_MS)), None, "a new receive");
 }
 
 #[test]

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use machine::GroupId;
 use queue_core::limits::{
-    BATCH_MAX, MESSAGE_BITS, PUBLISH_BYTES_MAX, QUEUE_ID_MAX, REDRIVE_RATE_MAX,
-    SUBSCRIPTIONS_PER_TOPIC_MAX, TOPICS_MAX,
+    MAX_BATCH, MAX_PUBLISH_BYTES, MAX_QUEUE_ID, MAX_REDRIVE_RATE, MAX_SUBSCRIPTIONS_PER_TOPIC,
+    MAX_TOPICS, MESSAGE_BITS,
 };
 use queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, FilterKind, Header, Publication,
@@ -33,7 +33,7 @@ fn in_directory_group(queue: &str) -> QueueAddress {
 }
 
 fn use_up_ids(test: &mut TestGroup) {
-    test.insert_rows([(vec![0x10], [vec![1], QUEUE_ID_MAX.to_be_bytes().to_vec()].concat())]);
+    test.insert_rows([(vec![0x10], [vec![1], MAX_QUEUE_ID.to_be_bytes().to_vec()].concat())]);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn create_topic_is_refused_in_precedence() {
     refused(&mut test, create("news", bad), Refusal::MaxMessageBytesOutOfRange);
     refused(&mut test, create("news", less), Refusal::RetentionOutOfRange);
     refused(&mut test, create("news", good), Refusal::TopicExists);
-    for number in 1..TOPICS_MAX {
+    for number in 1..MAX_TOPICS {
         test.run_fast(&Command::Topic(create(&format!("t{number}"), good)));
     }
     refused(&mut test, create("news", good), Refusal::TopicExists);
@@ -149,7 +149,7 @@ fn subscribe_is_refused_in_precedence() {
         for (attributes, refusal) in &ladder {
             refused(&mut test, make("news", "s", attributes), *refusal);
         }
-        for number in 1..SUBSCRIPTIONS_PER_TOPIC_MAX {
+        for number in 1..MAX_SUBSCRIPTIONS_PER_TOPIC {
             test.run_fast(&Command::Topic(make("news", &format!("s{number}"), &pushed())));
         }
         refused(&mut test, make("news", "s", &ladder[8].0), Refusal::EndpointQueueMissing);
@@ -216,7 +216,7 @@ fn publish_is_refused_in_precedence() {
     let key = Publication { tags: vec![name("t")], ..tags.clone() };
     let good = publication("x", &["t"]);
     refused(&mut test, make(nowhere, vec![]), Refusal::CountOutOfRange);
-    refused(&mut test, make(nowhere, vec![worst.clone(); BATCH_MAX + 1]), Refusal::CountOutOfRange);
+    refused(&mut test, make(nowhere, vec![worst.clone(); MAX_BATCH + 1]), Refusal::CountOutOfRange);
     refused(&mut test, make(nowhere, vec![large.clone(), worst]), Refusal::BodyEmpty);
     refused(&mut test, make(topic, vec![headers.clone(), large]), Refusal::BodyTooLarge);
     refused(&mut test, make(nowhere, vec![tags.clone(), headers]), Refusal::HeadersOutOfRange);
@@ -247,13 +247,13 @@ fn publish_is_refused_if_it_would_write_too_much() {
     let topic = create_topic(&mut test, "news", attributes);
     let large = Publication { body: Bytes::from(vec![b'x'; 1_048_576]), ..publication("", &[]) };
     let publish = |count| TopicCommand::Publish { topic, messages: vec![large.clone(); count] };
-    let copies_max = PUBLISH_BYTES_MAX / 1_048_576;
+    let max_copies = MAX_PUBLISH_BYTES / 1_048_576;
     for number in 0..16 {
         subscribe(&mut test, "news", &format!("s{number}"), pushed());
     }
     refused(&mut test, publish(17), Refusal::SendTooLarge);
-    refused(&mut test, publish(copies_max / 16 + 1), Refusal::PublishTooLarge);
-    let small = TopicCommand::Publish { topic, messages: vec![publication("x", &[]); BATCH_MAX] };
+    refused(&mut test, publish(max_copies / 16 + 1), Refusal::PublishTooLarge);
+    let small = TopicCommand::Publish { topic, messages: vec![publication("x", &[]); MAX_BATCH] };
     for number in 16..129 {
         subscribe(&mut test, "news", &format!("s{number}"), pushed());
     }
@@ -279,7 +279,7 @@ fn redrive_and_stop_are_refused_in_precedence() {
     let order = |header, to: QueueAddress, rate| RedriveOptions {
         to: Some(to),
         filter: RedriveFilter { header, ..RedriveFilter::default() },
-        messages_max: None,
+        max_messages: None,
         rate: Some(rate),
         ..RedriveOptions::default()
     };
@@ -301,13 +301,13 @@ fn redrive_and_stop_are_refused_in_precedence() {
         Refusal::GroupOutOfRange,
     );
     refused(&mut test, redrive(queue, order(None, address("orders"), 0)), Refusal::RateOutOfRange);
-    let too_fast = order(None, address("orders"), REDRIVE_RATE_MAX + 1);
+    let too_fast = order(None, address("orders"), MAX_REDRIVE_RATE + 1);
     refused(&mut test, redrive(queue, too_fast), Refusal::RateOutOfRange);
-    let none = RedriveOptions { messages_max: Some(0), ..order(None, address("orders"), 1) };
+    let none = RedriveOptions { max_messages: Some(0), ..order(None, address("orders"), 1) };
     refused(&mut test, redrive(queue, none), Refusal::RateOutOfRange);
     refused(
         &mut test,
-        redrive(queue, order(None, address("orders"), REDRIVE_RATE_MAX)),
+        redrive(queue, order(None, address("orders"), MAX_REDRIVE_RATE)),
         Refusal::RedriveToItself,
     );
     refused(

@@ -1,7 +1,7 @@
 //! Transactions: half messages are invisible until their producer commits them. The producer is
 //! asked in growing intervals.
 
-use queue_core::limits::{DECISIONS_MAX, HALF_MESSAGES_PER_QUEUE_MAX, MAX_CHECK_INTERVAL_MS};
+use queue_core::limits::{MAX_CHECK_INTERVAL_MS, MAX_DECISIONS, MAX_HALF_MESSAGES_PER_QUEUE};
 use queue_core::{
     AttributeChanges, Attributes, Command, MessageId, NewMessage, PeekState, QueueId, Refusal,
     Reply, TransactionCheck, TransactionPolicy,
@@ -95,20 +95,20 @@ fn decision_can_be_repeated_but_not_changed() {
 fn queue_remembers_a_limited_number_of_decisions() {
     let (mut test, queue) = transactional_queue(5, 3);
     let mut all = Vec::new();
-    for _ in 0..=DECISIONS_MAX.div_ceil(128) {
+    for _ in 0..=MAX_DECISIONS.div_ceil(128) {
         let ids = halves(&mut test, queue, &["x"; 128]);
         assert!(confirm(&mut test, queue, &ids, false).iter().all(Option::is_none));
         all.extend(ids);
     }
     assert_eq!(confirm(&mut test, queue, &all[all.len() - 1..], false), [None]);
-    assert_eq!(confirm(&mut test, queue, &all[all.len() - DECISIONS_MAX..][..1], false), [None]);
+    assert_eq!(confirm(&mut test, queue, &all[all.len() - MAX_DECISIONS..][..1], false), [None]);
     assert_eq!(
         confirm(&mut test, queue, &all[..1], false),
         [Some(Refusal::HalfSettled)],
         "the decision is forgotten"
     );
     let rows = test.store.rows().filter(|(key, _)| key.first() == Some(&0x22)).count();
-    assert_eq!(rows, DECISIONS_MAX);
+    assert_eq!(rows, MAX_DECISIONS);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
     assert_eq!(test.remains(), 0);
@@ -121,7 +121,8 @@ fn transaction_checks_are_repeated_in_doubling_intervals() {
     assert_eq!(ask(&mut test, queue, 9), []);
     assert_eq!(test.machine().next_transaction_check(queue), Some(START.plus(5_000)));
     test.pass(5_000);
-    let transaction_check = |id, check_count, next| TransactionCheck { id, sent: START, check_count, next };
+    let transaction_check =
+        |id, check_count, next| TransactionCheck { id, sent: START, check_count, next };
     assert_eq!(ask(&mut test, queue, 1), [transaction_check(ids[0], 1, START.plus(15_000))]);
     assert_eq!(ask(&mut test, queue, 9), [transaction_check(ids[1], 1, START.plus(15_000))]);
     assert_eq!(ask(&mut test, queue, 9), []);
@@ -219,7 +220,7 @@ fn half_messages_can_be_decided_without_the_policy() {
 fn queue_has_a_limited_number_of_half_messages() {
     let (mut test, queue) = transactional_queue(5, 3);
     let half = NewMessage { is_half: true, ..message("x", 0) };
-    let full = usize::try_from(HALF_MESSAGES_PER_QUEUE_MAX).expect("the limit is small");
+    let full = usize::try_from(MAX_HALF_MESSAGES_PER_QUEUE).expect("the limit is small");
     for _ in 0..full / 100 {
         test.run_fast(&Command::Send { queue, messages: vec![half.clone(); 100] });
     }

@@ -8,7 +8,7 @@
 
 use std::borrow::Cow;
 
-use super::limits::PARAM_NAME_BYTES_MAX;
+use super::limits::MAX_PARAM_NAME_BYTES;
 
 pub(crate) type CmqResult<T> = Result<T, CmqError>;
 
@@ -32,7 +32,7 @@ impl CmqCode {
     /// The error, with `%s` replaced. A long text is cut, because clients choose it and it waits in
     /// memory until its connection takes it.
     pub(crate) fn about(self, what: &str) -> CmqError {
-        let what = what.get(..what.floor_char_boundary(PARAM_NAME_BYTES_MAX)).unwrap_or_default();
+        let what = what.get(..what.floor_char_boundary(MAX_PARAM_NAME_BYTES)).unwrap_or_default();
         CmqError {
             code: self.code,
             module: self.module,

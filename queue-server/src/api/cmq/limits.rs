@@ -7,20 +7,20 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Messages of one batch, and elements of any repeated parameter.
-pub(crate) const BATCH_MAX: usize = 16;
+pub(crate) const MAX_BATCH: usize = 16;
 /// Bytes of the bodies of one batch (10300).
-pub(crate) const BATCH_BYTES_MAX: usize = 1_048_576;
+pub(crate) const MAX_BATCH_BYTES: usize = 1_048_576;
 /// Bytes of one request, decoded: 1 MB of bodies, and room for the rest (10420).
-pub(crate) const REQUEST_BYTES_MAX: usize = BATCH_BYTES_MAX + 64 * 1024;
+pub(crate) const MAX_REQUEST_BYTES: usize = MAX_BATCH_BYTES + 64 * 1024;
 /// Bytes of one request, encoded: percent-encoding may triple them.
-pub(crate) const ENCODED_BYTES_MAX: usize = 3 * REQUEST_BYTES_MAX;
+pub(crate) const MAX_ENCODED_BYTES: usize = 3 * MAX_REQUEST_BYTES;
 /// Parameters of one request.
-pub(crate) const PARAMS_MAX: usize = 256;
+pub(crate) const MAX_PARAMS: usize = 256;
 /// Bytes of a parameter's name.
-pub(crate) const PARAM_NAME_BYTES_MAX: usize = 128;
+pub(crate) const MAX_PARAM_NAME_BYTES: usize = 128;
 
 /// Characters of the name of a new queue, topic or subscription.
-pub(crate) const NAME_CHARS_MAX: usize = 64;
+pub(crate) const MAX_NAME_CHARS: usize = 64;
 /// `maxMsgHeapNum`.
 pub(crate) const HEAP_MESSAGES: RangeInclusive<u64> = 1_000_000..=1_000_000_000;
 /// `visibilityTimeout`, seconds.
@@ -42,31 +42,31 @@ pub(crate) const QUERY_COUNT: RangeInclusive<u64> = 1..=1_000;
 /// `msgRetentionSeconds` of a topic.
 pub(crate) const TOPIC_RETENTION_S: RangeInclusive<u64> = 60..=86_400;
 /// Longest poll, seconds. A longer or a negative time is limited to the range.
-pub(crate) const POLL_S_MAX: u64 = 30;
+pub(crate) const MAX_POLL_S: u64 = 30;
 /// Longest delay, seconds: the limit in Tencent's Go SDK (the documentation has 3,600).
-pub(crate) const DELAY_S_MAX: u64 = 6_048_000;
+pub(crate) const MAX_DELAY_S: u64 = 6_048_000;
 /// Elements of a page. The documentation has 100 for subscriptions and 50 for the rest; the sample
 /// of the Java TCP SDK requests 100 queues.
 pub(crate) const PAGE: RangeInclusive<u64> = 0..=100;
 /// Elements of a page by default.
 pub(crate) const PAGE_DEFAULT: u64 = 20;
 /// Largest offset of a page.
-pub(crate) const OFFSET_MAX: u64 = 1_000_000;
+pub(crate) const MAX_OFFSET: u64 = 1_000_000;
 
 /// Tags of a message, filter tags or binding keys of a subscription.
-pub(crate) const TAGS_MAX: usize = 5;
+pub(crate) const MAX_TAGS: usize = 5;
 /// Characters of a tag.
-pub(crate) const TAG_CHARS_MAX: usize = 16;
+pub(crate) const MAX_TAG_CHARS: usize = 16;
 /// Bytes of a routing key or a binding key.
-pub(crate) const ROUTING_KEY_BYTES_MAX: usize = 64;
+pub(crate) const MAX_ROUTING_KEY_BYTES: usize = 64;
 /// Dots in a routing key or a binding key.
-pub(crate) const ROUTING_KEY_DOTS_MAX: usize = 15;
+pub(crate) const MAX_ROUTING_KEY_DOTS: usize = 15;
 /// Bytes of an endpoint.
-pub(crate) const ENDPOINT_BYTES_MAX: usize = 500;
+pub(crate) const MAX_ENDPOINT_BYTES: usize = 500;
 
 /// Time for an action without its poll: clients wait for the poll and 3 s.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_900);
 
-const _: () = assert!(PARAMS_MAX * PARAM_NAME_BYTES_MAX <= REQUEST_BYTES_MAX);
-const _: () = assert!(BATCH_BYTES_MAX < REQUEST_BYTES_MAX);
-const _: () = assert!(BATCH_MAX <= proto::limits::MESSAGES_PER_CALL_MAX);
+const _: () = assert!(MAX_PARAMS * MAX_PARAM_NAME_BYTES <= MAX_REQUEST_BYTES);
+const _: () = assert!(MAX_BATCH_BYTES < MAX_REQUEST_BYTES);
+const _: () = assert!(MAX_BATCH <= proto::limits::MAX_MESSAGES_PER_CALL);

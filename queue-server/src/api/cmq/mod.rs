@@ -19,14 +19,14 @@ pub(crate) use self::limits::*;
 use crate::service::{Caller, QueueService, ServiceError, ServiceOperation};
 
 /// Half messages in one check.
-const CHECKS_MAX: u32 = 128;
+const MAX_CHECKS: u32 = 128;
 /// A check waits this long for half messages, then the connection starts another one with the
 /// queues that were added meanwhile.
 const CHECKS_WAIT: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Time in which a receive may end although its client has disconnected: the client may repeat the
 /// request on another connection.
-const FINISH_MAX: Duration = Duration::from_millis(250);
+const MAX_FINISH: Duration = Duration::from_millis(250);
 
 /// CMQ's view of the queue service.
 #[derive(Clone)]
@@ -155,15 +155,15 @@ impl Cmq {
         let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
         let call = ReceiveRequest {
             queue,
-            messages_max: u32::try_from(count).unwrap_or(u32::MAX),
+            max_messages: u32::try_from(count).unwrap_or(u32::MAX),
             wait_ms: wait_s.map(millis),
             lease_ms: lease_s.map(|seconds| u64::from(seconds) * 1_000),
             ..ReceiveRequest::default()
         };
-        let within = Duration::from_secs(wait_s.unwrap_or(POLL_S_MAX)) + RESPONSE_TIMEOUT;
+        let within = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
         let gone = async {
             client.ended().await;
-            sleep(FINISH_MAX).await;
+            sleep(MAX_FINISH).await;
         };
         tokio::select! {
             received = self.service.call(caller, call) => match received {
@@ -261,7 +261,7 @@ impl Cmq {
             for (queue, exact) in queues.iter().zip(&exact_names) {
                 let call = TakeTransactionChecksRequest {
                     queue: exact.clone(),
-                    messages_max: CHECKS_MAX,
+                    max_messages: MAX_CHECKS,
                     ..TakeTransactionChecksRequest::default()
                 };
                 match timeout(RESPONSE_TIMEOUT, self.service.call(caller, call)).await {
@@ -309,5 +309,5 @@ pub(crate) fn check_whole_queue(name: &str) -> CmqResult<()> {
 /// Source: CMQ documentation 406/5832 (letters, digits, `-`). Tencent's Go SDK also accepts `_`.
 pub(crate) fn is_new_name(name: &str) -> bool {
     let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
-    starts_with_letter && name.len() <= NAME_CHARS_MAX && !name.contains('.') && is_queue_name(name)
+    starts_with_letter && name.len() <= MAX_NAME_CHARS && !name.contains('.') && is_queue_name(name)
 }

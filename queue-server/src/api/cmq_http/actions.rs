@@ -3,7 +3,7 @@
 //! Names are case-insensitive: a Java SDK sends `ClearSUbscriptionFIlterTags`.
 
 use proto::queue::v1::ListSubscriptionsRequest;
-use queue_core::limits::SUBSCRIPTIONS_PER_TOPIC_MAX;
+use queue_core::limits::MAX_SUBSCRIPTIONS_PER_TOPIC;
 use queue_core::{NameKind, Permission};
 
 use super::answers::Fields;
@@ -192,7 +192,7 @@ fn value_mut<'a>(pairs: &'a mut [Parameter], name: &str) -> Option<&'a mut Strin
 async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter]) -> CmqResult<()> {
     let topic = Params::new(pairs).required("topicName")?.to_owned();
     let Some(name) = value_mut(pairs, "subscriptionName") else { return Ok(()) };
-    let limit = u32::try_from(SUBSCRIPTIONS_PER_TOPIC_MAX).unwrap_or(u32::MAX);
+    let limit = u32::try_from(MAX_SUBSCRIPTIONS_PER_TOPIC).unwrap_or(u32::MAX);
     let call =
         ListSubscriptionsRequest { topic, search: name.clone(), after: String::new(), limit };
     // The action reports a missing topic, after the errors of its parameters.

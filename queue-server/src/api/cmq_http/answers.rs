@@ -51,10 +51,10 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
     let mut fields = object(json!({
         "queueId": id("queue", queue.group, queue.queue_id),
         "queueName": queue.queue,
-        "maxMsgHeapNum": attributes.messages_max(),
+        "maxMsgHeapNum": attributes.max_messages(),
         "pollingWaitSeconds": attributes.poll_wait_s(),
         "visibilityTimeout": attributes.lease_s(),
-        "maxMsgSize": attributes.message_bytes_max(),
+        "maxMsgSize": attributes.max_message_bytes(),
         "msgRetentionSeconds": attributes.retention_s(),
         "createTime": seconds(queue.created_ms),
         "lastModifyTime": seconds(queue.modified_ms),
@@ -76,7 +76,7 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
         };
         fields.insert("deadLetterQueueName".to_owned(), json!(policy.queue));
         fields.insert("policy".to_owned(), json!(number));
-        fields.insert(limit.to_owned(), json!(policy.times_max));
+        fields.insert(limit.to_owned(), json!(policy.max_times));
     }
     if let Some(policy) = attributes.transaction {
         fields.insert("firstQueryInterval".to_owned(), json!(policy.first_check_s));
@@ -144,7 +144,7 @@ pub(super) fn topic(topic: &GetTopicReply) -> Fields {
         "topicId": id("topic", topic.group, topic.topic_id),
         "topicName": topic.topic,
         "msgCount": topic.waiting,
-        "maxMsgSize": attributes.message_bytes_max(),
+        "maxMsgSize": attributes.max_message_bytes(),
         "msgRetentionSeconds": attributes.retention_s(),
         "createTime": seconds(topic.created_ms),
         "lastModifyTime": seconds(topic.modified_ms),

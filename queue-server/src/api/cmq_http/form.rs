@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use percent_encoding::percent_decode;
 
 use crate::api::cmq::{
-    CmqError, CmqResult, PARAM_NAME_BYTES_MAX, PARAMS_MAX, REQUEST_BYTES_MAX, codes,
+    CmqError, CmqResult, MAX_PARAM_NAME_BYTES, MAX_PARAMS, MAX_REQUEST_BYTES, codes,
 };
 
 /// Name and value, decoded.
@@ -23,13 +23,13 @@ pub(super) fn parse(query: &[u8], body: &[u8]) -> CmqResult<Vec<Parameter>> {
         let at = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
         let (name, value) = part.split_at(at);
         let name = decode(name).ok_or_else(|| codes::UNREADABLE.about("request"))?;
-        CmqError::unless(name.len() <= PARAM_NAME_BYTES_MAX, codes::UNREADABLE.about("request"))?;
+        CmqError::unless(name.len() <= MAX_PARAM_NAME_BYTES, codes::UNREADABLE.about("request"))?;
         let value = decode(value.strip_prefix(b"=").unwrap_or(value))
             .ok_or_else(|| codes::UNREADABLE.about(&name))?;
         bytes = bytes.saturating_add(name.len()).saturating_add(value.len());
-        CmqError::unless(bytes <= REQUEST_BYTES_MAX, codes::UNREADABLE.about(&name))?;
+        CmqError::unless(bytes <= MAX_REQUEST_BYTES, codes::UNREADABLE.about(&name))?;
         pairs.push((name, value));
-        CmqError::unless(pairs.len() <= PARAMS_MAX, codes::UNREADABLE.about("request"))?;
+        CmqError::unless(pairs.len() <= MAX_PARAMS, codes::UNREADABLE.about("request"))?;
     }
     let mut names = BTreeSet::new();
     match pairs.iter().find(|(name, _)| !names.insert(name.as_str())) {
@@ -76,9 +76,9 @@ mod tests {
 
     #[test]
     fn an_error_names_the_parameter_that_cannot_be_read() {
-        let long_name = format!("{}=1", "n".repeat(PARAM_NAME_BYTES_MAX + 1));
-        let many = (0..=PARAMS_MAX).map(|number| format!("p{number}=&")).collect::<String>();
-        let large = format!("msgBody={}", "x".repeat(REQUEST_BYTES_MAX));
+        let long_name = format!("{}=1", "n".repeat(MAX_PARAM_NAME_BYTES + 1));
+        let many = (0..=MAX_PARAMS).map(|number| format!("p{number}=&")).collect::<String>();
+        let large = format!("msgBody={}", "x".repeat(MAX_REQUEST_BYTES));
         let table: [(&[u8], CmqError); 7] = [
             (b"msgBody=%ff", codes::UNREADABLE.about("msgBody")),
             (b"msgBody=\xff", codes::UNREADABLE.about("msgBody")),

@@ -10,8 +10,8 @@ use queue_core::NameKind;
 use super::actions::ActionCall;
 use super::answers::{self, Fields};
 use crate::api::cmq::{
-    BATCH_BYTES_MAX, BATCH_MAX, CmqCode, CmqError, CmqResult, DELAY_S_MAX, OutgoingMessages,
-    POLL_S_MAX, Poll, QUERY_INTERVAL_S, check_whole_queue, codes,
+    CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
+    OutgoingMessages, Poll, QUERY_INTERVAL_S, check_whole_queue, codes,
 };
 
 impl ActionCall<'_> {
@@ -33,7 +33,7 @@ impl ActionCall<'_> {
         self.params.small("firstQueryInterval", &QUERY_INTERVAL_S)?;
         let bodies = checked_bodies(bodies)?;
         let delay = u64::try_from(self.params.signed("delaySeconds")?.unwrap_or(0));
-        let delay = delay.ok().filter(|delay| *delay <= DELAY_S_MAX);
+        let delay = delay.ok().filter(|delay| *delay <= MAX_DELAY_S);
         let delay_s = delay.and_then(|delay| u32::try_from(delay).ok()).ok_or(codes::DELAY)?;
         let messages = OutgoingMessages { queue: queue.to_owned(), bodies, delay_s, is_half };
         self.cmq.send(self.caller, messages).await
@@ -45,7 +45,7 @@ impl ActionCall<'_> {
     }
 
     pub(super) async fn batch_receive_message(&self) -> CmqResult<Fields> {
-        let count = self.params.number("numOfMsg", &(1..=BATCH_MAX as u64))?;
+        let count = self.params.number("numOfMsg", &(1..=MAX_BATCH as u64))?;
         let count = count.ok_or_else(|| codes::LACKS.about("numOfMsg"))?;
         let poll = self.poll(usize::try_from(count).unwrap_or(1))?;
         let received = self.cmq.receive(self.caller, poll, self.client.clone()).await?;
@@ -56,7 +56,7 @@ impl ActionCall<'_> {
     /// A wait out of range is clamped: a Java SDK sends 30,000 for "for ever".
     fn poll(&self, count: usize) -> CmqResult<Poll> {
         let queue = self.params.required("queueName")?.to_owned();
-        let limited = |wait: i64| u64::try_from(wait).unwrap_or(0).min(POLL_S_MAX);
+        let limited = |wait: i64| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S);
         let wait_s = self.params.signed("pollingWaitSeconds")?.map(limited);
         Ok(Poll { queue, count, wait_s, lease_s: None })
     }
@@ -111,7 +111,7 @@ pub(super) fn checked_bodies(bodies: &[&str]) -> CmqResult<Vec<Bytes>> {
     CmqError::unless(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
     let bytes: usize = bodies.iter().map(|body| body.len()).sum();
     let too_large = if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES };
-    CmqError::unless(bytes <= BATCH_BYTES_MAX, too_large)?;
+    CmqError::unless(bytes <= MAX_BATCH_BYTES, too_large)?;
     Ok(bodies.iter().map(|body| Bytes::copy_from_slice(body.as_bytes())).collect())
 }
 

@@ -41,14 +41,14 @@ use self::actions::Action;
 use self::answers::Fields;
 use self::form::Parameter;
 use self::params::Params;
-use self::replay_cache::{CLOCKS_APART_S_MAX, Replay, ReplayCache};
+use self::replay_cache::{MAX_CLOCKS_APART_S, Replay, ReplayCache};
 use self::signature::Signed;
 pub(crate) use self::signature::is_mac;
-use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
+use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes};
 use super::http::{
     BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
 };
-use super::limits::{RESPONSE_BYTES_COUNTED, MAX_HTTP_RESPONSE_BYTES};
+use super::limits::{MAX_HTTP_RESPONSE_BYTES, RESPONSE_BYTES_COUNTED};
 use crate::service::{Caller, KeyRing};
 
 /// The state of the API.
@@ -76,7 +76,7 @@ impl CmqHttp {
             cmq,
             keys,
             replay_cache: Arc::default(),
-            buffers: BodyBuffers::new(ENCODED_BYTES_MAX),
+            buffers: BodyBuffers::new(MAX_ENCODED_BYTES),
             unread,
         }
     }
@@ -175,10 +175,10 @@ const USED: &str = "the request was answered before, or its outcome is unknown; 
 fn check_time(timestamp_s: u64) -> CmqResult<()> {
     let now_s = now_s();
     let cause = format!(
-        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {CLOCKS_APART_S_MAX} s"
+        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCKS_APART_S} s"
     );
     CmqError::unless(
-        now_s.abs_diff(timestamp_s) <= CLOCKS_APART_S_MAX,
+        now_s.abs_diff(timestamp_s) <= MAX_CLOCKS_APART_S,
         codes::SIGNATURE.because(&cause),
     )
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::form::Parameter;
-use crate::api::cmq::{BATCH_MAX, CmqError, CmqResult, OFFSET_MAX, PAGE, PAGE_DEFAULT, codes};
+use crate::api::cmq::{CmqError, CmqResult, MAX_BATCH, MAX_OFFSET, PAGE, PAGE_DEFAULT, codes};
 
 /// `searchWord`, `offset`, `limit`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl<'a> Params<'a> {
                 subscript.parse::<u32>().ok().filter(|_| is_plain && !subscript.starts_with('+'));
             elements.insert(number.ok_or_else(|| codes::KEY_FORMAT.about(key))?, *value);
         }
-        CmqError::unless(elements.len() <= BATCH_MAX, codes::BATCH_SIZE.about(name))?;
+        CmqError::unless(elements.len() <= MAX_BATCH, codes::BATCH_SIZE.about(name))?;
         let first = elements.keys().next().copied().unwrap_or(0);
         let is_consecutive =
             first <= 1 && (first..).zip(elements.keys()).all(|(wanted, found)| wanted == *found);
@@ -105,7 +105,7 @@ impl<'a> Params<'a> {
     }
 
     pub(super) fn page(&self) -> CmqResult<PageParameters> {
-        let offset = self.number("offset", &(0..=OFFSET_MAX))?.unwrap_or(0);
+        let offset = self.number("offset", &(0..=MAX_OFFSET))?.unwrap_or(0);
         let limit = self.number("limit", &PAGE)?.unwrap_or(PAGE_DEFAULT);
         let search = self.text("searchWord").unwrap_or_default().to_owned();
         let whole = |number: u64, name| {

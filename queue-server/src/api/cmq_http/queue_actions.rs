@@ -11,13 +11,13 @@ use super::actions::ActionCall;
 use super::answers::{self, Fields, ListItem};
 use super::params::PageParameters;
 use crate::api::cmq::{
-    CmqError, CmqResult, HEAP_MESSAGES, MESSAGE_BYTES, POLL_S_MAX, QUERY_COUNT, QUERY_INTERVAL_S,
+    CmqError, CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, QUERY_COUNT, QUERY_INTERVAL_S,
     RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S, check_whole_queue, codes,
     is_new_name,
 };
 
 /// Seconds of Unix time to which a queue can be rewound.
-const INSTANT_S_MAX: u64 = u32::MAX as u64;
+const MAX_INSTANT_S: u64 = u32::MAX as u64;
 /// The interval of a transaction queue by default: the documentation has none, and the demo of the
 /// Java SDK uses 5 seconds.
 const DEFAULT_FIRST_CHECK_S: u32 = 5;
@@ -96,7 +96,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn rewind_queue(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
-        let from_s = self.params.number("startConsumeTime", &(0..=INSTANT_S_MAX))?;
+        let from_s = self.params.number("startConsumeTime", &(0..=MAX_INSTANT_S))?;
         let to_ms = from_s.ok_or_else(|| codes::LACKS.about("startConsumeTime"))? * 1_000;
         check_whole_queue(queue)?;
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
@@ -142,10 +142,10 @@ impl ActionCall<'_> {
     fn attributes(&self) -> CmqResult<QueueAttributes> {
         let params = &self.params;
         Ok(QueueAttributes {
-            messages_max: params.number("maxMsgHeapNum", &HEAP_MESSAGES)?,
-            poll_wait_s: params.small("pollingWaitSeconds", &(0..=POLL_S_MAX))?,
+            max_messages: params.number("maxMsgHeapNum", &HEAP_MESSAGES)?,
+            poll_wait_s: params.small("pollingWaitSeconds", &(0..=MAX_POLL_S))?,
             lease_s: params.small("visibilityTimeout", &VISIBILITY_S)?,
-            message_bytes_max: params.small("maxMsgSize", &MESSAGE_BYTES)?,
+            max_message_bytes: params.small("maxMsgSize", &MESSAGE_BYTES)?,
             retention_s: params.small("msgRetentionSeconds", &RETENTION_S)?,
             rewind_s: params.small("rewindSeconds", &REWIND_S)?,
             dead_letter: self.dead_letter()?,
@@ -169,9 +169,9 @@ impl ActionCall<'_> {
             0 => (DeadLetterCount::Received, "maxReceiveCount", RECEIVE_COUNT),
             _ => (DeadLetterCount::Age, "maxTimeToLive", TIME_TO_LIVE_S),
         };
-        let times_max = params.small(name, &range)?.ok_or_else(|| codes::LACKS.about(name))?;
+        let max_times = params.small(name, &range)?.ok_or_else(|| codes::LACKS.about(name))?;
         let (queue, count) = (queue.to_owned(), count.into());
-        Ok(Some(DeadLetterPolicy { queue, count, times_max }))
+        Ok(Some(DeadLetterPolicy { queue, count, max_times }))
     }
 
     fn transaction(&self) -> CmqResult<Option<TransactionPolicy>> {

@@ -14,9 +14,9 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 /// How much a request's `Timestamp` may differ from the node's clock. Unit: seconds.
-pub(super) const CLOCKS_APART_S_MAX: u64 = 120;
+pub(super) const MAX_CLOCKS_APART_S: u64 = 120;
 /// Signatures in the cache. Callers have equal shares, of at most half.
-const SIGNATURES_MAX: usize = 1 << 20;
+const MAX_SIGNATURES: usize = 1 << 20;
 /// Bytes of the responses in the cache.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
@@ -36,7 +36,7 @@ impl RequestKey {
         let digest = Sha256::new().chain_update(caller).chain_update([0]).chain_update(signature);
         let mut hash = [0; 16];
         hash.iter_mut().zip(digest.finalize()).for_each(|(to, from)| *to = from);
-        let until_s = timestamp_s.saturating_add(CLOCKS_APART_S_MAX);
+        let until_s = timestamp_s.saturating_add(MAX_CLOCKS_APART_S);
         Self { caller: caller.into(), hash, until_s }
     }
 }
@@ -104,7 +104,7 @@ impl ReplayCache {
                 CachedResponse::Dropped => Replay::Answered(None),
             };
         }
-        let share = SIGNATURES_MAX / inner.callers.len().max(2);
+        let share = MAX_SIGNATURES / inner.callers.len().max(2);
         let count = inner.callers.entry(Arc::clone(&caller)).or_default();
         if *count >= share {
             return Replay::TooMany;
@@ -212,11 +212,11 @@ mod tests {
         run.end(&Bytes::from_static(b"yes"));
         let is_yes = |begun| matches!(begun, Replay::Answered(Some(answer)) if answer == "yes");
         assert!(is_yes(begin(&replay_cache, "a", 1, NOW)));
-        assert!(is_yes(begin(&replay_cache, "a", 1, NOW + CLOCKS_APART_S_MAX)));
+        assert!(is_yes(begin(&replay_cache, "a", 1, NOW + MAX_CLOCKS_APART_S)));
         drop(first(&replay_cache, "b", 1));
         assert!(matches!(begin(&replay_cache, "b", 1, NOW), Replay::Answered(None)));
         assert!(matches!(
-            begin(&replay_cache, "a", 1, NOW + CLOCKS_APART_S_MAX + 1),
+            begin(&replay_cache, "a", 1, NOW + MAX_CLOCKS_APART_S + 1),
             Replay::First(_)
         ));
     }
@@ -224,10 +224,10 @@ mod tests {
     #[tokio::test]
     async fn a_caller_over_its_share_is_refused_and_takes_nothing_from_others() {
         let replay_cache = Arc::new(ReplayCache::default());
-        for number in 0..SIGNATURES_MAX / 2 {
+        for number in 0..MAX_SIGNATURES / 2 {
             first(&replay_cache, "greedy", number).end(&Bytes::new());
         }
-        assert!(matches!(begin(&replay_cache, "greedy", SIGNATURES_MAX, NOW), Replay::TooMany));
+        assert!(matches!(begin(&replay_cache, "greedy", MAX_SIGNATURES, NOW), Replay::TooMany));
         first(&replay_cache, "modest", 1);
         assert!(matches!(begin(&replay_cache, "greedy", 0, NOW), Replay::Answered(Some(_))));
     }

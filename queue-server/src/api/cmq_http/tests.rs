@@ -40,7 +40,8 @@ impl Api {
     /// An API with a rate limit for each key pair.
     async fn limited(calls_per_s: u32) -> Self {
         let node = TestNode::start().await;
-        let grant = |pattern: &str, permissions| vec![Grant { pattern: pattern.to_owned(), permissions }];
+        let grant =
+            |pattern: &str, permissions| vec![Grant { pattern: pattern.to_owned(), permissions }];
         let keys = KeyRing::of(vec![
             pair("AKIDx", "key", vec![Grant::everything()]),
             pair("AKIDsend", "key", grant("or*", 1)),

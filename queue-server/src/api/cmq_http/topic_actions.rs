@@ -13,9 +13,8 @@ use super::message_actions::checked_bodies;
 use super::params::Params;
 use super::queue_actions::part;
 use crate::api::cmq::{
-    CmqCode, CmqError, CmqResult, ENDPOINT_BYTES_MAX, MESSAGE_BYTES, ROUTING_KEY_BYTES_MAX,
-    ROUTING_KEY_DOTS_MAX, TAG_CHARS_MAX, TAGS_MAX, TOPIC_RETENTION_S, TopicMessages, codes,
-    is_new_name,
+    CmqCode, CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS,
+    MAX_TAG_CHARS, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S, TopicMessages, codes, is_new_name,
 };
 
 /// Names of one page that is read from the service.
@@ -45,7 +44,7 @@ impl ActionCall<'_> {
 
     fn topic_attributes(&self) -> CmqResult<TopicAttributes> {
         Ok(TopicAttributes {
-            message_bytes_max: self.params.small("maxMsgSize", &MESSAGE_BYTES)?,
+            max_message_bytes: self.params.small("maxMsgSize", &MESSAGE_BYTES)?,
             retention_s: self.params.small("msgRetentionSeconds", &TOPIC_RETENTION_S)?,
             trace: self.params.flag("trace")?,
         })
@@ -259,7 +258,7 @@ fn filters(params: &Params<'_>) -> CmqResult<Filters> {
     check_tags(&tags, codes::FILTER_TAGS, "filterTag")?;
     // The PHP SDK writes `bindindKey`.
     let binding_keys = [params.list("bindingKey")?, params.list("bindindKey")?].concat();
-    CmqError::unless(binding_keys.len() <= TAGS_MAX, codes::BINDING_KEYS)?;
+    CmqError::unless(binding_keys.len() <= MAX_TAGS, codes::BINDING_KEYS)?;
     let binding_keys = binding_keys.into_iter().map(|key| checked_key(key, "bindingKey"));
     Ok(Filters { tags, binding_keys: binding_keys.collect::<CmqResult<Vec<String>>>()? })
 }
@@ -277,7 +276,7 @@ fn endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
             let host = endpoint
                 .strip_prefix("http://")
                 .filter(|host| !host.is_empty() && !host.starts_with('/'));
-            let is_valid = host.is_some() && endpoint.len() <= ENDPOINT_BYTES_MAX;
+            let is_valid = host.is_some() && endpoint.len() <= MAX_ENDPOINT_BYTES;
             CmqError::unless(is_valid, codes::ENDPOINT)?;
             Ok(Some(Endpoint::Url(endpoint.to_owned())))
         }
@@ -294,13 +293,13 @@ fn texts(list: Vec<&str>) -> Vec<String> {
 }
 
 fn check_tags(tags: &[String], too_many: CmqCode, name: &str) -> CmqResult<()> {
-    CmqError::unless(tags.len() <= TAGS_MAX, too_many)?;
-    let are_short = tags.iter().all(|tag| tag.chars().count() <= TAG_CHARS_MAX);
+    CmqError::unless(tags.len() <= MAX_TAGS, too_many)?;
+    let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
     CmqError::unless(are_short, codes::OUT_OF_RANGE.about(name))
 }
 
 fn checked_key(key: &str, name: &str) -> CmqResult<String> {
-    CmqError::unless(key.len() <= ROUTING_KEY_BYTES_MAX, codes::OUT_OF_RANGE.about(name))?;
-    CmqError::unless(key.matches('.').count() <= ROUTING_KEY_DOTS_MAX, codes::DOTS)?;
+    CmqError::unless(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(name))?;
+    CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::DOTS)?;
     Ok(key.to_owned())
 }

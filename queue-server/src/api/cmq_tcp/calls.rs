@@ -8,8 +8,8 @@ use queue_core::{NameKind, Permission, is_queue_name};
 use super::wire::{self, Envelope};
 use super::{cmd, result};
 use crate::api::cmq::{
-    BATCH_BYTES_MAX, BATCH_MAX, Cmq, CmqError, CmqResult, Connected, DELAY_S_MAX, OutgoingMessages,
-    POLL_S_MAX, Poll, ROUTING_KEY_BYTES_MAX, ROUTING_KEY_DOTS_MAX, TAG_CHARS_MAX, TAGS_MAX,
+    Cmq, CmqError, CmqResult, Connected, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
+    MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS, MAX_TAG_CHARS, MAX_TAGS, OutgoingMessages, Poll,
     TopicMessages, codes,
 };
 use crate::service::{Caller, RequiredPermission, ServiceError, ServiceRefusal};
@@ -72,7 +72,12 @@ impl ClientCalls {
 
     /// Counts a call, and checks its permission on the queue or topic `on`. Returns its exact name.
     /// Errors: the connection has to log in again, if the key pair was revoked.
-    async fn authorize(&self, permission: Permission, kind: NameKind, on: &str) -> CmqResult<String> {
+    async fn authorize(
+        &self,
+        permission: Permission,
+        kind: NameKind,
+        on: &str,
+    ) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, on).await?;
         let authorized = self.caller.authorize(&RequiredPermission::one(permission, &name));
@@ -122,7 +127,7 @@ impl ClientCalls {
         let pull = request.batch_pull.as_ref().ok_or_else(missing)?;
         let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let count =
-            usize::try_from(pull.num_msg).ok().filter(|count| (1..=BATCH_MAX).contains(count));
+            usize::try_from(pull.num_msg).ok().filter(|count| (1..=MAX_BATCH).contains(count));
         let count = count.ok_or_else(|| codes::OUT_OF_RANGE.about("numOfMsg"))?;
         let poll = poll(&queue, count, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
@@ -133,17 +138,19 @@ impl ClientCalls {
 
     async fn delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.delete.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let queue =
+            self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let results = self.cmq.delete(&self.caller, &queue, &[delete.receipt_handle]).await?;
         results.into_iter().flatten().next().map_or_else(|| Ok(reply_to(request)), Err)
     }
 
     async fn batch_delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.batch_delete.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let queue =
+            self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
         CmqError::unless(
-            (1..=BATCH_MAX).contains(&handles.len()),
+            (1..=MAX_BATCH).contains(&handles.len()),
             codes::BATCH_SIZE.about("receiptHandle"),
         )?;
         let results = self.cmq.delete(&self.caller, &queue, handles).await?;
@@ -186,12 +193,12 @@ impl ClientCalls {
         let TopicMessages { topic, bodies, tags, routing_key: key } = &messages;
         CmqError::unless(is_queue_name(topic), codes::TOPIC_NAME)?;
         check_bodies(bodies)?;
-        CmqError::unless(tags.len() <= TAGS_MAX, codes::MESSAGE_TAGS)?;
-        let are_short = tags.iter().all(|tag| tag.chars().count() <= TAG_CHARS_MAX);
+        CmqError::unless(tags.len() <= MAX_TAGS, codes::MESSAGE_TAGS)?;
+        let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
         CmqError::unless(are_short, codes::OUT_OF_RANGE.about("msgTag"))?;
-        let is_short = key.len() <= ROUTING_KEY_BYTES_MAX;
+        let is_short = key.len() <= MAX_ROUTING_KEY_BYTES;
         CmqError::unless(is_short, codes::OUT_OF_RANGE.about("routingKey"))?;
-        CmqError::unless(key.matches('.').count() <= ROUTING_KEY_DOTS_MAX, codes::DOTS)?;
+        CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::DOTS)?;
         Ok(Envelope {
             msgids: self.cmq.publish(&self.caller, messages).await?,
             ..reply_to(request)
@@ -202,7 +209,7 @@ impl ClientCalls {
         let confirm = request.confirm.as_ref().ok_or_else(missing)?;
         let queue = self.authorize(Permission::Send, NameKind::Queue, &confirm.queue_name).await?;
         CmqError::unless(
-            (1..=BATCH_MAX).contains(&confirm.item.len()),
+            (1..=MAX_BATCH).contains(&confirm.item.len()),
             codes::BATCH_SIZE.about("item"),
         )?;
         let are_known = confirm.item.iter().all(|item| matches!(item.state, 1 | 2));
@@ -224,7 +231,7 @@ fn missing() -> CmqError {
 
 fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
     Some(delay.unwrap_or(0))
-        .filter(|delay| u64::from(*delay) <= DELAY_S_MAX)
+        .filter(|delay| u64::from(*delay) <= MAX_DELAY_S)
         .ok_or(codes::DELAY.into())
 }
 
@@ -237,17 +244,17 @@ fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult
 }
 
 fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
-    CmqError::unless((1..=BATCH_MAX).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
+    CmqError::unless((1..=MAX_BATCH).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
     CmqError::unless(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
     let bytes: usize = bodies.iter().map(Bytes::len).sum();
     CmqError::unless(
-        bytes <= BATCH_BYTES_MAX,
+        bytes <= MAX_BATCH_BYTES,
         if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES },
     )
 }
 
 fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> Poll {
-    let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(POLL_S_MAX));
+    let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S));
     // Clients send 0 if none was chosen.
     Poll { queue: queue.to_owned(), count, wait_s, lease_s: lease_s.filter(|lease| *lease > 0) }
 }

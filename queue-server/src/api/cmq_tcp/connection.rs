@@ -21,26 +21,26 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::calls::{ClientCalls, failed, reply_to};
-use super::frame::{self, ENVELOPE_BYTES_MAX, LOGIN_BYTES_MAX};
+use super::frame::{self, MAX_ENVELOPE_BYTES, MAX_LOGIN_BYTES};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
-use crate::api::cmq::{RESPONSE_TIMEOUT, Cmq, Connected, DueTransactionCheck, codes};
-use crate::api::limits::STALL_MAX;
+use crate::api::cmq::{Cmq, Connected, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
+use crate::api::limits::MAX_STALL;
 use crate::service::KeyRing;
 
 /// Concurrent calls on one connection.
-const CALLS_MAX: usize = 256;
+const MAX_CALLS: usize = 256;
 /// Bytes of the requests of these calls.
-const CALL_BYTES_MAX: usize = 8 * ENVELOPE_BYTES_MAX;
+const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
 /// Responses that wait for a client that does not read.
 const MAX_WAITING_RESPONSES: usize = 8;
 /// Queues for which one connection receives transaction checks.
-const HALF_QUEUES_MAX: usize = 64;
+const MAX_HALF_QUEUES: usize = 64;
 /// Time for a login.
-const LOGIN_MAX: Duration = Duration::from_secs(10);
+const MAX_LOGIN: Duration = Duration::from_secs(10);
 /// A connection without a request for this long is closed: idle clients send a heartbeat every 3 s.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const MAX_IDLE: Duration = Duration::from_secs(60);
 /// Pause before the next check for half messages if there were none.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -76,7 +76,7 @@ where
     let (reader, writer) = tokio::io::split(stream);
     let (answers, waiting) = mpsc::channel(MAX_WAITING_RESPONSES);
     let (requests, mut incoming) = mpsc::channel(1);
-    let limit = Arc::new(AtomicUsize::new(LOGIN_BYTES_MAX));
+    let limit = Arc::new(AtomicUsize::new(MAX_LOGIN_BYTES));
     let reading = tokio::spawn(read(reader, Arc::clone(&limit), requests));
     let writing = tokio::spawn(write(writer, waiting));
     let (connected, client) = Connected::new();
@@ -114,12 +114,12 @@ impl Connection {
         incoming: &mut mpsc::Receiver<Envelope>,
         connected: watch::Sender<()>,
     ) -> Result<(), Disconnected> {
-        let login_by = Instant::now() + LOGIN_MAX;
+        let login_by = Instant::now() + MAX_LOGIN;
         let mut queries = self.transaction_checks();
         loop {
             let has_room =
-                self.in_flight.len() < CALLS_MAX && self.bytes_under_way < CALL_BYTES_MAX;
-            let far = Instant::now() + IDLE_MAX;
+                self.in_flight.len() < MAX_CALLS && self.bytes_under_way < MAX_CALL_BYTES;
+            let far = Instant::now() + MAX_IDLE;
             let until = if self.calls.is_some() { far } else { login_by };
             // Requests before the login do not extend the login timeout.
             if until <= Instant::now() {
@@ -174,7 +174,7 @@ impl Connection {
         if let Some(envelope) = &answered.envelope {
             self.respond(envelope).await?;
         }
-        let half_queue = answered.half_queue.filter(|_| self.half_queues.len() < HALF_QUEUES_MAX);
+        let half_queue = answered.half_queue.filter(|_| self.half_queues.len() < MAX_HALF_QUEUES);
         let is_first = self.half_queues.is_empty() && half_queue.is_some();
         self.half_queues.extend(half_queue);
         Ok(is_first)
@@ -216,7 +216,7 @@ impl Connection {
             Ok(caller) => {
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
                 self.calls = Some(ClientCalls { cmq, caller, client });
-                self.limit.store(ENVELOPE_BYTES_MAX, Ordering::Relaxed);
+                self.limit.store(MAX_ENVELOPE_BYTES, Ordering::Relaxed);
                 self.respond(&reply_to(&request)).await
             }
             Err(error) => self.respond(&failed(&request, &error)).await,
@@ -240,7 +240,10 @@ impl Connection {
         })
     }
 
-    async fn send_transaction_checks(&mut self, list: Vec<DueTransactionCheck>) -> Result<(), Disconnected> {
+    async fn send_transaction_checks(
+        &mut self,
+        list: Vec<DueTransactionCheck>,
+    ) -> Result<(), Disconnected> {
         for DueTransactionCheck { queue, id } in list {
             let query = Query { queue_name: queue, msg_id: id };
             let (seqno, cmd) = (0, cmd::QUERY);
@@ -280,7 +283,7 @@ async fn read(
     requests: mpsc::Sender<Envelope>,
 ) {
     loop {
-        match frame::read(&mut stream, &limit, IDLE_MAX).await {
+        match frame::read(&mut stream, &limit, MAX_IDLE).await {
             Ok(Some(request)) => {
                 if requests.send(request).await.is_err() {
                     return;
@@ -297,7 +300,7 @@ async fn read(
 
 async fn write(mut stream: impl AsyncWrite + Unpin, mut waiting: mpsc::Receiver<QueuedResponse>) {
     while let Some((frame, _holding)) = waiting.recv().await {
-        let written = timeout(STALL_MAX, async {
+        let written = timeout(MAX_STALL, async {
             stream.write_all(&frame).await?;
             stream.flush().await?;
             Ok::<(), Error>(())

@@ -14,16 +14,16 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::time::timeout;
 
 use super::wire::Envelope;
-use crate::api::cmq::REQUEST_BYTES_MAX;
+use crate::api::cmq::MAX_REQUEST_BYTES;
 
 /// Bytes before the envelope.
 pub(super) const HEAD_BYTES: usize = 6;
 /// Bytes of an envelope from a client that has logged in.
-pub(super) const ENVELOPE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+pub(super) const MAX_ENVELOPE_BYTES: usize = MAX_REQUEST_BYTES;
 /// Bytes of an envelope before the login.
-pub(super) const LOGIN_BYTES_MAX: usize = 4_096;
+pub(super) const MAX_LOGIN_BYTES: usize = 4_096;
 /// Time for a frame from its first byte on.
-const FRAME_MAX: Duration = Duration::from_secs(10);
+const MAX_FRAME: Duration = Duration::from_secs(10);
 
 fn broken(what: &'static str) -> Error {
     Error::new(ErrorKind::InvalidData, what)
@@ -52,7 +52,7 @@ pub(super) async fn read(
         stream.read_exact(&mut body).await?;
         envelope(body.freeze())
     };
-    timeout(FRAME_MAX, rest).await.map_err(|_| Error::from(ErrorKind::TimedOut))?.map(Some)
+    timeout(MAX_FRAME, rest).await.map_err(|_| Error::from(ErrorKind::TimedOut))?.map(Some)
 }
 
 /// Bytes of the envelope after `head`. Errors: the head is invalid, or the frame too large.

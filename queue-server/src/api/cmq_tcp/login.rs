@@ -12,7 +12,7 @@ use crate::api::cmq_http::is_mac;
 use crate::service::{Caller, KeyRing};
 
 /// Bytes of a client's id: an address and a name.
-const CLIENT_ID_BYTES_MAX: usize = 256;
+const MAX_CLIENT_ID_BYTES: usize = 256;
 
 /// Errors: there is no such key pair, or the signature was made with another secret.
 pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
@@ -21,7 +21,7 @@ pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
     }
     let Auth { secret_id, client_id, signature, signature_method } = auth;
     CmqError::unless(secret_id.starts_with("AKID"), codes::SECRET_ID)?;
-    CmqError::unless(client_id.len() <= CLIENT_ID_BYTES_MAX, codes::SIGNATURE)?;
+    CmqError::unless(client_id.len() <= MAX_CLIENT_ID_BYTES, codes::SIGNATURE)?;
     let signature = STANDARD.decode(signature).map_err(|_| codes::SIGNATURE)?;
     let (text, is_sha256) = (format!("{client_id}{secret_id}"), signature_method == "HmacSHA256");
     let credentials = keys.with_pair(secret_id, |pair, now| {

@@ -69,7 +69,7 @@ pub(super) fn from_hex(text: &str) -> Option<Bytes> {
 }
 
 /// The beginning of a body as text, or as hex if it is not printable.
-fn body(body: &[u8], bytes_max: usize) -> Value {
+fn body(body: &[u8], max_bytes: usize) -> Value {
     let text = std::str::from_utf8(body).ok();
     let is_plain = |text: &&str| {
         !text
@@ -78,11 +78,11 @@ fn body(body: &[u8], bytes_max: usize) -> Value {
     };
     match text.filter(is_plain) {
         Some(text) => {
-            let end = text.floor_char_boundary(bytes_max);
+            let end = text.floor_char_boundary(max_bytes);
             json!({"text": text.get(..end), "bytes": body.len(), "is_truncated": end < body.len()})
         }
         None => {
-            let end = body.len().min(bytes_max / 2);
+            let end = body.len().min(max_bytes / 2);
             let digits = hex(body.get(..end).unwrap_or_default());
             json!({"hex": digits, "bytes": body.len(), "is_truncated": end < body.len()})
         }
@@ -182,17 +182,17 @@ pub(super) fn topic(topic: &TopicName) -> Value {
 fn attributes(attributes: &QueueAttributes) -> Value {
     let dead_letter = attributes.dead_letter.as_ref().filter(|policy| !policy.queue.is_empty());
     json!({
-        "messages_max": attributes.messages_max,
+        "max_messages": attributes.max_messages,
         "poll_wait_s": attributes.poll_wait_s,
         "lease_s": attributes.lease_s,
-        "message_bytes_max": attributes.message_bytes_max,
+        "max_message_bytes": attributes.max_message_bytes,
         "retention_s": attributes.retention_s,
         "rewind_s": attributes.rewind_s,
         "dedup_window_s": attributes.dedup_window_s,
         "trace": attributes.trace,
         "dead_letter": dead_letter.map(|policy| json!({
             "queue": policy.queue,
-            "times_max": policy.times_max,
+            "max_times": policy.max_times,
             "unit": count_name(policy.count()),
         })),
     })
@@ -301,8 +301,8 @@ mod tests {
             (b"\xff\x00", 10, json!({"hex": "ff00", "bytes": 2, "is_truncated": false})),
             (b"a\x1b[31m", 4, json!({"hex": "611b", "bytes": 6, "is_truncated": true})),
         ];
-        for (bytes, bytes_max, expected) in table {
-            assert_eq!(body(bytes, bytes_max), expected);
+        for (bytes, max_bytes, expected) in table {
+            assert_eq!(body(bytes, max_bytes), expected);
         }
     }
 

@@ -9,7 +9,7 @@ use proto::admin::v1::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::limits::ROWS_MAX;
+use super::limits::MAX_ROWS;
 use super::request::{Authenticated, JsonResult};
 
 /// The permissions on the queues and topics that match a pattern.
@@ -44,7 +44,7 @@ pub(super) async fn list(
     Extension(console): Authenticated,
     Query(KeyPage { after }): Query<KeyPage>,
 ) -> JsonResult {
-    let page = console.call(ListKeysRequest { after, limit: ROWS_MAX }).await?;
+    let page = console.call(ListKeysRequest { after, limit: MAX_ROWS }).await?;
     let keys = page.keys.into_iter().map(|Key { id, grants, created_ms, rotated_ms }| {
         let grants: Vec<GrantForm> = grants.into_iter().map(GrantForm::from).collect();
         json!({"id": id, "grants": grants, "created_ms": created_ms, "rotated_ms": rotated_ms})

@@ -11,13 +11,13 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(11);
 /// Timeout of the audit of the money, and of the comparison of replicas. Both read all rows.
 pub(super) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Rows of a list of queues, topics, subscriptions or keys.
-pub(super) const ROWS_MAX: u32 = 200;
+pub(super) const MAX_ROWS: u32 = 200;
 /// Bytes of a body in a list of messages.
-pub(super) const EXCERPT_BYTES_MAX: usize = 1024;
+pub(super) const MAX_EXCERPT_BYTES: usize = 1024;
 /// Bytes of a body that is shown alone.
-pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
+pub(super) const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Bytes of a request, including the body of a test message.
-pub(super) const REQUEST_BYTES_MAX: usize = 128 * 1024;
+pub(super) const MAX_REQUEST_BYTES: usize = 128 * 1024;
 
 /// How often the page requests the state of the cluster. Source: `web/main.js`.
 const PAGE_POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -25,4 +25,4 @@ const _: () = assert!(
     SNAPSHOT_TTL.as_millis() + PAGE_POLL_INTERVAL.as_millis() + PEER_TIMEOUT.as_millis() < 1000,
     "the page shows a failed node within a second"
 );
-const _: () = assert!(EXCERPT_BYTES_MAX < BODY_BYTES_MAX);
+const _: () = assert!(MAX_EXCERPT_BYTES < MAX_BODY_BYTES);

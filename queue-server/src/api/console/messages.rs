@@ -13,7 +13,7 @@ use serde_json::json;
 use super::cluster::now_ms;
 use super::convert;
 use super::error::ConsoleError;
-use super::limits::{BODY_BYTES_MAX, EXCERPT_BYTES_MAX};
+use super::limits::{MAX_BODY_BYTES, MAX_EXCERPT_BYTES};
 use super::queues::QueueForm;
 use super::request::{Authenticated, JsonResult};
 
@@ -32,8 +32,8 @@ pub(super) struct FilterForm {
     group: String,
     from_ms: u64,
     until_ms: u64,
-    received_min: u32,
-    failed_min: u32,
+    min_received: u32,
+    min_failed: u32,
 }
 
 impl FilterForm {
@@ -43,8 +43,8 @@ impl FilterForm {
             header_value: self.header_value.clone(),
             sent_from_ms: self.from_ms,
             sent_until_ms: self.until_ms,
-            times_received_min: self.received_min,
-            times_failed_min: self.failed_min,
+            min_times_received: self.min_received,
+            min_times_failed: self.min_failed,
             origin_queue: self.origin.clone(),
             body_contains: Bytes::copy_from_slice(self.body.as_bytes()),
             tenant: self.tenant.clone(),
@@ -85,7 +85,7 @@ pub(super) async fn search(
         limit: page.limit,
     };
     let found = console.call(call).await?;
-    let messages = found.messages.iter().map(|found| convert::message(found, EXCERPT_BYTES_MAX));
+    let messages = found.messages.iter().map(|found| convert::message(found, MAX_EXCERPT_BYTES));
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "messages": messages.collect::<Vec<_>>(),
@@ -104,7 +104,7 @@ pub(super) async fn show(
     Query(MessageQuery { queue, id }): Query<MessageQuery>,
 ) -> JsonResult {
     let history = console.call(ExplainRequest { queue: queue.clone(), id }).await?;
-    let message = history.message.as_ref().map(|found| convert::message(found, BODY_BYTES_MAX));
+    let message = history.message.as_ref().map(|found| convert::message(found, MAX_BODY_BYTES));
     Ok(Json(json!({
         "queue": queue,
         "id": id.to_string(),
@@ -146,12 +146,12 @@ pub(super) async fn receive(
     Json(QueueForm { queue }): Json<QueueForm>,
 ) -> JsonResult {
     let wait_ms = Some(RECEIVE_WAIT_MS);
-    let call = ReceiveRequest { queue, messages_max: 1, wait_ms, ..ReceiveRequest::default() };
+    let call = ReceiveRequest { queue, max_messages: 1, wait_ms, ..ReceiveRequest::default() };
     let message = console.call(call).await?.messages.pop();
     let receipt = message.as_ref().map(|message| message.receipt.to_string());
     let message = message.map(|message| {
         let leased = PeekedMessage { message: Some(message), ..PeekedMessage::default() };
-        convert::message(&leased, BODY_BYTES_MAX)
+        convert::message(&leased, MAX_BODY_BYTES)
     });
     Ok(Json(json!({"message": message, "receipt": receipt})))
 }

@@ -71,7 +71,7 @@ impl Console {
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
             .route("/vendor/preact.js", get(async || assets::preact()))
             .nest("/console/api", api)
-            .route_layer(DefaultBodyLimit::max(limits::REQUEST_BYTES_MAX))
+            .route_layer(DefaultBodyLimit::max(limits::MAX_REQUEST_BYTES))
             .route_layer(from_fn_with_state(Arc::new(self), authenticate))
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::cluster::{self, now_ms};
 use super::convert;
 use super::error::ConsoleError;
-use super::limits::ROWS_MAX;
+use super::limits::MAX_ROWS;
 use super::request::{Authenticated, JsonResult};
 use crate::api::sqs_queue_request;
 
@@ -34,7 +34,7 @@ pub(super) async fn list(
     let search = search.to_ascii_lowercase();
     let mut queues = cluster::queues(&console).await;
     queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
-    let rows = queues.iter().take(ROWS_MAX as usize).map(convert::overview);
+    let rows = queues.iter().take(MAX_ROWS as usize).map(convert::overview);
     Json(json!({"total": queues.len(), "queues": rows.collect::<Vec<_>>()}))
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn show(
     let call = ListDeadLetterSourcesRequest {
         queue: queue.clone(),
         after: String::new(),
-        limit: ROWS_MAX,
+        limit: MAX_ROWS,
     };
     let sources = console.call(call).await?.queues;
     let redrive = console.call(GetRedriveRequest { queue }).await?;
@@ -68,7 +68,7 @@ pub(super) struct NewQueueForm {
     dead_letter_queue: Option<String>,
     /// Receives after which a message moves to the dead-letter queue.
     #[serde(default)]
-    receives_max: u32,
+    max_receives: u32,
 }
 
 pub(super) async fn create(
@@ -82,7 +82,7 @@ pub(super) async fn create(
     attributes.dead_letter = form.dead_letter_queue.map(|queue| DeadLetterPolicy {
         queue,
         count: DeadLetterCount::Received.into(),
-        times_max: form.receives_max,
+        max_times: form.max_receives,
     });
     console.call(call).await?;
     Ok(Json(json!({})))

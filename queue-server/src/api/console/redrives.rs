@@ -19,7 +19,7 @@ pub(super) struct RedriveForm {
     filter: FilterForm,
     /// 0: all that match.
     #[serde(default)]
-    messages_max: u64,
+    max_messages: u64,
     /// Messages per second; 0: unlimited.
     #[serde(default)]
     rate: u32,
@@ -34,7 +34,7 @@ pub(super) async fn start(
         filter: Some(form.filter.filter()),
         queue: form.queue,
         target: form.target,
-        messages_max: form.messages_max,
+        max_messages: form.max_messages,
         rate: form.rate,
         dry_run: form.is_dry_run,
         ..StartRedriveRequest::default()

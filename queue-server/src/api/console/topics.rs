@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::convert;
-use super::limits::ROWS_MAX;
+use super::limits::MAX_ROWS;
 use super::queues::SearchForm;
 use super::request::{Authenticated, JsonResult};
 
@@ -26,7 +26,7 @@ pub(super) async fn list(
     Extension(console): Authenticated,
     Query(SearchForm { search }): Query<SearchForm>,
 ) -> JsonResult {
-    let call = ListTopicsRequest { search, limit: ROWS_MAX, ..ListTopicsRequest::default() };
+    let call = ListTopicsRequest { search, limit: MAX_ROWS, ..ListTopicsRequest::default() };
     let page = console.call(call).await?;
     let topics: Vec<_> = page.topics.iter().map(convert::topic).collect();
     Ok(Json(json!({"total": page.total, "topics": topics})))
@@ -39,7 +39,7 @@ pub(super) async fn show(
     let found = console.call(GetTopicRequest { topic: topic.clone() }).await?;
     let call = ListSubscriptionsRequest {
         topic: topic.clone(),
-        limit: ROWS_MAX,
+        limit: MAX_ROWS,
         ..ListSubscriptionsRequest::default()
     };
     let page = console.call(call).await?;

@@ -10,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderMap;
 use proto::credentials::{AUTHORIZATION, Credentials};
-use proto::limits::WIRE_BYTES_MAX;
+use proto::limits::MAX_WIRE_BYTES;
 use proto::traces;
 use tls::{BodyLimits, Budget, LimitedBody, PeerInfo, SharedBudget};
 use tonic::{Request, Status};
@@ -19,8 +19,8 @@ use tracing::Instrument as _;
 use super::response_buffer;
 use crate::api::budget::{cut_off, room};
 use crate::api::limits::{
-    MAX_GRPC_RESPONSE_BYTES, GRPC_BODY_MAX, GRPC_CALL_MAX, GRPC_HELD_BYTES_MAX,
-    GRPC_KEY_HELD_BYTES_MAX, GRPC_OPEN_ADDRESS_HELD_BYTES_MAX, GRPC_OPEN_HELD_BYTES_MAX,
+    MAX_GRPC_BODY, MAX_GRPC_CALL, MAX_GRPC_HELD_BYTES, MAX_GRPC_KEY_HELD_BYTES,
+    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES, MAX_GRPC_RESPONSE_BYTES,
 };
 use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResult};
 
@@ -33,7 +33,7 @@ const STREAMS: [&str; 2] = ["/tercet.queue.v1.Queue/Consume", "/tercet.queue.v1.
 /// for its response.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
 /// The memory for a peek: its bodies once as read and once encoded.
-const PEEK_BYTES: usize = 2 * WIRE_BYTES_MAX;
+const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;
 
 pub(crate) struct CallAuthentication {
     keys: Arc<KeyRing>,
@@ -51,10 +51,10 @@ impl CallAuthentication {
         Self {
             keys,
             is_keyless,
-            bodies: SharedBudget::new(GRPC_HELD_BYTES_MAX, GRPC_KEY_HELD_BYTES_MAX),
+            bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_KEY_HELD_BYTES),
             open_bodies: SharedBudget::new(
-                GRPC_OPEN_HELD_BYTES_MAX,
-                GRPC_OPEN_ADDRESS_HELD_BYTES_MAX,
+                MAX_GRPC_OPEN_HELD_BYTES,
+                MAX_GRPC_OPEN_ADDRESS_HELD_BYTES,
             ),
             responses: Budget::new(MAX_GRPC_RESPONSE_BYTES),
         }
@@ -91,7 +91,7 @@ impl CallAuthentication {
             otel.kind = "server",
         );
         let response =
-            tokio::time::timeout(GRPC_CALL_MAX, next.run(request).instrument(span)).await;
+            tokio::time::timeout(MAX_GRPC_CALL, next.run(request).instrument(span)).await;
         // From here on the actual size of the response counts.
         drop(room);
         match response {
@@ -119,7 +119,7 @@ pub(super) fn response_budget<T>(request: &Request<T>) -> Result<Budget, Status>
 /// Limits the bytes and the time of a request's body.
 fn limited(request: HttpRequest, budget: Budget) -> HttpRequest {
     let is_stream = STREAMS.contains(&request.uri().path());
-    let limits = BodyLimits { budget, within: GRPC_BODY_MAX, is_stream, answer: cut_off };
+    let limits = BodyLimits { budget, within: MAX_GRPC_BODY, is_stream, answer: cut_off };
     request.map(|body| axum::body::Body::new(LimitedBody::new(body, limits)))
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use proto::limits::MESSAGES_PER_CALL_MAX;
+use proto::limits::MAX_MESSAGES_PER_CALL;
 use proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
 use queue_core::Permission;
 use tls::Budget;
@@ -23,15 +23,15 @@ use crate::service::{
 };
 
 /// Unused credits on one stream.
-const CREDITS_MAX: u32 = 10_000;
+const MAX_CREDITS: u32 = 10_000;
 /// How long one receive waits: the key pair is checked this often.
 const RECEIVE_MS: u32 = 1_000;
 /// Replies that wait for a client that does not read.
-const REPLIES_WAITING_MAX: usize = 2;
+const MAX_REPLIES_WAITING: usize = 2;
 /// The first and the longest pause while the budget for responses is exhausted. It doubles each
 /// time.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
-const ROOM_PAUSE_MAX: Duration = Duration::from_secs(2);
+const MAX_ROOM_PAUSE: Duration = Duration::from_secs(2);
 
 /// The settings from the first request, and the unused credits.
 struct ConsumeStream {
@@ -56,7 +56,7 @@ pub(super) async fn consume(
     consumer.authorize()?;
     consumer.service.check_led_here(&consumer.queue).await?;
     consumer.grant(credits)?;
-    let (mut replies, stream) = reply_stream(budget, REPLIES_WAITING_MAX);
+    let (mut replies, stream) = reply_stream(budget, MAX_REPLIES_WAITING);
     tokio::spawn(async move {
         if let Err(status) = consumer.serve(requests, &mut replies).await {
             replies.end(status).await;
@@ -73,7 +73,7 @@ impl ConsumeStream {
 
     fn grant(&mut self, credits: u32) -> ServiceResult<()> {
         let sum = self.credits.saturating_add(credits);
-        if sum > CREDITS_MAX {
+        if sum > MAX_CREDITS {
             return Err(ServiceRefusal::TooManyCredits.into());
         }
         self.credits = sum;
@@ -94,10 +94,10 @@ impl ConsumeStream {
                     None => return Ok(()),
                 }
             }
-            let batch = u32::try_from(MESSAGES_PER_CALL_MAX).unwrap_or(u32::MAX);
+            let batch = u32::try_from(MAX_MESSAGES_PER_CALL).unwrap_or(u32::MAX);
             let receive = ReceiveRequest {
                 queue: self.queue.clone(),
-                messages_max: self.credits.min(batch),
+                max_messages: self.credits.min(batch),
                 wait_ms: Some(RECEIVE_MS),
                 lease_ms: self.lease_ms,
                 ..ReceiveRequest::default()
@@ -135,7 +135,7 @@ impl ConsumeStream {
                     // The messages return to the queue, for other consumers.
                     drop(messages);
                     tokio::time::sleep(pause).await;
-                    pause = ROOM_PAUSE_MAX.min(pause * 2);
+                    pause = MAX_ROOM_PAUSE.min(pause * 2);
                 }
             }
         }

@@ -19,13 +19,13 @@ use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_stream};
-use crate::api::limits::GRPC_STREAMS_MAX;
+use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
 
 /// Concurrent calls on one stream. At this limit the stream is not read until a call completes.
-const CALLS_MAX: usize = GRPC_STREAMS_MAX as usize;
+const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
 /// Replies that wait for a client that does not read.
-const REPLIES_WAITING_MAX: usize = 64;
+const MAX_REPLIES_WAITING: usize = 64;
 
 /// The client of a stream.
 pub(super) struct StreamClient {
@@ -40,7 +40,7 @@ pub(super) fn exchange(
     budget: &Budget,
     requests: Streaming<ExchangeRequest>,
 ) -> BoxStream<'static, Result<ExchangeReply, Status>> {
-    let (replies, stream) = reply_stream(budget, REPLIES_WAITING_MAX);
+    let (replies, stream) = reply_stream(budget, MAX_REPLIES_WAITING);
     tokio::spawn(serve(Arc::new(client), requests, replies));
     stream
 }
@@ -64,7 +64,7 @@ async fn serve(
                     return;
                 }
             }
-            request = requests.next(), if is_open && in_flight.len() <= CALLS_MAX => match request {
+            request = requests.next(), if is_open && in_flight.len() <= MAX_CALLS => match request {
                 Some(Ok(request)) => {
                     let mut call = handle_call(Arc::clone(&client), request).boxed();
                     // The first poll proposes the command: here, in the order of the stream.

@@ -13,7 +13,7 @@ use proto::admin::v1::admin_server::AdminServer;
 use proto::admin::v1::backups_server::BackupsServer;
 use proto::admin::v1::keys_server::KeysServer;
 use proto::admin::v1::members_server::MembersServer;
-use proto::limits::{FRAME_BYTES_MAX, WIRE_BYTES_MAX};
+use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use proto::queue::v1::history_server::HistoryServer;
 use proto::queue::v1::migrations_server::MigrationsServer;
 use proto::queue::v1::partitions_server::PartitionsServer;
@@ -28,8 +28,8 @@ use tonic::transport::Server;
 use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
 use crate::api::limits::{
-    CONNECTION_LIMITS, GRPC_HEADER_BYTES_MAX, GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX,
-    GRPC_OPEN_BYTES_MAX, GRPC_RESETS_WAITING_MAX, GRPC_STREAMS_MAX, GRPC_TIMEOUTS,
+    CONNECTION_LIMITS, GRPC_KEEPALIVE_EVERY, GRPC_TIMEOUTS, MAX_GRPC_HEADER_BYTES,
+    MAX_GRPC_KEEPALIVE, MAX_GRPC_OPEN_BYTES, MAX_GRPC_RESETS_WAITING, MAX_GRPC_STREAMS,
 };
 use crate::service::QueueService;
 
@@ -49,8 +49,8 @@ pub(crate) async fn serve_grpc(
         .build_v1()
         .map_err(|error| error.to_string())?;
     let services = services(GrpcServices::new(service.clone()))
-        .add_service(health_service.max_decoding_message_size(GRPC_OPEN_BYTES_MAX))
-        .add_service(reflection.max_decoding_message_size(GRPC_OPEN_BYTES_MAX))
+        .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
+        .add_service(reflection.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
         .into_axum_router()
         .layer(from_fn_with_state(Arc::new(authentication), authenticate));
     let routes = Routes::from(services).add_service(service.node().replica().service());
@@ -67,12 +67,12 @@ pub(crate) async fn serve_grpc(
     Server::builder()
         .initial_stream_window_size(4 * 1024 * 1024)
         .initial_connection_window_size(16 * 1024 * 1024)
-        .max_frame_size(FRAME_BYTES_MAX)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(GRPC_KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_MAX))
-        .http2_max_header_list_size(GRPC_HEADER_BYTES_MAX)
-        .max_concurrent_streams(GRPC_STREAMS_MAX)
-        .http2_max_pending_accept_reset_streams(Some(GRPC_RESETS_WAITING_MAX))
+        .http2_keepalive_timeout(Some(MAX_GRPC_KEEPALIVE))
+        .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
+        .max_concurrent_streams(MAX_GRPC_STREAMS)
+        .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_RESETS_WAITING))
         .add_routes(routes)
         .serve_with_incoming_shutdown(connections, async move {
             // A closed channel stops the server, too.
@@ -84,11 +84,11 @@ pub(crate) async fn serve_grpc(
 
 fn services(services: GrpcServices) -> Routes {
     let queue = QueueServer::new(services.clone())
-        .max_decoding_message_size(WIRE_BYTES_MAX)
-        .max_encoding_message_size(WIRE_BYTES_MAX);
-    let topics = TopicsServer::new(services.clone()).max_decoding_message_size(WIRE_BYTES_MAX);
-    let history = HistoryServer::new(services.clone()).max_encoding_message_size(WIRE_BYTES_MAX);
-    let backups = BackupsServer::new(services.clone()).max_decoding_message_size(WIRE_BYTES_MAX);
+        .max_decoding_message_size(MAX_WIRE_BYTES)
+        .max_encoding_message_size(MAX_WIRE_BYTES);
+    let topics = TopicsServer::new(services.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
+    let history = HistoryServer::new(services.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
+    let backups = BackupsServer::new(services.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
     Routes::new(queue)
         .add_service(topics)
         .add_service(history)

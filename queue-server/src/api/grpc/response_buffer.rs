@@ -22,7 +22,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::api::limits::{RESPONSE_BYTES_COUNTED, STALL_MAX};
+use crate::api::limits::{MAX_STALL, RESPONSE_BYTES_COUNTED};
 
 /// A buffered response with its permit. It is taken once: by its client, or by its timeout.
 struct Buffered<T>(Arc<Slot<T>>);
@@ -69,7 +69,7 @@ pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
     let end = (counted > 0).then(|| {
         let kept = kept.clone();
         let end = tokio::spawn(async move {
-            sleep(STALL_MAX).await;
+            sleep(MAX_STALL).await;
             drop(kept.take());
         });
         end.abort_handle()
@@ -168,7 +168,7 @@ impl<T> ReplySender<T> {
     /// Sends a reply of about `bytes`. What the client has not read in time is dropped.
     pub(super) async fn send(&mut self, reply: T, bytes: usize) -> Result<(), SendFailure<T>> {
         let Some(holding) = self.budget.hold(bytes) else { return Err(SendFailure::NoRoom(reply)) };
-        let slot = match timeout(STALL_MAX, self.slots.reserve()).await {
+        let slot = match timeout(MAX_STALL, self.slots.reserve()).await {
             Ok(Ok(slot)) => slot,
             Ok(Err(_)) => return Err(SendFailure::Disconnected),
             Err(_) => {
@@ -188,7 +188,7 @@ impl<T> ReplySender<T> {
 
     /// Ends the stream with an error, if its client is still there.
     pub(super) async fn end(&self, status: Status) {
-        let _ = timeout(STALL_MAX, self.slots.send(Err(status))).await;
+        let _ = timeout(MAX_STALL, self.slots.send(Err(status))).await;
     }
 
     /// Whether the client is gone.
@@ -232,7 +232,7 @@ mod tests {
     async fn a_response_that_is_not_read_is_dropped_in_time() {
         let budget = Budget::new(10_000);
         let mut body = limit(answer(6_000), &budget).await.into_body().into_data_stream();
-        sleep(STALL_MAX * 2).await;
+        sleep(MAX_STALL * 2).await;
         assert_eq!(budget.held(), 0);
         assert!(body.next().await.is_some_and(|taken| taken.is_err()), "the client gets an error");
     }

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authentication::{caller_of, response_budget};
 use super::long_calls::LongCalls;
 use super::{consume, exchange};
-use crate::api::limits::GRPC_LONG_CALLS_MAX;
+use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::QueueService;
 
 /// All services of a node.
@@ -30,7 +30,7 @@ pub(super) struct GrpcServices {
 
 impl GrpcServices {
     pub(super) fn new(service: QueueService) -> Self {
-        Self { service, long_calls: LongCalls::new(GRPC_LONG_CALLS_MAX) }
+        Self { service, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
     }
 }
 

@@ -13,7 +13,7 @@ use tls::WriteTimeout;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ResponseSlot;
-use crate::api::limits::STALL_MAX;
+use crate::api::limits::MAX_STALL;
 
 /// The stream.
 pub(super) struct HttpStream<S> {
@@ -24,7 +24,7 @@ pub(super) struct HttpStream<S> {
 
 impl<S> HttpStream<S> {
     pub(super) fn new(stream: S, slot: ResponseSlot) -> Self {
-        Self { stream: TokioIo::new(stream), slot, stall: WriteTimeout::new(STALL_MAX) }
+        Self { stream: TokioIo::new(stream), slot, stall: WriteTimeout::new(MAX_STALL) }
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 use super::ResponseSlot;
 use super::http_stream::HttpStream;
-use crate::api::limits::{CONNECTION_LIMITS, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
+use crate::api::limits::{CONNECTION_LIMITS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS};
 
 /// The address of the client, as an extension of each request.
 #[derive(Clone, Copy, Debug)]
@@ -56,8 +56,8 @@ pub(crate) async fn serve(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HTTP_HEADERS_MAX)
-        .max_buf_size(HTTP_HEADER_BYTES_MAX)
+        .header_read_timeout(MAX_HTTP_HEADERS)
+        .max_buf_size(MAX_HTTP_HEADER_BYTES)
         .serve_connection(HttpStream::new(stream, slot), with_slot);
     if let Err(error) = connection.await {
         tracing::trace!(%error, "a connection to the HTTP address ended early");

@@ -13,17 +13,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// Time for a body to arrive.
-const READ_MAX: Duration = Duration::from_secs(10);
+const MAX_READ: Duration = Duration::from_secs(10);
 /// Time for the body of a refused request.
-const DISCARD_MAX: Duration = Duration::from_secs(1);
+const MAX_DISCARD: Duration = Duration::from_secs(1);
 /// Bytes of all bodies in memory.
-const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+const MAX_HELD_BYTES: usize = 256 * 1024 * 1024;
 /// Bytes of unauthenticated bodies from one address.
-const UNCHECKED_BYTES_MAX: usize = HELD_BYTES_MAX / 8;
+const MAX_UNCHECKED_BYTES: usize = MAX_HELD_BYTES / 8;
 /// A body that is too large is read up to this multiple of the limit before its connection closes.
 const DRAIN_FACTOR: usize = 4;
 
-const _: () = assert!(HELD_BYTES_MAX < u32::MAX as usize);
+const _: () = assert!(MAX_HELD_BYTES < u32::MAX as usize);
 
 /// Why a body was not read. The connection cannot be used after that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +41,7 @@ pub(crate) struct BodyBuffers {
     budget: Arc<Semaphore>,
     unchecked: PerIpLimiter,
     within: Duration,
-    bytes_max: usize,
+    max_bytes: usize,
 }
 
 /// A body, with its permit for the memory.
@@ -60,11 +60,11 @@ impl RequestBody {
 }
 
 impl BodyBuffers {
-    /// `bytes_max`: of one body.
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        let budget = Arc::new(Semaphore::new(HELD_BYTES_MAX));
-        let unchecked = PerIpLimiter::new(UNCHECKED_BYTES_MAX, true);
-        Self { budget, unchecked, within: READ_MAX, bytes_max }
+    /// `max_bytes`: of one body.
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        let budget = Arc::new(Semaphore::new(MAX_HELD_BYTES));
+        let unchecked = PerIpLimiter::new(MAX_UNCHECKED_BYTES, true);
+        Self { budget, unchecked, within: MAX_READ, max_bytes }
     }
 
     /// Reads a body to its end.
@@ -80,7 +80,7 @@ impl BodyBuffers {
 
     /// Drops the body of a refused request as it arrives, for a short time.
     pub(crate) async fn discard(&self, body: Body) {
-        let _ = timeout(DISCARD_MAX, drain(body.into_data_stream(), self.bytes_max)).await;
+        let _ = timeout(MAX_DISCARD, drain(body.into_data_stream(), self.max_bytes)).await;
     }
 
     async fn collect(
@@ -92,9 +92,9 @@ impl BodyBuffers {
         let mut frames = body.into_data_stream();
         while let Some(frame) = frames.next().await {
             let frame = frame.map_err(|_| BodyReadError::Incomplete)?;
-            if bytes.len() + frame.len() > self.bytes_max {
+            if bytes.len() + frame.len() > self.max_bytes {
                 drop((bytes, held));
-                drain(frames, self.bytes_max).await;
+                drain(frames, self.max_bytes).await;
                 return Err(BodyReadError::TooLarge);
             }
             if !unchecked.grow(frame.len()) {
@@ -114,11 +114,11 @@ impl BodyBuffers {
 }
 
 /// Reads on for a while, so that the client gets the response instead of a reset connection.
-async fn drain(mut frames: axum::body::BodyDataStream, bytes_max: usize) {
-    let mut bytes = bytes_max;
+async fn drain(mut frames: axum::body::BodyDataStream, max_bytes: usize) {
+    let mut bytes = max_bytes;
     while let Some(Ok(frame)) = frames.next().await {
         bytes += frame.len();
-        if bytes > DRAIN_FACTOR * bytes_max {
+        if bytes > DRAIN_FACTOR * max_bytes {
             return;
         }
     }
@@ -130,46 +130,46 @@ mod tests {
 
     use super::*;
 
-    const BYTES_MAX: usize = 3 * 1024 * 1024;
+    const MAX_BYTES: usize = 3 * 1024 * 1024;
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     #[tokio::test]
     async fn a_body_is_read_whole_and_its_budget_given_back() {
-        let buffers = BodyBuffers::new(BYTES_MAX);
+        let buffers = BodyBuffers::new(MAX_BYTES);
         let whole = buffers.read(HERE, Body::from("a=1")).await.expect("it is small");
         assert_eq!(
             (&whole.bytes[..], buffers.budget.available_permits()),
-            (&b"a=1"[..], HELD_BYTES_MAX - 3)
+            (&b"a=1"[..], MAX_HELD_BYTES - 3)
         );
         drop(whole);
-        assert_eq!(buffers.budget.available_permits(), HELD_BYTES_MAX);
+        assert_eq!(buffers.budget.available_permits(), MAX_HELD_BYTES);
     }
 
     #[tokio::test]
     async fn a_body_that_is_too_large_is_refused_and_holds_nothing() {
-        let buffers = BodyBuffers::new(BYTES_MAX);
-        let refused = buffers.read(HERE, Body::from(vec![b'x'; BYTES_MAX + 1])).await;
+        let buffers = BodyBuffers::new(MAX_BYTES);
+        let refused = buffers.read(HERE, Body::from(vec![b'x'; MAX_BYTES + 1])).await;
         assert_eq!(refused.err(), Some(BodyReadError::TooLarge));
-        assert_eq!(buffers.budget.available_permits(), HELD_BYTES_MAX);
+        assert_eq!(buffers.budget.available_permits(), MAX_HELD_BYTES);
     }
 
     #[tokio::test]
     async fn a_body_that_does_not_come_is_given_up() {
         let stream = futures::stream::pending::<Result<Bytes, std::io::Error>>();
-        let buffers = BodyBuffers { within: Duration::ZERO, ..BodyBuffers::new(BYTES_MAX) };
+        let buffers = BodyBuffers { within: Duration::ZERO, ..BodyBuffers::new(MAX_BYTES) };
         let refused = buffers.read(HERE, Body::from_stream(stream)).await;
         assert_eq!(refused.err(), Some(BodyReadError::Incomplete));
     }
 
     #[tokio::test]
     async fn one_address_cannot_hold_the_room_of_all_before_it_has_shown_a_signature() {
-        let buffers = BodyBuffers::new(BYTES_MAX);
-        let post = |peer| buffers.read(peer, Body::from(vec![b'x'; BYTES_MAX]));
+        let buffers = BodyBuffers::new(MAX_BYTES);
+        let post = |peer| buffers.read(peer, Body::from(vec![b'x'; MAX_BYTES]));
         let mut held = Vec::new();
         while let Ok(whole) = post(HERE).await {
             held.push(whole);
         }
-        assert!(held.len() >= 8 && held.len() * BYTES_MAX <= UNCHECKED_BYTES_MAX);
+        assert!(held.len() >= 8 && held.len() * MAX_BYTES <= MAX_UNCHECKED_BYTES);
         assert!(post(IpAddr::from([10, 0, 0, 1])).await.is_ok());
         held.pop();
         assert!(post(HERE).await.is_ok());

@@ -16,7 +16,7 @@ use crate::service::{
 };
 
 /// Time for a call to the service, apart from a long poll. SDKs wait 30 s or more.
-pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
+pub(super) const MAX_CALL: Duration = Duration::from_secs(10);
 
 /// An authenticated call.
 pub(super) struct SqsCall<'a> {
@@ -117,7 +117,9 @@ impl SqsCall<'_> {
     /// `None`: any permission on the name.
     pub(super) fn authorize(&self, permission: Option<Permission>, name: &str) -> SqsResult<()> {
         let (needed, text) = match permission {
-            Some(permission) => (RequiredPermission::one(permission, name), format!("the {permission:?}")),
+            Some(permission) => {
+                (RequiredPermission::one(permission, name), format!("the {permission:?}"))
+            }
             None => (RequiredPermission::AnyOn(name), "a".to_owned()),
         };
         self.caller.authorize(&needed).map_err(|error| match SqsError::from(error) {
@@ -133,19 +135,19 @@ impl SqsCall<'_> {
 
     /// Calls the service with the caller's permissions.
     pub(super) async fn call<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
-        within(CALL_MAX, self.service.call(self.caller, request)).await
+        within(MAX_CALL, self.service.call(self.caller, request)).await
     }
 
     /// Reads without a check of permissions, because SQS demands less for reads than the service.
     /// The action has made its own check.
     pub(super) async fn read<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
         let reader = Caller::keyless(self.caller.name()).with_protocol("sqs");
-        within(CALL_MAX, self.service.call(&reader, request)).await
+        within(MAX_CALL, self.service.call(&reader, request)).await
     }
 
     /// As [`Self::read`], the attributes of a queue.
     pub(super) async fn attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
-        Ok(within(CALL_MAX, self.service.queue_attributes(queue).boxed()).await?)
+        Ok(within(MAX_CALL, self.service.queue_attributes(queue).boxed()).await?)
     }
 }
 

@@ -6,7 +6,7 @@ use super::actions::is_label;
 use super::errors::{SqsErrorKind, SqsResult};
 use super::request::SqsParams;
 
-const ENTRIES_MAX: usize = 10;
+const MAX_ENTRIES: usize = 10;
 
 /// The entries of a batch, with distinct and valid ids.
 pub(super) struct SqsBatch<'a> {
@@ -22,9 +22,9 @@ impl<'a> SqsBatch<'a> {
                 "There should be at least one {action}RequestEntry in the request."
             )));
         }
-        if list.len() > ENTRIES_MAX {
+        if list.len() > MAX_ENTRIES {
             return Err(SqsErrorKind::TooManyEntries.because(format!(
-                "Maximum number of entries per request are {ENTRIES_MAX}. You have sent {}.",
+                "Maximum number of entries per request are {MAX_ENTRIES}. You have sent {}.",
                 list.len()
             )));
         }
@@ -78,12 +78,12 @@ pub(super) fn merge_results<T>(
     entries.into_iter().map(merge).collect()
 }
 
-/// Refuses messages that have more than `bytes_max` together.
-pub(super) fn check_batch_bytes(bytes: usize, bytes_max: u32) -> SqsResult<()> {
-    if bytes <= bytes_max as usize {
+/// Refuses messages that have more than `max_bytes` together.
+pub(super) fn check_batch_bytes(bytes: usize, max_bytes: u32) -> SqsResult<()> {
+    if bytes <= max_bytes as usize {
         return Ok(());
     }
     Err(SqsErrorKind::BatchTooLong.because(format!(
-        "Batch requests cannot be longer than {bytes_max} bytes. You have sent {bytes} bytes."
+        "Batch requests cannot be longer than {max_bytes} bytes. You have sent {bytes} bytes."
     )))
 }

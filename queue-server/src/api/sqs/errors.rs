@@ -12,7 +12,7 @@ use crate::service::{ServiceError, ServiceRefusal};
 pub(super) type SqsResult<T> = Result<T, SqsError>;
 
 /// Characters of a caller's value that an error text repeats.
-const ECHO_CHARS_MAX: usize = 1_024;
+const MAX_ECHO_CHARS: usize = 1_024;
 
 macro_rules! error_kinds {
     ($($kind:ident: $json_type:literal, $code:literal, $status:ident;)*) => {
@@ -141,7 +141,7 @@ impl SqsError {
 
 /// As much of a caller's value as an error text repeats.
 pub(super) fn echo(value: &str) -> &str {
-    value.char_indices().nth(ECHO_CHARS_MAX).map_or(value, |(end, _)| &value[..end])
+    value.char_indices().nth(MAX_ECHO_CHARS).map_or(value, |(end, _)| &value[..end])
 }
 
 /// The state machine's refusal with this number.

@@ -72,8 +72,8 @@ pub(super) fn page_start(token: Option<&str>) -> SqsResult<String> {
 
 /// Decodes JSON in Base64.
 pub(super) fn decode_json(text: &str) -> Option<Value> {
-    const BYTES_MAX: usize = 1_024;
-    let bytes = BASE64_STANDARD.decode(text).ok().filter(|bytes| bytes.len() <= BYTES_MAX)?;
+    const MAX_BYTES: usize = 1_024;
+    let bytes = BASE64_STANDARD.decode(text).ok().filter(|bytes| bytes.len() <= MAX_BYTES)?;
     serde_json::from_slice(&bytes).ok()
 }
 

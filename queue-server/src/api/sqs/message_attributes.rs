@@ -12,17 +12,17 @@ use super::response::is_xml_char;
 
 /// The only system attribute that a sender can set. It is stored as a header of this name.
 pub(super) const TRACE_HEADER: &str = "AWSTraceHeader";
-const ATTRIBUTES_MAX: usize = 10;
+const MAX_ATTRIBUTES: usize = 10;
 /// Characters of a name, and of a data type.
-const NAME_CHARS_MAX: usize = 256;
-const NUMBER_DIGITS_MAX: usize = 38;
+const MAX_NAME_CHARS: usize = 256;
+const MAX_NUMBER_DIGITS: usize = 38;
 
 /// `MessageAttributes`, in the order of their names.
 pub(super) fn parse_attributes(params: SqsParams<'_>) -> SqsResult<Vec<MessageAttribute>> {
     let attributes = params.map("MessageAttributes")?;
-    if attributes.len() > ATTRIBUTES_MAX {
+    if attributes.len() > MAX_ATTRIBUTES {
         return Err(SqsError::invalid(format!(
-            "Number of message attributes [{}] exceeds the allowed maximum [{ATTRIBUTES_MAX}].",
+            "Number of message attributes [{}] exceeds the allowed maximum [{MAX_ATTRIBUTES}].",
             attributes.len()
         )));
     }
@@ -50,7 +50,7 @@ pub(super) fn parse_trace_header(params: SqsParams<'_>) -> SqsResult<Option<Mess
 fn check_name(name: &str) -> SqsResult<()> {
     let is_allowed = |character: char| character.is_alphanumeric() || "_-.".contains(character);
     let lowercase = name.to_ascii_lowercase();
-    let reason = if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) {
+    let reason = if !(1..=MAX_NAME_CHARS).contains(&name.chars().count()) {
         "must be 1 to 256 characters long"
     } else if !name.chars().all(is_allowed) {
         "can only contain alphanumeric characters, hyphens, underscores and dots"
@@ -73,7 +73,7 @@ fn parse_attribute(name: &str, value: &Value) -> SqsResult<MessageAttribute> {
     let data_type = data_type.ok_or_else(|| invalid("must contain a non-empty attribute type"))?;
     let base_type = base_type(data_type);
     if !["String", "Number", "Binary"].contains(&base_type)
-        || data_type.chars().count() > NAME_CHARS_MAX
+        || data_type.chars().count() > MAX_NAME_CHARS
         || !data_type.chars().all(is_xml_char)
     {
         return Err(invalid(
@@ -105,7 +105,7 @@ fn is_number(text: &str) -> bool {
     let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
     let digits: String = mantissa.chars().filter(char::is_ascii_digit).collect();
     text.parse::<f64>().is_ok_and(f64::is_finite)
-        && digits.trim_matches('0').len() <= NUMBER_DIGITS_MAX
+        && digits.trim_matches('0').len() <= MAX_NUMBER_DIGITS
 }
 
 fn is_binary(attribute: &MessageAttribute) -> bool {

@@ -50,9 +50,9 @@ use tls::Budget;
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
-use self::actions::{CALL_MAX, SqsCall};
+use self::actions::{MAX_CALL, SqsCall};
 use self::errors::{SqsError, SqsErrorKind, SqsResult};
-use self::queue_attributes::MESSAGE_BYTES_MAX;
+use self::queue_attributes::MAX_MESSAGE_BYTES;
 pub(crate) use self::queues::sqs_queue_request;
 use self::request::{FormPairs, SqsParams, has_parameter, json_tree, parse_form, query_tree};
 use self::response::{EncodedResponse, SqsProtocol};
@@ -60,16 +60,16 @@ use self::signature::{ALGORITHM, SigV4, header};
 use super::http::{
     BodyBuffers, BodyReadError, PeerAddress, RequestBody, ResponseBody, ResponseSlot,
 };
-use super::limits::{RESPONSE_BYTES_COUNTED, MAX_HTTP_RESPONSE_BYTES};
+use super::limits::{MAX_HTTP_RESPONSE_BYTES, RESPONSE_BYTES_COUNTED};
 use crate::service::{Caller, KeyRing, QueueService};
 
 /// Bytes of a request. JSON encoders may write six bytes for one of a message.
-const REQUEST_BYTES_MAX: usize = 6 * MESSAGE_BYTES_MAX as usize + 64 * 1024;
+const MAX_REQUEST_BYTES: usize = 6 * MAX_MESSAGE_BYTES as usize + 64 * 1024;
 /// Bytes of a ReceiveMessage. A long poll keeps its part of the budget for bodies while it waits.
-const RECEIVE_BYTES_MAX: usize = 16 * 1024;
+const MAX_RECEIVE_BYTES: usize = 16 * 1024;
 /// The region in ARNs if the request names none.
 const DEFAULT_REGION: &str = "us-east-1";
-const REGION_BYTES_MAX: usize = 64;
+const MAX_REGION_BYTES: usize = 64;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SNS_VERSION: &str = "2010-03-31";
 
@@ -99,8 +99,8 @@ impl Sqs {
             service,
             keys,
             has_tls,
-            buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
-            unsigned_buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
+            buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
+            unsigned_buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             unread: Budget::new(MAX_HTTP_RESPONSE_BYTES),
         }
     }
@@ -160,7 +160,7 @@ impl Sqs {
             format.protocol = SqsProtocol::Sns;
         }
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
-        let region = region.filter(|region| (1..=REGION_BYTES_MAX).contains(&region.len()));
+        let region = region.filter(|region| (1..=MAX_REGION_BYTES).contains(&region.len()));
         self.wait_for_start().await;
         let signature = match self.check_claims(claimed, parts) {
             Ok(signature) => signature,
@@ -196,9 +196,9 @@ impl Sqs {
             params.non_empty("Action")?.ok_or_else(missing)?.clone_into(&mut format.action);
             tree
         };
-        if format.action == "ReceiveMessage" && bytes.len() > RECEIVE_BYTES_MAX {
+        if format.action == "ReceiveMessage" && bytes.len() > MAX_RECEIVE_BYTES {
             return Err(SqsError::invalid(format!(
-                "A ReceiveMessage request can have at most {RECEIVE_BYTES_MAX} bytes."
+                "A ReceiveMessage request can have at most {MAX_RECEIVE_BYTES} bytes."
             )));
         }
         drop(bytes);
@@ -227,7 +227,7 @@ impl Sqs {
     /// A node accepts connections before its groups are open. Immediate errors would use up the
     /// three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
-        let (node, deadline) = (self.service.node(), Instant::now() + CALL_MAX);
+        let (node, deadline) = (self.service.node(), Instant::now() + MAX_CALL);
         let is_open = || node.group_ids().into_iter().all(|id| node.group(id).is_some());
         while !is_open() && Instant::now() < deadline {
             sleep(START_POLL_INTERVAL).await;
@@ -362,7 +362,7 @@ fn peer(parts: &Parts) -> IpAddr {
 
 fn body_error(error: BodyReadError) -> SqsError {
     match error {
-        BodyReadError::TooLarge => send::too_long(MESSAGE_BYTES_MAX),
+        BodyReadError::TooLarge => send::too_long(MAX_MESSAGE_BYTES),
         BodyReadError::Incomplete => SqsErrorKind::RequestTimeout.because(error.to_string()),
         BodyReadError::AddressLimit => SqsErrorKind::RequestThrottled.because(error.to_string()),
     }

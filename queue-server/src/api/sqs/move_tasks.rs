@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use proto::queue::v1::*;
-use queue_core::{Refusal, Permission};
+use queue_core::{Permission, Refusal};
 use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_fifo};

@@ -10,9 +10,9 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::queue_attributes::{metadata_key, stored};
 use super::request::json_tree;
 
-const ACTIONS_MAX: usize = 7;
+const MAX_ACTIONS: usize = 7;
 /// Attempts to update a policy that is being changed concurrently.
-const ATTEMPTS_MAX: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 /// Actions that AWS does not grant to other accounts.
 const OWNER_ACTIONS: [&str; 9] = [
     "AddPermission",
@@ -63,7 +63,7 @@ impl SqsCall<'_> {
         statement: Option<Value>,
     ) -> SqsResult<Value> {
         let key = metadata_key("Policy");
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..MAX_ATTEMPTS {
             let before = stored(&self.attributes(queue).await?, "Policy").to_owned();
             let after = edit_policy(&before, &self.queue_arn(queue), label, statement.clone())?;
             let mut request = SetQueueAttributesRequest {
@@ -123,9 +123,9 @@ fn check_actions(actions: &[&str]) -> SqsResult<()> {
     if actions.is_empty() {
         return Err(SqsError::missing("Actions"));
     }
-    if actions.len() > ACTIONS_MAX {
+    if actions.len() > MAX_ACTIONS {
         return Err(SqsErrorKind::OverLimit.because(format!(
-            "{} Actions were found, maximum allowed is {ACTIONS_MAX}.",
+            "{} Actions were found, maximum allowed is {MAX_ACTIONS}.",
             actions.len()
         )));
     }

@@ -13,11 +13,11 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::queue_in_arn;
 use super::request::{json_tree, scalar};
 
-pub(super) const MESSAGE_BYTES_MAX: u32 = 1_048_576;
-pub(super) const VISIBILITY_S_MAX: u32 = 43_200;
-pub(super) const DELAY_S_MAX: u32 = 900;
-pub(super) const WAIT_S_MAX: u32 = 20;
-const ALLOWED_SOURCES_MAX: usize = 10;
+pub(super) const MAX_MESSAGE_BYTES: u32 = 1_048_576;
+pub(super) const MAX_VISIBILITY_S: u32 = 43_200;
+pub(super) const MAX_DELAY_S: u32 = 900;
+pub(super) const MAX_WAIT_S: u32 = 20;
+const MAX_ALLOWED_SOURCES: usize = 10;
 
 const CONTENT_DEDUPLICATION: &str = "ContentBasedDeduplication";
 const THROUGHPUT_LIMIT: &str = "FifoThroughputLimit";
@@ -73,7 +73,7 @@ impl SqsAttributeChange {
             delay_s: set.delay_s.or(base.delay_s),
             poll_wait_s: set.poll_wait_s.or(base.poll_wait_s),
             retention_s: set.retention_s.or(base.retention_s),
-            message_bytes_max: set.message_bytes_max.or(base.message_bytes_max),
+            max_message_bytes: set.max_message_bytes.or(base.max_message_bytes),
             dedup_per_group: set.dedup_per_group.or(base.dedup_per_group),
             dead_letter: set.dead_letter.or(base.dead_letter),
             ..base
@@ -87,12 +87,12 @@ impl SqsAttributeChange {
         };
         let boolean = || parse_bool(value).ok_or_else(invalid);
         match name {
-            "VisibilityTimeout" => self.set.lease_s = Some(number(0..=VISIBILITY_S_MAX)?),
-            "DelaySeconds" => self.set.delay_s = Some(number(0..=DELAY_S_MAX)?),
-            "ReceiveMessageWaitTimeSeconds" => self.set.poll_wait_s = Some(number(0..=WAIT_S_MAX)?),
+            "VisibilityTimeout" => self.set.lease_s = Some(number(0..=MAX_VISIBILITY_S)?),
+            "DelaySeconds" => self.set.delay_s = Some(number(0..=MAX_DELAY_S)?),
+            "ReceiveMessageWaitTimeSeconds" => self.set.poll_wait_s = Some(number(0..=MAX_WAIT_S)?),
             "MessageRetentionPeriod" => self.set.retention_s = Some(number(60..=1_209_600)?),
             "MaximumMessageSize" => {
-                self.set.message_bytes_max = Some(number(1_024..=MESSAGE_BYTES_MAX)?);
+                self.set.max_message_bytes = Some(number(1_024..=MAX_MESSAGE_BYTES)?);
             }
             "RedrivePolicy" => self.set.dead_letter = Some(parse_redrive_policy(value)?),
             ALLOW_POLICY => {
@@ -197,14 +197,14 @@ impl SqsCall<'_> {
         let policy = policy.filter(|policy| policy.count() == DeadLetterCount::Received);
         let policy = policy.filter(|policy| !policy.queue.is_empty()).map(|policy| {
             let target = self.queue_arn(&policy.queue);
-            json!({"deadLetterTargetArn": target, "maxReceiveCount": policy.times_max}).to_string()
+            json!({"deadLetterTargetArn": target, "maxReceiveCount": policy.max_times}).to_string()
         });
         let mut settings = BTreeMap::from([
             ("VisibilityTimeout", attributes.lease_s().to_string()),
             ("DelaySeconds", attributes.delay_s().to_string()),
             ("ReceiveMessageWaitTimeSeconds", attributes.poll_wait_s().to_string()),
             ("MessageRetentionPeriod", attributes.retention_s().to_string()),
-            ("MaximumMessageSize", attributes.message_bytes_max().to_string()),
+            ("MaximumMessageSize", attributes.max_message_bytes().to_string()),
             ("RedrivePolicy", policy.unwrap_or_default()),
             stored_or(ALLOW_POLICY, ""),
             stored_or("Policy", ""),
@@ -306,8 +306,8 @@ fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
         })
     };
     let (target, count) = (member("deadLetterTargetArn")?, member("maxReceiveCount")?);
-    let times_max = count.parse::<u32>().ok().filter(|count| (1..=1_000).contains(count));
-    let times_max = times_max.ok_or_else(|| {
+    let max_times = count.parse::<u32>().ok().filter(|count| (1..=1_000).contains(count));
+    let max_times = max_times.ok_or_else(|| {
         invalid(&format!(
             "Invalid value for maxReceiveCount: {}, valid values are from 1 to 1000 both \
              inclusive.",
@@ -316,7 +316,7 @@ fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
     })?;
     let queue =
         queue_in_arn(&target).ok_or_else(|| invalid("Invalid value for deadLetterTargetArn."))?;
-    Ok(DeadLetterPolicy { queue: queue.into(), count: DeadLetterCount::Received.into(), times_max })
+    Ok(DeadLetterPolicy { queue: queue.into(), count: DeadLetterCount::Received.into(), max_times })
 }
 
 /// The queues that a `RedriveAllowPolicy` admits as sources. `None`: all.
@@ -333,7 +333,7 @@ fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
     let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
     match (policy["redrivePermission"].as_str(), arns.len()) {
         (Some("allowAll"), 0) => Ok(None),
-        (Some("denyAll"), 0) | (Some("byQueue"), 1..=ALLOWED_SOURCES_MAX) => {
+        (Some("denyAll"), 0) | (Some("byQueue"), 1..=MAX_ALLOWED_SOURCES) => {
             let name = |arn: &Value| arn.as_str().and_then(queue_in_arn).map(str::to_owned);
             arns.iter().map(name).collect::<Option<Vec<_>>>().map(Some).ok_or_else(invalid)
         }

@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use super::actions::{SqsCall, is_fifo};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{page_start, page_token};
-use super::queue_attributes::{MESSAGE_BYTES_MAX, parse_bool};
+use super::queue_attributes::{MAX_MESSAGE_BYTES, parse_bool};
 use super::tags::add_tags;
 
-const PAGE_MAX: u32 = 1_000;
+const MAX_PAGE: u32 = 1_000;
 /// The deduplication interval of FIFO queues.
 const DEDUP_WINDOW_S: u32 = 300;
 
 /// Creates a queue with the defaults of SQS, where they differ from the service's.
 pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
     let attributes = QueueAttributes {
-        message_bytes_max: Some(MESSAGE_BYTES_MAX),
+        max_message_bytes: Some(MAX_MESSAGE_BYTES),
         group_batches: Some(is_fifo(name)),
         dedup_window_s: is_fifo(name).then_some(DEDUP_WINDOW_S),
         ..QueueAttributes::default()
@@ -73,7 +73,7 @@ impl SqsCall<'_> {
         let prefix = self.params.text("QueueNamePrefix")?.unwrap_or_default();
         let mut page = self.begin_page()?;
         while let Some(after) = page.after.take() {
-            let (prefix, limit) = (prefix.to_owned(), PAGE_MAX);
+            let (prefix, limit) = (prefix.to_owned(), MAX_PAGE);
             let request = ListQueuesRequest { prefix, after, limit, ..Default::default() };
             let reply = self.read(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
@@ -86,7 +86,7 @@ impl SqsCall<'_> {
         let mut page = self.begin_page()?;
         while let Some(after) = page.after.take() {
             let request =
-                ListDeadLetterSourcesRequest { queue: queue.to_owned(), after, limit: PAGE_MAX };
+                ListDeadLetterSourcesRequest { queue: queue.to_owned(), after, limit: MAX_PAGE };
             let reply = self.read(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
@@ -95,10 +95,10 @@ impl SqsCall<'_> {
 
     fn begin_page(&self) -> SqsResult<QueueUrlPage> {
         let reason = "MaxResults must be an integer between 1 and 1000.";
-        let limit = self.params.number("MaxResults", 1..=PAGE_MAX, reason)?;
+        let limit = self.params.number("MaxResults", 1..=MAX_PAGE, reason)?;
         Ok(QueueUrlPage {
             names: Vec::new(),
-            limit: limit.unwrap_or(PAGE_MAX) as usize,
+            limit: limit.unwrap_or(MAX_PAGE) as usize,
             wants_token: limit.is_some(),
             after: Some(page_start(self.params.non_empty("NextToken")?)?),
         })

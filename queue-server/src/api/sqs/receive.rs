@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use proto::limits::WAIT_MS_MAX;
+use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::{Message, ReceiveRequest};
 use queue_core::{Refusal, split_partition_name};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::actions::{CALL_MAX, SqsCall, is_fifo, within};
+use super::actions::{MAX_CALL, SqsCall, is_fifo, within};
 use super::errors::SqsResult;
 use super::ids::{ACCOUNT, ReceiptHandle, message_uuid, sequence_number};
 use super::message_attributes::{
     TRACE_HEADER, attributes_md5, attributes_tree, body_md5, message_text, select_attributes,
 };
-use super::queue_attributes::{VISIBILITY_S_MAX, WAIT_S_MAX};
+use super::queue_attributes::{MAX_VISIBILITY_S, MAX_WAIT_S};
 use super::request::SqsParams;
 use super::send::parse_token;
 use crate::service::{ServiceError, ServiceResult};
@@ -26,10 +26,10 @@ impl SqsCall<'_> {
     pub(super) async fn receive_message(&self, queue: &str) -> SqsResult<Value> {
         let params = self.params;
         let reason = "Must be between 1 and 10, if provided.";
-        let messages_max = params.number("MaxNumberOfMessages", 1..=10, reason)?.unwrap_or(1);
+        let max_messages = params.number("MaxNumberOfMessages", 1..=10, reason)?.unwrap_or(1);
         let lease_ms = parse_visibility_ms(params)?;
         let reason = "Must be >= 0 and <= 20, if provided.";
-        let wait_ms = params.number("WaitTimeSeconds", 0..=WAIT_S_MAX, reason)?.map(|s| s * 1_000);
+        let wait_ms = params.number("WaitTimeSeconds", 0..=MAX_WAIT_S, reason)?.map(|s| s * 1_000);
         let system_names =
             [params.texts("MessageSystemAttributeNames")?, params.texts("AttributeNames")?]
                 .concat();
@@ -39,7 +39,7 @@ impl SqsCall<'_> {
         let request = ReceiveRequest {
             request: None,
             queue: queue.to_owned(),
-            messages_max,
+            max_messages,
             wait_ms,
             lease_ms,
             idempotency_key: attempt.unwrap_or_default().to_owned(),
@@ -60,13 +60,13 @@ impl SqsCall<'_> {
     ) -> ServiceResult<Vec<Message>> {
         let mut deadline = None;
         loop {
-            let wait = Duration::from_millis(request.wait_ms.unwrap_or(WAIT_MS_MAX).into());
+            let wait = Duration::from_millis(request.wait_ms.unwrap_or(MAX_WAIT_MS).into());
             let call = self.service.call(self.caller, request.clone());
-            match within(CALL_MAX + wait, call).await {
+            match within(MAX_CALL + wait, call).await {
                 Ok(reply) => return Ok(reply.messages),
                 Err(error @ ServiceError::Refused { .. }) => return Err(error),
                 Err(error)
-                    if Instant::now() >= *deadline.get_or_insert(Instant::now() + CALL_MAX) =>
+                    if Instant::now() >= *deadline.get_or_insert(Instant::now() + MAX_CALL) =>
                 {
                     return Err(error);
                 }
@@ -134,6 +134,6 @@ impl SqsCall<'_> {
 
 pub(super) fn parse_visibility_ms(params: SqsParams<'_>) -> SqsResult<Option<u64>> {
     let reason = "Must be >= 0 and <= 43200, if provided.";
-    let seconds = params.number("VisibilityTimeout", 0..=VISIBILITY_S_MAX, reason)?;
+    let seconds = params.number("VisibilityTimeout", 0..=MAX_VISIBILITY_S, reason)?;
     Ok(seconds.map(|seconds| u64::from(seconds) * 1_000))
 }

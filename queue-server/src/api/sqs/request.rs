@@ -13,9 +13,9 @@ use serde_json::{Map, Value};
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 
 /// Values in one request. A full batch with all attributes has less than 500.
-const VALUES_MAX: usize = 4_096;
+const MAX_VALUES: usize = 4_096;
 /// Levels of the tree of a query. An attribute's value in a batch is at the fourth.
-const DEPTH_MAX: usize = 6;
+const MAX_DEPTH: usize = 6;
 
 /// Names and values of a query string or a form, decoded.
 pub(super) type FormPairs = Vec<(String, String)>;
@@ -30,7 +30,7 @@ pub(super) fn parse_form(form: &[u8]) -> SqsResult<FormPairs> {
     };
     let mut pairs = Vec::new();
     for (name, value) in raw_pairs(form) {
-        if pairs.len() == VALUES_MAX {
+        if pairs.len() == MAX_VALUES {
             return Err(too_many_values());
         }
         pairs.push((decode(name)?, decode(value)?));
@@ -51,7 +51,7 @@ fn raw_pairs(form: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 fn too_many_values() -> SqsError {
-    SqsError::invalid(format!("A request can have at most {VALUES_MAX} parameters."))
+    SqsError::invalid(format!("A request can have at most {MAX_VALUES} parameters."))
 }
 
 /// The tree of a JSON body.
@@ -60,7 +60,7 @@ pub(super) fn json_tree(body: &[u8]) -> SqsResult<Map<String, Value>> {
         return Ok(Map::new());
     }
     // A parsed value takes 16 times the memory of its shortest text.
-    if count_json_values(body) > VALUES_MAX {
+    if count_json_values(body) > MAX_VALUES {
         return Err(too_many_values());
     }
     serde_json::from_slice(body).map_err(|error| {
@@ -142,7 +142,7 @@ fn object(values: FlatValues<'_>, depth: usize) -> SqsResult<Map<String, Value>>
 fn node(mut values: FlatValues<'_>, depth: usize) -> SqsResult<Value> {
     if values.iter().all(|(rest, _)| rest.is_empty()) {
         Ok(values.pop().map(|(_, value)| value).into())
-    } else if depth < DEPTH_MAX {
+    } else if depth < MAX_DEPTH {
         object(values, depth + 1).map(Value::Object)
     } else {
         Ok(Value::Null)
@@ -314,12 +314,12 @@ mod tests {
 
     #[test]
     fn malformed_and_excessive_requests_are_refused() {
-        let many = "a=1&".repeat(VALUES_MAX + 1);
+        let many = "a=1&".repeat(MAX_VALUES + 1);
         for form in ["a=%ff", "Tag.1.Value=1", "Tag.1=a", "Tag.1.Key=a&Tag.2.Key=a", &many] {
             assert!(tree(form).is_err(), "{form}");
         }
         assert!(tree(&"Entries.1.".repeat(100_000)).is_ok(), "the depth is limited");
-        let commas = "0,".repeat(VALUES_MAX);
+        let commas = "0,".repeat(MAX_VALUES);
         assert!(json_tree(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
         for body in ["[]", "{", &format!(r#"{{"a":[{commas}0]}}"#)] {
             assert!(json_tree(body.as_bytes()).is_err(), "{body}");

@@ -13,7 +13,7 @@ use super::ids::{message_uuid, sequence_number};
 use super::message_attributes::{
     TRACE_HEADER, attributes_md5, body_md5, message_bytes, parse_attributes, parse_trace_header,
 };
-use super::queue_attributes::{DELAY_S_MAX, MESSAGE_BYTES_MAX, has_content_deduplication};
+use super::queue_attributes::{MAX_DELAY_S, MAX_MESSAGE_BYTES, has_content_deduplication};
 use super::request::SqsParams;
 use super::response::is_xml_char;
 use crate::service::{ServiceError, ServiceRefusal, ServiceResult};
@@ -37,7 +37,7 @@ impl SqsCall<'_> {
         self.check_fifo_ids(queue, &[self.params]).await?;
         let sent = self.send(queue, vec![message], self.idempotency_key.to_owned()).await;
         if sent.as_ref().is_err_and(is_too_large) {
-            return Err(too_long(self.attributes(queue).await?.message_bytes_max()));
+            return Err(too_long(self.attributes(queue).await?.max_message_bytes()));
         }
         sent?.pop().ok_or_else(|| ServiceError::unknown("the send returned no id").into())
     }
@@ -47,7 +47,7 @@ impl SqsCall<'_> {
         let mut entries: Vec<_> =
             batch.entries.iter().map(|entry| self.parse_message(*entry, queue)).collect();
         let bytes = entries.iter().flatten().map(ValidMessage::bytes).sum();
-        check_batch_bytes(bytes, MESSAGE_BYTES_MAX)?;
+        check_batch_bytes(bytes, MAX_MESSAGE_BYTES)?;
         self.check_fifo_ids(queue, &batch.entries).await.map_err(|error| match error.kind {
             SqsErrorKind::MissingParameter => SqsError::invalid(error.message),
             _ => error,
@@ -55,12 +55,12 @@ impl SqsCall<'_> {
         let mut sent = self.send_entries(queue, &entries).await;
         // A send stores all messages or none. The queue's limit is read only when it matters.
         if sent.as_ref().is_err_and(is_too_large) || entries.iter().all(Result::is_err) {
-            let bytes_max = self.attributes(queue).await?.message_bytes_max();
+            let max_bytes = self.attributes(queue).await?.max_message_bytes();
             for entry in &mut entries {
-                if entry.as_ref().is_ok_and(|message| message.bytes() > bytes_max as usize) {
+                if entry.as_ref().is_ok_and(|message| message.bytes() > max_bytes as usize) {
                     *entry = Err(SqsError::invalid(format!(
                         "One or more parameters cannot be validated. Reason: Message must be \
-                         shorter than {bytes_max} bytes."
+                         shorter than {max_bytes} bytes."
                     )));
                 }
             }
@@ -138,7 +138,7 @@ impl SqsCall<'_> {
     fn parse_message(&self, params: SqsParams<'_>, queue: &str) -> SqsResult<ValidMessage> {
         let body = parse_body(params, "MessageBody")?;
         let reason = "DelaySeconds must be >= 0 and <= 900.";
-        let delay_s = params.number("DelaySeconds", 0..=DELAY_S_MAX, reason)?;
+        let delay_s = params.number("DelaySeconds", 0..=MAX_DELAY_S, reason)?;
         let attributes = parse_attributes(params)?;
         let trace = parse_trace_header(params)?;
         let group = parse_token(params, "MessageGroupId")?.unwrap_or_default().to_owned();
@@ -151,7 +151,7 @@ impl SqsCall<'_> {
         let mut message = NewMessage { body, attributes, ..NewMessage::default() };
         let trace = trace.map(|trace| String::from_utf8_lossy(&trace.value).into_owned());
         let trace = trace.unwrap_or_else(|| self.trace_header.to_owned());
-        if trace.len() > queue_core::limits::HEADER_VALUE_BYTES_MAX {
+        if trace.len() > queue_core::limits::MAX_HEADER_VALUE_BYTES {
             return Err(SqsError::invalid_value(TRACE_HEADER, trace, "It is too long."));
         }
         if !trace.is_empty() {
@@ -211,9 +211,9 @@ fn is_too_large(error: &ServiceError) -> bool {
     *error == Refusal::BodyTooLarge.into()
 }
 
-pub(super) fn too_long(bytes_max: u32) -> SqsError {
+pub(super) fn too_long(max_bytes: u32) -> SqsError {
     SqsError::invalid(format!(
-        "One or more parameters are invalid. Reason: Message must be shorter than {bytes_max} \
+        "One or more parameters are invalid. Reason: Message must be shorter than {max_bytes} \
          bytes."
     ))
 }

@@ -24,8 +24,8 @@ use super::request::{SqsParams, json_tree};
 use super::send::parse_body;
 use crate::service::{ServiceError, ServiceRefusal};
 
-const PUBLICATION_BYTES_MAX: u32 = 262_144;
-const SUBJECT_CHARS_MAX: usize = 100;
+const MAX_PUBLICATION_BYTES: u32 = 262_144;
+const MAX_SUBJECT_CHARS: usize = 100;
 const PAGE: u32 = 100;
 /// The header that holds the subject of a message.
 const SUBJECT: &str = "Subject";
@@ -82,8 +82,8 @@ impl SqsCall<'_> {
         if !is_queue_name(topic) {
             return Err(invalid("Topic Name", "use 1 to 80 letters, digits, '-' or '_'"));
         }
-        let message_bytes_max = Some(PUBLICATION_BYTES_MAX);
-        let attributes = Some(TopicAttributes { message_bytes_max, ..Default::default() });
+        let max_message_bytes = Some(MAX_PUBLICATION_BYTES);
+        let attributes = Some(TopicAttributes { max_message_bytes, ..Default::default() });
         let request = CreateTopicRequest { topic: topic.into(), attributes, ..Default::default() };
         ignore(self.call(request).await, &[Refusal::TopicExists])?;
         Ok(json!({"TopicArn": self.topic_arn(topic)}))
@@ -247,7 +247,7 @@ impl SqsCall<'_> {
         let entries: Vec<_> = batch.entries.iter().copied().map(parse_publication).collect();
         let messages: Vec<NewPublication> = entries.iter().flatten().cloned().collect();
         let bytes = messages.iter().map(|it| message_bytes(&it.body, &it.attributes)).sum();
-        check_batch_bytes(bytes, PUBLICATION_BYTES_MAX)?;
+        check_batch_bytes(bytes, MAX_PUBLICATION_BYTES)?;
         let results = if messages.is_empty() { vec![] } else { self.publish_all(messages).await? };
         Ok(batch.result(merge_results(entries, results.into_iter().map(Ok))))
     }
@@ -300,7 +300,7 @@ fn parse_publication(params: SqsParams<'_>) -> SqsResult<NewPublication> {
     let attributes = parse_attributes(params)?;
     let mut message = NewPublication { body, attributes, ..Default::default() };
     if let Some(subject) = params.text(SUBJECT)? {
-        if !(1..=SUBJECT_CHARS_MAX).contains(&subject.chars().count()) {
+        if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count()) {
             return Err(invalid(SUBJECT, "it must have 1 to 100 characters"));
         }
         message.headers.insert(SUBJECT.to_owned(), subject.to_owned());

@@ -9,9 +9,9 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsResult};
 
 const PREFIX: &str = "tag:";
-const TAGS_MAX: usize = 50;
-const KEY_CHARS_MAX: usize = 128;
-const VALUE_CHARS_MAX: usize = 256;
+const MAX_TAGS: usize = 50;
+const MAX_KEY_CHARS: usize = 128;
+const MAX_VALUE_CHARS: usize = 256;
 
 impl SqsCall<'_> {
     pub(super) async fn list_queue_tags(&self, queue: &str) -> SqsResult<Value> {
@@ -56,19 +56,19 @@ pub(super) fn add_tags(
     queue: &str,
 ) -> SqsResult<()> {
     for (key, value) in tags {
-        if value.chars().count() > VALUE_CHARS_MAX {
+        if value.chars().count() > MAX_VALUE_CHARS {
             return Err(SqsError::invalid("Tag values must be at most 256 characters in length."));
         }
         metadata.insert(tag_key(key)?, value);
     }
-    if metadata.keys().filter(|key| key.starts_with(PREFIX)).count() > TAGS_MAX {
+    if metadata.keys().filter(|key| key.starts_with(PREFIX)).count() > MAX_TAGS {
         return Err(SqsError::invalid(format!("Too many tags added for queue {queue}.")));
     }
     Ok(())
 }
 
 fn tag_key(key: &str) -> SqsResult<String> {
-    if !(1..=KEY_CHARS_MAX).contains(&key.chars().count()) {
+    if !(1..=MAX_KEY_CHARS).contains(&key.chars().count()) {
         return Err(SqsError::invalid("Tag keys must be between 1 and 128 characters in length."));
     }
     Ok(format!("{PREFIX}{key}"))

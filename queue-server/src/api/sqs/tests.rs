@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use super::errors::SqsError;
 use super::response::SqsProtocol;
 use super::signature::{SigV4, format_timestamp};
-use super::{REQUEST_BYTES_MAX, Sqs};
+use super::{MAX_REQUEST_BYTES, Sqs};
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, ServiceError, ServiceRefusal, pair};
 
@@ -144,7 +144,7 @@ async fn invalid_calls_get_the_status_type_and_code_of_aws() {
         ),
         (("CreateQueue", json!({"QueueName": "q.fifo"})), invalid()),
         (("ReceiveMessage", json!({"WaitTimeSeconds": 21})), invalid()),
-        (("SendMessage", json!({"MessageBody": "x".repeat(REQUEST_BYTES_MAX)})), invalid()),
+        (("SendMessage", json!({"MessageBody": "x".repeat(MAX_REQUEST_BYTES)})), invalid()),
         (
             ("SendMessage", json!({"MessageBody": null})),
             "400 MissingRequiredParameterException MissingParameter".to_owned(),

@@ -204,16 +204,16 @@ fn policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetterPolicy>, Ref
         group: None,
         queue: wire.queue.clone(),
         count,
-        limit: wire.times_max,
+        limit: wire.max_times,
     }))
 }
 
 pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, Refusal> {
     Ok(AttributeChanges {
-        max_messages: wire.messages_max,
+        max_messages: wire.max_messages,
         polling_wait_s: wire.poll_wait_s,
         visibility_timeout_s: wire.lease_s,
-        max_message_bytes: wire.message_bytes_max,
+        max_message_bytes: wire.max_message_bytes,
         retention_s: wire.retention_s,
         rewind_s: wire.rewind_s,
         dead_letter: wire.dead_letter.as_ref().map(policy).transpose()?,
@@ -236,16 +236,16 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
 
 pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes {
     wire::QueueAttributes {
-        messages_max: Some(attributes.max_messages),
+        max_messages: Some(attributes.max_messages),
         poll_wait_s: Some(attributes.polling_wait_s),
         lease_s: Some(attributes.visibility_timeout_s),
-        message_bytes_max: Some(attributes.max_message_bytes),
+        max_message_bytes: Some(attributes.max_message_bytes),
         retention_s: Some(attributes.retention_s),
         rewind_s: Some(attributes.rewind_s),
         dead_letter: attributes.dead_letter.as_ref().map(|policy| wire::DeadLetterPolicy {
             queue: policy.queue.clone(),
             count: wire_count(policy.count).into(),
-            times_max: policy.limit,
+            max_times: policy.limit,
         }),
         dedup_window_s: Some(attributes.dedup_window_s),
         transaction: attributes.transaction.map(|policy| wire::TransactionPolicy {

@@ -29,7 +29,7 @@ const fn wire_filter(kind: FilterKind) -> WireFilter {
 
 pub(crate) const fn topic_changes(wire: &wire::TopicAttributes) -> TopicChanges {
     TopicChanges {
-        max_message_bytes: wire.message_bytes_max,
+        max_message_bytes: wire.max_message_bytes,
         retention_s: wire.retention_s,
         trace: wire.trace,
     }
@@ -41,7 +41,7 @@ pub(crate) fn topic(status: TopicStatus, group: GroupId) -> wire::GetTopicReply 
         topic_id: status.topic.0,
         group: group.0,
         attributes: Some(wire::TopicAttributes {
-            message_bytes_max: Some(status.attributes.max_message_bytes),
+            max_message_bytes: Some(status.attributes.max_message_bytes),
             retention_s: Some(status.attributes.retention_s),
             trace: Some(status.attributes.trace),
         }),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::limits::{AMOUNT_FEN_MAX, BALANCE_FEN_MAX};
+use ledger::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
 use ledger::{
     AccountId, AccountKey, Currency, Discrepancy, Effect, Fen, JournalNumber, LedgerRecord,
     Operation, PaymentId, PostHold, Refusal, ShardSummary, StatementQuery, TransferId, VoidHold,
@@ -184,9 +184,9 @@ fn a_credit_without_an_account_becomes_a_suspense_item_and_blocks_no_other() {
 fn a_credit_to_a_full_account_becomes_a_suspense_item() {
     let mut pair = ShardPair::new();
     let there = pair.at(THERE);
-    let full = u128::try_from(BALANCE_FEN_MAX / AMOUNT_FEN_MAX).expect("a positive limit");
-    there.batch((0..full - 1).map(|n| (false, fund(100 + n, BEN, AMOUNT_FEN_MAX))).collect());
-    there.one(fund(50, BEN, AMOUNT_FEN_MAX - 1_000)).expect("up to the limit");
+    let full = u128::try_from(MAX_BALANCE_FEN / MAX_AMOUNT_FEN).expect("a positive limit");
+    there.batch((0..full - 1).map(|n| (false, fund(100 + n, BEN, MAX_AMOUNT_FEN))).collect());
+    there.one(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)).expect("up to the limit");
     pair.send(HERE, 1, BEN, 900).expect("sent");
     pair.deliver_all();
     let here = pair.at(HERE);

@@ -34,7 +34,8 @@ fn commands() -> Vec<Command> {
         cross_shard_transfer(10, ANN, BEN, THERE, 20),
         restrict(ANN, 5_000, true),
     ];
-    let item = |is_linked, operation| BatchItem { is_linked, is_first_attempt: !is_linked, operation };
+    let item =
+        |is_linked, operation| BatchItem { is_linked, is_first_attempt: !is_linked, operation };
     let due = DueHold {
         hold: TransferId(4),
         debit: ledger::AccountId(ANN),

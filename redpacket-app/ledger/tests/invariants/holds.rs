@@ -62,9 +62,9 @@ fn changing_one_limit_keeps_the_others() {
             is_frozen,
         })
     };
-    let limit = |payment_max: Option<i64>, day_max: Option<i64>, is_initial| {
-        let (payment_max, day_max) = (payment_max.map(Fen), day_max.map(Fen));
-        Operation::SetSpendingLimit(SetSpendingLimit { account, payment_max, day_max, is_initial })
+    let limit = |max_payment: Option<i64>, max_day: Option<i64>, is_initial| {
+        let (max_payment, max_day) = (max_payment.map(Fen), max_day.map(Fen));
+        Operation::SetSpendingLimit(SetSpendingLimit { account, max_payment, max_day, is_initial })
     };
     for (change, max_balance, status) in [
         (restrict(None, Some(true)), 0, AccountStatus::Frozen),
@@ -84,7 +84,7 @@ fn changing_one_limit_keeps_the_others() {
         assert_eq!(shard.one(change.clone()), Ok(Effect::Updated));
         let spending_limit =
             shard.view().spending_limit(account).expect("rows decode").expect("it is set");
-        assert_eq!((spending_limit.payment_max.0, spending_limit.day_max.0), limits, "{change:?}");
+        assert_eq!((spending_limit.max_payment.0, spending_limit.max_day.0), limits, "{change:?}");
     }
     shard.check();
 }

@@ -145,7 +145,7 @@ fn a_step_reads_no_more_entries_than_its_budget() {
     let answers = shard.batch((100..400).map(|id| (false, transfer(id, ANN, SHOP, 1))).collect());
     assert!(answers.iter().all(Result::is_ok), "Ann has enough");
     let (mut incremental_audit, budget, page) =
-        (IncrementalAudit::default(), 64, usize::from(ledger::limits::JOURNAL_PAGE_ENTRIES_MAX));
+        (IncrementalAudit::default(), 64, usize::from(ledger::limits::MAX_JOURNAL_PAGE_ENTRIES));
     let round = loop {
         let rows = Counting { rows: &shard.store, postings: Cell::default() };
         let round = incremental_audit.advance(&rows, budget).expect("rows decode");

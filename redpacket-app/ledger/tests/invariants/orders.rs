@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ledger::limits::{
-    AMOUNT_FEN_MAX, CODE_MAX, ORDER_MS_MAX, ORDER_NUMBER_BYTES_MAX, PASSWORD_HASH_BYTES_MAX,
+    MAX_AMOUNT_FEN, MAX_CODE, MAX_ORDER_MS, MAX_ORDER_NUMBER_BYTES, MAX_PASSWORD_HASH_BYTES,
 };
 use ledger::{
     AccountId, Command, Currency, Effect, EntryKind, Fen, JournalNumber, LedgerRecord, Money,
@@ -73,7 +73,7 @@ fn with_lifetime(operation: Operation, lifetime_ms: u64) -> Operation {
 }
 
 fn with_long_number(operation: Operation) -> Operation {
-    let long = Bytes::from(vec![b'9'; ORDER_NUMBER_BYTES_MAX + 1]);
+    let long = Bytes::from(vec![b'9'; MAX_ORDER_NUMBER_BYTES + 1]);
     match operation {
         Operation::PlaceOrder(mut body) => {
             body.number = long;
@@ -90,7 +90,7 @@ fn with_long_number(operation: Operation) -> Operation {
 fn with_reserved_code(operation: Operation) -> Operation {
     match operation {
         Operation::Transfer(mut body) => {
-            body.code = CODE_MAX + 1;
+            body.code = MAX_CODE + 1;
             Operation::Transfer(body)
         }
         Operation::Hold(mut body) => {
@@ -126,17 +126,20 @@ fn refused_order_operations_change_nothing() {
         (place(1, SHOP, 301), R::IdReused),
         (with_lifetime(place(1, SHOP, 300), 1), R::IdReused),
         (place(9, NOBODY, 0), R::AmountNotPositive),
-        (with_long_number(place(9, NOBODY, AMOUNT_FEN_MAX + 1)), R::AmountTooLarge),
+        (with_long_number(place(9, NOBODY, MAX_AMOUNT_FEN + 1)), R::AmountTooLarge),
         (with_lifetime(with_long_number(place(9, NOBODY, 1)), 0), R::DetailsTooLarge),
         (with_lifetime(place(9, NOBODY, 1), 0), R::HoldTimeInvalid),
-        (with_lifetime(place(9, NOBODY, 1), ORDER_MS_MAX + 1), R::HoldTimeInvalid),
+        (with_lifetime(place(9, NOBODY, 1), MAX_ORDER_MS + 1), R::HoldTimeInvalid),
         (place(9, NOBODY, 1), R::AccountUnknown),
         (place(9, EVE, 1), R::AccountClosed),
         (place(9, DAN, 1), R::CurrencyMismatch),
         (place(9, ANN, 1), R::NotMerchant),
         (pay_order(11, 1, ANN, AT_SHOP, 301), R::IdReused),
         (pay_order(20, 8, NOBODY, (NOBODY, GroupId::DIRECTORY), 0), R::AmountNotPositive),
-        (pay_order(20, 8, NOBODY, (NOBODY, GroupId::DIRECTORY), AMOUNT_FEN_MAX + 1), R::AmountTooLarge),
+        (
+            pay_order(20, 8, NOBODY, (NOBODY, GroupId::DIRECTORY), MAX_AMOUNT_FEN + 1),
+            R::AmountTooLarge,
+        ),
         (pay_order(20, 8, NOBODY, (NOBODY, GroupId::OUTSIDE), 1), R::GroupInvalid),
         (pay_order(20, 8, SHOP, AT_SHOP, 1), R::SameAccount),
         (pay_order(20, 8, NOBODY, AT_SHOP, 1), R::DebitUnknown),
@@ -393,7 +396,7 @@ fn a_password_hash_is_replaced_only_with_the_fingerprint_of_the_previous_one() {
     let long = SetPasswordHash {
         account: AccountId(ANN),
         previous: ledger::Fingerprint::default(),
-        hash: Bytes::from(vec![0; PASSWORD_HASH_BYTES_MAX + 1]),
+        hash: Bytes::from(vec![0; MAX_PASSWORD_HASH_BYTES + 1]),
     };
     let table = [
         (password_hash(ANN, "", "one"), Ok(Effect::Updated), Some("one")),

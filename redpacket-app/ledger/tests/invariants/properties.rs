@@ -1,6 +1,6 @@
 //! Random operations: the state machine matches the model, and every audit succeeds.
 
-use ledger::limits::KEYS_PER_OPERATION_MAX;
+use ledger::limits::MAX_KEYS_PER_OPERATION;
 use ledger::{
     BatchItem, Command, Currency, Effect, LedgerMachine, Operation, OperationResult, Reply,
 };
@@ -191,7 +191,7 @@ proptest! {
     fn an_operation_names_no_more_rows_than_allowed(operation in operations()) {
         let mut keys = Vec::new();
         Shard::empty(HERE).host.machine().keys(&Command::Single(operation), &mut keys);
-        prop_assert!(keys.len() <= KEYS_PER_OPERATION_MAX, "{:?}", keys);
+        prop_assert!(keys.len() <= MAX_KEYS_PER_OPERATION, "{:?}", keys);
     }
 
     #[test]

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use ledger::limits::{
-    AMOUNT_FEN_MAX, BALANCE_FEN_MAX, BATCH_ITEMS_MAX, CURRENCIES_MAX, DETAILS_BYTES_MAX,
-    HOLD_MS_MAX, PENDING_CREDITS_PER_ACCOUNT_MAX, TICK_HOLDS_MAX,
+    MAX_AMOUNT_FEN, MAX_BALANCE_FEN, MAX_BATCH_ITEMS, MAX_CURRENCIES, MAX_DETAILS_BYTES,
+    MAX_HOLD_MS, MAX_PENDING_CREDITS_PER_ACCOUNT, MAX_TICK_HOLDS,
 };
 use ledger::{
     AccountId, AccountKey, BatchItem, Command, Currency, DueHold, Money, Operation,
@@ -72,7 +72,7 @@ fn in_dollars(operation: Operation) -> Operation {
 
 fn with_long_details(operation: Operation) -> Operation {
     let Operation::PayPacket(mut body) = operation else { return operation };
-    body.details = Bytes::from(vec![0; DETAILS_BYTES_MAX + 1]);
+    body.details = Bytes::from(vec![0; MAX_DETAILS_BYTES + 1]);
     Operation::PayPacket(body)
 }
 
@@ -98,20 +98,20 @@ fn refused_by_ids_and_bodies() -> Vec<(Operation, Refusal)> {
         (credit(share(1, 2), ANN, BEN, HERE, 0), R::AmountNotPositive),
         (refund(1, ANN, 0), R::AmountNotPositive),
         (add_pending(BEN, THERE, share(7, 1), 0), R::AmountNotPositive),
-        (fund(20, ANN, AMOUNT_FEN_MAX + 1), R::AmountTooLarge),
+        (fund(20, ANN, MAX_AMOUNT_FEN + 1), R::AmountTooLarge),
         (transfer(20, ANN, BEN, i64::MAX), R::AmountTooLarge),
         (with_long_details(pay(20, 3, ANN, 10)), R::DetailsTooLarge),
         (hold(20, ANN, BEN, 10, 0), R::HoldTimeInvalid),
-        (hold(20, ANN, BEN, 10, HOLD_MS_MAX + 1), R::HoldTimeInvalid),
+        (hold(20, ANN, BEN, 10, MAX_HOLD_MS + 1), R::HoldTimeInvalid),
         (hold_for(20, ANN, (BEN, GroupId::DIRECTORY), 10, 1), R::GroupInvalid),
         (retry_credit(20, 5, (BEN, GroupId::OUTSIDE)), R::GroupInvalid),
         (restrict(ANN, -1, false), R::LimitInvalid),
-        (restrict(ANN, BALANCE_FEN_MAX + 1, false), R::LimitInvalid),
+        (restrict(ANN, MAX_BALANCE_FEN + 1, false), R::LimitInvalid),
         (credit(share(1, 2), ANN, BEN, GroupId::DIRECTORY, 10), R::GroupInvalid),
         (credit(share(1, 2), ANN, BEN, GroupId::OUTSIDE, 10), R::GroupInvalid),
         (cross_shard_transfer(1, ANN, BEN, THERE, 10), R::IdReused),
         (cross_shard_transfer(20, ANN, BEN, THERE, 0), R::AmountNotPositive),
-        (cross_shard_transfer(20, ANN, BEN, THERE, AMOUNT_FEN_MAX + 1), R::AmountTooLarge),
+        (cross_shard_transfer(20, ANN, BEN, THERE, MAX_AMOUNT_FEN + 1), R::AmountTooLarge),
         (cross_shard_transfer(20, ANN, BEN, GroupId::DIRECTORY, 10), R::GroupInvalid),
         (cross_shard_transfer(20, ANN, BEN, GroupId::OUTSIDE, 10), R::GroupInvalid),
         (cross_shard_transfer(20, ANN, BEN, HERE, 10), R::GroupInvalid),
@@ -187,7 +187,7 @@ fn refused_by_accounts() -> Vec<(Operation, Refusal)> {
         (pay(20, 3, ANN, 601), R::InsufficientFunds),
         (Operation::CloseAccount(AccountId(ANN)), R::HoldsPending),
         (limit(ANN, -1, 0), R::LimitInvalid),
-        (limit(ANN, 0, BALANCE_FEN_MAX + 1), R::LimitInvalid),
+        (limit(ANN, 0, MAX_BALANCE_FEN + 1), R::LimitInvalid),
         (limit(NOBODY, 1, 1), R::AccountUnknown),
         (limit(EVE, 1, 1), R::AccountClosed),
         (pay(20, 3, GIL, 51), R::PaymentLimit),
@@ -217,7 +217,7 @@ fn the_refusal_with_the_lowest_number_is_returned() {
         (fund(1, NOBODY, 0), R::IdReused),
         (pay(9, 1, NOBODY, -1), R::OrderCancelled),
         (transfer(20, NOBODY, NOBODY, -1), R::AmountNotPositive),
-        (with_long_details(pay(20, 1, NOBODY, AMOUNT_FEN_MAX + 1)), R::AmountTooLarge),
+        (with_long_details(pay(20, 1, NOBODY, MAX_AMOUNT_FEN + 1)), R::AmountTooLarge),
         (with_long_details(pay(20, 1, NOBODY, 1)), R::DetailsTooLarge),
         (hold(20, NOBODY, NOBODY, 1, 0), R::HoldTimeInvalid),
         (credit(share(3, 1), BEN, BEN, GroupId::DIRECTORY, 1), R::GroupInvalid),
@@ -281,7 +281,7 @@ fn an_account_can_be_closed_only_when_it_is_empty() {
 #[test]
 fn currencies_and_pending_credits_are_limited() {
     let mut shard = Shard::empty(HERE);
-    for number in 0..CURRENCIES_MAX {
+    for number in 0..MAX_CURRENCIES {
         let code = u16::try_from(number).expect("few currencies");
         assert_eq!(shard.one(open(number as u128, Currency(code))), Ok(ledger::Effect::Opened));
     }
@@ -289,10 +289,10 @@ fn currencies_and_pending_credits_are_limited() {
     assert_eq!(shard.one(open(99, Currency(3))), Ok(ledger::Effect::Opened));
 
     let mut shard = Shard::with_accounts(HERE);
-    let claims: Vec<_> = (0..PENDING_CREDITS_PER_ACCOUNT_MAX)
+    let claims: Vec<_> = (0..MAX_PENDING_CREDITS_PER_ACCOUNT)
         .map(|n| (false, add_pending(BEN, THERE, share(7, n), 1)))
         .collect();
-    for items in claims.chunks(BATCH_ITEMS_MAX) {
+    for items in claims.chunks(MAX_BATCH_ITEMS) {
         assert!(shard.batch(items.to_vec()).iter().all(Result::is_ok));
     }
     let one_more = add_pending(BEN, THERE, share(8, 0), 1);
@@ -308,14 +308,14 @@ fn currencies_and_pending_credits_are_limited() {
 #[test]
 fn issued_money_is_limited() {
     let mut shard = Shard::with_accounts(HERE);
-    let full = u128::try_from(BALANCE_FEN_MAX / AMOUNT_FEN_MAX).expect("a positive limit");
+    let full = u128::try_from(MAX_BALANCE_FEN / MAX_AMOUNT_FEN).expect("a positive limit");
     let answers =
-        shard.batch((0..full).map(|n| (false, fund(100 + n, BEN, AMOUNT_FEN_MAX))).collect());
+        shard.batch((0..full).map(|n| (false, fund(100 + n, BEN, MAX_AMOUNT_FEN))).collect());
     // Ann already received 1,000 fen.
     assert_eq!(answers.last(), Some(&refused(Refusal::BalanceLimit)));
     assert!(answers.iter().rev().skip(1).all(Result::is_ok));
     let last = booked(u64::try_from(full).expect("few") + 1);
-    assert_eq!(shard.one(fund(50, BEN, AMOUNT_FEN_MAX - 1_000)), last);
+    assert_eq!(shard.one(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)), last);
     assert_eq!(shard.one(fund(51, ANN, 1)), refused(Refusal::BalanceLimit));
     shard.check();
 }
@@ -326,10 +326,10 @@ fn a_command_that_is_too_large_is_refused() {
     let mut shard = Shard::with_accounts(HERE);
     let before = shard.all_rows();
     let reply = ReplyBody::Single(refused(Refusal::BatchTooLarge));
-    assert_eq!(shard.run(&Command::Batch(vec![item; BATCH_ITEMS_MAX + 1])), reply);
+    assert_eq!(shard.run(&Command::Batch(vec![item; MAX_BATCH_ITEMS + 1])), reply);
     let credit = AccountKey::Customer(AccountId(2));
     let due = DueHold { hold: TransferId(1), debit: AccountId(1), credit };
-    assert_eq!(shard.run(&Command::Tick(vec![due; TICK_HOLDS_MAX + 1])), reply);
+    assert_eq!(shard.run(&Command::Tick(vec![due; MAX_TICK_HOLDS + 1])), reply);
     assert_eq!(shard.all_rows(), before);
 }
 

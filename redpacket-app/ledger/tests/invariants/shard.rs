@@ -259,11 +259,11 @@ pub(crate) fn restrict(account: u128, max_balance: i64, is_frozen: bool) -> Oper
     })
 }
 
-pub(crate) fn limit(account: u128, payment_max: i64, day_max: i64) -> Operation {
+pub(crate) fn limit(account: u128, max_payment: i64, max_day: i64) -> Operation {
     Operation::SetSpendingLimit(SetSpendingLimit {
         account: AccountId(account),
-        payment_max: Some(Fen(payment_max)),
-        day_max: Some(Fen(day_max)),
+        max_payment: Some(Fen(max_payment)),
+        max_day: Some(Fen(max_day)),
         is_initial: false,
     })
 }

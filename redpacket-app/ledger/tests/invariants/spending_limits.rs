@@ -146,7 +146,7 @@ fn the_command_and_the_row_have_golden_bytes() {
     let command = Command::Single(Operation::SetSpendingLimit(body));
     assert_eq!(hex(&command), format!("12{}010a010c00", "0".repeat(31) + "1"));
     assert_eq!(Command::from_bytes(&command.to_bytes()), Ok(command));
-    let row = SpendingLimit { payment_max: Fen(5), day_max: Fen(6), day: 7, spent: Fen(8) };
+    let row = SpendingLimit { max_payment: Fen(5), max_day: Fen(6), day: 7, spent: Fen(8) };
     assert_eq!(hex(&row), "010a0c0710");
     assert_eq!(SpendingLimit::from_bytes(&row.to_bytes()), Ok(row));
 }

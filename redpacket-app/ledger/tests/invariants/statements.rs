@@ -1,6 +1,6 @@
 //! Account statements and reads of the journal.
 
-use ledger::limits::{JOURNAL_PAGE_ENTRIES_MAX, STATEMENT_ROW_LINES};
+use ledger::limits::{MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_ROW_LINES};
 use ledger::{
     AccountId, Command, EntryKind, Fen, JournalNumber, ReplyBody, StatementOrder, StatementQuery,
 };
@@ -186,7 +186,7 @@ proptest! {
             shard.batch(items.collect());
         }
         let journal = shard.view().journal(JournalNumber(1), 1_000).expect("the journal reads").entries;
-        prop_assert!(journal.len() <= 1_000 && journal.len() <= 90 * 12 + usize::from(JOURNAL_PAGE_ENTRIES_MAX));
+        prop_assert!(journal.len() <= 1_000 && journal.len() <= 90 * 12 + usize::from(MAX_JOURNAL_PAGE_ENTRIES));
         let (from, before) = (TimestampMs(1_000 + window.0), TimestampMs(1_000 + window.1));
         let mut wanted: Vec<u64> = journal
             .iter()

@@ -1,6 +1,6 @@
 //! Transfers, batches and linked chains.
 
-use ledger::limits::JOURNAL_PAGE_ENTRIES_MAX;
+use ledger::limits::MAX_JOURNAL_PAGE_ENTRIES;
 use ledger::{
     AccountKey, BatchItem, ChainHash, Command, Currency, Effect, Fen, HashedPage, JournalNumber,
     Refusal, ReplyBody, shard_for,
@@ -164,7 +164,7 @@ fn a_linked_chain_is_applied_as_a_whole_or_not_at_all() {
 #[test]
 fn commands_of_a_log_entry_share_journal_pages() {
     let mut shard = Shard::with_accounts(HERE);
-    let many = 2 * u128::from(JOURNAL_PAGE_ENTRIES_MAX) + 3;
+    let many = 2 * u128::from(MAX_JOURNAL_PAGE_ENTRIES) + 3;
     shard.batch((0..many).map(|id| (false, transfer(100 + id, ANN, BEN, 3))).collect());
     let mut entry = EntryWriter::default();
     for id in [2, 3] {

@@ -1,6 +1,6 @@
 //! The amounts of shares.
 
-use packets::limits::{SHARE_FEN_MAX, SHARES_MAX};
+use packets::limits::{MAX_SHARE_FEN, MAX_SHARES};
 use packets::{Fen, bounds, draw_equal, draw_lucky};
 use proptest::prelude::*;
 
@@ -22,15 +22,15 @@ fn draw_all(total: i64, shares: u16, seed: u64) -> Vec<i64> {
 proptest! {
     #[test]
     fn every_share_is_within_the_limits(
-        shares in 1..=SHARES_MAX,
+        shares in 1..=MAX_SHARES,
         part in 0_i64..=1_000_000,
         seed: u64,
     ) {
-        let (least, most) = (i64::from(shares), i64::from(shares) * SHARE_FEN_MAX);
+        let (least, most) = (i64::from(shares), i64::from(shares) * MAX_SHARE_FEN);
         let total = least + (most - least) * part / 1_000_000;
         let drawn = draw_all(total, shares, seed);
         prop_assert_eq!(drawn.iter().sum::<i64>(), total);
-        prop_assert!(drawn.iter().all(|fen| (1..=SHARE_FEN_MAX).contains(fen)));
+        prop_assert!(drawn.iter().all(|fen| (1..=MAX_SHARE_FEN).contains(fen)));
         prop_assert_eq!(drawn, draw_all(total, shares, seed));
     }
 }

@@ -1,7 +1,7 @@
 //! Expiry and refunds of packets.
 
 use machine::{Machine, TimestampMs};
-use packets::limits::{DEFAULT_LIFETIME_MS, TICK_PACKETS_MAX};
+use packets::limits::{DEFAULT_LIFETIME_MS, MAX_TICK_PACKETS};
 use packets::lists::ListCursor;
 use packets::{
     Command, Fen, PacketId, PacketPhase, PacketSummary, Refund, Refusal, Reply, audit, read, sweep,
@@ -90,7 +90,7 @@ fn a_sold_out_packet_never_expires() {
 #[test]
 fn a_tick_closes_a_limited_number_of_packets() {
     let mut group = TestGroup::with_users(1);
-    let count = u128::try_from(TICK_PACKETS_MAX).expect("a small number") + 3;
+    let count = u128::try_from(MAX_TICK_PACKETS).expect("a small number") + 3;
     for number in 1..=count {
         group.send(lucky(number, 100, 1));
     }
@@ -102,7 +102,7 @@ fn a_tick_closes_a_limited_number_of_packets() {
             other => panic!("unexpected reply to a tick: {other:?}"),
         }
     }
-    assert_eq!(closed, [TICK_PACKETS_MAX, 3]);
+    assert_eq!(closed, [MAX_TICK_PACKETS, 3]);
     group.check();
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use machine::MemoryStore;
-use packets::limits::{DEFAULT_LIFETIME_MS, PAGE_ITEMS_MAX};
+use packets::limits::{DEFAULT_LIFETIME_MS, MAX_PAGE_ITEMS};
 use packets::lists::{self, ListCursor, ListPage};
 use packets::read;
 use packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
@@ -40,14 +40,15 @@ fn pages_contain_each_item_once_and_newest_first() {
     for limit in [1, 2, 3, 7, 8] {
         let sent =
             read_all(limit, |after, limit| lists::sent(store, SENDER, after, limit).expect("rows"));
-        let shown =
-            read_all(limit, |after, limit| lists::of_chat(store, CHAT, after, limit).expect("rows"));
+        let shown = read_all(limit, |after, limit| {
+            lists::of_chat(store, CHAT, after, limit).expect("rows")
+        });
         let received = read_all(limit, |after, limit| {
             lists::received(store, UserId(2), after, limit).expect("rows")
         });
         assert_eq!([&sent, &shown, &received], [&packets; 3], "pages of {limit}");
     }
-    let page = lists::sent(store, SENDER, None, PAGE_ITEMS_MAX + 1).expect("rows");
+    let page = lists::sent(store, SENDER, None, MAX_PAGE_ITEMS + 1).expect("rows");
     assert_eq!((page.items.len(), page.next), (7, None));
 }
 

@@ -88,8 +88,10 @@ impl Model {
         terms: &PacketTerms,
         now: TimestampMs,
     ) -> Result<Reply, Refusal> {
-        let created =
-            |created: TimestampMs| Reply::Created { created, expires: created.plus(terms.lifetime_ms) };
+        let created = |created: TimestampMs| Reply::Created {
+            created,
+            expires: created.plus(terms.lifetime_ms),
+        };
         if let Some(known) =
             self.packets.iter().find(|sent| sent.id == id || sent.terms.order == terms.order)
         {

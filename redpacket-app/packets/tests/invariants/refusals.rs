@@ -1,8 +1,8 @@
 //! Every refusal, and the commands that cause it.
 
 use packets::limits::{
-    CHAT_MEMBERS_MAX, COVER_BYTES_MAX, GREETING_BYTES_MAX, DEFAULT_LIFETIME_MS, MAX_LIFETIME_MS,
-    NAME_BYTES_MAX, TOTAL_FEN_MAX,
+    DEFAULT_LIFETIME_MS, MAX_CHAT_MEMBERS, MAX_COVER_BYTES, MAX_GREETING_BYTES, MAX_LIFETIME_MS,
+    MAX_NAME_BYTES, MAX_TOTAL_FEN,
 };
 use packets::{
     AccountId, ChatId, Command, Fen, OpenPacket, OrphanedPayment, PacketId, PacketTerms,
@@ -65,11 +65,11 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
             Refusal::AlreadyExists,
         ),
         (
-            create(PacketTerms { greeting: long(GREETING_BYTES_MAX), ..lucky(9, 9, 9) }),
+            create(PacketTerms { greeting: long(MAX_GREETING_BYTES), ..lucky(9, 9, 9) }),
             Refusal::GreetingTooLong,
         ),
         (
-            create(PacketTerms { cover: long(COVER_BYTES_MAX), ..lucky(9, 9, 9) }),
+            create(PacketTerms { cover: long(MAX_COVER_BYTES), ..lucky(9, 9, 9) }),
             Refusal::CoverTooLong,
         ),
         (create(lucky(9, 9, 0)), Refusal::BadShares),
@@ -85,7 +85,10 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
         (create(equal(100, 3)), Refusal::BadTotal),
         (create(exclusive(9, &[2, 3], 101)), Refusal::BadTotal),
         (create(PacketTerms { lifetime_ms: 0, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
-        (create(PacketTerms { lifetime_ms: MAX_LIFETIME_MS + 1, ..lucky(9, 9, 9) }), Refusal::BadLifetime),
+        (
+            create(PacketTerms { lifetime_ms: MAX_LIFETIME_MS + 1, ..lucky(9, 9, 9) }),
+            Refusal::BadLifetime,
+        ),
         (create(direct(9, 1, 100)), Refusal::SenderIsRecipient),
         (create(direct(9, 99, 100)), Refusal::UserUnknown),
         (create(PacketTerms { sender: missing_user, ..lucky(9, 9, 9) }), Refusal::UserUnknown),
@@ -118,7 +121,7 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
             Refusal::AlreadyExists,
         ),
         (name(9, ""), Refusal::BadName),
-        (name(9, &"x".repeat(NAME_BYTES_MAX + 1)), Refusal::BadName),
+        (name(9, &"x".repeat(MAX_NAME_BYTES + 1)), Refusal::BadName),
         (open(id(1), 99), Refusal::UserUnknown),
         (Command::JoinChat { chat: CHAT, user: missing_user }, Refusal::UserUnknown),
         (
@@ -126,7 +129,7 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
             Refusal::UserUnknown,
         ),
         (Command::JoinChat { chat: ChatId(9), user: UserId(2) }, Refusal::ChatUnknown),
-        (put_login(2, login(&"n".repeat(NAME_BYTES_MAX + 1), 1)), Refusal::BadName),
+        (put_login(2, login(&"n".repeat(MAX_NAME_BYTES + 1), 1)), Refusal::BadName),
         (put_login(missing_user.0, login("eve", 1)), Refusal::UserUnknown),
         (put_login(1, login("ann", 3)), Refusal::LoginChanged),
         (put_login(2, login("ann", 1)), Refusal::UsernameTaken),
@@ -150,7 +153,7 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         ),
         (Command::RefundOrphanedPayment(orphaned_payment(9, 0)), Refusal::ShareBelowOneFen),
         (
-            Command::RefundOrphanedPayment(orphaned_payment(9, TOTAL_FEN_MAX + 1)),
+            Command::RefundOrphanedPayment(orphaned_payment(9, MAX_TOTAL_FEN + 1)),
             Refusal::ShareAboveLimit,
         ),
         (
@@ -184,7 +187,7 @@ fn every_refusal_has_a_cause_and_changes_nothing() {
 
 #[test]
 fn a_full_chat_refuses_new_members() {
-    let mut group = TestGroup::with_users(u128::from(CHAT_MEMBERS_MAX));
+    let mut group = TestGroup::with_users(u128::from(MAX_CHAT_MEMBERS));
     group.run(&register(UserId(1_000)));
     assert_eq!(
         group.expect_refusal(&Command::JoinChat { chat: CHAT, user: UserId(1_000) }),

@@ -117,12 +117,12 @@ impl SimulatedNode {
             match first.admitted_ms {
                 None => {
                     used_us += READ_US;
-                    let limit_max = if self.has_queue_delay {
+                    let max_limit = if self.has_queue_delay {
                         self.queue_delay.limit(self.in_flight, now_ms)
                     } else {
                         LEVELS
                     };
-                    if self.shedder.admit_below(limit_max, level, now_ms) {
+                    if self.shedder.admit_below(max_limit, level, now_ms) {
                         first.admitted_ms = Some(now_ms);
                         self.queue.push_back(first);
                     } else {
@@ -271,10 +271,10 @@ fn retry_after_is_short_for_accepted_classes_and_long_for_others() {
         shedder.admit(RequestClass::Open as u32 * USER_LEVELS, 0);
         shedder.admit(RequestClass::Grab as u32 * USER_LEVELS, 0);
     }
-    let max_ms = RETRY_AFTER_MS_MAX[RequestClass::Grab as usize];
+    let max_ms = MAX_RETRY_AFTER_MS[RequestClass::Grab as usize];
     assert_eq!(
         retry_after(&shedder, RequestClass::Open),
-        RETRY_AFTER_MS_MIN,
+        MIN_RETRY_AFTER_MS,
         "all opens were accepted"
     );
     assert_eq!(retry_after(&shedder, RequestClass::Grab), max_ms, "no grab was accepted");
@@ -286,7 +286,7 @@ fn retry_after_is_short_for_accepted_classes_and_long_for_others() {
     shedder.record_delay(0, max_ms);
     assert_eq!(
         retry_after(&shedder, RequestClass::Grab),
-        RETRY_AFTER_MS_MIN,
+        MIN_RETRY_AFTER_MS,
         "nothing was rejected since"
     );
 }

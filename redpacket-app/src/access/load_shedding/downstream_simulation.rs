@@ -141,12 +141,12 @@ fn simulate(times: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedG
 #[test]
 fn callers_reject_most_of_an_overload_without_a_call() {
     // The goal is for ten times the capacity. At twenty times one level is a sixth of the capacity.
-    for (times, percent_min) in [(2, 90), (5, 90), (10, 90), (20, 80)] {
+    for (times, min_percent) in [(2, 90), (5, 90), (10, 90), (20, 80)] {
         let [hot, cold] = simulate(times, true, END_MS);
         let seconds = (END_MS - SETTLED_MS) / 1000;
         let done = hot.counts.done;
         assert!(
-            done * 100 >= CAPACITY_PER_S * seconds * percent_min,
+            done * 100 >= CAPACITY_PER_S * seconds * min_percent,
             "{times} times: {done} done in {seconds} s"
         );
         let (shed_early, rejected) = (hot.counts.shed_early, hot.counts.rejected);

@@ -12,7 +12,7 @@
 //! Sends are reduced before opens. A packet costs as much as an open, and rejected opens are
 //! retried.
 
-use super::{LEVELS, OPENS_DELAY_US_MAX, RequestClass, USER_LEVELS};
+use super::{LEVELS, MAX_OPENS_DELAY_US, RequestClass, USER_LEVELS};
 
 /// For grabs and for lists: the delays in microseconds at which shedding begins and at which it is
 /// total.
@@ -20,7 +20,7 @@ const THRESHOLDS_US: [(u32, u32); 2] = [(4_000, 8_000), (2_000, 4_000)];
 /// The same for sends.
 const SEND_THRESHOLDS_US: (u32, u32) = (12_000, 20_000);
 /// With fewer requests in flight nothing is rejected: the delay has another cause.
-const IN_FLIGHT_MIN: usize = 32;
+const MIN_IN_FLIGHT: usize = 32;
 /// The delay is a moving average over about this many requests.
 const SAMPLES: u32 = 16;
 /// Without new samples the average halves in this time: rejected requests give none.
@@ -29,7 +29,7 @@ const HALF_LIFE_MS: u64 = 10;
 const _: () = assert!(THRESHOLDS_US[1].1 <= THRESHOLDS_US[0].0, "lists are reduced before grabs");
 const _: () = assert!(THRESHOLDS_US[0].1 <= SEND_THRESHOLDS_US.0, "grabs are reduced before sends");
 const _: () =
-    assert!(SEND_THRESHOLDS_US.1 as u64 <= OPENS_DELAY_US_MAX, "sends are reduced before opens");
+    assert!(SEND_THRESHOLDS_US.1 as u64 <= MAX_OPENS_DELAY_US, "sends are reduced before opens");
 const _: () = assert!(
     RequestClass::Grab as u32 + 2 == LEVELS / USER_LEVELS,
     "only lists have a lower priority than grabs"
@@ -52,7 +52,7 @@ impl QueueDelay {
 
     /// Levels below it are accepted.
     pub(crate) fn limit(&self, in_flight: usize, now_ms: u64) -> u32 {
-        if in_flight < IN_FLIGHT_MIN {
+        if in_flight < MIN_IN_FLIGHT {
             return LEVELS;
         }
         let mean_us = self.mean_us(now_ms);
@@ -63,7 +63,7 @@ impl QueueDelay {
     /// As [`Self::limit`], for sends. They have the last quarter of the levels of opens, which all
     /// pass.
     pub(crate) fn limit_for_sends(&self, in_flight: usize, now_ms: u64) -> u32 {
-        if in_flight < IN_FLIGHT_MIN {
+        if in_flight < MIN_IN_FLIGHT {
             return LEVELS;
         }
         let accepted = levels_below(SEND_THRESHOLDS_US, self.mean_us(now_ms));
@@ -110,7 +110,7 @@ mod tests {
             (u64::MAX, GRABS, GRABS),
         ];
         for (delay_us, lowest, highest) in table {
-            let limit = after(delay_us).limit(IN_FLIGHT_MIN, 0);
+            let limit = after(delay_us).limit(MIN_IN_FLIGHT, 0);
             assert!((lowest..=highest).contains(&limit), "{delay_us} µs: {limit}");
         }
     }
@@ -122,24 +122,24 @@ mod tests {
         {
             let delay = after(delay_us);
             let is_accepted = |user: &u128| {
-                level(RequestClass::Send, *user, 0) < delay.limit_for_sends(IN_FLIGHT_MIN, 0)
+                level(RequestClass::Send, *user, 0) < delay.limit_for_sends(MIN_IN_FLIGHT, 0)
             };
             let percent = (0..1000).filter(is_accepted).count() / 10;
             assert!((lowest..=highest).contains(&percent), "{delay_us} µs: {percent} %");
-            let limit = delay.limit(IN_FLIGHT_MIN, 0);
+            let limit = delay.limit(MIN_IN_FLIGHT, 0);
             assert!((0..1000).all(|user| level(RequestClass::Open, user, 0) < limit));
         }
-        assert_eq!(after(1_000_000).limit_for_sends(IN_FLIGHT_MIN - 1, 0), LEVELS);
+        assert_eq!(after(1_000_000).limit_for_sends(MIN_IN_FLIGHT - 1, 0), LEVELS);
     }
 
     #[test]
     fn few_requests_and_old_samples_reject_nothing() {
         let delay = after(1_000_000);
-        assert_eq!(delay.limit(IN_FLIGHT_MIN, 0), GRABS);
-        assert_eq!(delay.limit(IN_FLIGHT_MIN - 1, 0), LEVELS, "few requests in flight");
-        assert_eq!(delay.limit(IN_FLIGHT_MIN, 10 * HALF_LIFE_MS), LEVELS, "old samples");
+        assert_eq!(delay.limit(MIN_IN_FLIGHT, 0), GRABS);
+        assert_eq!(delay.limit(MIN_IN_FLIGHT - 1, 0), LEVELS, "few requests in flight");
+        assert_eq!(delay.limit(MIN_IN_FLIGHT, 10 * HALF_LIFE_MS), LEVELS, "old samples");
         let mut once = after(100);
         once.record(30_000, 0);
-        assert_eq!(once.limit(IN_FLIGHT_MIN, 0), LEVELS, "a single long delay");
+        assert_eq!(once.limit(MIN_IN_FLIGHT, 0), LEVELS, "a single long delay");
     }
 }

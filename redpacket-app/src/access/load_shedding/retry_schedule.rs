@@ -9,12 +9,12 @@
 //! arrival rate, because that drops to zero while all clients wait.
 
 /// Shortest retry-after time.
-pub(super) const RETRY_AFTER_MS_MIN: u64 = 1000;
+pub(super) const MIN_RETRY_AFTER_MS: u64 = 1000;
 
 /// The schedule of one class. Times are those of any monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RetrySchedule {
-    /// Slot of the last rejected client, without [`RETRY_AFTER_MS_MIN`], in microseconds.
+    /// Slot of the last rejected client, without [`MIN_RETRY_AFTER_MS`], in microseconds.
     last_us: u64,
 }
 
@@ -22,14 +22,14 @@ impl RetrySchedule {
     /// Adds `count` rejected clients while `per_s` requests are accepted in a second. None waits
     /// longer than `max_ms`.
     pub(super) fn add(&mut self, count: u64, per_s: u64, max_ms: u64, now_ms: u64) {
-        let (now_us, max_us) = (now_ms * 1000, max_ms.saturating_sub(RETRY_AFTER_MS_MIN) * 1000);
+        let (now_us, max_us) = (now_ms * 1000, max_ms.saturating_sub(MIN_RETRY_AFTER_MS) * 1000);
         let last_us = self.last_us.max(now_us) + count * 1_000_000 / per_s.max(1);
         self.last_us = last_us.min(now_us + max_us);
     }
 
     /// Retry-after time of the last rejected client.
     pub(super) fn last_ms(&self, now_ms: u64) -> u64 {
-        RETRY_AFTER_MS_MIN + (self.last_us / 1000).saturating_sub(now_ms)
+        MIN_RETRY_AFTER_MS + (self.last_us / 1000).saturating_sub(now_ms)
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
                 last_ms = schedule.last_ms(7);
             }
             assert_eq!(last_ms, expected_ms, "{count} at {per_s} a second");
-            assert_eq!(schedule.last_ms(7 + 500), (expected_ms - 500).max(RETRY_AFTER_MS_MIN));
+            assert_eq!(schedule.last_ms(7 + 500), (expected_ms - 500).max(MIN_RETRY_AFTER_MS));
             let mut at_once = RetrySchedule::default();
             at_once.add(count, per_s, 15_000, 7);
             assert_eq!(at_once, schedule, "one by one or together");

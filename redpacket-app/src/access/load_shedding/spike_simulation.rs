@@ -18,16 +18,16 @@ const SPIKE_PER_MS: u64 = 8;
 const BASE_LOAD_EVERY_MS: u64 = 4;
 /// The node accepts one grab in this many milliseconds, and a few at once after a pause.
 const CAPACITY_EVERY_MS: u64 = 3;
-const CAPACITY_MAX: u64 = 10 * CAPACITY_EVERY_MS;
+const MAX_CAPACITY: u64 = 10 * CAPACITY_EVERY_MS;
 const SPIKE_MS: u64 = 5_000;
 
 /// The number of rejections until this time after midnight.
 fn rejections(after_spike_ms: u64) -> u64 {
-    let (mut shedder, mut capacity, mut rejections) = (LoadShedder::default(), CAPACITY_MAX, 0);
+    let (mut shedder, mut capacity, mut rejections) = (LoadShedder::default(), MAX_CAPACITY, 0);
     // When each client may retry.
     let mut clients = vec![0; usize::try_from(CLIENTS).expect("it fits")];
     for now_ms in 0..SPIKE_MS + after_spike_ms {
-        capacity = (capacity + 1).min(CAPACITY_MAX);
+        capacity = (capacity + 1).min(MAX_CAPACITY);
         let is_spike = now_ms >= SPIKE_MS;
         let arrivals = if is_spike {
             SPIKE_PER_MS
@@ -41,12 +41,12 @@ fn rejections(after_spike_ms: u64) -> u64 {
                 continue;
             }
             let level = level(RequestClass::Grab, u128::from(client), 0);
-            let limit_max = if capacity >= CAPACITY_EVERY_MS {
+            let max_limit = if capacity >= CAPACITY_EVERY_MS {
                 LEVELS
             } else {
                 RequestClass::Grab as u32 * USER_LEVELS
             };
-            if shedder.admit_below(limit_max, level, now_ms) {
+            if shedder.admit_below(max_limit, level, now_ms) {
                 capacity -= CAPACITY_EVERY_MS;
                 shedder.record_delay(0, now_ms);
             } else {

@@ -12,13 +12,13 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::limits::{ADMISSION_DELAY_MAX, REQUESTS_IN_FLIGHT_MAX};
+use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT};
 
 const CLASSES_ALL: [RequestClass; CLASSES] =
     [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List];
 /// Duration of a request. 1,024 permits / 200 ms = 5,120 requests per second.
 const WORK_MS: u64 = 200;
-const PERMITS: usize = REQUESTS_IN_FLIGHT_MAX;
+const PERMITS: usize = MAX_REQUESTS_IN_FLIGHT;
 const CAPACITY_PER_S: u64 = PERMITS as u64 * 1000 / WORK_MS;
 /// The load begins at once. Results count from here on.
 const SETTLED_MS: u64 = 20_000;
@@ -52,7 +52,7 @@ impl QueueingNode {
                 self.queue.push_back(QueuedRequest { class, since_ms: now_ms });
             }
         }
-        let max_ms = u64::try_from(ADMISSION_DELAY_MAX.as_millis()).expect("a second fits");
+        let max_ms = u64::try_from(MAX_ADMISSION_DELAY.as_millis()).expect("a second fits");
         while let Some(first) = self.queue.front() {
             let waited_ms = now_ms - first.since_ms;
             let is_late = waited_ms >= max_ms;
@@ -112,7 +112,7 @@ fn goodput_of_opens_stays_at_90_percent_at_ten_times_the_capacity() {
     for (name, percentages) in table {
         // The goal is for ten times the capacity. At twenty times the first second has a longer
         // effect.
-        for (times, percent_min) in [(10, 90), (20, 80)] {
+        for (times, min_percent) in [(10, 90), (20, 80)] {
             let (done, node) = simulate(times, percentages);
             let requested =
                 |class: RequestClass| CAPACITY_PER_S * times * percentages[class as usize] / 100;
@@ -121,12 +121,12 @@ fn goodput_of_opens_stays_at_90_percent_at_ten_times_the_capacity() {
                 .min(CAPACITY_PER_S.saturating_sub(requested(RequestClass::Money)));
             let opens = done[RequestClass::Open as usize];
             assert!(
-                opens * 100 >= goal * percent_min,
+                opens * 100 >= goal * min_percent,
                 "{name} at {times} times: {opens} of {goal} opens a second"
             );
             let all: u64 = done.iter().sum();
             assert!(
-                all * 100 >= CAPACITY_PER_S * percent_min,
+                all * 100 >= CAPACITY_PER_S * min_percent,
                 "{name} at {times} times: {all} of {CAPACITY_PER_S} in all"
             );
             assert_eq!(
@@ -163,7 +163,7 @@ fn lists_are_rejected_first_and_money_never() {
         (0..200).filter(|user| shedder.admit(level(RequestClass::List, *user, 0), now)).count()
     };
     assert_eq!(lists(&mut shedder, now), 200);
-    window(&mut shedder, DELAY_US_MAX + 1, &mut now);
+    window(&mut shedder, MAX_DELAY_US + 1, &mut now);
     assert!(lists(&mut shedder, now) < 100, "lists are rejected");
     assert!(
         (0..200).all(|user| shedder.admit(level(RequestClass::Open, user, 0), now)),
@@ -185,9 +185,9 @@ fn opens_tolerate_a_longer_delay_and_recover_first() {
         (0..windows).for_each(|_| window(&mut shedder, delay_us, &mut now));
         shedder.limit
     };
-    assert_eq!(after(20, DELAY_US_MAX + 1), OPENS_END, "only grabs and lists are rejected");
-    assert!(after(1, OPENS_DELAY_US_MAX + 1) < OPENS_END);
-    assert_eq!(after(USER_LEVELS, OPENS_DELAY_US_MAX), OPENS_END, "all opens pass again");
+    assert_eq!(after(20, MAX_DELAY_US + 1), OPENS_END, "only grabs and lists are rejected");
+    assert!(after(1, MAX_OPENS_DELAY_US + 1) < OPENS_END);
+    assert_eq!(after(USER_LEVELS, MAX_OPENS_DELAY_US), OPENS_END, "all opens pass again");
 }
 
 #[test]
@@ -201,9 +201,9 @@ fn requests_are_reduced_in_proportion_when_most_are_money() {
             let accepted = (0..opens)
                 .filter(|user| shedder.admit(level(RequestClass::Open, *user, 0), now))
                 .count();
-            (0..999).for_each(|_| shedder.record_delay(OPENS_DELAY_US_MAX + 1, now));
+            (0..999).for_each(|_| shedder.record_delay(MAX_OPENS_DELAY_US + 1, now));
             now += WINDOW_MS;
-            shedder.record_delay(OPENS_DELAY_US_MAX + 1, now);
+            shedder.record_delay(MAX_OPENS_DELAY_US + 1, now);
             (accepted, shedder.per_mille())
         };
         for _ in 0..3 {
@@ -220,11 +220,11 @@ fn requests_are_reduced_in_proportion_when_most_are_money() {
 fn few_requests_with_a_long_delay_are_no_overload() {
     let (mut shedder, mut now) = (LoadShedder::default(), 0);
     for _ in 0..10 {
-        for user in 0..u128::from(OVERLOAD_REQUESTS_MIN - 1) {
+        for user in 0..u128::from(MIN_OVERLOAD_REQUESTS - 1) {
             assert!(shedder.admit(level(RequestClass::List, user, 0), now), "nothing is rejected");
         }
         now += WINDOW_MS;
-        shedder.record_delay(10 * DELAY_US_MAX, now);
+        shedder.record_delay(10 * MAX_DELAY_US, now);
     }
 }
 
@@ -232,7 +232,7 @@ fn few_requests_with_a_long_delay_are_no_overload() {
 fn limit_rises_again_after_an_overload() {
     let (mut shedder, mut now) = (LoadShedder::default(), 0);
     for _ in 0..20 {
-        window(&mut shedder, DELAY_US_MAX + 1, &mut now);
+        window(&mut shedder, MAX_DELAY_US + 1, &mut now);
     }
     assert!(shedder.per_mille() < 1000);
     for _ in 0..200 {
@@ -281,7 +281,7 @@ fn second(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) -> usize {
 
 #[test]
 fn limit_recovers_quickly_after_a_short_burst() {
-    const LATE_US: u64 = 2 * OPENS_DELAY_US_MAX;
+    const LATE_US: u64 = 2 * MAX_OPENS_DELAY_US;
     // Accepted opens in the last of these seconds, after ten calm ones and a burst of five.
     let accepted = |delays_us: &[u64]| {
         let (mut shedder, mut now, mut accepted) = (LoadShedder::default(), 0, 0);

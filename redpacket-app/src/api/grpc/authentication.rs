@@ -26,12 +26,12 @@ use tonic::{Code, Status};
 use super::convert::{bearer, ledger_status};
 use super::service::ApiService;
 use crate::limits::{
-    GRPC_BODY_MAX, GRPC_CALLER_HELD_BYTES_MAX, GRPC_HELD_BYTES_MAX,
-    GRPC_OPEN_ADDRESS_HELD_BYTES_MAX, GRPC_OPEN_HELD_BYTES_MAX, GRPC_RETRY_AFTER,
+    GRPC_RETRY_AFTER, MAX_GRPC_BODY, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
+    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES,
 };
 
 // One caller can send two of the largest requests at a time.
-const _: () = assert!(GRPC_CALLER_HELD_BYTES_MAX > 2 * proto::limits::WIRE_BYTES_MAX);
+const _: () = assert!(MAX_GRPC_CALLER_HELD_BYTES > 2 * proto::limits::MAX_WIRE_BYTES);
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,10 +79,10 @@ impl Authentication {
         Self {
             api,
             is_plain,
-            bodies: SharedBudget::new(GRPC_HELD_BYTES_MAX, GRPC_CALLER_HELD_BYTES_MAX),
+            bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
             open_bodies: SharedBudget::new(
-                GRPC_OPEN_HELD_BYTES_MAX,
-                GRPC_OPEN_ADDRESS_HELD_BYTES_MAX,
+                MAX_GRPC_OPEN_HELD_BYTES,
+                MAX_GRPC_OPEN_ADDRESS_HELD_BYTES,
             ),
         }
     }
@@ -142,7 +142,7 @@ pub(super) async fn authenticate(
     // Only reflection has streaming requests, and its calls are short.
     let limits = BodyLimits {
         budget: authentication.budget(access, &peer),
-        within: GRPC_BODY_MAX,
+        within: MAX_GRPC_BODY,
         is_stream: false,
         answer: body_error,
     };

@@ -124,7 +124,7 @@ pub(in crate::api) fn wire_id(id: u128) -> Bytes {
 
 /// Refuses: `BadField`.
 pub(in crate::api) fn page(cursor: &Bytes, limit: u32) -> Result<PageRequest, Failure> {
-    let limit = decode::limit(limit, packets::limits::PAGE_ITEMS_MAX)?;
+    let limit = decode::limit(limit, packets::limits::MAX_PAGE_ITEMS)?;
     Ok(PageRequest { after: decode::cursor(cursor)?, limit })
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ledger::limits::{ORDER_NUMBER_BYTES_MAX, ORDER_SUBJECT_BYTES_MAX};
+use ledger::limits::{MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
 use ledger::{
     AccountId, Currency, CustomerKind, EntryKind, Money, OrderId, PlaceOrder, Transfer, TransferId,
 };
@@ -201,7 +201,7 @@ pub(crate) fn order(
 
 /// A merchant's order or refund number. Refuses: `BadField`.
 pub(crate) fn merchant_number(number: &str) -> Decoded<&str> {
-    if number.is_empty() || number.len() > ORDER_NUMBER_BYTES_MAX {
+    if number.is_empty() || number.len() > MAX_ORDER_NUMBER_BYTES {
         Err(RequestError::BadField)
     } else {
         Ok(number)
@@ -216,7 +216,7 @@ pub(crate) fn place(
 ) -> Decoded<PlaceOrder> {
     let merchant = account(&request.merchant)?;
     let number = merchant_number(&request.number)?;
-    if request.subject.len() > ORDER_SUBJECT_BYTES_MAX {
+    if request.subject.len() > MAX_ORDER_SUBJECT_BYTES {
         return Err(RequestError::BadField);
     }
     Ok(PlaceOrder {

@@ -7,7 +7,7 @@ use ledger::{
 };
 use machine::{GroupId, TimestampMs};
 use proto::ledger::v1::{
-    AccountKind, StatementLine, Posting, SuspenseItem, TransferRequest, TransferResult,
+    AccountKind, Posting, StatementLine, SuspenseItem, TransferRequest, TransferResult,
 };
 
 use super::convert::wire_id;
@@ -71,7 +71,10 @@ pub(super) fn suspense_item(number: JournalNumber, credit: &ledger::SuspenseItem
     }
 }
 
-pub(super) fn statement_line(account: ledger::AccountId, line: &ledger::StatementLine) -> StatementLine {
+pub(super) fn statement_line(
+    account: ledger::AccountId,
+    line: &ledger::StatementLine,
+) -> StatementLine {
     let entry = &line.entry;
     let other =
         if entry.debit == AccountKey::Customer(account) { entry.credit } else { entry.debit };

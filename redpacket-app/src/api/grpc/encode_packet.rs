@@ -11,8 +11,8 @@ use packets::{
 };
 use proto::packet::v1 as wire;
 use proto::packet::v1::{
-    StatementLineKind, StatementLine, StatementReply, Claim, CreditState, GetPacketReply, OrderReply, OrderState,
-    Packet, PacketKind, PacketState, Received, YearTotals,
+    Claim, CreditState, GetPacketReply, OrderReply, OrderState, Packet, PacketKind, PacketState,
+    Received, StatementLine, StatementLineKind, StatementReply, YearTotals,
 };
 
 use super::convert::wire_id;

@@ -8,16 +8,16 @@ use ledger::{
 };
 use machine::TimestampMs;
 use proto::ledger::v1::{
-    BalanceAtReply, BalanceAtRequest, StatementReply, StatementRequest, CloseAccountReply,
-    CloseAccountRequest, GetAccountReply, GetAccountRequest, OpenAccountReply, OpenAccountRequest,
-    RestrictAccountReply, RestrictAccountRequest,
+    BalanceAtReply, BalanceAtRequest, CloseAccountReply, CloseAccountRequest, GetAccountReply,
+    GetAccountRequest, OpenAccountReply, OpenAccountRequest, RestrictAccountReply,
+    RestrictAccountRequest, StatementReply, StatementRequest,
 };
 
 use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::{COMMAND_DEADLINE, LEDGER_PAGE_MAX, STALE_MS_MAX};
+use crate::limits::{COMMAND_DEADLINE, MAX_LEDGER_PAGE, MAX_STALE_MS};
 
 pub(super) async fn open(
     app: &App,
@@ -79,7 +79,7 @@ pub(super) async fn get(
     request: &GetAccountRequest,
 ) -> Result<GetAccountReply, Failure> {
     let account = decode::account(&request.account)?;
-    let view = app.accounts.read_max_staleness(account, staleness(request.stale_ms_max)?).await?;
+    let view = app.accounts.read_max_staleness(account, staleness(request.max_stale_ms)?).await?;
     let customer = view.account.customer();
     Ok(GetAccountReply {
         kind: customer
@@ -119,7 +119,10 @@ pub(super) async fn balance_at(
     Ok(BalanceAtReply { balance_fen: balance.0 })
 }
 
-pub(super) async fn statement(app: &App, request: &StatementRequest) -> Result<StatementReply, Failure> {
+pub(super) async fn statement(
+    app: &App,
+    request: &StatementRequest,
+) -> Result<StatementReply, Failure> {
     let account = decode::account(&request.account)?;
     let time = |ms: u64| (ms > 0).then_some(TimestampMs(ms));
     let query = StatementQuery {
@@ -132,9 +135,9 @@ pub(super) async fn statement(app: &App, request: &StatementRequest) -> Result<S
         before: time(request.before_ms),
         kinds: request.kinds().map(decode::line_kind).collect::<Result<_, _>>()?,
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
-        limit: decode::limit(request.limit, LEDGER_PAGE_MAX as usize)?,
+        limit: decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?,
     };
-    let page = app.accounts.statement(account, &query, staleness(request.stale_ms_max)?).await?;
+    let page = app.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
     Ok(StatementReply {
         lines: page.lines.iter().map(|line| encode::statement_line(account, line)).collect(),
         next: page.next.map_or(0, |number| number.0),
@@ -142,10 +145,10 @@ pub(super) async fn statement(app: &App, request: &StatementRequest) -> Result<S
 }
 
 /// The maximum staleness of a read. Refuses: `BadField`.
-fn staleness(stale_ms_max: u64) -> Result<Duration, Failure> {
-    if stale_ms_max > STALE_MS_MAX {
+fn staleness(max_stale_ms: u64) -> Result<Duration, Failure> {
+    if max_stale_ms > MAX_STALE_MS {
         Err(RequestError::BadField.into())
     } else {
-        Ok(Duration::from_millis(stale_ms_max))
+        Ok(Duration::from_millis(max_stale_ms))
     }
 }

@@ -67,7 +67,7 @@ async fn execute(
     is_first_attempt: bool,
 ) -> Result<Vec<DatedAnswer>, Failure> {
     let count = transfers.len();
-    if count == 0 || count > ledger::limits::BATCH_ITEMS_MAX {
+    if count == 0 || count > ledger::limits::MAX_BATCH_ITEMS {
         return Err(RequestError::BadField.into());
     }
     let mut batches: BTreeMap<GroupId, ShardBatch> = BTreeMap::new();

@@ -24,7 +24,7 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
     let ledger::Transfer { id, debit, credit, money, code, memo } = transfer;
     // Every hold expires, so 0 means the maximum duration.
     let hold_ms =
-        if request.timeout_ms == 0 { ledger::limits::HOLD_MS_MAX } else { request.timeout_ms };
+        if request.timeout_ms == 0 { ledger::limits::MAX_HOLD_MS } else { request.timeout_ms };
     let to_group = app.shards.ledger_group(credit);
     let operation =
         Operation::Hold(Hold { id, debit, credit, to_group, money, hold_ms, code, memo });

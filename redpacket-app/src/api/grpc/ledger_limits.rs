@@ -18,8 +18,8 @@ pub(super) async fn set(
     let account = decode::account(&request.account)?;
     let limit = SetSpendingLimit {
         account,
-        payment_max: request.payment_fen_max.map(Fen),
-        day_max: request.day_fen_max.map(Fen),
+        max_payment: request.max_payment_fen.map(Fen),
+        max_day: request.max_day_fen.map(Fen),
         is_initial: false,
     };
     match app
@@ -47,8 +47,8 @@ pub(super) async fn get(
     row.ok_or(ledger::Refusal::AccountUnknown)?;
     let allowance = allowance.unwrap_or_default();
     Ok(GetPaymentLimitsReply {
-        payment_fen_max: allowance.payment_max.0,
-        day_fen_max: allowance.day_max.0,
+        max_payment_fen: allowance.max_payment.0,
+        max_day_fen: allowance.max_day.0,
         day_fen_spent: allowance.spent_on(now).0,
     })
 }

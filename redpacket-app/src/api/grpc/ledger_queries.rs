@@ -23,7 +23,7 @@ use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
-use crate::limits::LEDGER_PAGE_MAX;
+use crate::limits::MAX_LEDGER_PAGE;
 use crate::shard_map::LedgerShard;
 use crate::tenpay::journal_cursor::{JournalCursor, next_statement_lines};
 
@@ -51,7 +51,7 @@ fn shard(app: &App, group: u32) -> Result<&Arc<LedgerShard>, Failure> {
 
 pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<JournalReply, Failure> {
     let limit = if request.limit == 0 { 100 } else { request.limit };
-    let limit = decode::limit(limit, LEDGER_PAGE_MAX as usize)?;
+    let limit = decode::limit(limit, MAX_LEDGER_PAGE as usize)?;
     let from = JournalNumber(request.from.max(1));
     let read = shard(app, request.group)?.read_linearizable(|state| {
         let page = LedgerView::over(state.rows).journal(from, limit)?;
@@ -90,7 +90,7 @@ pub(super) fn follow_journal(
     let state = Some((JournalCursor::new(shard, JournalNumber(request.from)), stream_permit(app)?));
     let pages = unfold(state, |state| async move {
         let (mut cursor, permit) = state?;
-        match cursor.read(LEDGER_PAGE_MAX as usize).await {
+        match cursor.read(MAX_LEDGER_PAGE as usize).await {
             Ok((page, last)) => Some((Ok(journal_reply(&page, last)), Some((cursor, permit)))),
             Err(failure) => Some((Err(ledger_status(failure)), None)),
         }
@@ -119,8 +119,11 @@ pub(super) async fn watch_account(
             match next_statement_lines(&shard, account, &mut cursor).await {
                 Ok(page) if page.lines.is_empty() => {}
                 Ok(page) => {
-                    let lines =
-                        page.lines.iter().map(|line| encode::statement_line(account, line)).collect();
+                    let lines = page
+                        .lines
+                        .iter()
+                        .map(|line| encode::statement_line(account, line))
+                        .collect();
                     return Some((Ok(WatchAccountReply { lines }), Some((shard, cursor, permit))));
                 }
                 Err(failure) => return Some((Err(ledger_status(failure)), None)),
@@ -134,7 +137,7 @@ pub(super) async fn list_suspense_items(
     app: &App,
     request: &ListSuspenseItemsRequest,
 ) -> Result<ListSuspenseItemsReply, Failure> {
-    let limit = decode::limit(request.limit, LEDGER_PAGE_MAX as usize)?;
+    let limit = decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?;
     let after = JournalNumber(request.after);
     let read = shard(app, request.group)?
         .read_linearizable(|state| LedgerView::over(state.rows).suspense_items(after, limit));

@@ -6,13 +6,13 @@ use futures::stream::BoxStream;
 use ledger::Operation;
 use proto::ledger::v1::ledger_server::Ledger;
 use proto::ledger::v1::{
-    BalanceAtReply, BalanceAtRequest, BatchReply, BatchRequest, StatementReply, StatementRequest,
-    CloseAccountReply, CloseAccountRequest, FollowJournalRequest, FundRequest, GetAccountReply,
-    GetAccountRequest, GetPaymentLimitsReply, GetPaymentLimitsRequest, GetTransferReply,
-    GetTransferRequest, HoldReply, HoldRequest, JournalReply, JournalRequest, LimitPaymentsReply,
-    LimitPaymentsRequest, ListSuspenseItemsReply, ListSuspenseItemsRequest, OpenAccountReply,
-    OpenAccountRequest, PostRequest, RestrictAccountReply, RestrictAccountRequest,
-    RetrySuspenseItemRequest, TransferReply, TransferRequest, VoidReply, VoidRequest,
+    BalanceAtReply, BalanceAtRequest, BatchReply, BatchRequest, CloseAccountReply,
+    CloseAccountRequest, FollowJournalRequest, FundRequest, GetAccountReply, GetAccountRequest,
+    GetPaymentLimitsReply, GetPaymentLimitsRequest, GetTransferReply, GetTransferRequest,
+    HoldReply, HoldRequest, JournalReply, JournalRequest, LimitPaymentsReply, LimitPaymentsRequest,
+    ListSuspenseItemsReply, ListSuspenseItemsRequest, OpenAccountReply, OpenAccountRequest,
+    PostRequest, RestrictAccountReply, RestrictAccountRequest, RetrySuspenseItemRequest,
+    StatementReply, StatementRequest, TransferReply, TransferRequest, VoidReply, VoidRequest,
     WatchAccountReply, WatchAccountRequest, WithdrawRequest,
 };
 use proto::outcome::outcome_of;

@@ -45,7 +45,7 @@ use proto::FILE_DESCRIPTOR_SET;
 use proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
 use proto::admin::v1::{members_server::MembersServer, recovery_server::RecoveryServer};
 use proto::ledger::v1::ledger_server::LedgerServer;
-use proto::limits::{FRAME_BYTES_MAX, WIRE_BYTES_MAX};
+use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use proto::outcome::{Hint, unknown};
 use proto::packet::v1::red_packet_server::RedPacketServer;
 use proto::pay::v1::{merchants_server::MerchantsServer, wallet_server::WalletServer};
@@ -60,9 +60,9 @@ use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
-    GRPC_CALL_MAX, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_HEADER_BYTES_MAX,
-    GRPC_KEEPALIVE_EVERY, GRPC_KEEPALIVE_MAX, GRPC_OPEN_BYTES_MAX, GRPC_STREAMS_MAX, GRPC_WINDOWS,
-    REQUEST_BYTES_MAX,
+    GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_KEEPALIVE_EVERY, GRPC_WINDOWS,
+    MAX_GRPC_CALL, MAX_GRPC_HEADER_BYTES, MAX_GRPC_KEEPALIVE, MAX_GRPC_OPEN_BYTES,
+    MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
 
 /// Serves until it fails.
@@ -90,11 +90,11 @@ pub(crate) async fn serve(
         let stream = incoming.next().await?;
         Some((Ok::<_, std::io::Error>(stream), incoming))
     });
-    let phones = RedPacketServer::new(api.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
-    let merchants = MerchantsServer::new(api.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
-    let wallet = WalletServer::new(api.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
+    let phones = RedPacketServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
+    let merchants = MerchantsServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
+    let wallet = WalletServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
     let calls = Routes::new(phones)
-        .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(WIRE_BYTES_MAX))
+        .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(merchants)
         .add_service(wallet);
     let calls = calls.into_axum_router().layer(from_fn(with_timeout));
@@ -103,20 +103,20 @@ pub(crate) async fn serve(
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
         .add_service(RecoveryServer::new(api.clone()))
-        .add_service(BackupsServer::new(api).max_decoding_message_size(WIRE_BYTES_MAX))
-        .add_service(health_service.max_decoding_message_size(GRPC_OPEN_BYTES_MAX))
-        .add_service(reflection.max_decoding_message_size(GRPC_OPEN_BYTES_MAX))
+        .add_service(BackupsServer::new(api).max_decoding_message_size(MAX_WIRE_BYTES))
+        .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
+        .add_service(reflection.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
         .into_axum_router()
         .layer(from_fn_with_state(authentication, authenticate));
     Server::builder()
         .initial_stream_window_size(GRPC_WINDOWS.0)
         .initial_connection_window_size(GRPC_WINDOWS.1)
-        .max_frame_size(FRAME_BYTES_MAX)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(GRPC_KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_MAX))
-        .http2_max_header_list_size(GRPC_HEADER_BYTES_MAX)
-        .max_concurrent_streams(GRPC_STREAMS_MAX)
-        .http2_max_pending_accept_reset_streams(Some(GRPC_STREAMS_MAX as usize))
+        .http2_keepalive_timeout(Some(MAX_GRPC_KEEPALIVE))
+        .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
+        .max_concurrent_streams(MAX_GRPC_STREAMS)
+        .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_STREAMS as usize))
         .add_routes(Routes::from(calls).add_service(replication))
         .serve_with_incoming(connections)
         .await
@@ -126,7 +126,7 @@ pub(crate) async fn serve(
 /// Applies the call timeout; for a stream, only until the response begins. After a timeout the
 /// outcome is unknown.
 async fn with_timeout(request: Request, next: Next) -> Response {
-    let response = timeout(GRPC_CALL_MAX, next.run(request)).await;
+    let response = timeout(MAX_GRPC_CALL, next.run(request)).await;
     response.unwrap_or_else(|_| unknown("the call has timed out", Hint::default()).into_http())
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use packets::{ChatId, OrderId, UserId};
 use proto::packet::v1::red_packet_server::RedPacket;
 use proto::packet::v1::{
-    BalanceReply, BalanceRequest, StatementReply, StatementRequest, CreateChatReply, CreateChatRequest,
-    GetPacketReply, GetPacketRequest, GrabReply, GrabRequest, JoinChatReply, JoinChatRequest,
-    ListChatReply, ListChatRequest, ListReceivedReply, ListReceivedRequest, ListSentReply,
-    ListSentRequest, OpenReply, OpenRequest, OrderReply, OrderRequest, RegisterUserReply,
-    RegisterUserRequest, SendPacketReply, SendPacketRequest,
+    BalanceReply, BalanceRequest, CreateChatReply, CreateChatRequest, GetPacketReply,
+    GetPacketRequest, GrabReply, GrabRequest, JoinChatReply, JoinChatRequest, ListChatReply,
+    ListChatRequest, ListReceivedReply, ListReceivedRequest, ListSentReply, ListSentRequest,
+    OpenReply, OpenRequest, OrderReply, OrderRequest, RegisterUserReply, RegisterUserRequest,
+    SendPacketReply, SendPacketRequest, StatementReply, StatementRequest,
 };
 use proto::traces;
 use tokio::time::Instant;
@@ -199,7 +199,7 @@ impl RedPacket for ApiService {
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
         let StatementRequest { cursor, limit, .. } = request.into_inner();
-        let limit = decode::limit(limit, packets::limits::PAGE_ITEMS_MAX).map_err(packet_status)?;
+        let limit = decode::limit(limit, packets::limits::MAX_PAGE_ITEMS).map_err(packet_status)?;
         let cursor = (cursor > 0).then_some(ledger::JournalNumber(cursor));
         let query = ledger::StatementQuery { cursor, limit, ..ledger::StatementQuery::default() };
         let page = app.accounts.statement(wallet_of(user), &query, Duration::ZERO).await;

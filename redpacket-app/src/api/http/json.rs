@@ -5,7 +5,7 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use packets::limits::PAGE_ITEMS_MAX;
+use packets::limits::MAX_PAGE_ITEMS;
 use packets::lists::{ListCursor, ListPage};
 use packets::{ChatId, UserId};
 use proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 use crate::api::grpc::convert::{packet_status, wire_cursor};
 use crate::api::grpc::{decode, encode_packet};
 use crate::failure::{Failure, RequestError};
-use crate::limits::QR_TEXT_BYTES_MAX;
+use crate::limits::MAX_QR_TEXT_BYTES;
 use crate::packet::timeline::{TimelineClaim, TimelineItem};
 
 /// The response of a failed call: it shows whether the call may have happened.
@@ -103,7 +103,7 @@ pub(super) fn id_digits(id: u128) -> String {
 
 /// The cursor of the next page of a list by id; empty: there is none.
 pub(super) fn next<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
-    let last = page.last().filter(|_| page.len() == PAGE_ITEMS_MAX);
+    let last = page.last().filter(|_| page.len() == MAX_PAGE_ITEMS);
     last.map_or_else(String::new, |last| id_digits(id(last)))
 }
 
@@ -246,7 +246,7 @@ pub(super) fn merchant_order(order: &Order) -> Value {
 
 /// A QR code as an SVG document. Refuses: `BadField`.
 pub(super) fn qr_svg(text: &str) -> Result<String, RequestError> {
-    if !(1..=QR_TEXT_BYTES_MAX).contains(&text.len()) {
+    if !(1..=MAX_QR_TEXT_BYTES).contains(&text.len()) {
         return Err(RequestError::BadField);
     }
     let code = QrCode::new(text).map_err(|_| RequestError::BadField)?;

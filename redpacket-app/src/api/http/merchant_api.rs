@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use ledger::{AccountId, OrderId};
-use packets::limits::PAGE_ITEMS_MAX;
+use packets::limits::MAX_PAGE_ITEMS;
 use proto::pay::v1::merchants_server::Merchants as _;
 use proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, PlaceOrderRequest,
@@ -141,7 +141,7 @@ pub(super) async fn orders(
 ) -> JsonReply {
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;
-    let limit = decode::limit(fields.limit, PAGE_ITEMS_MAX)?;
+    let limit = decode::limit(fields.limit, MAX_PAGE_ITEMS)?;
     let after = json::id_cursor(&fields.cursor)?.map(OrderId);
     let orders = app.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);

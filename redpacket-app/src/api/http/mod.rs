@@ -24,7 +24,7 @@ use tracing::Instrument as _;
 
 use crate::api::grpc::ApiService;
 use crate::app::AppCell;
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::MAX_REQUEST_BYTES;
 
 /// Serves until it fails. `is_local`: requests from web pages of other sites are refused.
 pub(crate) async fn serve(
@@ -39,7 +39,7 @@ pub(crate) async fn serve(
     let phone = calls
         .fallback(request::unknown_call)
         .method_not_allowed_fallback(request::unknown_call)
-        .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
+        .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
         .layer(from_fn_with_state(cell.clone(), request::check_address))
         .with_state(ApiService::new(cell.clone()));
     let mut router = Router::new()

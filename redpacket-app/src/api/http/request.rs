@@ -21,7 +21,7 @@ use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::decode;
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
-use crate::limits::BODY_MAX;
+use crate::limits::MAX_BODY;
 
 /// A JSON body. Refuses: `BodyTooLarge`, `BadForm`. Errors: not applied, it did not arrive in time.
 pub(super) struct JsonBody<T>(pub(super) T);
@@ -30,7 +30,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = ErrorResponse;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ErrorResponse> {
-        match timeout(BODY_MAX, Json::<T>::from_request(request, state)).await {
+        match timeout(MAX_BODY, Json::<T>::from_request(request, state)).await {
             Ok(Ok(Json(body))) => Ok(Self(body)),
             Ok(Err(rejection)) => Err(ErrorResponse(packet_status(request_error(&rejection)))),
             Err(_) => Err(ErrorResponse(not_applied(

@@ -15,7 +15,7 @@ use tls::{Acceptor, ConnectionLimiter, Incoming, ServerConnection};
 use tokio::net::TcpListener;
 
 use crate::limits::{
-    HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX,
+    HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS,
 };
 
 /// Address of the other end of a connection.
@@ -46,8 +46,8 @@ async fn serve_connection(connection: ServerConnection, router: Router) {
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HTTP_HEADERS_MAX)
-        .max_buf_size(HTTP_HEADER_BYTES_MAX)
+        .header_read_timeout(MAX_HTTP_HEADERS)
+        .max_buf_size(MAX_HTTP_HEADER_BYTES)
         .serve_connection(TokioIo::new(connection), with_peer);
     if let Err(error) = served.await {
         tracing::trace!(%error, "an HTTP connection has failed");

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use ledger::{EntryKind, JournalNumber, StatementQuery};
 use machine::TimestampMs;
-use packets::limits::PAGE_ITEMS_MAX;
+use packets::limits::MAX_PAGE_ITEMS;
 use proto::pay::v1::wallet_server::Wallet as _;
 use proto::pay::v1::{
     MoneyState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest, TakeOutRequest,
@@ -78,7 +78,7 @@ pub(super) async fn statement(
         before: filter.before_ms.map(TimestampMs),
         kinds: kinds_of(&filter.category)?,
         cursor: (filter.cursor > 0).then_some(JournalNumber(filter.cursor)),
-        limit: decode::limit(filter.limit, PAGE_ITEMS_MAX)?,
+        limit: decode::limit(filter.limit, MAX_PAGE_ITEMS)?,
         ..StatementQuery::default()
     };
     let page = app.accounts.statement(wallet_of(user), &query, Duration::ZERO).await?;

@@ -103,9 +103,9 @@ fn delivery_is_limited_by_bytes_but_never_empty() {
     for record in 0..5 {
         post(&mut host, TARGET.into(), record);
     }
-    for (bytes_max, count) in [(0, 1), (8, 1), (16, 2), (1000, 5)] {
-        let records = host.host.outbox_records(TARGET, bytes_max, &host.store);
-        assert_eq!(records.expect("memory does not fail").len(), count, "{bytes_max} bytes");
+    for (max_bytes, count) in [(0, 1), (8, 1), (16, 2), (1000, 5)] {
+        let records = host.host.outbox_records(TARGET, max_bytes, &host.store);
+        assert_eq!(records.expect("memory does not fail").len(), count, "{max_bytes} bytes");
     }
 }
 

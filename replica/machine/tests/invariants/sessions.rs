@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use machine::limits::{
-    SESSION_IDLE_MS, SESSION_REPLY_BYTES_MAX, SESSION_REPLY_OVERHEAD_BYTES, SESSION_WINDOW,
-    SESSIONS_MAX,
+    MAX_SESSION_REPLY_BYTES, MAX_SESSIONS, SESSION_IDLE_MS, SESSION_REPLY_OVERHEAD_BYTES,
+    SESSION_WINDOW,
 };
 use machine::{Answer, Command, RequestId, SessionRefusal, SystemCommand, key_hash};
 
@@ -191,12 +191,12 @@ fn open_many(host: &mut TestHost, owner: u64, ids: std::ops::Range<u64>) -> Answ
 
 #[test]
 fn one_caller_gets_at_most_half_of_the_sessions() {
-    let (mut host, max) = (TestHost::new(), SESSIONS_MAX as u64);
+    let (mut host, max) = (TestHost::new(), MAX_SESSIONS as u64);
     let refused = Answer::Refused(SessionRefusal::TooManySessions);
     assert_eq!(open_many(&mut host, 1, max..2 * max), refused, "half of the table");
-    assert_eq!(rows(&host, 0x01).len(), SESSIONS_MAX / 2);
+    assert_eq!(rows(&host, 0x01).len(), MAX_SESSIONS / 2);
     assert_eq!(open_many(&mut host, 2, 2 * max..3 * max), refused, "half of the rest");
-    assert_eq!(rows(&host, 0x01).len(), SESSIONS_MAX / 4 * 3);
+    assert_eq!(rows(&host, 0x01).len(), MAX_SESSIONS / 4 * 3);
     let first = open(&mut host, 3);
     assert_eq!(reply(&add(&mut host, first, 1)).0, 1, "others find room");
     host.reload();
@@ -207,7 +207,7 @@ fn one_caller_gets_at_most_half_of_the_sessions() {
 fn full_table_replaces_only_a_session_that_was_idle_for_an_hour() {
     let mut host = TestHost::new();
     let first = open(&mut host, 1);
-    open_many(&mut host, OWNER, 10..SESSIONS_MAX as u64);
+    open_many(&mut host, OWNER, 10..MAX_SESSIONS as u64);
     let next = |host: &mut TestHost, now| host.apply(now, RequestId::NONE, &opening(5, OWNER).1);
     let refused = next(&mut host, SESSION_IDLE_MS);
     assert_eq!(refused, Answer::Refused(SessionRefusal::TooManySessions));
@@ -272,7 +272,7 @@ fn replies_of_one_caller_evict_no_session_of_others() {
     let first = add(&mut host, session, 1);
     // Each session has a full window. Together they exceed the limit of the group.
     let bytes = SESSION_WINDOW * (SESSION_REPLY_OVERHEAD_BYTES + 44);
-    let sessions = 10..11 + (SESSION_REPLY_BYTES_MAX / bytes) as u64;
+    let sessions = 10..11 + (MAX_SESSION_REPLY_BYTES / bytes) as u64;
     open_many(&mut host, OWNER + 1, sessions.clone());
     for greedy in sessions {
         let named = (1..=SESSION_WINDOW as u64)

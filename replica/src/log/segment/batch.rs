@@ -16,7 +16,7 @@ use crate::log::engine::{LogOp, purged_id};
 
 /// Payloads up to this size are copied together, because another slice for the system call costs
 /// more.
-const COPIED_BYTES_MAX: usize = 1024;
+const MAX_COPIED_BYTES: usize = 1024;
 
 /// Records that are written with one call and become durable together.
 pub(super) struct RecordBatch {
@@ -58,7 +58,7 @@ impl RecordBatch {
         self.small_parts.put_slice(&header.to_bytes(self.salt, offset, checksum));
         self.small_parts.put_slice(&frame.head);
         let padding = header.record_bytes() - RECORD_HEADER_BYTES - frame.len();
-        if frame.payload.len() <= COPIED_BYTES_MAX {
+        if frame.payload.len() <= MAX_COPIED_BYTES {
             self.small_parts.put_slice(&frame.payload);
         } else {
             self.parts.push(self.small_parts.split().freeze());

@@ -23,10 +23,10 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
 use super::footer::{self, GroupFooter, TAIL_BYTES};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::limits::SPARE_SEGMENTS_MAX;
+use crate::limits::MAX_SPARE_SEGMENTS;
 
 /// Slices in one system call.
-const SLICES_MAX: usize = 1024;
+const MAX_SLICES: usize = 1024;
 const NEW_SEGMENT: &str = "new";
 const COPY: &str = "spare-copy";
 
@@ -65,7 +65,7 @@ impl Segment {
     pub(super) fn write(&self, offset: u64, parts: &[Bytes]) -> io::Result<()> {
         let mut offset = offset;
         let parts: Vec<&Bytes> = parts.iter().filter(|part| !part.is_empty()).collect();
-        for chunk in parts.chunks(SLICES_MAX) {
+        for chunk in parts.chunks(MAX_SLICES) {
             let mut slices: Vec<IoSlice<'_>> =
                 chunk.iter().map(|part| IoSlice::new(part)).collect();
             let mut left = slices.as_mut_slice();
@@ -172,7 +172,7 @@ impl LogDir {
     }
 
     fn spare_paths(&self) -> impl Iterator<Item = PathBuf> + use<'_> {
-        (0..SPARE_SEGMENTS_MAX).map(|number| self.path.join(format!("spare-{number}")))
+        (0..MAX_SPARE_SEGMENTS).map(|number| self.path.join(format!("spare-{number}")))
     }
 
     /// The numbers of all segments, oldest first. Fails if one is missing, or if there is an

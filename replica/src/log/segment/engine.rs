@@ -128,7 +128,7 @@ impl LogEngine for SegmentLog {
         }
     }
 
-    fn read(&self, group: GroupId, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Bytes>> {
+    fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
         let (mut frames, mut bytes, mut next) = (Vec::new(), 0, from);
         while next < to {
             let Some(run) = self.find_run(group, next, to)? else { break };
@@ -146,7 +146,7 @@ impl LogEngine for SegmentLog {
                     return Err(run.segment.damaged(what));
                 };
                 bytes += frame.len();
-                if bytes > bytes_max && !frames.is_empty() {
+                if bytes > max_bytes && !frames.is_empty() {
                     return Ok(frames);
                 }
                 frames.push(frame);
@@ -210,8 +210,8 @@ impl LogEngine for SegmentLog {
         self.index.read().first_within(group, bytes)
     }
 
-    fn scrub(&self, from: ScrubPosition, bytes_max: u64) -> LogScrubStep {
-        scrub_step(&self.index, from, bytes_max)
+    fn scrub(&self, from: ScrubPosition, max_bytes: u64) -> LogScrubStep {
+        scrub_step(&self.index, from, max_bytes)
     }
 
     fn tail_budget(&self) -> Arc<TailBudget> {

@@ -247,8 +247,8 @@ impl SegmentIndex {
     }
 
     /// The groups with the oldest entries, if at least half of the log that they keep is not needed
-    /// by any group, and it has at least `bytes_min`.
-    pub(super) fn segment_holders(&self, bytes_min: u64) -> Option<SegmentHolders> {
+    /// by any group, and it has at least `min_bytes`.
+    pub(super) fn segment_holders(&self, min_bytes: u64) -> Option<SegmentHolders> {
         let first_base = |(group, entries): (&GroupId, &GroupEntries)| {
             Some((entries.runs.front()?.segment.base, *group))
         };
@@ -256,7 +256,7 @@ impl SegmentIndex {
         groups.sort_unstable();
         let oldest = groups.first()?.0;
         let (mut holders, mut segments) = (Vec::new(), BTreeMap::<u64, u64>::new());
-        let old = groups.iter().take_while(|(base, _)| self.end - base >= bytes_min);
+        let old = groups.iter().take_while(|(base, _)| self.end - base >= min_bytes);
         for (at, (_, group)) in old.enumerate() {
             holders.push(*group);
             let runs = self.groups.get(group).into_iter().flat_map(|entries| &entries.runs);
@@ -265,7 +265,7 @@ impl SegmentIndex {
             );
             let needed_bytes: u64 = segments.values().sum();
             let kept_bytes = groups.get(at + 1).map_or(self.end, |(base, _)| *base) - oldest;
-            if kept_bytes >= bytes_min && needed_bytes <= kept_bytes / 2 {
+            if kept_bytes >= min_bytes && needed_bytes <= kept_bytes / 2 {
                 return Some(SegmentHolders { groups: holders, needed_bytes, kept_bytes });
             }
         }

@@ -20,7 +20,7 @@ use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogScrubStep, ScrubPosition};
 
 /// Entries of one group in one step.
-const ENTRIES_MAX: usize = 4096;
+const MAX_ENTRIES: usize = 4096;
 /// Bytes of an entry that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
 
@@ -33,11 +33,11 @@ struct EntriesToScrub {
     is_last: bool,
 }
 
-/// Checks about `bytes_max` bytes.
+/// Checks about `max_bytes` bytes.
 pub(super) fn scrub_step(
     index: &RwLock<SegmentIndex>,
     from: ScrubPosition,
-    bytes_max: u64,
+    max_bytes: u64,
 ) -> LogScrubStep {
     let next = next_entries(&index.read(), from);
     let Some(EntriesToScrub { segment, entries, is_last }) = next else {
@@ -54,7 +54,7 @@ pub(super) fn scrub_step(
         entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
     let mut has_all = true;
     for (offset, group, entry) in &entries {
-        if step.bytes >= bytes_max {
+        if step.bytes >= max_bytes {
             (next_offset, has_all) = (*offset, false);
             break;
         }
@@ -106,10 +106,10 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
             continue;
         };
         let skipped = run.offsets.partition_point(|offset| *offset < first);
-        let offsets = run.offsets.iter().enumerate().skip(skipped).take(ENTRIES_MAX);
+        let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES);
         let before = entries.len();
         entries.extend(offsets.map(|(nth, offset)| (*offset, *group, run.first + nth as u64)));
-        if entries.len() - before == ENTRIES_MAX {
+        if entries.len() - before == MAX_ENTRIES {
             let last = entries.last().map(|(offset, _, _)| *offset);
             limit = limit.into_iter().chain(last).min();
         }

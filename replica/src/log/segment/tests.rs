@@ -459,7 +459,7 @@ fn segments_are_deleted_when_no_group_needs_them() {
         let purge = LogOp::Purge { upto: id(1, index - 1) };
         submit(&log, GROUPS[1], vec![append(1, index, 900), purge]).expect("written");
         wait_for_upkeep(&log);
-        assert!(named("segment-") <= 3 && named("spare-") <= crate::limits::SPARE_SEGMENTS_MAX);
+        assert!(named("segment-") <= 3 && named("spare-") <= crate::limits::MAX_SPARE_SEGMENTS);
         assert_eq!(
             pinned.read(0, 1024).expect("read"),
             content,

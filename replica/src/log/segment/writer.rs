@@ -27,14 +27,14 @@ use super::gc::SegmentGc;
 use super::index::{SegmentHolders, SegmentIndex};
 use super::record::{LogChange, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::scan::{ScannedLog, scan_log};
-use crate::limits::{FSYNC_BYTES_MAX, GC_SEGMENTS_MIN, PREZERO_BYTES, SMALL_WRITE_BYTES};
+use crate::limits::{MAX_FSYNC_BYTES, MIN_GC_SEGMENTS, PREZERO_BYTES, SMALL_WRITE_BYTES};
 use crate::log::engine::{LogJob, LogOp};
 use crate::log::fsync_stats::{Fsync, FsyncHistogram};
 use crate::log::sync_marker::SyncMarker;
 use crate::raft_types::LogId;
 
 /// Zeros are written ahead after this many small writes in a row.
-const SMALL_WRITES_MIN: u32 = 8;
+const MIN_SMALL_WRITES: u32 = 8;
 
 pub(super) struct LogWriter {
     dir: LogDir,
@@ -100,7 +100,7 @@ impl LogWriter {
         while let Ok(first) = queue.recv() {
             let mut bytes = first.bytes();
             let mut jobs = vec![first];
-            while bytes < FSYNC_BYTES_MAX {
+            while bytes < MAX_FSYNC_BYTES {
                 let Ok(next) = queue.try_recv() else { break };
                 bytes += next.bytes();
                 jobs.push(next);
@@ -135,7 +135,7 @@ impl LogWriter {
         let bytes = PREZERO_BYTES.min(self.dir.segment_bytes() / 8);
         let from = self.written.max(self.end);
         let has_zeros = from >= self.end + bytes / 2;
-        if self.small_writes < SMALL_WRITES_MIN
+        if self.small_writes < MIN_SMALL_WRITES
             || has_zeros
             || from + bytes > self.dir.segment_bytes()
         {
@@ -232,12 +232,12 @@ impl LogWriter {
         if self.gc.is_some() || index.end < self.next_gc_at {
             return Ok(());
         }
-        let kept_min = GC_SEGMENTS_MIN * self.dir.segment_bytes();
-        let Some(holders) = index.segment_holders(kept_min) else { return Ok(()) };
+        let min_kept = MIN_GC_SEGMENTS * self.dir.segment_bytes();
+        let Some(holders) = index.segment_holders(min_kept) else { return Ok(()) };
         let SegmentHolders { groups, needed_bytes, kept_bytes } = holders;
         // After a failure the next attempt is made when it can free twice as much.
         self.next_gc_at = index.end + kept_bytes;
-        if self.dir.free_bytes()? < needed_bytes + kept_min {
+        if self.dir.free_bytes()? < needed_bytes + min_kept {
             tracing::error!(
                 ?groups,
                 kept_bytes,
