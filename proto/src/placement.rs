@@ -170,7 +170,7 @@ impl Placement {
         plan.push(step);
     }
 
-    /// The moves that balance the replicas over `nodes` and give each group that many `replicas`, by
+    /// The moves that balance the replicas over `nodes` and set their number to `replicas`, by
     /// default as many as it has. Voters on other nodes are not moved.
     #[must_use]
     pub fn rebalance(

@@ -5,7 +5,7 @@
 //! | read | none | own call | describe, list, search |
 //! | change | `Shared` | own call | changes of queues, publish, confirm |
 //! | multiplexed | `Shared` | multiplexed stream | send, ack, extend, release |
-//! | poll | `Poll` | own call, since cancelling it must end the wait at the node | receive, take transaction checks |
+//! | poll | `Poll` | own call, since cancelling it must end the wait at the node | receive, transaction checks |
 
 use std::time::Duration;
 

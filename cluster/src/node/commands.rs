@@ -140,7 +140,8 @@ async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     }
 }
 
-/// Removes a node from every group. Its replicas go to `successor`, or to the nodes with the fewest.
+/// Removes a node from every group. Its replicas go to `successor`, or to the nodes with the
+/// fewest.
 async fn leave(cluster: &ClusterFile, node: &str, successor: Option<&str>) -> Result<(), Error> {
     let members = Members::of_node(cluster, node)?;
     if NodeEntry::kind_of(node) == NodeKind::Queue {

@@ -1,5 +1,5 @@
-//! `tercet queue redrive` and `tercet queue migrate`. The cluster does the work; these commands start,
-//! watch and cancel it.
+//! `tercet queue redrive` and `tercet queue migrate`. The cluster does the work; these commands
+//! start, watch and cancel it.
 
 use std::time::Duration;
 
@@ -130,8 +130,8 @@ pub(crate) enum MigrateCommand {
     },
 }
 
-/// Runs a command of `tercet queue migrate` and shows the progress; `false` if it waited and the queue
-/// stayed.
+/// Runs a command of `tercet queue migrate` and shows the progress; `false` if it waited and the
+/// queue stayed.
 pub(super) async fn migrate_queue(
     client: &Client,
     output: Output,

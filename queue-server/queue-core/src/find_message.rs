@@ -44,8 +44,8 @@ impl MessageLookup {
     /// Whether the message `id` is related to `queue` of the group `home`: it was sent to the
     /// queue, is in it, came from it, or has an event in it. `events` is the trace of the message.
     ///
-    /// A lookup searches all queues of the group, while the caller may have a permission on one of them
-    /// only.
+    /// A lookup searches all queues of the group, while the caller may have a permission on one of
+    /// them only.
     #[must_use]
     pub fn involves(
         &self,

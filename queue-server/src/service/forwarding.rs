@@ -140,7 +140,8 @@ leader_calls! {
     ReleaseRequest -> ReleaseReply: release_in on Queue queue, id request;
     SettleRequest -> SettleReply: settle_in on Queue queue, id request;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half_in on Queue queue, id request;
-    TakeTransactionChecksRequest -> TakeTransactionChecksReply: take_transaction_checks_in on Queue queue, id request, wait |call| {
+    TakeTransactionChecksRequest -> TakeTransactionChecksReply:
+        take_transaction_checks_in on Queue queue, id request, wait |call| {
         Duration::from_millis(call.wait_ms.into())
     };
 
@@ -235,8 +236,8 @@ impl QueueService {
         self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).await
     }
 
-    /// The group for a call. If the queue has migrated, a retry still goes to the group of its request
-    /// id, because only that group has the result of the earlier attempt.
+    /// The group for a call. If the queue has migrated, a retry still goes to the group of its
+    /// request id, because only that group has the result of the earlier attempt.
     async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
         let (kind, name) = call.target();
         let former = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
@@ -305,8 +306,8 @@ impl QueueService {
     }
 }
 
-/// Whether a call was not applied and should be retried elsewhere. With a request id, a migration is
-/// reported to the caller, which needs a session in the new group.
+/// Whether a call was not applied and should be retried elsewhere. With a request id, a migration
+/// is reported to the caller, which needs a session in the new group.
 fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
     match error {
         ServiceError::NotLeader { .. } | ServiceError::Migrated { .. } => true,
@@ -402,10 +403,10 @@ impl QueueService {
         name: &str,
         request: RequestId,
     ) -> ServiceError {
-        let moves = group.with_machine(|machine| {
+        let migration = group.with_machine(|machine| {
             (machine.migrated_to(name), machine.incoming_queue_id(name).is_some())
         });
-        match moves {
+        match migration {
             Err(error) => return error.into(),
             Ok((Some(to), _)) => return ServiceError::Migrated { group: Some(to.0) },
             Ok((None, true)) => return ServiceError::Migrated { group: None },

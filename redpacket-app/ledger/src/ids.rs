@@ -66,7 +66,8 @@ pub(crate) mod memo {
     }
 }
 
-/// The group of `groups` (in any order) that holds `account`; the directory group if `groups` is empty.
+/// The group of `groups` (in any order) that holds `account`; the directory group if `groups` is
+/// empty.
 ///
 /// Invariant: the result never changes for the same groups. When a group is added, accounts move
 /// only to that group. Source: rendezvous hashing (Thaler, Ravishankar 1996).

@@ -62,7 +62,9 @@ fn queue_methods() -> Vec<Row> {
         "Settle" "r" SettleRequest { queue: name(), ..Default::default() };
         "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..Default::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
-        "TakeTransactionChecks" "s" TakeTransactionChecksRequest { queue: name(), max_messages: 1, ..Default::default() };
+        "TakeTransactionChecks" "s" TakeTransactionChecksRequest {
+            queue: name(), max_messages: 1, ..Default::default()
+        };
         "Peek" "m" PeekRequest {
             queue: name(), state: MessageState::Visible.into(), ..Default::default()
         };
@@ -95,7 +97,7 @@ fn queue_methods() -> Vec<Row> {
 
         ["queue.v1.Migrations"]
         "MigrateQueue" "m" MigrateQueueRequest { queue: name(), group: 99, ..Default::default() };
-        "CancelMigration" "m" CancelMigrationRequest { queue: name(), ..CancelMigrationRequest::default() };
+        "CancelMigration" "m" CancelMigrationRequest { queue: name(), ..Default::default() };
         "GetMigration" "m" GetMigrationRequest { queue: name() };
 
         ["queue.v1.Partitions"]

@@ -198,9 +198,9 @@ pub(super) fn subscription(
     }))
 }
 
-pub(super) fn transaction_checks(queries: &[DueTransactionCheck]) -> Fields {
-    let one = |query: &DueTransactionCheck| json!({ "queueName": query.queue, "msgId": query.id.to_string() });
-    object(json!({ "msgList": queries.iter().map(one).collect::<Vec<Value>>() }))
+pub(super) fn transaction_checks(checks: &[DueTransactionCheck]) -> Fields {
+    let one = |check: &DueTransactionCheck| json!({ "queueName": check.queue, "msgId": check.id.to_string() });
+    object(json!({ "msgList": checks.iter().map(one).collect::<Vec<Value>>() }))
 }
 
 /// Events have CMQ's names: `LeaseEnded` for `lease-ended`.

@@ -92,9 +92,9 @@ impl ActionCall<'_> {
 
     pub(super) async fn query_transaction(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?.to_owned();
-        let queries = self.cmq.transaction_checks(self.caller, &[queue]).await?;
-        CmqError::unless(!queries.is_empty(), codes::NO_MESSAGE)?;
-        Ok(answers::transaction_checks(&queries))
+        let checks = self.cmq.transaction_checks(self.caller, &[queue]).await?;
+        CmqError::unless(!checks.is_empty(), codes::NO_MESSAGE)?;
+        Ok(answers::transaction_checks(&checks))
     }
 
     pub(super) async fn describe_message_trace(&self) -> CmqResult<Fields> {

@@ -115,7 +115,7 @@ impl Connection {
         connected: watch::Sender<()>,
     ) -> Result<(), Disconnected> {
         let login_by = Instant::now() + MAX_LOGIN;
-        let mut queries = self.transaction_checks();
+        let mut checks = self.transaction_checks();
         loop {
             let has_room =
                 self.in_flight.len() < MAX_CALLS && self.bytes_under_way < MAX_CALL_BYTES;
@@ -129,20 +129,20 @@ impl Connection {
                 biased;
                 Some(answered) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     if self.settle(answered).await? {
-                        queries = self.transaction_checks();
+                        checks = self.transaction_checks();
                     }
                 }
                 request = timeout_at(until, incoming.recv()), if has_room => match request {
                     Ok(Some(request)) => if self.begin(request).await? {
-                        queries = self.transaction_checks();
+                        checks = self.transaction_checks();
                     },
                     Ok(None) => break,
                     Err(_) if self.calls.is_some() => {}
                     Err(_) => return Ok(()),
                 },
-                list = &mut queries => {
+                list = &mut checks => {
                     self.send_transaction_checks(list).await?;
-                    queries = self.transaction_checks();
+                    checks = self.transaction_checks();
                 }
             }
         }
