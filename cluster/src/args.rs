@@ -216,7 +216,7 @@ mod tests {
     /// Command lines that scripts use.
     const PINNED: &str = "
         queue create orders --partitions 3 --lease 20s --retention 24h --rewind 10m --trace --dir D
-        queue create orders --dead-letter-queue dead --dead-letter-after 3 --messages-max 9 --wait 5s
+        queue create orders --dead-letter-queue dead --dead-letter-after 3 --max-messages 9 --wait 5s
         queue list or -o json
         queue describe orders --server H:1 --server H:2
         queue update orders --no-trace --dedup-window 0s
@@ -234,10 +234,10 @@ mod tests {
         queue redrive status dead
         queue redrive cancel dead
         queue scale orders --partitions 3
-        queue move start orders --to 2 --wait
-        queue move status orders
-        queue move cancel orders
-        topic create t --routing --message-bytes-max 2048 --retention 10m --no-trace
+        queue migrate start orders --to 2 --wait
+        queue migrate status orders
+        queue migrate cancel orders
+        topic create t --routing --max-message-bytes 2048 --retention 10m --no-trace
         topic list
         topic describe t
         topic update t --retention 10m
@@ -266,7 +266,7 @@ mod tests {
         node check-stop 2 --wait 60s --key K --certs C
         group list
         group transfer-leader 1 --to 2
-        group rebalance --copies 5
+        group rebalance --replicas 5
         group skip-entry 1 77 --app --yes
         key create --grant orders*=send,receive --grant *=manage
         key init F
@@ -347,7 +347,7 @@ mod tests {
             "degrade set grabs=some",
             "recover run",
             "recover run 3 --data F",
-            "group rebalance --copies 4",
+            "group rebalance --replicas 4",
         ] {
             assert!(parse(line).is_err(), "{line:?}");
         }

@@ -38,7 +38,7 @@ pub const GROUP: &str = "tercet-group";
 pub const SESSION_REFUSALS: u16 = 10_000;
 /// Refusals by the API layer (limits, names, keys) start here.
 pub const API_REFUSALS: u16 = 20_000;
-/// The call exceeds [`crate::limits::WIRE_BYTES_MAX`]. Clients check this themselves, since sending
+/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`]. Clients check this themselves, since sending
 /// it would end the stream.
 pub const CALL_TOO_LARGE: u16 = API_REFUSALS + 1;
 /// No queue or topic has this name.
@@ -46,8 +46,8 @@ pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
 /// The request's session or sequence number is no longer known. This attempt was not applied; an
 /// earlier one may have been.
 pub const REQUEST_TOO_OLD: u16 = SESSION_REFUSALS + 1;
-/// The queue has moved to another group. No attempt under this request id was applied.
-pub const MOVED: u16 = 80;
+/// The queue has migrated to another group. No attempt under this request id was applied.
+pub const QUEUE_MIGRATED: u16 = 80;
 /// Too many messages are leased. Temporary.
 pub const TOO_MANY_LEASED: u16 = 23;
 /// The key pair lacks the permission for this call.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use proto::credentials::{Authorized, CallCredentials};
-use proto::limits::{FRAME_BYTES_MAX, WIRE_BYTES_MAX};
+use proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use proto::outcome::{self, Hint};
 use proto::queue::v1::exchange_reply::Outcome as Reply;
 use proto::queue::v1::exchange_request::Call;
 use proto::queue::v1::history_client::HistoryClient;
-use proto::queue::v1::moves_client::MovesClient;
+use proto::queue::v1::migrations_client::MigrationsClient;
 use proto::queue::v1::partitions_client::PartitionsClient;
 use proto::queue::v1::queue_client::QueueClient;
 use proto::queue::v1::topics_client::TopicsClient;
@@ -31,7 +31,7 @@ pub(crate) struct Node {
     queues: QueueClient<Authorized>,
     topics: TopicsClient<Authorized>,
     history: HistoryClient<Authorized>,
-    moves: MovesClient<Authorized>,
+    migrations: MigrationsClient<Authorized>,
     partitions: PartitionsClient<Authorized>,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
@@ -58,24 +58,24 @@ impl Node {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_frame_size(FRAME_BYTES_MAX);
+            .max_frame_size(MAX_FRAME_BYTES);
         let connector = Connector::new(config.tls.clone());
         let credentials =
             CallCredentials::new(config.credentials.as_ref(), address, !connector.is_plain());
         let channel = InterceptedService::new(connector.channel(&endpoint), credentials);
         let queues = QueueClient::new(channel.clone())
-            .max_decoding_message_size(WIRE_BYTES_MAX)
-            .max_encoding_message_size(WIRE_BYTES_MAX);
-        let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(WIRE_BYTES_MAX);
-        let moves = MovesClient::new(channel.clone());
+            .max_decoding_message_size(MAX_WIRE_BYTES)
+            .max_encoding_message_size(MAX_WIRE_BYTES);
+        let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
+        let migrations = MigrationsClient::new(channel.clone());
         let partitions = PartitionsClient::new(channel.clone());
-        let history = HistoryClient::new(channel).max_decoding_message_size(WIRE_BYTES_MAX);
+        let history = HistoryClient::new(channel).max_decoding_message_size(MAX_WIRE_BYTES);
         Ok(Self {
             address: address.to_owned(),
             queues,
             topics,
             history,
-            moves,
+            migrations,
             partitions,
             stream: Mutex::new(None),
         })
@@ -101,9 +101,9 @@ impl Node {
         self.history.clone()
     }
 
-    /// The client for moving queues between groups.
-    pub(crate) fn moves(&self) -> MovesClient<Authorized> {
-        self.moves.clone()
+    /// The client for migrating queues between groups.
+    pub(crate) fn migrations(&self) -> MigrationsClient<Authorized> {
+        self.migrations.clone()
     }
 
     /// The client for partitioned queues.

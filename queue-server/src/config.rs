@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use machine::{FeatureLevel, GroupId};
-use proto::placement::{COPIES, initial_members};
+use proto::placement::{REPLICAS, initial_members};
 use telemetry::TelemetryArgs;
 use tls::{ListenerFlags, check_listeners};
 
@@ -79,8 +79,8 @@ pub struct Config {
     pub members: Vec<(u64, String)>,
     /// Refuse new messages when the disk has fewer free bytes. Receives and acknowledgements
     /// continue.
-    #[arg(long, env = "TERCET_DISK_FREE_MIN_BYTES", default_value_t = 1 << 30)]
-    pub disk_free_min_bytes: u64,
+    #[arg(long, env = "TERCET_MIN_DISK_FREE_BYTES", default_value_t = 1 << 30)]
+    pub min_disk_free_bytes: u64,
     /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
     /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.
@@ -88,8 +88,8 @@ pub struct Config {
     pub restore: Option<PathBuf>,
     /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
     /// tests an upgrade.
-    #[arg(long, env = "TERCET_FORMAT", hide = true)]
-    pub format: Option<u32>,
+    #[arg(long, env = "TERCET_MAX_FEATURE_LEVEL", hide = true)]
+    pub max_feature_level: Option<u32>,
     /// gRPC address of a node of the payment app, for the audit in the console. Once per node.
     #[arg(long = "app")]
     pub apps: Vec<String>,
@@ -108,9 +108,9 @@ pub struct Config {
     #[arg(long, env = "TERCET_REPLACE_AFTER_S", default_value_t = 600, value_name = "SECONDS")]
     pub replace_after_s: u64,
     /// Replicas of each queue group in a new cluster: 3 or 5. The same on every node; `tercet
-    /// group rebalance --copies` changes it later.
-    #[arg(long, env = "TERCET_COPIES", default_value_t = COPIES, value_parser = parse_copies)]
-    pub copies: usize,
+    /// group rebalance --replicas` changes it later.
+    #[arg(long, env = "TERCET_REPLICAS", default_value_t = REPLICAS, value_parser = parse_replicas)]
+    pub replicas: usize,
     /// The node is the test server `tercet dev`, which may listen anywhere without TLS and keys.
     #[arg(skip)]
     pub is_dev: bool,
@@ -139,7 +139,7 @@ pub enum PushAllow {
 impl Config {
     /// Why this configuration is invalid: text for the operator. `None`: it is valid.
     #[must_use]
-    pub fn fault(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         let members = self.members();
         if !members.contains_key(&self.node) {
             return Some(format!(
@@ -177,7 +177,7 @@ impl Config {
     /// The newest feature level of this process.
     #[must_use]
     pub fn max_feature_level(&self) -> FeatureLevel {
-        self.format.map_or(FeatureLevel::LATEST, FeatureLevel)
+        self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
     /// All configured addresses of queue nodes and app nodes.
@@ -198,7 +198,11 @@ impl Config {
     #[must_use]
     pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
-        if group == GroupId::META { nodes } else { initial_members(&nodes, group.0, self.copies) }
+        if group == GroupId::DIRECTORY {
+            nodes
+        } else {
+            initial_members(&nodes, group.0, self.replicas)
+        }
     }
 
     /// The addresses of CMQ's TCP protocol for clients.
@@ -218,10 +222,10 @@ impl Config {
     }
 }
 
-fn parse_copies(text: &str) -> Result<usize, String> {
+fn parse_replicas(text: &str) -> Result<usize, String> {
     text.parse()
         .ok()
-        .filter(|copies| [3, 5].contains(copies))
+        .filter(|replicas| [3, 5].contains(replicas))
         .ok_or_else(|| "expected 3 or 5".to_owned())
 }
 
@@ -297,9 +301,9 @@ mod tests {
                         _ => &mut config.tcp,
                     };
                     *at = address.parse().expect("an address");
-                    let fault = config.fault();
-                    assert_eq!(fault.is_none(), address.starts_with("127"), "{flag} {listener}");
-                    let text = fault.unwrap_or_else(|| format!("{flag} {listener}"));
+                    let problem = config.validation_error();
+                    assert_eq!(problem.is_none(), address.starts_with("127"), "{flag} {listener}");
+                    let text = problem.unwrap_or_else(|| format!("{flag} {listener}"));
                     assert!(text.contains(flag.as_str()) && text.contains(listener), "{text}");
                 }
             }
@@ -315,7 +319,7 @@ mod tests {
             (&["--grpc", "10.0.0.1:1", "--tls", "d", "--plain"], true),
         ] {
             let words = [flags, &["--member", "1=10.0.0.1:1"]].concat();
-            assert_eq!(config(&words).fault().is_none(), is_valid, "{flags:?}");
+            assert_eq!(config(&words).validation_error().is_none(), is_valid, "{flags:?}");
         }
     }
 
@@ -329,7 +333,7 @@ mod tests {
         ] {
             let members = members.iter().flat_map(|member| ["--member", *member]);
             let words: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
-            assert_eq!(config(&words).fault().is_none(), is_valid, "{words:?}");
+            assert_eq!(config(&words).validation_error().is_none(), is_valid, "{words:?}");
         }
     }
 

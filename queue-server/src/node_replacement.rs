@@ -25,7 +25,7 @@ use crate::service::{LedGroup, QueueService};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval is shortened so that a node misses this many polls before it is replaced.
-const POLLS_MIN: u32 = 4;
+const MIN_POLLS: u32 = 4;
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The gRPC addresses of the nodes, by id.
@@ -40,7 +40,7 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
     let node = service.node();
     let mut last_response: BTreeMap<u64, Instant> = BTreeMap::new();
     loop {
-        sleep(POLL_INTERVAL.min(replace_after / POLLS_MIN)).await;
+        sleep(POLL_INTERVAL.min(replace_after / MIN_POLLS)).await;
         let Some(directory) = node.directory().filter(|directory| directory.is_active_leader())
         else {
             // A new leader measures the downtimes from its own first poll.
@@ -121,7 +121,7 @@ fn plan(
     up: &BTreeSet<String>,
 ) -> Vec<ReplicaMove> {
     let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        groups.clone().into_iter().partition(|(group, _)| *group == GroupId::META.0);
+        groups.clone().into_iter().partition(|(group, _)| *group == GroupId::DIRECTORY.0);
     // The failed node stays a learner of the directory, so that it can return as a standby.
     directory.retain(|_, members| members.voters.contains(failed));
     [directory, queues].into_iter().flat_map(|it| Placement(it).evacuate(failed, up)).collect()
@@ -175,7 +175,7 @@ fn to_member_change(
             Some(MemberChange::Add { node, address: nodes.get(&node)?.clone() })
         }
         MembershipChange::Promote(node) => Some(MemberChange::Promote { node: id(node)? }),
-        MembershipChange::Remove(node) if group == GroupId::META.0 => {
+        MembershipChange::Remove(node) if group == GroupId::DIRECTORY.0 => {
             Some(MemberChange::Demote { node: id(node)? })
         }
         MembershipChange::Remove(node) => Some(MemberChange::Remove { node: id(node)? }),

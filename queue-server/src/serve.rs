@@ -31,7 +31,7 @@ const STOP_GRACE: Duration = Duration::from_millis(200);
 
 /// The only node of `tercet dev` has no followers, so slow timers cost nothing and keep it idle.
 const DEV_TIMERS: RaftTimers =
-    RaftTimers { heartbeat_ms: 1000, election_ms_min: 3000, election_ms_max: 3100 };
+    RaftTimers { heartbeat_ms: 1000, min_election_ms: 3000, max_election_ms: 3100 };
 
 /// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -80,8 +80,8 @@ pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunE
 /// Boxed: otherwise the whole server is compiled again in the crate that awaits it.
 pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
-        if let Some(fault) = config.fault() {
-            return Err(RunError::Config(fault));
+        if let Some(problem) = config.validation_error() {
+            return Err(RunError::Config(problem));
         }
         let bind = async |address| {
             TcpListener::bind(address).await.map_err(io(format!("listening on {address}")))

@@ -8,7 +8,7 @@ use std::fmt;
 use std::hint::black_box;
 
 const TOKEN_VARIABLE: &str = "TERCET_METRICS_TOKEN";
-const TOKEN_BYTES_MIN: usize = 32;
+const MIN_TOKEN_BYTES: usize = 32;
 
 /// Decides which requests may read the metrics.
 #[derive(Clone)]
@@ -33,9 +33,9 @@ impl MetricsAccess {
 
     fn new(token: &str, is_local_cluster: bool) -> Result<Self, String> {
         let token = Some(token.trim().to_owned()).filter(|token| !token.is_empty());
-        if token.as_ref().is_some_and(|token| token.len() < TOKEN_BYTES_MIN) {
+        if token.as_ref().is_some_and(|token| token.len() < MIN_TOKEN_BYTES) {
             return Err(format!(
-                "{TOKEN_VARIABLE} needs at least {TOKEN_BYTES_MIN} bytes; create a token with: \
+                "{TOKEN_VARIABLE} needs at least {MIN_TOKEN_BYTES} bytes; create a token with: \
                  openssl rand -hex 32"
             ));
         }

@@ -12,9 +12,9 @@ pub(crate) use app_client::Id;
 use parking_lot::Mutex;
 use proto::packet::v1::red_packet_client::RedPacketClient;
 use proto::packet::v1::{
-    BillLine, BillRequest, Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest,
-    JoinChatRequest, ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest,
-    SendPacketRequest,
+    Claim, CreateChatRequest, GetPacketReply, GetPacketRequest, GrabRequest, JoinChatRequest,
+    ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
+    StatementLine, StatementRequest,
 };
 use tercet::app::{CallError, Endpoints, app_endpoints, reconnect};
 use tercet::error::Error;
@@ -22,7 +22,7 @@ use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// Lines of one page of an account statement; the API allows no more.
-const BILL_PAGE: u32 = 100;
+const STATEMENT_PAGE_LINES: u32 = 100;
 
 /// A packet as its sender offers it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) struct PacketOffer {
     /// Its shares.
     pub(crate) shares: u32,
     /// How long it can be opened; 0 = 24 hours.
-    pub(crate) life_ms: u64,
+    pub(crate) lifetime_ms: u64,
 }
 
 /// Calls the API for any number of users.
@@ -119,7 +119,7 @@ impl PacketClient {
             total_fen: offer.total_fen,
             shares: offer.shares,
             greeting: "Good luck in the new year".to_owned(),
-            life_ms: offer.life_ms,
+            lifetime_ms: offer.lifetime_ms,
             ..SendPacketRequest::default()
         };
         let sent = self.endpoints.call(self.timeout, |channel| {
@@ -173,13 +173,14 @@ impl PacketClient {
     }
 
     /// A user's whole account statement, newest line first.
-    pub(crate) async fn statement(&self, user: Id) -> Result<Vec<BillLine>, CallError> {
+    pub(crate) async fn statement(&self, user: Id) -> Result<Vec<StatementLine>, CallError> {
         let (mut lines, mut cursor) = (Vec::new(), 0);
         loop {
             let page = self.endpoints.call(self.timeout, |channel| {
-                let request = BillRequest { user: bytes(user), cursor, limit: BILL_PAGE };
+                let request =
+                    StatementRequest { user: bytes(user), cursor, limit: STATEMENT_PAGE_LINES };
                 let request = self.signed(user, request);
-                async move { RedPacketClient::new(channel).bill(request).await }
+                async move { RedPacketClient::new(channel).statement(request).await }
             });
             let page = page.await?;
             lines.extend(page.lines);

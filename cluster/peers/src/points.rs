@@ -56,7 +56,7 @@ const BEFORE_IDLE: Duration = Duration::from_secs(5);
 /// The kernel counts processor time in steps of 10 ms, so an idle server is watched for longer.
 const IDLE_TIME: Duration = Duration::from_secs(20);
 /// Consumers that receive nothing for this time have drained the queue.
-const IDLE_MAX: Duration = Duration::from_secs(20);
+const MAX_IDLE: Duration = Duration::from_secs(20);
 
 impl Point {
     /// All points, in the order of a run.
@@ -153,11 +153,11 @@ async fn measure_with<C: QueueClient>(
             sleep(IDLE_TIME).await;
             report(PhaseResult { costs: costs.finish(0), ..PhaseResult::event("idle") });
         }
-        Point::OpenLoop => report(load.end_to_end(timer(), IDLE_MAX).await.0),
+        Point::OpenLoop => report(load.end_to_end(timer(), MAX_IDLE).await.0),
         Point::One | Point::Few | Point::Many | Point::Batch => {
             report(load.send("send", timer()).await);
             report(load.drain("receive").await);
-            report(load.end_to_end(timer(), IDLE_MAX).await.0);
+            report(load.end_to_end(timer(), MAX_IDLE).await.0);
         }
         Point::Backlog => {
             report(load.send("send", timer()).await);

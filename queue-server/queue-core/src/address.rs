@@ -3,7 +3,7 @@
 use machine::{GroupId, Layout};
 
 use crate::ids::QueueId;
-use crate::limits::{GROUP_BITS, NAME_CHARS_MAX};
+use crate::limits::{GROUP_BITS, MAX_NAME_CHARS};
 use crate::names::is_queue_name;
 use crate::refusal::Refusal;
 
@@ -47,14 +47,14 @@ impl QueueAddress {
 
     /// Whether the name is valid.
     pub(crate) fn is_valid(&self) -> bool {
-        self.queue.len() <= NAME_CHARS_MAX && is_queue_name(&self.queue)
+        self.queue.len() <= MAX_NAME_CHARS && is_queue_name(&self.queue)
     }
 }
 
 /// Whether `group` may hold queues: it is not the directory's group, and its number fits a message
 /// id.
 pub(crate) fn check_group(group: Option<GroupId>) -> Result<(), Refusal> {
-    let fits = |group: GroupId| group != GroupId::META && group.0 >> GROUP_BITS == 0;
+    let fits = |group: GroupId| group != GroupId::DIRECTORY && group.0 >> GROUP_BITS == 0;
     Refusal::GroupOutOfRange.unless(group.is_none_or(fits))
 }
 

@@ -1,5 +1,5 @@
 //! The directory: which group holds a queue or topic, and which keys may use it. It is the state
-//! machine of the meta group.
+//! machine of the directory group.
 //!
 //! A name keeps its location even without a queue of this name, since only its group can decide
 //! whether the queue exists. So a create that was interrupted, and a delete during a create, cannot
@@ -19,7 +19,7 @@ use crate::directory_command::{
     AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind, QueueLocation,
 };
 use crate::key_pairs::{KeyPair, KeyPairs};
-use crate::limits::PARTITIONS_MAX;
+use crate::limits::MAX_PARTITIONS;
 use crate::load::{read_name, scan};
 use crate::location_update::LocationUpdate;
 use crate::names::{is_queue_name, stored_name};
@@ -29,7 +29,7 @@ use crate::partition_counts::{PartitionCounts, SetPartitions};
 const QUEUE_ROW: u8 = 0x20;
 const TOPIC_ROW: u8 = 0x21;
 /// Most names in a directory.
-const NAMES_MAX: usize = 100_000;
+const MAX_NAMES: usize = 100_000;
 
 /// The state of the directory. All of it is in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,9 +95,10 @@ impl DirectoryMachine {
         let names =
             |group: &GroupId| self.locations.values().filter(|it| it.group == *group).count();
         let emptiest = || command.groups.iter().min_by_key(|group| (names(group), group.0));
-        let beside = self.location(&command.beside).map(|location| location.group);
-        let group = beside.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
-        if self.locations.len() >= NAMES_MAX {
+        let colocate_with = self.location(&command.colocate_with).map(|location| location.group);
+        let group =
+            colocate_with.or_else(|| emptiest().copied()).ok_or(DirectoryRefusal::NoGroup)?;
+        if self.locations.len() >= MAX_NAMES {
             return Err(DirectoryRefusal::DirectoryFull);
         }
         let location = QueueLocation { group, epoch: 1 };
@@ -137,7 +138,7 @@ impl DirectoryMachine {
         if !is_queue_name(&command.name) || self.location(&command.name).is_none() {
             return Err(DirectoryRefusal::NameInvalid);
         }
-        if command.partitions > PARTITIONS_MAX {
+        if command.partitions > MAX_PARTITIONS {
             return Err(DirectoryRefusal::TooManyPartitions);
         }
         Ok(self.partitions.set(command, rows))
@@ -210,26 +211,26 @@ mod tests {
 
     use crate::key_pairs::{Grant, KeyCommand, KeyRefusal, Secret};
 
-    fn assign(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
-        assign_command(NameKind::Queue, name, groups, beside)
+    fn assign(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Queue, name, groups, colocate_with)
     }
 
-    fn assign_topic(name: &str, groups: &[u32], beside: &str) -> DirectoryCommand {
-        assign_command(NameKind::Topic, name, groups, beside)
+    fn assign_topic(name: &str, groups: &[u32], colocate_with: &str) -> DirectoryCommand {
+        assign_command(NameKind::Topic, name, groups, colocate_with)
     }
 
     fn assign_command(
         kind: NameKind,
         name: &str,
         groups: &[u32],
-        beside: &str,
+        colocate_with: &str,
     ) -> DirectoryCommand {
         let groups = groups.iter().copied().map(GroupId).collect();
         DirectoryCommand::AssignLocation(AssignLocation {
             kind,
             name: name.to_owned(),
             groups,
-            beside: beside.to_owned(),
+            colocate_with: colocate_with.to_owned(),
         })
     }
 
@@ -237,8 +238,8 @@ mod tests {
         Secret::new(text.to_owned())
     }
 
-    fn grant(pattern: &str, rights: u8) -> Vec<Grant> {
-        vec![Grant { pattern: pattern.to_owned(), rights }]
+    fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
+        vec![Grant { pattern: pattern.to_owned(), permissions }]
     }
 
     fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
@@ -265,7 +266,7 @@ mod tests {
             (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
@@ -274,7 +275,8 @@ mod tests {
                 panic!("unexpected reply to {command:?}")
             };
             assert_eq!(location.map(|location| location.group.0), expected, "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let spellings = |kind, name| host.machine().spellings(kind, name);
@@ -305,13 +307,14 @@ mod tests {
             (DirectoryCommand::Key(revoke), Ok(())),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         for (index, (command, expected)) in (1..).zip(table) {
             let reply = store
                 .run(&mut host, LogIndex(index), TimestampMs(index), &command)
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
             if index == 10 {
                 let pair = host.machine().key_pair("AKIDa").expect("key exists");
@@ -326,9 +329,9 @@ mod tests {
     #[test]
     fn grant_changes_only_the_given_patterns() {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
-        let change = |pattern, rights| {
-            let (id, grants) = ("AKIDa".to_owned(), grant(pattern, rights));
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
+        let change = |pattern, permissions| {
+            let (id, grants) = ("AKIDa".to_owned(), grant(pattern, permissions));
             DirectoryCommand::Key(KeyCommand::Grant { id, grants })
         };
         let table = [
@@ -344,7 +347,8 @@ mod tests {
                 .expect("command is valid");
             assert_eq!(reply, DirectoryReply::KeyDone(Ok(())), "{command:?}");
             let pair = host.machine().key_pair("AKIDa").expect("key exists");
-            let grants = pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.rights));
+            let grants =
+                pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));
             assert_eq!(grants.collect::<Vec<_>>(), expected, "{command:?}");
         }
     }
@@ -392,7 +396,7 @@ mod tests {
             assert_eq!(DirectoryReply::from_bytes(&reply.to_bytes()), Ok(reply));
         }
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let rotate = DirectoryCommand::Key(KeyCommand::Rotate {
             id: id(),
             secret: secret("t"),

@@ -74,12 +74,12 @@ mod tests {
     use crate::directory_command::{
         AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     };
-    use crate::limits::PARTITIONS_MAX;
+    use crate::limits::MAX_PARTITIONS;
 
     fn assign(name: &str) -> DirectoryCommand {
         let groups = vec![GroupId(1), GroupId(2)];
-        let (kind, name, beside) = (NameKind::Queue, name.to_owned(), String::new());
-        DirectoryCommand::AssignLocation(AssignLocation { kind, name, groups, beside })
+        let (kind, name, colocate_with) = (NameKind::Queue, name.to_owned(), String::new());
+        DirectoryCommand::AssignLocation(AssignLocation { kind, name, groups, colocate_with })
     }
 
     fn set(name: &str, partitions: u32) -> DirectoryCommand {
@@ -98,19 +98,20 @@ mod tests {
             (set("orders", 1), DirectoryReply::Partitions(1)),
             (set("orders", 3), DirectoryReply::Partitions(3)),
             (set("orders", 2), DirectoryReply::Partitions(3)),
-            (set("orders", PARTITIONS_MAX), DirectoryReply::Partitions(PARTITIONS_MAX)),
-            (set("orders", PARTITIONS_MAX + 1), too_many),
+            (set("orders", MAX_PARTITIONS), DirectoryReply::Partitions(MAX_PARTITIONS)),
+            (set("orders", MAX_PARTITIONS + 1), too_many),
             (set("orders", 0), DirectoryReply::Partitions(1)),
             (set("orders", 0), DirectoryReply::Partitions(1)),
             (set("orders", 2), DirectoryReply::Partitions(2)),
         ];
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         store.run(&mut host, LogIndex(1), TimestampMs(1), &assign("orders")).expect("valid");
         for (index, (command, expected)) in (2..).zip(table) {
             let reply = store.run(&mut host, LogIndex(index), TimestampMs(index), &command);
             assert_eq!(reply.expect("command is valid"), expected, "{command:?}");
-            let reloaded = store.host::<DirectoryMachine>(GroupId::META).expect("rows are valid");
+            let reloaded =
+                store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("rows are valid");
             assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         }
         let row = store.rows().find(|(key, _)| key.first() == Some(&ROW));
@@ -125,7 +126,7 @@ mod tests {
     #[test]
     fn partitions_have_locations_of_their_own() {
         let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(GroupId::META).expect("empty store");
+        let mut host = store.host::<DirectoryMachine>(GroupId::DIRECTORY).expect("empty store");
         let reply = store.run(&mut host, LogIndex(1), TimestampMs(1), &assign("orders.1"));
         assert!(matches!(reply, Ok(DirectoryReply::Location(Ok(_)))), "{reply:?}");
         assert!(host.machine().location("orders.1").is_some());

@@ -4,7 +4,7 @@
 //! ```text
 //!  at_leader(request) ──> route ──> does this node lead the group? ─ yes ─> run_at_leader
 //!                          ^                                        └ no ──> forward ──> reply, or refusal
-//!                          └── not the leader, or the queue has moved: surely not applied
+//!                          └── not the leader, or the queue has migrated: surely not applied
 //! ```
 //!
 //! Nodes authenticate each other by their certificates. The forwarding node has already authorized
@@ -35,16 +35,16 @@ use super::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use super::{QueueService, ServiceState};
 
 /// How long a call waits for a leader.
-pub(super) const LEADER_MAX: Duration = Duration::from_millis(2_500);
+pub(super) const MAX_LEADER: Duration = Duration::from_millis(2_500);
 /// The first and the longest pause between attempts.
 const PAUSE: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a forwarded call, in addition to its own wait.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A rewind of a queue with very many lanes takes several commands.
-pub(super) const REWIND_MAX: Duration = Duration::from_secs(10);
+pub(super) const MAX_REWIND: Duration = Duration::from_secs(10);
 /// A change of a group's members takes two entries, and the new member must be reached.
-const MEMBER_CHANGE_MAX: Duration = Duration::from_secs(9);
+const MAX_MEMBER_CHANGE: Duration = Duration::from_secs(9);
 
 /// A request that runs at the leader of a group.
 pub(crate) trait LeaderCall: Message + Default + Clone {
@@ -131,7 +131,7 @@ leader_calls! {
     SendRequest -> SendReply: send_in on Queue queue, id request;
     ReceiveRequest -> ReceiveReply: receive_in on Queue queue, id request, wait |call| {
         // The queue's default wait has the same upper limit.
-        Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::WAIT_MS_MAX).into())
+        Duration::from_millis(call.wait_ms.unwrap_or(proto::limits::MAX_WAIT_MS).into())
     };
     FindReceiveRequest -> bool: find_receive_in on Queue queue;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
@@ -140,21 +140,22 @@ leader_calls! {
     ReleaseRequest -> ReleaseReply: release_in on Queue queue, id request;
     SettleRequest -> SettleReply: settle_in on Queue queue, id request;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half_in on Queue queue, id request;
-    QueryHalfRequest -> QueryHalfReply: query_half_in on Queue queue, id request, wait |call| {
+    TakeTransactionChecksRequest -> TakeTransactionChecksReply:
+        take_transaction_checks_in on Queue queue, id request, wait |call| {
         Duration::from_millis(call.wait_ms.into())
     };
 
     SearchRequest -> SearchReply: search_in on Queue queue;
     ExplainRequest -> ExplainReply: explain_in on Queue queue;
     ListEventsRequest -> ListEventsReply: list_events_in on Queue queue;
-    RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| REWIND_MAX;
+    RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| MAX_REWIND;
     StartRedriveRequest -> StartRedriveReply: start_redrive_in on Queue queue, id request;
     StopRedriveRequest -> StopRedriveReply: stop_redrive_in on Queue queue, id request;
     GetRedriveRequest -> GetRedriveReply: get_redrive_in on Queue queue;
 
-    MoveQueueRequest -> MoveQueueReply: move_queue_in on Queue queue, id request;
-    CancelMoveRequest -> CancelMoveReply: cancel_move_in on Queue queue, id request;
-    GetMoveRequest -> GetMoveReply: get_move_in;
+    MigrateQueueRequest -> MigrateQueueReply: migrate_queue_in on Queue queue, id request;
+    CancelMigrationRequest -> CancelMigrationReply: cancel_migration_in on Queue queue, id request;
+    GetMigrationRequest -> GetMigrationReply: get_migration_in;
 
     CreateTopicRequest -> CreateTopicReply: create_topic_in, id request;
     ListTopicsRequest -> ListTopicsReply: list_topics_in;
@@ -170,16 +171,16 @@ leader_calls! {
 
     QueuesRequest -> QueuesReply: queue_overview_in;
     OutboxStatusRequest -> OutboxStatusReply: outbox_status_in;
-    AddMemberRequest -> AddMemberReply: add_member_in, wait |_| MEMBER_CHANGE_MAX;
-    PromoteMemberRequest -> PromoteMemberReply: promote_member_in, wait |_| MEMBER_CHANGE_MAX;
-    RemoveMemberRequest -> RemoveMemberReply: remove_member_in, wait |_| MEMBER_CHANGE_MAX;
+    AddMemberRequest -> AddMemberReply: add_member_in, wait |_| MAX_MEMBER_CHANGE;
+    PromoteMemberRequest -> PromoteMemberReply: promote_member_in, wait |_| MAX_MEMBER_CHANGE;
+    RemoveMemberRequest -> RemoveMemberReply: remove_member_in, wait |_| MAX_MEMBER_CHANGE;
 }
 
 impl QueueService {
     /// Runs a call at the leader of the group that its queue or topic is in.
     pub(super) async fn at_leader<C: NamedCall>(&self, call: C) -> ServiceResult<C::Reply> {
         let mut moved = None;
-        let until = Instant::now() + LEADER_MAX;
+        let until = Instant::now() + MAX_LEADER;
         let mut pause = PAUSE;
         loop {
             let group = match moved.take() {
@@ -190,7 +191,7 @@ impl QueueService {
                 Err(error) if is_misrouted(&error, call.request_id()) => error,
                 answer => return answer,
             };
-            if let ServiceError::Moved { group } = error {
+            if let ServiceError::Migrated { group } = error {
                 moved = group;
             }
             pause = wait_for_leader(&group, pause, until).await.ok_or(error)?;
@@ -204,7 +205,7 @@ impl QueueService {
         call: &C,
     ) -> ServiceResult<C::Reply> {
         let group = self.router().group(group)?;
-        let until = Instant::now() + LEADER_MAX;
+        let until = Instant::now() + MAX_LEADER;
         let mut pause = PAUSE;
         loop {
             match self.at_leader_of(&group, call).await {
@@ -232,11 +233,11 @@ impl QueueService {
             request: call.encode_to_vec().into(),
             traceparent: traces::traceparent().unwrap_or_default(),
         };
-        self.forward(&leader, &forwarded, ANSWER_MAX + call.wait()).await
+        self.forward(&leader, &forwarded, RESPONSE_TIMEOUT + call.wait()).await
     }
 
-    /// The group for a call. If the queue has moved, a retry still goes to the group of its request
-    /// id, because only that group has the result of the earlier attempt.
+    /// The group for a call. If the queue has migrated, a retry still goes to the group of its
+    /// request id, because only that group has the result of the earlier attempt.
     async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
         let (kind, name) = call.target();
         let former = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
@@ -305,11 +306,11 @@ impl QueueService {
     }
 }
 
-/// Whether a call was not applied and should be retried elsewhere. With a request id, a move is
-/// reported to the caller, which needs a session in the new group.
+/// Whether a call was not applied and should be retried elsewhere. With a request id, a migration
+/// is reported to the caller, which needs a session in the new group.
 fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
     match error {
-        ServiceError::NotLeader { .. } | ServiceError::Moved { .. } => true,
+        ServiceError::NotLeader { .. } | ServiceError::Migrated { .. } => true,
         ServiceError::Refused { number, .. } => {
             *number == Refusal::QueueMigrated.number() && request.is_none()
         }
@@ -328,7 +329,7 @@ async fn wait_for_leader(
     }
     group.refresh_leader();
     sleep(pause).await;
-    Some(PAUSE_MAX.min(pause * 2))
+    Some(MAX_PAUSE.min(pause * 2))
 }
 
 /// The request id in the state machine's form. Errors: it belongs to another group.
@@ -402,19 +403,19 @@ impl QueueService {
         name: &str,
         request: RequestId,
     ) -> ServiceError {
-        let moves = group.with_machine(|machine| {
+        let migration = group.with_machine(|machine| {
             (machine.migrated_to(name), machine.incoming_queue_id(name).is_some())
         });
-        match moves {
+        match migration {
             Err(error) => return error.into(),
-            Ok((Some(to), _)) => return ServiceError::Moved { group: Some(to.0) },
-            Ok((None, true)) => return ServiceError::Moved { group: None },
+            Ok((Some(to), _)) => return ServiceError::Migrated { group: Some(to.0) },
+            Ok((None, true)) => return ServiceError::Migrated { group: None },
             Ok((None, false)) => {}
         }
         match self.router().resolve(NameKind::Queue, name).await {
             Ok(route) if route.group.id() == group.id() => ServiceRefusal::QueueNotFound.into(),
             Ok(route) if request == RequestId::NONE => {
-                ServiceError::Moved { group: Some(route.group.id().0) }
+                ServiceError::Migrated { group: Some(route.group.id().0) }
             }
             Ok(route) => ServiceError::other_group(route.group.id().0),
             Err(error) => error,
@@ -450,7 +451,7 @@ struct ForwardedReply {
     #[prost(bool, tag = "3")]
     is_not_leader: bool,
     #[prost(bool, tag = "4")]
-    is_moved: bool,
+    has_migrated: bool,
     #[prost(uint32, optional, tag = "5")]
     migrated_to: Option<u32>,
 }
@@ -461,10 +462,10 @@ impl From<ServiceResult<Vec<u8>>> for ForwardedReply {
             Ok(reply) => return Self { reply: reply.into(), ..Self::default() },
             Err(error) => error,
         };
-        let migrated_to = if let ServiceError::Moved { group } = error { group } else { None };
+        let migrated_to = if let ServiceError::Migrated { group } = error { group } else { None };
         Self {
             is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
-            is_moved: matches!(error, ServiceError::Moved { .. }),
+            has_migrated: matches!(error, ServiceError::Migrated { .. }),
             migrated_to,
             failure: Some(failure_of(&error.into())),
             ..Self::default()
@@ -480,8 +481,8 @@ impl ForwardedReply {
             Outcome::NotApplied(hint) if self.is_not_leader => {
                 ServiceError::NotLeader { leader: hint.leader }
             }
-            Outcome::NotApplied(_) if self.is_moved => {
-                ServiceError::Moved { group: self.migrated_to }
+            Outcome::NotApplied(_) if self.has_migrated => {
+                ServiceError::Migrated { group: self.migrated_to }
             }
             Outcome::Refused { number } => ServiceError::Refused { number, text },
             Outcome::NotApplied(hint) => ServiceError::NotApplied { text, hint },
@@ -543,8 +544,8 @@ mod tests {
             ServiceRefusal::QueueNotFound.into(),
             ServiceError::NotLeader { leader },
             ServiceError::NotLeader { leader: None },
-            ServiceError::Moved { group: None },
-            ServiceError::Moved { group: Some(2) },
+            ServiceError::Migrated { group: None },
+            ServiceError::Migrated { group: Some(2) },
             ServiceError::NotApplied { text: "busy".to_owned(), hint },
             ServiceError::unknown("no answer"),
         ] {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use machine::{RequestId, StoreFailure};
-use proto::limits::WAIT_MS_MAX;
+use proto::limits::MAX_WAIT_MS;
 use proto::queue::v1::*;
 use queue_core::{
     Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck, partition_address,
@@ -55,37 +55,45 @@ impl QueueService {
     /// Takes the due transaction checks, and waits for the first one.
     ///
     /// Refuses: `WaitTooLong`.
-    pub(super) async fn query_half(&self, call: QueryHalfRequest) -> ServiceResult<QueryHalfReply> {
+    pub(super) async fn take_transaction_checks(
+        &self,
+        call: TakeTransactionChecksRequest,
+    ) -> ServiceResult<TakeTransactionChecksReply> {
         let partitions = self.partitions(&call.queue)?;
         if partitions == 1 {
             return self.at_leader(call).await;
         }
-        if call.wait_ms > WAIT_MS_MAX {
+        if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         loop {
             for partition in 0..partitions {
                 let queue = partition_address(&call.queue, partition);
-                let share = QueryHalfRequest { request: None, queue, wait_ms: 0, ..call.clone() };
+                let share = TakeTransactionChecksRequest {
+                    request: None,
+                    queue,
+                    wait_ms: 0,
+                    ..call.clone()
+                };
                 let reply = self.at_leader(share).await?;
                 if !reply.messages.is_empty() {
                     return Ok(reply);
                 }
             }
             if Instant::now() >= until {
-                return Ok(QueryHalfReply::default());
+                return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + PARTITIONED_POLL_INTERVAL)).await;
         }
     }
 
-    pub(super) async fn query_half_in(
+    pub(super) async fn take_transaction_checks_in(
         &self,
         group: &Group<QueueMachine>,
-        call: QueryHalfRequest,
-    ) -> ServiceResult<QueryHalfReply> {
-        if call.wait_ms > WAIT_MS_MAX {
+        call: TakeTransactionChecksRequest,
+    ) -> ServiceResult<TakeTransactionChecksReply> {
+        if call.wait_ms > MAX_WAIT_MS {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
@@ -95,7 +103,7 @@ impl QueueService {
         // reply.
         let fitting = status.map_or(u32::MAX, |status| fitting(&status.attributes));
         let command =
-            Command::TakeTransactionChecks { queue, count: call.messages_max.min(fitting) };
+            Command::TakeTransactionChecks { queue, count: call.max_messages.min(fitting) };
         loop {
             // At every poll: an earlier attempt may be applied while this one waits.
             if request != RequestId::NONE
@@ -108,12 +116,12 @@ impl QueueService {
                     Reply::TransactionChecks { checks } => return read(group, queue, &checks),
                     // A request id can be used only once, so such a call ends here.
                     Reply::Empty if request == RequestId::NONE => {}
-                    Reply::Empty => return Ok(QueryHalfReply::default()),
+                    Reply::Empty => return Ok(TakeTransactionChecksReply::default()),
                     other => return Err(other.into()),
                 }
             }
             if Instant::now() >= until {
-                return Ok(QueryHalfReply::default());
+                return Ok(TakeTransactionChecksReply::default());
             }
             sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
             if !group.is_leader() {
@@ -140,7 +148,7 @@ fn read(
     group: &Group<QueueMachine>,
     queue: QueueId,
     checks: &[TransactionCheck],
-) -> ServiceResult<QueryHalfReply> {
+) -> ServiceResult<TakeTransactionChecksReply> {
     let read = |view: &View<'_, QueueMachine>| -> Result<Vec<Message>, StoreFailure> {
         let (mut messages, mut room) = (Vec::with_capacity(checks.len()), ReplyRoom::default());
         for half in view.machine.half_messages(view.rows, queue, checks)? {
@@ -151,5 +159,5 @@ fn read(
         }
         Ok(messages)
     };
-    Ok(QueryHalfReply { messages: after_change(group.read_stale(read))? })
+    Ok(TakeTransactionChecksReply { messages: after_change(group.read_stale(read))? })
 }

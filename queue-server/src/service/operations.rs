@@ -56,7 +56,7 @@ operations! {
     SettleRequest -> SettleReply: settle;
     PeekRequest -> PeekReply: peek;
     ConfirmHalfRequest -> ConfirmHalfReply: confirm_half;
-    QueryHalfRequest -> QueryHalfReply: query_half;
+    TakeTransactionChecksRequest -> TakeTransactionChecksReply: take_transaction_checks;
 
     CreateTopicRequest -> CreateTopicReply: create_topic;
     ListTopicsRequest -> ListTopicsReply: list_topics;
@@ -79,9 +79,9 @@ operations! {
     StopRedriveRequest -> StopRedriveReply: stop_redrive;
     GetRedriveRequest -> GetRedriveReply: get_redrive;
 
-    MoveQueueRequest -> MoveQueueReply: move_queue;
-    CancelMoveRequest -> CancelMoveReply: at_leader;
-    GetMoveRequest -> GetMoveReply: get_move;
+    MigrateQueueRequest -> MigrateQueueReply: migrate_queue;
+    CancelMigrationRequest -> CancelMigrationReply: at_leader;
+    GetMigrationRequest -> GetMigrationReply: get_migration;
 
     ScaleQueueRequest -> ScaleQueueReply: scale_queue;
     FindReadyRequest -> FindReadyReply: find_ready;
@@ -169,7 +169,7 @@ impl QueueService {
         OpenSessionRequest { group }: OpenSessionRequest,
     ) -> ServiceResult<OpenSessionReply> {
         let (id, owner) = (GroupId(group), caller.session_owner());
-        let session = if id == GroupId::META {
+        let session = if id == GroupId::DIRECTORY {
             self.router().directory()?.open_session(owner).await
         } else {
             self.router().group(id)?.open_session(owner).await

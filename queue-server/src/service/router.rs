@@ -1,7 +1,7 @@
 //! The router: which group a queue or topic is in, and into how many partitions a queue is divided.
 //!
 //! Every node has a copy of the directory, so routing is a local lookup. The directory is updated
-//! last when a queue moves; until then the old group redirects to the new one.
+//! last when a queue migrates; until then the old group redirects to the new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::node::Node;
 
 /// Timeout of a linearizable read of the directory, or of a write to it.
-pub(super) const DIRECTORY_MAX: Duration = Duration::from_secs(3);
+pub(super) const MAX_DIRECTORY: Duration = Duration::from_secs(3);
 /// Redirects that one lookup follows.
-const MOVES_FOLLOWED_MAX: usize = 8;
+const MAX_REDIRECTS: usize = 8;
 
 /// Where the calls about a queue or topic go.
 #[derive(Clone)]
 pub(super) struct Route {
     pub(super) group: Group<QueueMachine>,
-    /// Grows with each move of the queue.
+    /// Grows with each migration of the queue.
     pub(super) epoch: u64,
     /// 1: the queue is not partitioned, or this is one of its partitions.
     pub(super) partitions: u32,
@@ -65,7 +65,7 @@ impl Router {
     pub(super) async fn resolve_fresh(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         let directory = self.directory()?;
         let found =
-            directory.read_via_leader(DIRECTORY_MAX, |view| find(view.machine, kind, name)).await;
+            directory.read_via_leader(MAX_DIRECTORY, |view| find(view.machine, kind, name)).await;
         match found.map_err(ServiceError::not_applied)? {
             Some(found) => self.route(kind, name, found),
             None if kind == NameKind::Topic => Err(ServiceError::topic_not_found()),
@@ -79,7 +79,7 @@ impl Router {
         name: &str,
         (mut location, partitions): (QueueLocation, u32),
     ) -> ServiceResult<Route> {
-        for _ in 0..MOVES_FOLLOWED_MAX {
+        for _ in 0..MAX_REDIRECTS {
             let group = self.group(location.group)?;
             let moved = group.with_machine(|machine| machine.migrated_to(name)).ok().flatten();
             match moved.filter(|_| kind == NameKind::Queue) {
@@ -89,7 +89,7 @@ impl Router {
                 None => return Ok(Route { group, epoch: location.epoch, partitions }),
             }
         }
-        Err(ServiceError::Moved { group: None })
+        Err(ServiceError::Migrated { group: None })
     }
 
     /// Refuses: `GroupNotFound`. Errors: `NotLeader`, this node is starting and has not opened the
@@ -109,15 +109,15 @@ impl Router {
     }
 
     /// Assigns a group to a new queue or topic, or returns the group that the name already has.
-    /// `beside`: prefers the group of this queue.
+    /// `colocate_with`: prefers the group of this queue.
     pub(super) async fn place(
         &self,
         kind: NameKind,
         name: &str,
-        beside: &str,
+        colocate_with: &str,
     ) -> ServiceResult<Route> {
-        let (name, beside) = (name.to_owned(), beside.to_owned());
-        self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), beside }).await
+        let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
+        self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), colocate_with }).await
     }
 
     /// Assigns a partition to a group with the fewest other partitions. `others`: the groups of the
@@ -133,8 +133,8 @@ impl Router {
         let fewest = groups.iter().map(held).min().unwrap_or(0);
         groups.retain(|group| held(group) == fewest);
         let name = partition_name(queue, partition);
-        let beside = String::new();
-        self.assign(AssignLocation { kind: NameKind::Queue, name, groups, beside }).await
+        let colocate_with = String::new();
+        self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
     }
 
     async fn assign(&self, place: AssignLocation) -> ServiceResult<Route> {
@@ -158,7 +158,7 @@ impl Router {
     /// Changes of the directory have no request ids: a repeat does nothing, or is refused.
     pub(super) async fn change(&self, command: DirectoryCommand) -> ServiceResult<DirectoryReply> {
         let directory = self.directory()?;
-        Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_MAX).await?.reply)
+        Ok(directory.propose_via_leader(RequestId::NONE, &command, MAX_DIRECTORY).await?.reply)
     }
 }
 

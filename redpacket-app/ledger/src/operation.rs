@@ -174,7 +174,7 @@ pub struct BatchItem {
     /// Set if the server will retry after booking the payer's pending credits. Insufficient funds
     /// with pending credits are then refused as `CreditsPending`. No client receives that refusal,
     /// so it is not stored.
-    pub is_first_try: bool,
+    pub is_first_attempt: bool,
     /// The operation.
     pub operation: Operation,
 }
@@ -183,7 +183,7 @@ impl BatchItem {
     /// An unlinked item with a final result.
     #[must_use]
     pub const fn single(operation: Operation) -> Self {
-        Self { is_linked: false, is_first_try: false, operation }
+        Self { is_linked: false, is_first_attempt: false, operation }
     }
 }
 
@@ -224,9 +224,9 @@ pub struct SetSpendingLimit {
     /// The account.
     pub account: AccountId,
     /// Maximum of one payment; 0: no limit.
-    pub payment_max: Option<Fen>,
+    pub max_payment: Option<Fen>,
     /// Maximum sum of the payments of a day; 0: no limit.
-    pub day_max: Option<Fen>,
+    pub max_day: Option<Fen>,
     /// Changes nothing if the account has limits already: for the default limits of a new account.
     pub is_initial: bool,
 }
@@ -478,7 +478,7 @@ pub struct PlaceOrder {
     /// The amount.
     pub money: Money,
     /// How long the order can be paid, in milliseconds of machine time.
-    pub life_ms: u64,
+    pub lifetime_ms: u64,
     /// The merchant's order number.
     pub number: Bytes,
     /// What is sold.

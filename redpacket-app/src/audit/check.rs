@@ -12,7 +12,7 @@ use packets::{CreditState, Invariant, PacketId, PacketPhase, Share};
 use crate::audit::ledger_invariants::violated_invariant;
 use crate::audit::snapshot::{PacketGroupSnapshot, PacketSnapshot};
 use crate::ids::wallet_of;
-use crate::limits::AUDIT_DETAILS_MAX;
+use crate::limits::MAX_AUDIT_DETAILS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
@@ -92,7 +92,7 @@ const NAMES: [(u32, &str); 12] = [
     (7, "only ended packets are refunded, once, and with the amount that was left"),
     (8, "the payment of each packet is in its escrow, credited or refunded"),
     (9, "every claim is booked or queued within the time of a retry"),
-    (10, "lists and bills match the packets and the journal"),
+    (10, "lists and statements match the packets and the journal"),
     (11, "each packet has one luckiest share: the largest, and of equal ones the first"),
     (12, "every acknowledged transfer is stored, and no refused one"),
 ];
@@ -186,7 +186,7 @@ impl<'a> Checker<'a> {
     fn violation(&mut self, number: u32, detail: String) {
         if let Some(item) = self.report.items.iter_mut().find(|item| item.number == number) {
             item.broken += 1;
-            if item.details.len() < AUDIT_DETAILS_MAX {
+            if item.details.len() < MAX_AUDIT_DETAILS {
                 item.details.push(detail);
             }
         }

@@ -1,4 +1,4 @@
-//! Lists over all packet groups: sent, received and offered packets, packets of a chat, chats and
+//! Lists over all packet groups: sent, received and direct packets, packets of a chat, chats and
 //! their members.
 //!
 //! They are read from local rows and may be slightly old. A cursor consists of a time and a packet,
@@ -50,13 +50,13 @@ pub(crate) fn received(
 }
 
 /// Direct packets for a user, the newest first.
-pub(crate) fn offered(
+pub(crate) fn direct_to(
     shards: &Arc<ShardMap>,
     user: UserId,
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::offered(rows, user, page.after, page.limit)?;
+        let found = lists::direct_to(rows, user, page.after, page.limit)?;
         add_names(rows, found, |item| item.packet.terms.sender)
     })
 }
@@ -84,7 +84,7 @@ pub(crate) fn of_chat(
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
     merge_pages(shards, page, |rows| {
-        let found = lists::shown(rows, chat, page.after, page.limit)?;
+        let found = lists::of_chat(rows, chat, page.after, page.limit)?;
         add_names(rows, found, |item| item.packet.terms.sender)
     })
 }
@@ -98,7 +98,7 @@ pub(crate) fn chats(
     let shard = shards.directory();
     let chats = shard.read_local(|state| {
         let mut chats = Vec::new();
-        for id in lists::chats_of(state.rows, user, after, packets::limits::PAGE_ITEMS_MAX)? {
+        for id in lists::chats_of(state.rows, user, after, packets::limits::MAX_PAGE_ITEMS)? {
             chats.extend(read::chat(state.rows, id)?.map(|chat| (id, chat)));
         }
         Ok::<_, LoadError>(chats)
@@ -114,7 +114,7 @@ pub(crate) fn members(
 ) -> Result<Vec<(UserId, String)>, Failure> {
     let shard = shards.directory();
     let members = shard.read_local(|state| {
-        let members = lists::members(state.rows, chat, after, packets::limits::PAGE_ITEMS_MAX)?;
+        let members = lists::members(state.rows, chat, after, packets::limits::MAX_PAGE_ITEMS)?;
         let users = read::users(state.rows, &members)?;
         let names = users.into_iter().map(|user| user.map(|user| user.name).unwrap_or_default());
         Ok::<_, LoadError>(members.into_iter().zip(names).collect())

@@ -71,7 +71,8 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         ..packet(FOREIGN)
     };
     let secret = SendPacketRequest { password: "year".to_owned(), ..packet(PROTECTED) };
-    for sent in [packet(HALF), SendPacketRequest { life_ms: 1, ..packet(EXPIRED) }, foreign, secret]
+    for sent in
+        [packet(HALF), SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) }, foreign, secret]
     {
         phone.send_packet(sent).await.expect("sent");
     }
@@ -264,9 +265,9 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
     for (what, transfer, number) in table {
         refused(ledger_client.transfer(transfer).await, number, what);
     }
-    let unknown = GetAccountRequest { account: id(77), stale_ms_max: 0 };
+    let unknown = GetAccountRequest { account: id(77), max_stale_ms: 0 };
     refused(ledger_client.get_account(unknown).await, 20, "nobody");
-    let ancient = GetAccountRequest { account: id(SENDER), stale_ms_max: u64::MAX };
+    let ancient = GetAccountRequest { account: id(SENDER), max_stale_ms: u64::MAX };
     refused(ledger_client.get_account(ancient).await, 20_002, "any age");
     assert_unchanged(&channel, taken).await;
 }
@@ -289,7 +290,7 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         number: "A-1".to_owned(),
         amount_fen,
         subject: "tea".to_owned(),
-        life_ms: 0,
+        lifetime_ms: 0,
     };
     let placed = merchants.place_order(keyed(&keys[0], place(300))).await.expect("placed");
     let order = placed.into_inner().order;

@@ -32,8 +32,8 @@ async fn produce(
         }
         match client.send(QUEUE, vec![message(number)]).await {
             Ok(reply) => {
-                let copies = reply.durability.map_or(0, |durability| durability.copies);
-                assert!(copies >= 2, "acknowledged with only {copies} copies");
+                let replicas = reply.durability.map_or(0, |durability| durability.replicas);
+                assert!(replicas >= 2, "acknowledged with only {replicas} replicas");
                 assert!(acknowledged.insert(number), "{number} was sent twice");
                 count.fetch_add(1, Ordering::Relaxed);
             }
@@ -48,7 +48,7 @@ async fn drain(client: &Client) -> Vec<u64> {
     let mut numbers = Vec::new();
     loop {
         let options =
-            Receive { messages_max: 128, wait: Duration::from_millis(500), ..Receive::default() };
+            Receive { max_messages: 128, wait: Duration::from_millis(500), ..Receive::default() };
         let messages = client.receive(QUEUE, options).await.expect("receive");
         if messages.is_empty() {
             return numbers;

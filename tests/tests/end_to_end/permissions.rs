@@ -54,7 +54,7 @@ fn queue_methods() -> Vec<Row> {
         "PurgeQueue" "m" PurgeQueueRequest { queue: name(), ..PurgeQueueRequest::default() };
         "Send" "s" SendRequest { queue: name(), ..SendRequest::default() };
         "Receive" "r" ReceiveRequest {
-            queue: name(), messages_max: 1, wait_ms: Some(0), ..Default::default()
+            queue: name(), max_messages: 1, wait_ms: Some(0), ..Default::default()
         };
         "Ack" "r" AckRequest { queue: name(), receipts: vec![1], ..AckRequest::default() };
         "Extend" "r" ExtendRequest { queue: name(), receipts: vec![1], ..ExtendRequest::default() };
@@ -62,7 +62,9 @@ fn queue_methods() -> Vec<Row> {
         "Settle" "r" SettleRequest { queue: name(), ..Default::default() };
         "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..Default::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
-        "QueryHalf" "s" QueryHalfRequest { queue: name(), messages_max: 1, ..Default::default() };
+        "TakeTransactionChecks" "s" TakeTransactionChecksRequest {
+            queue: name(), max_messages: 1, ..Default::default()
+        };
         "Peek" "m" PeekRequest {
             queue: name(), state: MessageState::Visible.into(), ..Default::default()
         };
@@ -93,10 +95,10 @@ fn queue_methods() -> Vec<Row> {
         "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
         "GetRedrive" "m" GetRedriveRequest { queue: name() };
 
-        ["queue.v1.Moves"]
-        "MoveQueue" "m" MoveQueueRequest { queue: name(), group: 99, ..Default::default() };
-        "CancelMove" "m" CancelMoveRequest { queue: name(), ..CancelMoveRequest::default() };
-        "GetMove" "m" GetMoveRequest { queue: name() };
+        ["queue.v1.Migrations"]
+        "MigrateQueue" "m" MigrateQueueRequest { queue: name(), group: 99, ..Default::default() };
+        "CancelMigration" "m" CancelMigrationRequest { queue: name(), ..Default::default() };
+        "GetMigration" "m" GetMigrationRequest { queue: name() };
 
         ["queue.v1.Partitions"]
         "ScaleQueue" "m" ScaleQueueRequest { queue: name(), partitions: 65 };
@@ -416,7 +418,7 @@ impl Requests {
     async fn receive(&mut self, sequence: u64) -> Result<Vec<Bytes>, u16> {
         let (request, queue) = (self.id(sequence), self.queue.clone());
         let receive =
-            ReceiveRequest { request, queue, messages_max: 9, ..ReceiveRequest::default() };
+            ReceiveRequest { request, queue, max_messages: 9, ..ReceiveRequest::default() };
         let reply = self.call("/tercet.queue.v1.Queue/Receive", receive).await?;
         let reply = ReceiveReply::decode(reply).expect("decode the reply");
         Ok(reply.messages.into_iter().map(|message| message.body).collect())

@@ -204,10 +204,10 @@ impl History {
                 });
                 (reply, history.model.confirm(at, &ids, is_commit, now))
             }),
-            Step::Query(name, count) => self.on(*name, |history, at| {
+            Step::TakeChecks(name, count) => self.on(*name, |history, at| {
                 let reply = history
                     .run(Command::TakeTransactionChecks { queue: history.id(at), count: *count });
-                (reply, history.model.query(at, *count as usize, now))
+                (reply, history.model.take_checks(at, *count as usize, now))
             }),
             Step::Rewind(name, ago) => {
                 self.prepare_rewind(*name, now.minus(*ago));
@@ -215,15 +215,15 @@ impl History {
             }
             Step::PrepareRewind(name, ago) => self.prepare_rewind(*name, now.minus(*ago)),
             Step::ApplyRewind => self.apply_prepared_rewind(),
-            Step::Redrive { to_orders, is_dry, rate } => {
+            Step::Redrive { to_orders, is_dry_run, rate } => {
                 let to = to_orders.then(|| address("orders"));
-                let (filter, messages_max) = (RedriveFilter::default(), None);
+                let (filter, max_messages) = (RedriveFilter::default(), None);
                 let order = RedriveOptions {
                     to,
                     filter,
-                    messages_max,
+                    max_messages,
                     rate: *rate,
-                    is_dry: *is_dry,
+                    is_dry_run: *is_dry_run,
                     ..RedriveOptions::default()
                 };
                 self.command_redrive(|queue| TopicCommand::Redrive { queue, options: order });
@@ -290,7 +290,7 @@ impl History {
             return;
         }
         let has_letters = self.model.named("letters").is_some();
-        let transaction = Some(TransactionPolicy { first_query_s: 2, max_queries: 2 });
+        let transaction = Some(TransactionPolicy { first_check_s: 2, max_checks: 2 });
         let attributes = match name {
             0 if has_letters => policy("letters", DeadLetterCount::Failed, 2),
             2 if has_letters => policy("letters", DeadLetterCount::Received, 2),
@@ -441,7 +441,7 @@ impl History {
         }
         let most = job.moved - before.moved;
         let to = job.options.to.as_ref().map(|address| address.queue.as_str());
-        if job.options.is_dry {
+        if job.options.is_dry_run {
             return assert_eq!(most, 0, "a dry run moves nothing");
         }
         let dead_letter_queue = self.model.named(NAMES[DEAD_LETTERS]).expect("the queue exists");

@@ -19,14 +19,14 @@ pub(crate) use self::limits::*;
 use crate::service::{Caller, QueueService, ServiceError, ServiceOperation};
 
 /// Half messages in one check.
-const CHECKS_MAX: u32 = 128;
+const MAX_CHECKS: u32 = 128;
 /// A check waits this long for half messages, then the connection starts another one with the
 /// queues that were added meanwhile.
 const CHECKS_WAIT: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Time in which a receive may end although its client has disconnected: the client may repeat the
 /// request on another connection.
-const FINISH_MAX: Duration = Duration::from_millis(250);
+const MAX_FINISH: Duration = Duration::from_millis(250);
 
 /// CMQ's view of the queue service.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub(crate) struct Poll {
 
 /// A half message with a transaction check that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TransactionQuery {
+pub(crate) struct DueTransactionCheck {
     pub(crate) queue: String,
     pub(crate) id: u64,
 }
@@ -91,7 +91,7 @@ impl Cmq {
         kind: NameKind,
         operation: O,
     ) -> CmqResult<O::Reply> {
-        let reply = timeout(ANSWER_MAX, self.service.call(caller, operation)).await;
+        let reply = timeout(RESPONSE_TIMEOUT, self.service.call(caller, operation)).await;
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 
@@ -99,7 +99,7 @@ impl Cmq {
     /// and the service does not: see [`QueueService::match_name`].
     pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
         let (name, partition) = split_partition_name(name);
-        let found = timeout(ANSWER_MAX, self.service.match_name(kind, name)).await;
+        let found = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
         let found =
             found.map_err(|_| codes::THROTTLED.because("the name was not found in time"))?;
         let name = found.map_err(|error| error_of(&error, kind))?;
@@ -112,14 +112,14 @@ impl Cmq {
     /// Errors: `QUEUE_MISSING`.
     pub(crate) async fn check_exists(&self, queue: &str) -> CmqResult<()> {
         check_whole_queue(queue)?;
-        let found = timeout(ANSWER_MAX, self.service.check_queue_exists(queue)).await;
+        let found = timeout(RESPONSE_TIMEOUT, self.service.check_queue_exists(queue)).await;
         let found = found.map_err(|_| codes::UNKNOWN)?;
         found.map_err(|error| error_of(&error, NameKind::Queue))
     }
 
     /// Errors: `TOPIC_MISSING`.
     pub(crate) async fn check_topic_exists(&self, topic: &str) -> CmqResult<()> {
-        let found = timeout(ANSWER_MAX, self.service.check_topic_exists(topic)).await;
+        let found = timeout(RESPONSE_TIMEOUT, self.service.check_topic_exists(topic)).await;
         let found = found.map_err(|_| codes::UNKNOWN)?;
         found.map_err(|error| error_of(&error, NameKind::Topic))
     }
@@ -157,15 +157,15 @@ impl Cmq {
         let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
         let call = ReceiveRequest {
             queue,
-            messages_max: u32::try_from(count).unwrap_or(u32::MAX),
+            max_messages: u32::try_from(count).unwrap_or(u32::MAX),
             wait_ms: wait_s.map(millis),
             lease_ms: lease_s.map(|seconds| u64::from(seconds) * 1_000),
             ..ReceiveRequest::default()
         };
-        let within = Duration::from_secs(wait_s.unwrap_or(POLL_S_MAX)) + ANSWER_MAX;
+        let within = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
         let gone = async {
             client.ended().await;
-            sleep(FINISH_MAX).await;
+            sleep(MAX_FINISH).await;
         };
         tokio::select! {
             received = self.service.call(caller, call) => match received {
@@ -246,11 +246,11 @@ impl Cmq {
     }
 
     /// The due transaction checks of these queues. Waits a while for the first ones.
-    pub(crate) async fn transaction_queries(
+    pub(crate) async fn transaction_checks(
         &self,
         caller: &Caller,
         queues: &[String],
-    ) -> CmqResult<Vec<TransactionQuery>> {
+    ) -> CmqResult<Vec<DueTransactionCheck>> {
         let until = Instant::now() + CHECKS_WAIT;
         let mut exact_names = Vec::with_capacity(queues.len());
         for queue in queues {
@@ -261,14 +261,14 @@ impl Cmq {
         loop {
             let (mut found, mut failed) = (Vec::new(), None);
             for (queue, exact) in queues.iter().zip(&exact_names) {
-                let call = QueryHalfRequest {
+                let call = TakeTransactionChecksRequest {
                     queue: exact.clone(),
-                    messages_max: CHECKS_MAX,
-                    ..QueryHalfRequest::default()
+                    max_messages: MAX_CHECKS,
+                    ..TakeTransactionChecksRequest::default()
                 };
-                match timeout(ANSWER_MAX, self.service.call(caller, call)).await {
+                match timeout(RESPONSE_TIMEOUT, self.service.call(caller, call)).await {
                     Ok(Ok(reply)) => {
-                        let query = |message: &Message| TransactionQuery {
+                        let query = |message: &Message| DueTransactionCheck {
                             queue: queue.clone(),
                             id: message.id,
                         };
@@ -311,5 +311,5 @@ pub(crate) fn check_whole_queue(name: &str) -> CmqResult<()> {
 /// Source: CMQ documentation 406/5832 (letters, digits, `-`). Tencent's Go SDK also accepts `_`.
 pub(crate) fn is_new_name(name: &str) -> bool {
     let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
-    starts_with_letter && name.len() <= NAME_CHARS_MAX && !name.contains('.') && is_queue_name(name)
+    starts_with_letter && name.len() <= MAX_NAME_CHARS && !name.contains('.') && is_queue_name(name)
 }

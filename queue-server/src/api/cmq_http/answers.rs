@@ -8,7 +8,7 @@ use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
 use serde_json::{Map, Value, json};
 
-use crate::api::cmq::{CmqError, TransactionQuery};
+use crate::api::cmq::{CmqError, DueTransactionCheck};
 
 /// Fields besides `code`, `message` and `requestId`; the result of a batch may have a `code`, too.
 pub(super) type Fields = Map<String, Value>;
@@ -51,10 +51,10 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
     let mut fields = object(json!({
         "queueId": id("queue", queue.group, queue.queue_id),
         "queueName": queue.queue,
-        "maxMsgHeapNum": attributes.messages_max(),
+        "maxMsgHeapNum": attributes.max_messages(),
         "pollingWaitSeconds": attributes.poll_wait_s(),
         "visibilityTimeout": attributes.lease_s(),
-        "maxMsgSize": attributes.message_bytes_max(),
+        "maxMsgSize": attributes.max_message_bytes(),
         "msgRetentionSeconds": attributes.retention_s(),
         "createTime": seconds(queue.created_ms),
         "lastModifyTime": seconds(queue.modified_ms),
@@ -76,11 +76,11 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
         };
         fields.insert("deadLetterQueueName".to_owned(), json!(policy.queue));
         fields.insert("policy".to_owned(), json!(number));
-        fields.insert(limit.to_owned(), json!(policy.times_max));
+        fields.insert(limit.to_owned(), json!(policy.max_times));
     }
     if let Some(policy) = attributes.transaction {
-        fields.insert("firstQueryInterval".to_owned(), json!(policy.first_query_s));
-        fields.insert("maxQueryCount".to_owned(), json!(policy.queries_max));
+        fields.insert("firstQueryInterval".to_owned(), json!(policy.first_check_s));
+        fields.insert("maxQueryCount".to_owned(), json!(policy.max_checks));
     }
     fields
 }
@@ -144,7 +144,7 @@ pub(super) fn topic(topic: &GetTopicReply) -> Fields {
         "topicId": id("topic", topic.group, topic.topic_id),
         "topicName": topic.topic,
         "msgCount": topic.waiting,
-        "maxMsgSize": attributes.message_bytes_max(),
+        "maxMsgSize": attributes.max_message_bytes(),
         "msgRetentionSeconds": attributes.retention_s(),
         "createTime": seconds(topic.created_ms),
         "lastModifyTime": seconds(topic.modified_ms),
@@ -198,9 +198,9 @@ pub(super) fn subscription(
     }))
 }
 
-pub(super) fn transaction_queries(queries: &[TransactionQuery]) -> Fields {
-    let one = |query: &TransactionQuery| json!({ "queueName": query.queue, "msgId": query.id.to_string() });
-    object(json!({ "msgList": queries.iter().map(one).collect::<Vec<Value>>() }))
+pub(super) fn transaction_checks(checks: &[DueTransactionCheck]) -> Fields {
+    let one = |check: &DueTransactionCheck| json!({ "queueName": check.queue, "msgId": check.id.to_string() });
+    object(json!({ "msgList": checks.iter().map(one).collect::<Vec<Value>>() }))
 }
 
 /// Events have CMQ's names: `LeaseEnded` for `lease-ended`.

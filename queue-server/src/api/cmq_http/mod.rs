@@ -40,12 +40,12 @@ use self::actions::Action;
 use self::answers::Fields;
 use self::form::Parameter;
 use self::params::Params;
-use self::replay_cache::{CLOCKS_APART_S_MAX, Replay, ReplayCache, RequestKey};
+use self::replay_cache::{MAX_CLOCKS_APART_S, Replay, ReplayCache, RequestKey};
 use self::signature::Signed;
 pub(crate) use self::signature::is_mac;
-use super::cmq::{Cmq, CmqError, CmqResult, Connected, ENCODED_BYTES_MAX, codes};
+use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
-use super::limits::{ANSWER_BYTES_COUNTED, HTTP_ANSWER_BYTES_MAX, HTTP_LONG_POLL_BYTES_MAX};
+use super::limits::{MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, RESPONSE_BYTES_COUNTED};
 use crate::service::{Caller, KeyRing};
 
 /// The state of the API.
@@ -68,12 +68,12 @@ struct SignedCall {
 
 impl CmqHttp {
     pub(crate) fn new(cmq: Cmq, keys: Arc<KeyRing>) -> Self {
-        let unread = Budget::new(HTTP_ANSWER_BYTES_MAX);
+        let unread = Budget::new(MAX_HTTP_RESPONSE_BYTES);
         Self {
             cmq,
             keys,
             replay_cache: Arc::default(),
-            buffers: BodyBuffers::new(ENCODED_BYTES_MAX),
+            buffers: BodyBuffers::new(MAX_ENCODED_BYTES),
             unread,
         }
     }
@@ -95,7 +95,7 @@ impl CmqHttp {
         let pairs = form::parse(parts.uri.query().unwrap_or_default().as_bytes(), body)?;
         let params = Params::new(&pairs);
         let action = Action::named(params.text("Action").ok_or(codes::NO_ACTION)?)?;
-        if action.is_long_poll() && body.len() > HTTP_LONG_POLL_BYTES_MAX {
+        if action.is_long_poll() && body.len() > MAX_HTTP_LONG_POLL_BYTES {
             return Err(codes::OUT_OF_RANGE.about("request"));
         }
         if self.keys.accepts_any_key() {
@@ -160,7 +160,7 @@ impl CmqHttp {
     /// A response with its permit from the response budget. If the budget is exhausted, the client
     /// gets an error, and the replay cache keeps the response.
     fn response_body(&self, answer: Bytes, request_id: &str, slot: ResponseSlot) -> ResponseBody {
-        let counted = if answer.len() < ANSWER_BYTES_COUNTED { 0 } else { answer.len() };
+        let counted = if answer.len() < RESPONSE_BYTES_COUNTED { 0 } else { answer.len() };
         match self.unread.hold(counted) {
             Some(permit) => ResponseBody::new(answer, Some(permit), slot),
             None => ResponseBody::new(text(Err(codes::UNKNOWN.into()), request_id), None, slot),
@@ -175,10 +175,10 @@ const USED: &str = "the request was answered before, or its outcome is unknown; 
 fn check_time(timestamp_s: u64) -> CmqResult<()> {
     let now_s = now_s();
     let cause = format!(
-        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {CLOCKS_APART_S_MAX} s"
+        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCKS_APART_S} s"
     );
     CmqError::unless(
-        now_s.abs_diff(timestamp_s) <= CLOCKS_APART_S_MAX,
+        now_s.abs_diff(timestamp_s) <= MAX_CLOCKS_APART_S,
         codes::SIGNATURE.because(&cause),
     )
 }

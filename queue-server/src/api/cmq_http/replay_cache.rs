@@ -17,14 +17,14 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 /// How much a request's `Timestamp` may differ from the node's clock. Unit: seconds.
-pub(super) const CLOCKS_APART_S_MAX: u64 = 120;
+pub(super) const MAX_CLOCKS_APART_S: u64 = 120;
 /// Signatures in the cache. Callers have equal shares, of at most half.
-const SIGNATURES_MAX: usize = 1 << 20;
+const MAX_SIGNATURES: usize = 1 << 20;
 /// Bytes of the responses in the cache.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 // An idempotency key outlives the signature from which it was derived.
-const _: () = assert!(2 * CLOCKS_APART_S_MAX < IDEMPOTENCY_WINDOW_S as u64);
+const _: () = assert!(2 * MAX_CLOCKS_APART_S < IDEMPOTENCY_WINDOW_S as u64);
 
 /// Identifies a request.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl RequestKey {
         let digest = Sha256::new().chain_update(caller).chain_update([0]).chain_update(signature);
         let mut hash = [0; 16];
         hash.iter_mut().zip(digest.finalize()).for_each(|(to, from)| *to = from);
-        let until_s = timestamp_s.saturating_add(CLOCKS_APART_S_MAX);
+        let until_s = timestamp_s.saturating_add(MAX_CLOCKS_APART_S);
         Self { caller: caller.into(), hash, until_s }
     }
 
@@ -115,7 +115,7 @@ impl ReplayCache {
                 CachedResponse::Dropped => Replay::Answered(None),
             };
         }
-        let share = SIGNATURES_MAX / inner.callers.len().max(2);
+        let share = MAX_SIGNATURES / inner.callers.len().max(2);
         let count = inner.callers.entry(Arc::clone(&caller)).or_default();
         if *count >= share {
             return Replay::TooMany;
@@ -158,7 +158,7 @@ impl CachedRequests {
         while let Some(oldest) = self.answered.front().copied() {
             let answer = self.requests.get_mut(&oldest).map(|known| &mut known.answer);
             match answer {
-                Some(answer @ CachedResponse::Given(_)) if self.bytes > ANSWER_BYTES_MAX => {
+                Some(answer @ CachedResponse::Given(_)) if self.bytes > MAX_RESPONSE_BYTES => {
                     if let CachedResponse::Given(dropped) =
                         std::mem::replace(answer, CachedResponse::Dropped)
                     {
@@ -223,11 +223,11 @@ mod tests {
         run.end(&Bytes::from_static(b"yes"));
         let is_yes = |begun| matches!(begun, Replay::Answered(Some(answer)) if answer == "yes");
         assert!(is_yes(begin(&replay_cache, "a", 1, NOW)));
-        assert!(is_yes(begin(&replay_cache, "a", 1, NOW + CLOCKS_APART_S_MAX)));
+        assert!(is_yes(begin(&replay_cache, "a", 1, NOW + MAX_CLOCKS_APART_S)));
         drop(first(&replay_cache, "b", 1));
         assert!(matches!(begin(&replay_cache, "b", 1, NOW), Replay::Answered(None)));
         assert!(matches!(
-            begin(&replay_cache, "a", 1, NOW + CLOCKS_APART_S_MAX + 1),
+            begin(&replay_cache, "a", 1, NOW + MAX_CLOCKS_APART_S + 1),
             Replay::First(_)
         ));
     }
@@ -235,10 +235,10 @@ mod tests {
     #[tokio::test]
     async fn a_caller_over_its_share_is_refused_and_takes_nothing_from_others() {
         let replay_cache = Arc::new(ReplayCache::default());
-        for number in 0..SIGNATURES_MAX / 2 {
+        for number in 0..MAX_SIGNATURES / 2 {
             first(&replay_cache, "greedy", number).end(&Bytes::new());
         }
-        assert!(matches!(begin(&replay_cache, "greedy", SIGNATURES_MAX, NOW), Replay::TooMany));
+        assert!(matches!(begin(&replay_cache, "greedy", MAX_SIGNATURES, NOW), Replay::TooMany));
         first(&replay_cache, "modest", 1);
         assert!(matches!(begin(&replay_cache, "greedy", 0, NOW), Replay::Answered(Some(_))));
     }
@@ -247,11 +247,11 @@ mod tests {
     async fn the_oldest_responses_are_evicted_and_their_signatures_kept() {
         let replay_cache = Arc::new(ReplayCache::default());
         for number in 0..3 {
-            first(&replay_cache, "a", number).end(&Bytes::from(vec![b'x'; ANSWER_BYTES_MAX / 2]));
+            first(&replay_cache, "a", number).end(&Bytes::from(vec![b'x'; MAX_RESPONSE_BYTES / 2]));
         }
         assert!(matches!(begin(&replay_cache, "a", 0, NOW), Replay::Answered(None)));
         assert!(matches!(begin(&replay_cache, "a", 2, NOW), Replay::Answered(Some(_))));
-        assert_eq!(replay_cache.0.lock().bytes, ANSWER_BYTES_MAX / 2 * 2);
+        assert_eq!(replay_cache.0.lock().bytes, MAX_RESPONSE_BYTES / 2 * 2);
         replay_cache.0.lock().forget_before(u64::MAX);
         let inner = replay_cache.0.lock();
         assert_eq!((inner.requests.len(), inner.callers.len(), inner.bytes), (0, 0, 0));

@@ -19,7 +19,7 @@ use tls::Budget;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
-use super::{CmqHttp, HTTP_LONG_POLL_BYTES_MAX, now_s};
+use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s};
 use crate::api::cmq::Cmq;
 use crate::api::http::{PeerAddress, ResponseBody, ResponseSlot, serve_connection};
 use crate::service::test_node::TestNode;
@@ -42,7 +42,8 @@ impl Api {
     /// An API with a rate limit for each key pair.
     async fn limited(calls_per_s: u32) -> Self {
         let node = TestNode::start().await;
-        let grant = |pattern: &str, rights| vec![Grant { pattern: pattern.to_owned(), rights }];
+        let grant =
+            |pattern: &str, permissions| vec![Grant { pattern: pattern.to_owned(), permissions }];
         let keys = KeyRing::of(vec![
             pair("AKIDx", "key", vec![Grant::everything()]),
             pair("AKIDsend", "key", grant("or*", 1)),
@@ -353,7 +354,7 @@ async fn topics_deliver_to_subscribed_queues() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_poll_with_a_large_body_is_refused() {
     let api = Api::start().await;
-    let padding = "x".repeat(HTTP_LONG_POLL_BYTES_MAX);
+    let padding = "x".repeat(MAX_HTTP_LONG_POLL_BYTES);
     for action in ["ReceiveMessage", "BatchReceiveMessage", "QueryTransaction"] {
         let pairs = format!("Action={action}&queueName=q&numOfMsg=1&padding={padding}");
         let answer = api.call("AKIDx", &pairs).await;

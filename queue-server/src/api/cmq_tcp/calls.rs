@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use proto::queue::v1::Message;
-use queue_core::{NameKind, Right, is_queue_name};
+use queue_core::{NameKind, Permission, is_queue_name};
 
 use super::wire::{self, Envelope};
 use super::{cmd, result};
 use crate::api::cmq::{
-    BATCH_BYTES_MAX, BATCH_MAX, Cmq, CmqError, CmqResult, Connected, DELAY_S_MAX, OutgoingMessages,
-    POLL_S_MAX, Poll, ROUTING_KEY_BYTES_MAX, ROUTING_KEY_DOTS_MAX, TAG_CHARS_MAX, TAGS_MAX,
+    Cmq, CmqError, CmqResult, Connected, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
+    MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS, MAX_TAG_CHARS, MAX_TAGS, OutgoingMessages, Poll,
     TopicMessages, codes,
 };
 use crate::service::{Caller, RequiredPermission, ServiceError, ServiceRefusal};
@@ -72,10 +72,15 @@ impl ClientCalls {
 
     /// Counts a call, and checks its permission on the queue or topic `on`. Returns its exact name.
     /// Errors: the connection has to log in again, if the key pair was revoked.
-    async fn authorize(&self, right: Right, kind: NameKind, on: &str) -> CmqResult<String> {
+    async fn authorize(
+        &self,
+        permission: Permission,
+        kind: NameKind,
+        on: &str,
+    ) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, on).await?;
-        let authorized = self.caller.authorize(&RequiredPermission::one(right, &name));
+        let authorized = self.caller.authorize(&RequiredPermission::one(permission, &name));
         authorized.map(|()| name).map_err(|error: ServiceError| {
             let is_revoked = error.is(ServiceRefusal::KeyWrong);
             let code = if is_revoked { codes::NOT_LOGGED_IN } else { codes::PERMISSION_DENIED };
@@ -104,7 +109,7 @@ impl ClientCalls {
         request: &Envelope,
         mut messages: OutgoingMessages,
     ) -> CmqResult<Envelope> {
-        messages.queue = self.authorize(Right::Send, NameKind::Queue, &messages.queue).await?;
+        messages.queue = self.authorize(Permission::Send, NameKind::Queue, &messages.queue).await?;
         check_bodies(&messages.bodies)?;
         let msgids = self.cmq.send(&self.caller, messages, "").await?;
         Ok(Envelope { msgids, ..reply_to(request) })
@@ -112,7 +117,7 @@ impl ClientCalls {
 
     async fn pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.pull.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &pull.queue_name).await?;
+        let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let poll = poll(&queue, 1, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         let first = received.first().ok_or(codes::NO_MESSAGE)?;
@@ -121,9 +126,9 @@ impl ClientCalls {
 
     async fn batch_pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.batch_pull.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &pull.queue_name).await?;
+        let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let count =
-            usize::try_from(pull.num_msg).ok().filter(|count| (1..=BATCH_MAX).contains(count));
+            usize::try_from(pull.num_msg).ok().filter(|count| (1..=MAX_BATCH).contains(count));
         let count = count.ok_or_else(|| codes::OUT_OF_RANGE.about("numOfMsg"))?;
         let poll = poll(&queue, count, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
@@ -134,17 +139,19 @@ impl ClientCalls {
 
     async fn delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.delete.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let queue =
+            self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let results = self.cmq.delete(&self.caller, &queue, &[delete.receipt_handle]).await?;
         results.into_iter().flatten().next().map_or_else(|| Ok(reply_to(request)), Err)
     }
 
     async fn batch_delete(&self, request: &Envelope) -> CmqResult<Envelope> {
         let delete = request.batch_delete.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Receive, NameKind::Queue, &delete.queue_name).await?;
+        let queue =
+            self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
         CmqError::unless(
-            (1..=BATCH_MAX).contains(&handles.len()),
+            (1..=MAX_BATCH).contains(&handles.len()),
             codes::BATCH_SIZE.about("receiptHandle"),
         )?;
         let results = self.cmq.delete(&self.caller, &queue, handles).await?;
@@ -183,16 +190,16 @@ impl ClientCalls {
         request: &Envelope,
         mut messages: TopicMessages,
     ) -> CmqResult<Envelope> {
-        messages.topic = self.authorize(Right::Send, NameKind::Topic, &messages.topic).await?;
+        messages.topic = self.authorize(Permission::Send, NameKind::Topic, &messages.topic).await?;
         let TopicMessages { topic, bodies, tags, routing_key: key } = &messages;
         CmqError::unless(is_queue_name(topic), codes::TOPIC_NAME)?;
         check_bodies(bodies)?;
-        CmqError::unless(tags.len() <= TAGS_MAX, codes::MESSAGE_TAGS)?;
-        let are_short = tags.iter().all(|tag| tag.chars().count() <= TAG_CHARS_MAX);
+        CmqError::unless(tags.len() <= MAX_TAGS, codes::MESSAGE_TAGS)?;
+        let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
         CmqError::unless(are_short, codes::OUT_OF_RANGE.about("msgTag"))?;
-        let is_short = key.len() <= ROUTING_KEY_BYTES_MAX;
+        let is_short = key.len() <= MAX_ROUTING_KEY_BYTES;
         CmqError::unless(is_short, codes::OUT_OF_RANGE.about("routingKey"))?;
-        CmqError::unless(key.matches('.').count() <= ROUTING_KEY_DOTS_MAX, codes::DOTS)?;
+        CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::DOTS)?;
         Ok(Envelope {
             msgids: self.cmq.publish(&self.caller, messages).await?,
             ..reply_to(request)
@@ -201,9 +208,9 @@ impl ClientCalls {
 
     async fn confirm(&self, request: &Envelope) -> CmqResult<Envelope> {
         let confirm = request.confirm.as_ref().ok_or_else(missing)?;
-        let queue = self.authorize(Right::Send, NameKind::Queue, &confirm.queue_name).await?;
+        let queue = self.authorize(Permission::Send, NameKind::Queue, &confirm.queue_name).await?;
         CmqError::unless(
-            (1..=BATCH_MAX).contains(&confirm.item.len()),
+            (1..=MAX_BATCH).contains(&confirm.item.len()),
             codes::BATCH_SIZE.about("item"),
         )?;
         let are_known = confirm.item.iter().all(|item| matches!(item.state, 1 | 2));
@@ -225,30 +232,30 @@ fn missing() -> CmqError {
 
 fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
     Some(delay.unwrap_or(0))
-        .filter(|delay| u64::from(*delay) <= DELAY_S_MAX)
+        .filter(|delay| u64::from(*delay) <= MAX_DELAY_S)
         .ok_or(codes::DELAY.into())
 }
 
 /// The value of the interval is ignored: the queue's policy schedules the checks.
-fn is_half(is_transaction: Option<i32>, first_query_s: Option<i32>) -> CmqResult<bool> {
+fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult<bool> {
     let is_half = is_transaction == Some(1);
-    let is_valid = !is_half || first_query_s.unwrap_or(0) >= 0;
+    let is_valid = !is_half || first_check_s.unwrap_or(0) >= 0;
     CmqError::unless(is_valid, codes::OUT_OF_RANGE.about("firstQueryInterval"))?;
     Ok(is_half)
 }
 
 fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
-    CmqError::unless((1..=BATCH_MAX).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
+    CmqError::unless((1..=MAX_BATCH).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
     CmqError::unless(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
     let bytes: usize = bodies.iter().map(Bytes::len).sum();
     CmqError::unless(
-        bytes <= BATCH_BYTES_MAX,
+        bytes <= MAX_BATCH_BYTES,
         if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES },
     )
 }
 
 fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> Poll {
-    let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(POLL_S_MAX));
+    let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S));
     // Clients send 0 if none was chosen.
     Poll { queue: queue.to_owned(), count, wait_s, lease_s: lease_s.filter(|lease| *lease > 0) }
 }

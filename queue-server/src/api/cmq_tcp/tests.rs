@@ -20,7 +20,7 @@ use super::wire::{
 };
 use super::{cmd, frame};
 use crate::api::cmq::Cmq;
-use crate::api::limits::TCP_ANSWER_BYTES_MAX;
+use crate::api::limits::MAX_TCP_RESPONSE_BYTES;
 use crate::service::test_node::TestNode;
 use crate::service::{Caller, KeyRing, ServiceOperation, pair};
 
@@ -58,7 +58,7 @@ async fn node() -> TestNode {
     for queue in ["q", "q1"] {
         manage(&node, CreateQueueRequest { queue: queue.to_owned(), ..Default::default() }).await;
     }
-    let transaction = Some(TransactionPolicy { first_query_s: 1, queries_max: 5 });
+    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 5 });
     let attributes = Some(QueueAttributes { transaction, ..Default::default() });
     let half = CreateQueueRequest { queue: "half".to_owned(), attributes, ..Default::default() };
     manage(&node, half).await;
@@ -83,11 +83,11 @@ struct Client {
 
 impl Client {
     fn new(node: &TestNode) -> Self {
-        Self::with(node, Budget::new(TCP_ANSWER_BYTES_MAX))
+        Self::with(node, Budget::new(MAX_TCP_RESPONSE_BYTES))
     }
 
     fn with(node: &TestNode, unread: Budget) -> Self {
-        let receive = vec![Grant { pattern: "q".to_owned(), rights: 2 }];
+        let receive = vec![Grant { pattern: "q".to_owned(), permissions: 2 }];
         let keys = KeyRing::of(vec![
             pair("AKIDx", "key", vec![Grant::everything()]),
             pair("AKIDtake", "key", receive),

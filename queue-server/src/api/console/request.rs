@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::access::AccessControl;
 use super::error::ConsoleError;
-use super::limits::{CALL_TIMEOUT, REQUEST_BYTES_MAX};
+use super::limits::{CALL_TIMEOUT, MAX_REQUEST_BYTES};
 use super::peers::{NodeClients, NodeConnections};
 use crate::api::http::BodyBuffers;
 use crate::config::Config;
@@ -64,7 +64,7 @@ impl Console {
             access: AccessControl::new(is_local, is_encrypted, Arc::clone(&keys)),
             service,
             keys,
-            buffers: BodyBuffers::new(REQUEST_BYTES_MAX),
+            buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             connections: Arc::new(connections),
             apps: config.apps.clone(),
             snapshot: Mutex::default(),

@@ -8,7 +8,7 @@ use proto::admin::v1::keys_server::Keys;
 use proto::admin::v1::members_server::Members;
 use proto::admin::v1::*;
 use proto::queue::v1::history_server::History;
-use proto::queue::v1::moves_server::Moves;
+use proto::queue::v1::migrations_server::Migrations;
 use proto::queue::v1::partitions_server::Partitions;
 use proto::queue::v1::queue_server::Queue;
 use proto::queue::v1::topics_server::Topics;
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authentication::{caller_of, response_budget};
 use super::long_calls::LongCalls;
 use super::{consume, exchange};
-use crate::api::limits::GRPC_LONG_CALLS_MAX;
+use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::QueueService;
 
 /// All services of a node.
@@ -30,7 +30,7 @@ pub(super) struct GrpcServices {
 
 impl GrpcServices {
     pub(super) fn new(service: QueueService) -> Self {
-        Self { service, long_calls: LongCalls::new(GRPC_LONG_CALLS_MAX) }
+        Self { service, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
     }
 }
 
@@ -68,7 +68,7 @@ rpcs! { Queue
         purge_queue(PurgeQueueRequest) -> PurgeQueueReply;
         peek(PeekRequest) -> PeekReply;
         confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply;
-        query_half(QueryHalfRequest) -> QueryHalfReply;
+        take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply;
     }
     // Clients connect to the leaders of their queues: forwarding each message would cost another
     // hop.
@@ -156,11 +156,11 @@ rpcs! { History
     }
 }
 
-rpcs! { Moves
+rpcs! { Migrations
     call {
-        move_queue(MoveQueueRequest) -> MoveQueueReply;
-        cancel_move(CancelMoveRequest) -> CancelMoveReply;
-        get_move(GetMoveRequest) -> GetMoveReply;
+        migrate_queue(MigrateQueueRequest) -> MigrateQueueReply;
+        cancel_migration(CancelMigrationRequest) -> CancelMigrationReply;
+        get_migration(GetMigrationRequest) -> GetMigrationReply;
     }
 }
 

@@ -19,7 +19,7 @@ use tracing::{Event, Metadata, Subscriber, span};
 use super::errors::SqsError;
 use super::response::SqsProtocol;
 use super::signature::{SigV4, format_timestamp};
-use super::{HTTP_LONG_POLL_BYTES_MAX, REQUEST_BYTES_MAX, Sqs, dispatch};
+use super::{MAX_HTTP_LONG_POLL_BYTES, MAX_REQUEST_BYTES, Sqs, dispatch};
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, ServiceError, ServiceRefusal, pair};
 
@@ -88,7 +88,7 @@ impl Subscriber for AuditRecorder {
 fn keys() -> KeyRing {
     KeyRing::of(vec![
         pair(ADMIN.0, ADMIN.1, vec![Grant::everything()]),
-        pair(SENDER.0, SENDER.1, vec![Grant { pattern: "or*".to_owned(), rights: 1 }]),
+        pair(SENDER.0, SENDER.1, vec![Grant { pattern: "or*".to_owned(), permissions: 1 }]),
     ])
 }
 
@@ -178,8 +178,8 @@ async fn invalid_calls_get_the_status_type_and_code_of_aws() {
         ),
         (("CreateQueue", json!({"QueueName": "q.fifo"})), invalid()),
         (("ReceiveMessage", json!({"WaitTimeSeconds": 21})), invalid()),
-        (("ReceiveMessage", json!({"Padding": "x".repeat(HTTP_LONG_POLL_BYTES_MAX)})), invalid()),
-        (("SendMessage", json!({"MessageBody": "x".repeat(REQUEST_BYTES_MAX)})), invalid()),
+        (("ReceiveMessage", json!({"Padding": "x".repeat(MAX_HTTP_LONG_POLL_BYTES)})), invalid()),
+        (("SendMessage", json!({"MessageBody": "x".repeat(MAX_REQUEST_BYTES)})), invalid()),
         (
             ("SendMessage", json!({"MessageBody": null})),
             "400 MissingRequiredParameterException MissingParameter".to_owned(),

@@ -1,6 +1,6 @@
 //! Random operations: the state machine matches the model, and every audit succeeds.
 
-use ledger::limits::KEYS_PER_OPERATION_MAX;
+use ledger::limits::MAX_KEYS_PER_OPERATION;
 use ledger::{
     BatchItem, Command, Currency, Effect, LedgerMachine, Operation, OperationResult, Reply,
 };
@@ -191,12 +191,12 @@ proptest! {
     fn an_operation_names_no_more_rows_than_allowed(operation in operations()) {
         let mut keys = Vec::new();
         Shard::empty(HERE).host.machine().keys(&Command::Single(operation), &mut keys);
-        prop_assert!(keys.len() <= KEYS_PER_OPERATION_MAX, "{:?}", keys);
+        prop_assert!(keys.len() <= MAX_KEYS_PER_OPERATION, "{:?}", keys);
     }
 
     #[test]
     fn commands_survive_encoding(items in prop::collection::vec((operations(), any::<bool>()), 1..20)) {
-        let item = |(operation, is_linked)| BatchItem { is_linked, is_first_try: !is_linked, operation };
+        let item = |(operation, is_linked)| BatchItem { is_linked, is_first_attempt: !is_linked, operation };
         let items: Vec<BatchItem> = items.into_iter().map(item).collect();
         let command = Command::Batch(items);
         let bytes = command.to_bytes();

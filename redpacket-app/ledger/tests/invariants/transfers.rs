@@ -1,6 +1,6 @@
 //! Transfers, batches and linked chains.
 
-use ledger::limits::JOURNAL_PAGE_ENTRIES_MAX;
+use ledger::limits::MAX_JOURNAL_PAGE_ENTRIES;
 use ledger::{
     AccountKey, BatchItem, ChainHash, Command, Currency, Effect, Fen, HashedPage, JournalNumber,
     Refusal, ReplyBody, shard_for,
@@ -67,10 +67,10 @@ fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
 }
 
 #[test]
-fn a_first_try_is_final_only_without_pending_credits() {
+fn a_first_attempt_is_final_only_without_pending_credits() {
     let mut shard = Shard::with_accounts(HERE);
     let first = |operation| {
-        Command::Batch(vec![BatchItem { is_first_try: true, ..BatchItem::single(operation) }])
+        Command::Batch(vec![BatchItem { is_first_attempt: true, ..BatchItem::single(operation) }])
     };
     let one = |answer| ReplyBody::Batch(vec![answer]);
     let (short, pending) = (Refusal::InsufficientFunds, Refusal::CreditsPending);
@@ -164,7 +164,7 @@ fn a_linked_chain_is_applied_as_a_whole_or_not_at_all() {
 #[test]
 fn commands_of_a_log_entry_share_journal_pages() {
     let mut shard = Shard::with_accounts(HERE);
-    let many = 2 * u128::from(JOURNAL_PAGE_ENTRIES_MAX) + 3;
+    let many = 2 * u128::from(MAX_JOURNAL_PAGE_ENTRIES) + 3;
     shard.batch((0..many).map(|id| (false, transfer(100 + id, ANN, BEN, 3))).collect());
     let mut entry = EntryWriter::default();
     for id in [2, 3] {
@@ -217,7 +217,7 @@ fn accounts_move_only_to_a_new_shard() {
         counts[usize::try_from(after.0).expect("few groups")] += 1;
     }
     assert!(counts[1..].iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
-    assert_eq!(shard_for(ledger::AccountId(1), &[]), GroupId::META);
+    assert_eq!(shard_for(ledger::AccountId(1), &[]), GroupId::DIRECTORY);
     let pinned: Vec<u32> = (0..12).map(|n| shard_for(ledger::AccountId(n), &groups).0).collect();
     assert_eq!(pinned, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
 }

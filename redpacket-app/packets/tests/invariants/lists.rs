@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use machine::MemoryStore;
-use packets::limits::{LIFE_MS_DEFAULT, PAGE_ITEMS_MAX};
+use packets::limits::{DEFAULT_LIFETIME_MS, MAX_PAGE_ITEMS};
 use packets::lists::{self, ListCursor, ListPage};
 use packets::read;
 use packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
@@ -40,14 +40,15 @@ fn pages_contain_each_item_once_and_newest_first() {
     for limit in [1, 2, 3, 7, 8] {
         let sent =
             read_all(limit, |after, limit| lists::sent(store, SENDER, after, limit).expect("rows"));
-        let shown =
-            read_all(limit, |after, limit| lists::shown(store, CHAT, after, limit).expect("rows"));
+        let shown = read_all(limit, |after, limit| {
+            lists::of_chat(store, CHAT, after, limit).expect("rows")
+        });
         let received = read_all(limit, |after, limit| {
             lists::received(store, UserId(2), after, limit).expect("rows")
         });
         assert_eq!([&sent, &shown, &received], [&packets; 3], "pages of {limit}");
     }
-    let page = lists::sent(store, SENDER, None, PAGE_ITEMS_MAX + 1).expect("rows");
+    let page = lists::sent(store, SENDER, None, MAX_PAGE_ITEMS + 1).expect("rows");
     assert_eq!((page.items.len(), page.next), (7, None));
 }
 
@@ -75,8 +76,8 @@ fn pages_of_several_groups_are_merged() {
 fn a_received_share_shows_the_state_of_its_credit() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(direct(1, 2, 88));
-    let offered = lists::offered(&group.store, UserId(2), None, 9).expect("rows");
-    assert_eq!(offered.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
+    let direct_packets = lists::direct_to(&group.store, UserId(2), None, 9).expect("rows");
+    assert_eq!(direct_packets.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
     group.open(packet, 2).expect("user 2 is the recipient");
     let states = [
         (None, CreditState::Waiting),
@@ -137,23 +138,23 @@ fn members_and_chats_are_listed_by_id() {
 /// The lists of a user as text, and the ids of the user and of everything in the lists.
 fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let sent = lists::sent(store, user, None, 9).expect("rows");
-    let offered = lists::offered(store, user, None, 9).expect("rows");
+    let direct_packets = lists::direct_to(store, user, None, 9).expect("rows");
     let received = lists::received(store, user, None, 9).expect("rows");
     let chats = lists::chats_of(store, user, None, 9).expect("rows");
     let newest = chats
         .iter()
-        .map(|chat| lists::shown(store, *chat, None, 1).expect("rows"))
+        .map(|chat| lists::of_chat(store, *chat, None, 1).expect("rows"))
         .collect::<Vec<_>>();
     let members =
         chats.iter().map(|chat| read::chat(store, *chat).expect("rows")).collect::<Vec<_>>();
 
-    let packets = [&sent, &offered]
+    let packets = [&sent, &direct_packets]
         .into_iter()
         .chain(&newest)
         .flat_map(|page| page.items.iter().map(|(at, _)| at));
     let packets = packets.chain(received.items.iter().map(|(at, _)| at)).map(|at| at.packet.bits());
     let ids = packets.chain(chats.iter().map(|chat| chat.0)).chain([user.0]).collect();
-    (format!("{sent:?} {offered:?} {received:?} {newest:?} {members:?}"), ids)
+    (format!("{sent:?} {direct_packets:?} {received:?} {newest:?} {members:?}"), ids)
 }
 
 /// The ids in the keys of all rows that differ.
@@ -194,7 +195,7 @@ fn every_change_of_a_users_lists_changes_a_row_with_an_id_from_them() {
             );
         },
         &|group| {
-            group.advance(LIFE_MS_DEFAULT);
+            group.advance(DEFAULT_LIFETIME_MS);
             assert!(matches!(
                 group.run(&Command::Tick { packets: vec![one, other] }),
                 Reply::Closed(_)

@@ -35,12 +35,12 @@ use super::convert::{bearer, packet_status};
 use super::service::ApiService;
 use crate::failure::Failure;
 use crate::limits::{
-    GRPC_BODY_MAX, GRPC_CALLER_HELD_BYTES_MAX, GRPC_HELD_BYTES_MAX,
-    GRPC_OPEN_ADDRESS_HELD_BYTES_MAX, GRPC_OPEN_HELD_BYTES_MAX, GRPC_RETRY_AFTER,
+    GRPC_RETRY_AFTER, MAX_GRPC_BODY, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
+    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES,
 };
 
 // One caller can send two of the largest requests at a time.
-const _: () = assert!(GRPC_CALLER_HELD_BYTES_MAX > 2 * proto::limits::WIRE_BYTES_MAX);
+const _: () = assert!(MAX_GRPC_CALLER_HELD_BYTES > 2 * proto::limits::MAX_WIRE_BYTES);
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,11 +93,11 @@ pub(in crate::api) struct Authentication {
 impl Authentication {
     pub(in crate::api) fn new(api: ApiService, is_plain: bool) -> Self {
         let small =
-            || SharedBudget::new(GRPC_OPEN_HELD_BYTES_MAX, GRPC_OPEN_ADDRESS_HELD_BYTES_MAX);
+            || SharedBudget::new(MAX_GRPC_OPEN_HELD_BYTES, MAX_GRPC_OPEN_ADDRESS_HELD_BYTES);
         Self {
             api,
             is_plain,
-            bodies: SharedBudget::new(GRPC_HELD_BYTES_MAX, GRPC_CALLER_HELD_BYTES_MAX),
+            bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
             customer_bodies: small(),
             open_bodies: small(),
         }
@@ -190,7 +190,7 @@ pub(super) async fn authenticate(
     // Only reflection has streaming requests, and its calls are short.
     let limits = BodyLimits {
         budget: authentication.budget(access, peer.names.first(), address),
-        within: GRPC_BODY_MAX,
+        within: MAX_GRPC_BODY,
         is_stream: false,
         answer: body_error,
     };

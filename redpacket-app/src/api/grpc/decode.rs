@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ledger::limits::{ORDER_NUMBER_BYTES_MAX, ORDER_SUBJECT_BYTES_MAX};
+use ledger::limits::{MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
 use ledger::{
     AccountId, Currency, CustomerKind, EntryKind, Money, OrderId, PlaceOrder, Transfer, TransferId,
 };
@@ -125,23 +125,23 @@ pub(crate) fn batch_steps(request: &BatchRequest) -> Decoded<Vec<(bool, Transfer
 }
 
 /// Refuses: `BadField`.
-pub(crate) fn bill_kind(kind: wire::BillKind) -> Decoded<EntryKind> {
+pub(crate) fn line_kind(kind: wire::StatementLineKind) -> Decoded<EntryKind> {
     EntryKind::ALL
         .into_iter()
-        .find(|known| wire_bill_kind(*known) == kind)
+        .find(|known| wire_line_kind(*known) == kind)
         .ok_or(RequestError::BadField)
 }
 
-pub(crate) const fn wire_bill_kind(kind: EntryKind) -> wire::BillKind {
+pub(crate) const fn wire_line_kind(kind: EntryKind) -> wire::StatementLineKind {
     match kind {
-        EntryKind::Funded => wire::BillKind::Funded,
-        EntryKind::Withdrawn => wire::BillKind::Withdrawn,
-        EntryKind::Transfer => wire::BillKind::Transfer,
-        EntryKind::Packet => wire::BillKind::Packet,
-        EntryKind::Credit => wire::BillKind::Credit,
-        EntryKind::Refund => wire::BillKind::Refund,
-        EntryKind::Reversal => wire::BillKind::Returned,
-        EntryKind::Payment => wire::BillKind::Payment,
+        EntryKind::Funded => wire::StatementLineKind::Funded,
+        EntryKind::Withdrawn => wire::StatementLineKind::Withdrawn,
+        EntryKind::Transfer => wire::StatementLineKind::Transfer,
+        EntryKind::Packet => wire::StatementLineKind::Packet,
+        EntryKind::Credit => wire::StatementLineKind::Credit,
+        EntryKind::Refund => wire::StatementLineKind::Refund,
+        EntryKind::Reversal => wire::StatementLineKind::Returned,
+        EntryKind::Payment => wire::StatementLineKind::Payment,
     }
 }
 
@@ -158,10 +158,10 @@ pub(crate) fn terms(request: SendPacketRequest) -> Decoded<PacketTerms> {
         greeting: request.greeting,
         cover: request.cover,
         password: password(&request.password),
-        life_ms: if request.life_ms == 0 {
-            packets::limits::LIFE_MS_DEFAULT
+        lifetime_ms: if request.lifetime_ms == 0 {
+            packets::limits::DEFAULT_LIFETIME_MS
         } else {
-            request.life_ms
+            request.lifetime_ms
         },
     })
 }
@@ -201,7 +201,7 @@ pub(crate) fn order(
 
 /// A merchant's order or refund number. Refuses: `BadField`.
 pub(crate) fn merchant_number(number: &str) -> Decoded<&str> {
-    if number.is_empty() || number.len() > ORDER_NUMBER_BYTES_MAX {
+    if number.is_empty() || number.len() > MAX_ORDER_NUMBER_BYTES {
         Err(RequestError::BadField)
     } else {
         Ok(number)
@@ -216,14 +216,14 @@ pub(crate) fn place(
 ) -> Decoded<PlaceOrder> {
     let merchant = account(&request.merchant)?;
     let number = merchant_number(&request.number)?;
-    if request.subject.len() > ORDER_SUBJECT_BYTES_MAX {
+    if request.subject.len() > MAX_ORDER_SUBJECT_BYTES {
         return Err(RequestError::BadField);
     }
     Ok(PlaceOrder {
         order: id_of(number),
         merchant,
         money: Money::cny(request.amount_fen),
-        life_ms: if request.life_ms == 0 { ORDER_MS_DEFAULT } else { request.life_ms },
+        lifetime_ms: if request.lifetime_ms == 0 { ORDER_MS_DEFAULT } else { request.lifetime_ms },
         number: Bytes::copy_from_slice(number.as_bytes()),
         subject: Bytes::copy_from_slice(request.subject.as_bytes()),
     })

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use ledger::{AccountId, OrderId};
-use packets::limits::PAGE_ITEMS_MAX;
+use packets::limits::MAX_PAGE_ITEMS;
 use proto::pay::v1::merchants_server::Merchants as _;
 use proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, PlaceOrderRequest,
@@ -38,7 +38,7 @@ pub(super) struct MerchantFields {
     number: String,
     amount_fen: i64,
     subject: String,
-    life_ms: u64,
+    lifetime_ms: u64,
     refund: String,
     cursor: String,
     limit: u32,
@@ -88,9 +88,9 @@ pub(super) async fn place_order(
     headers: HeaderMap,
     JsonBody(fields): JsonBody<MerchantFields>,
 ) -> JsonReply {
-    let MerchantFields { merchant, number, amount_fen, subject, life_ms, .. } = fields;
+    let MerchantFields { merchant, number, amount_fen, subject, lifetime_ms, .. } = fields;
     let request =
-        PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, life_ms };
+        PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, lifetime_ms };
     let order = api.place_order(with_token(&headers, request)).await?;
     order_with_link(api.app()?, order.get_ref())
 }
@@ -142,7 +142,7 @@ pub(super) async fn orders(
 ) -> JsonReply {
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;
-    let limit = decode::limit(fields.limit, PAGE_ITEMS_MAX)?;
+    let limit = decode::limit(fields.limit, MAX_PAGE_ITEMS)?;
     let after = json::id_cursor(&fields.cursor)?.map(OrderId);
     let orders = app.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);

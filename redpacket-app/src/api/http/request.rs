@@ -27,7 +27,7 @@ use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::decode;
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
-use crate::limits::{BODY_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{MAX_BODY, MAX_REQUEST_BYTES};
 
 /// The credentials that a path requires. An unlisted one requires a session token.
 pub(super) fn access_of(path: &str) -> Access {
@@ -58,7 +58,7 @@ pub(super) async fn authenticate(
     // The share is that of the client's address: a certificate here is usually a proxy's.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
     let mut permit = BudgetPermit::none(&authentication.budget(access, None, client));
-    let Ok(body) = timeout(BODY_MAX, read_body(body, &mut permit)).await else {
+    let Ok(body) = timeout(MAX_BODY, read_body(body, &mut permit)).await else {
         return Err(not_applied("the request did not arrive in time", Hint::default()).into());
     };
     let body = Body::from(body?);
@@ -71,7 +71,7 @@ async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Fai
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|_| RequestError::BadForm)?;
-        if bytes.len() + chunk.len() > REQUEST_BYTES_MAX {
+        if bytes.len() + chunk.len() > MAX_REQUEST_BYTES {
             return Err(RequestError::BodyTooLarge.into());
         }
         if !permit.grow(chunk.len()) {
@@ -155,12 +155,12 @@ mod tests {
 
     #[tokio::test]
     async fn body_is_limited_by_its_size_and_by_the_budget() {
-        let budget = Budget::new(REQUEST_BYTES_MAX + 10);
+        let budget = Budget::new(MAX_REQUEST_BYTES + 10);
         let (mut first, mut second) = (BudgetPermit::none(&budget), BudgetPermit::none(&budget));
         let body = |bytes: usize| Body::from(vec![b' '; bytes]);
-        let too_large = read_body(body(REQUEST_BYTES_MAX + 1), &mut first).await;
+        let too_large = read_body(body(MAX_REQUEST_BYTES + 1), &mut first).await;
         assert_eq!(too_large, Err(RequestError::BodyTooLarge.into()));
-        assert!(read_body(body(REQUEST_BYTES_MAX), &mut first).await.is_ok());
+        assert!(read_body(body(MAX_REQUEST_BYTES), &mut first).await.is_ok());
         assert!(matches!(read_body(body(11), &mut second).await, Err(Failure::Busy { .. })));
         drop(first);
         assert!(read_body(body(11), &mut second).await.is_ok());
