@@ -480,6 +480,17 @@ class Topics(Case):
             sns.delete_topic(TopicArn=topic)
         self.refused("NotFound", "Topic", sns.publish, TopicArn=topic, Message="m")
 
+    def test_a_topic_answers_the_calls_of_terraform(self):
+        topic = sns.create_topic(Name=unique())["TopicArn"]
+        setting = {"AttributeName": "SQSSuccessFeedbackSampleRate", "AttributeValue": "0"}
+        sns.set_topic_attributes(TopicArn=topic, **setting)
+        found = sns.get_topic_attributes(TopicArn=topic)["Attributes"]
+        self.assertEqual(json.loads(found["Policy"])["Statement"], [])
+        self.assertEqual(sns.list_tags_for_resource(ResourceArn=topic)["Tags"], [])
+        sns.delete_topic(TopicArn=topic)
+        self.refused("NotFound", "Topic", sns.set_topic_attributes, TopicArn=topic, **setting)
+        self.refused("NotFound", "Topic", sns.list_tags_for_resource, ResourceArn=topic)
+
 
 if __name__ == "__main__":
     unittest.main()

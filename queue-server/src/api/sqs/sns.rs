@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use proto::queue::v1::subscription::Endpoint;
 use proto::queue::v1::*;
-use queue_core::{Refusal, is_queue_name};
+use queue_core::{Refusal, Right, is_queue_name};
 use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_fifo};
@@ -30,6 +30,8 @@ const PAGE: u32 = 100;
 /// The header that holds the subject of a message.
 const SUBJECT: &str = "Subject";
 const RAW: &str = "RawMessageDelivery";
+/// Key pairs control access, but Terraform parses the policy of each topic.
+const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[]}"#;
 
 impl SqsCall<'_> {
     pub(super) async fn run_sns(&self, action: &str) -> SqsResult<Value> {
@@ -38,6 +40,8 @@ impl SqsCall<'_> {
             "DeleteTopic" => self.delete_topic().await,
             "ListTopics" => self.list_topics().await,
             "GetTopicAttributes" => self.get_topic_attributes().await,
+            "SetTopicAttributes" => self.set_topic_attributes().await,
+            "ListTagsForResource" => self.list_topic_tags().await,
             "Subscribe" => self.subscribe().await,
             "Unsubscribe" => self.unsubscribe().await,
             "ListSubscriptionsByTopic" => self.list_subscriptions().await,
@@ -58,8 +62,7 @@ impl SqsCall<'_> {
 
     fn topic(&self) -> SqsResult<String> {
         let arn = self.params.non_empty("TopicArn")?.or(self.params.non_empty("TargetArn")?);
-        let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|it| is_queue_name(it));
-        topic.map(str::to_owned).ok_or_else(|| invalid("TopicArn", "not the ARN of a topic"))
+        parse_topic("TopicArn", arn)
     }
 
     /// The topic and the name of a subscription.
@@ -138,10 +141,28 @@ impl SqsCall<'_> {
             "TopicArn": self.topic_arn(&reply.topic),
             "Owner": ACCOUNT,
             "DisplayName": "",
+            "Policy": EMPTY_POLICY,
             "SubscriptionsConfirmed": reply.subscriptions,
             "SubscriptionsPending": 0,
             "SubscriptionsDeleted": 0,
         }}))
+    }
+
+    /// As in [`Self::create_topic`], the attribute is not stored. Terraform sets several on each
+    /// new topic.
+    async fn set_topic_attributes(&self) -> SqsResult<Value> {
+        let topic = self.topic()?;
+        self.authorize(Some(Right::Manage), &topic)?;
+        self.read(GetTopicRequest { topic }).await?;
+        Ok(Value::Null)
+    }
+
+    /// Topics have no tags.
+    async fn list_topic_tags(&self) -> SqsResult<Value> {
+        let topic = parse_topic("ResourceArn", self.params.non_empty("ResourceArn")?)?;
+        self.authorize(None, &topic)?;
+        self.read(GetTopicRequest { topic }).await?;
+        Ok(json!({"Tags": []}))
     }
 
     /// The subscription's name derives from the queue's, so a second call finds the first one.
@@ -285,6 +306,11 @@ impl SqsCall<'_> {
         }
         Some(message_text(notification.to_string().as_bytes()))
     }
+}
+
+fn parse_topic(parameter: &str, arn: Option<&str>) -> SqsResult<String> {
+    let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|it| is_queue_name(it));
+    topic.map(str::to_owned).ok_or_else(|| invalid(parameter, "not the ARN of a topic"))
 }
 
 fn parse_publication(params: SqsParams<'_>) -> SqsResult<NewPublication> {
