@@ -6,11 +6,12 @@ use tests::repository::read;
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 11] = [
+const SCRIPTS: [&str; 12] = [
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
     "cluster/peers/run",
+    "cluster/peers/sqs",
     "cluster/rocksdb",
     "cluster/setup.sh",
     "deploy/release",
