@@ -72,6 +72,7 @@ fn check_contents(package: &Path) {
         "./etc/tercet/queue.env",
         "./usr/share/doc/tercet/operations.md",
         "./usr/share/doc/tercet/install.md",
+        "./usr/share/doc/tercet/clients/boto3.md",
         "./usr/share/doc/tercet/copyright",
         "./usr/share/bash-completion/completions/tercet",
         "./usr/share/man/man1/tercet.1.gz",

@@ -156,7 +156,7 @@ fn boto3_uses_every_action_with_both_protocols() {
     let mut query = program(&python, "test_boto3.py");
     query.env("SQS_PROTOCOL", "query").env("PYTHONPATH", old_boto3);
     let mut example = Command::new(&python);
-    example.args(["-c", &python_program("docs/sqs.md", "import boto3")]);
+    example.args(["-c", &python_program("docs/clients/boto3.md", "import boto3")]);
 
     let json = ClientProcess::start(&cluster, "json", &nodes[0].1, &mut json);
     let query = ClientProcess::start(&cluster, "query", &nodes[1].1, &mut query);
