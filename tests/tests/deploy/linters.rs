@@ -11,6 +11,7 @@ const SCRIPTS: [&str; 12] = [
     "cluster/demo",
     "cluster/peers/ledgers",
     "cluster/peers/run",
+    "cluster/peers/sqs",
     "cluster/rocksdb",
     "cluster/setup.sh",
     "deploy/release",
