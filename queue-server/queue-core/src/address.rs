@@ -36,7 +36,7 @@ pub enum BlockedReason {
 }
 
 impl QueueAddress {
-    /// The same address without the group if that is `home`.
+    /// Omits the group from the address if it is `home`.
     pub(crate) fn relative_to(self, home: GroupId) -> Self {
         Self { group: self.group.filter(|group| *group != home), ..self }
     }

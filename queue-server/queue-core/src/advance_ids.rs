@@ -18,8 +18,8 @@ use crate::topic::TopicCounters;
 /// The largest message count of a queue or topic.
 const LAST_MESSAGE: u64 = (1 << MESSAGE_BITS) - 1;
 
-/// Adds the changes of all counts. Errors: the store failed, or a row is damaged or was written by
-/// a newer release.
+/// Writes the advanced counters to `changes`. Errors: the store failed, or a row is damaged or was
+/// written by a newer release.
 pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
     // Queues that were created in lost entries may be created again. The upper half of the ids is
     // not used: receipts of such queues would look like those of a partition.
@@ -47,7 +47,7 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
     })
 }
 
-/// The delivery count after all that may have been assigned in lost entries.
+/// A delivery count above every one that the lost entries may have assigned.
 pub(crate) const fn advance_deliveries(count: u64) -> u64 {
     advance(count, last_delivery(count))
 }

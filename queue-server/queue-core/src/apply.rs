@@ -171,15 +171,15 @@ impl Machine for QueueMachine {
                 positions
                     .iter()
                     .take(MAX_REWIND_POSITIONS)
-                    .for_each(|seq| keys::name_message(*queue, *seq, keys));
+                    .for_each(|seq| keys::prefetch_message(*queue, *seq, keys));
             }
             Command::Confirm { queue, ids, .. } => {
                 keys.extend(ids.iter().take(MAX_BATCH).map(|id| keys::half(*queue, *id)));
             }
-            Command::Send { queue, messages } => dedup::name_keys(*queue, messages, keys),
+            Command::Send { queue, messages } => dedup::prefetch_keys(*queue, messages, keys),
             Command::SendWithKey { queue, key, messages } => {
                 keys.extend(DedupKey::Send(key.clone()).row_key(*queue));
-                dedup::name_keys(*queue, messages, keys);
+                dedup::prefetch_keys(*queue, messages, keys);
             }
             Command::ReceiveWithKey { queue, key, .. } => {
                 keys.extend(DedupKey::Receive(key.clone()).row_key(*queue));

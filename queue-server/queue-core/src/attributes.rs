@@ -75,8 +75,9 @@ pub struct DeadLetterPolicy {
     pub queue: String,
     /// What is counted.
     pub count: DeadLetterCount,
-    /// The message moves when a delivery ends and the count has reached this. Units: times; for
-    /// `Age` seconds since it became visible, less than the retention.
+    /// The message moves when a delivery ends and the count has reached this. Units: receives or
+    /// failures. For `Age`: seconds since the message became visible, which must be less than the
+    /// retention.
     pub limit: u32,
 }
 
@@ -183,7 +184,8 @@ impl Attributes {
         Refusal::DeadLetterLimitOutOfRange.unless(self.dead_letter.as_ref().is_none_or(limit_fits))
     }
 
-    /// Checks the attributes with the refusals of the lowest precedence.
+    /// Checks the remaining attributes. This is separate from [`Self::check`] because other
+    /// refusals take precedence over these.
     ///
     /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
     /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `GroupOutOfRange`.
@@ -239,7 +241,7 @@ impl Attributes {
     }
 
     /// Whether a message with these attempts is a dead letter once its delivery has ended.
-    pub(crate) fn is_spent(&self, attempts: &DeliveryAttempts) -> bool {
+    pub(crate) fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
         self.dead_letter.as_ref().is_some_and(|policy| match policy.count {
             DeadLetterCount::Received => attempts.received >= policy.limit,
             DeadLetterCount::Failed => attempts.failed >= policy.limit,

@@ -1,5 +1,5 @@
-//! The commands of a group of queues. Queues are managed by name, and used by id: a name may belong
-//! to another queue later, an id never.
+//! The commands of a group of queues. Queues are managed by name, and used by id: a name can be
+//! reused by a later queue, but an id cannot.
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, TimestampMs};
@@ -77,8 +77,8 @@ pub enum Command {
         queue: QueueId,
         /// Most messages to return.
         count: u32,
-        /// Duration of the leases. `None`: the queue's visibility timeout. 0: the deliveries
-        /// count, and the messages stay visible. Units: milliseconds.
+        /// Duration of the leases. `None`: the queue's visibility timeout. 0: the messages count as
+        /// received, but stay visible. Units: milliseconds.
         lease_ms: Option<u64>,
     },
     /// Removes messages that were consumed. Reply: `Settled`, with `StaleReceipt` or none for each
@@ -207,8 +207,8 @@ pub enum Command {
     },
     /// As `Send`, unless the queue remembers a send with this key: then the reply is the first one.
     ///
-    /// Refuses: as `Send`. If the key is remembered: `IdempotencyKeyReused`, the first send had
-    /// another number of messages.
+    /// Refuses: as `Send`. If the key is remembered: `IdempotencyKeyReused` if the first send had a
+    /// different number of messages.
     #[layout(tag = 17)]
     SendWithKey {
         /// The queue.
@@ -219,7 +219,7 @@ pub enum Command {
         messages: Vec<NewMessage>,
     },
     /// As `Receive`, unless the queue remembers a receive with this key, and all its leases are
-    /// unchanged: then they start again, and the reply has the same messages and receipts.
+    /// unchanged: then the leases restart, and the reply has the same messages and receipts.
     ///
     /// Refuses: as `Receive`, and `DedupIdOutOfRange`, `TooManyDedupIds`.
     #[layout(tag = 18)]

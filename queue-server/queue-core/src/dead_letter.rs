@@ -113,7 +113,7 @@ impl QueueMachine {
         let Some(queue) = self.live(id) else { return WorkOutcome::NotDue };
         let attributes = &queue.definition.attributes;
         let is_due = attributes.is_too_old(row.enqueued, now)
-            && queue.counters.aged_retry <= now
+            && queue.counters.age_retry_at <= now
             && queue.is_visible(seq);
         let Some(policy) = attributes.dead_letter.clone().filter(|_| is_due) else {
             return WorkOutcome::NotDue;
@@ -121,7 +121,7 @@ impl QueueMachine {
         let address = policy.address();
         let retry = now.plus(DEAD_LETTER_RETRY_MS);
         if self.is_remote(address.target()) && !self.can_transfer_from(queue) {
-            self.change(id, |queue| queue.counters.aged_retry = retry);
+            self.change(id, |queue| queue.counters.age_retry_at = retry);
             return WorkOutcome::Done;
         }
         let attempts = (queue.attempts(seq), Some(policy.count));
@@ -136,7 +136,7 @@ impl QueueMachine {
             Err(blocked) => {
                 self.change(id, |queue| {
                     queue.note_dead_letter_blocked(now, blocked);
-                    queue.counters.aged_retry = retry;
+                    queue.counters.age_retry_at = retry;
                 });
                 WorkOutcome::Done
             }
@@ -176,6 +176,6 @@ impl Queue {
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.definition.attributes.dead_letter_age_ms()?;
         let oldest = self.lanes.oldest().filter(|_| self.has_transit_capacity(false))?;
-        Some(oldest.plus(age_ms).max(self.counters.aged_retry))
+        Some(oldest.plus(age_ms).max(self.counters.age_retry_at))
     }
 }

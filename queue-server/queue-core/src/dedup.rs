@@ -10,8 +10,8 @@
 //! when the next one may expire. Windows are numbered, so a purge forgets all deduplication ids at
 //! once. It keeps idempotency keys: a repeated send must not bring back a purged message.
 //!
-//! The key of a publish has its row S under the topic's id, so the command alone names that row.
-//! Its row U belongs to the queue of one subscription, whose ticks delete both.
+//! For a publish, row S is stored under the topic's id, so its key can be computed from the command
+//! alone. Row U belongs to the queue of one subscription, and the ticks of that queue delete both.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,8 @@ use crate::due_work::WorkOutcome;
 use crate::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 use crate::keys;
 use crate::limits::{
-    IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_DEDUP_IDS_PER_QUEUE, MAX_GROUP_BYTES,
+    IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_DEDUP_IDS_PER_QUEUE,
+    MAX_MESSAGE_GROUP_BYTES,
 };
 use crate::load::row_error;
 use crate::queue::Queue;
@@ -98,7 +99,7 @@ impl DedupKey {
     pub(crate) const fn is_valid(&self) -> bool {
         match self {
             Self::Message { group, id } => {
-                group.len() <= MAX_GROUP_BYTES && id.len() <= MAX_DEDUP_ID_BYTES
+                group.len() <= MAX_MESSAGE_GROUP_BYTES && id.len() <= MAX_DEDUP_ID_BYTES
             }
             Self::Send(key) | Self::Receive(key) | Self::Publish { key, .. } => {
                 key.len() <= MAX_DEDUP_ID_BYTES
@@ -118,9 +119,10 @@ pub(crate) fn publish_row_key(topic: TopicId, key: &str) -> Option<Key> {
     DedupKey::Publish { topic, key: key.to_owned() }.row_key(QueueId(topic.0))
 }
 
-/// The reply to an earlier publish with this key. Invariant: the command named its row.
+/// The reply to an earlier publish with this key. Invariant: its row was prefetched.
 ///
-/// The key counts until a tick deletes it, so a new window never replaces one of another queue.
+/// The key stays valid until a tick deletes it, even after its window has ended. Otherwise a new
+/// window could replace one that belongs to another subscription's queue.
 pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Reply> {
     match read(&publish_row_key(topic, key)?, rows)?.result {
         FirstResult::Send(reply) => Some(reply),
@@ -128,9 +130,9 @@ pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Re
     }
 }
 
-/// Names the rows that a send may read. They cover both scopes, since an earlier command of the
-/// same batch may change the scope.
-pub(crate) fn name_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
+/// Adds the keys to prefetch for a send, both per queue and per message group: an earlier command
+/// of the same batch may change `dedup_per_group`.
+pub(crate) fn prefetch_keys(queue: QueueId, messages: &[NewMessage], keys: &mut Vec<Key>) {
     for message in messages.iter().take(MAX_BATCH).filter(|message| !message.dedup_id.is_empty()) {
         keys.extend(DedupKey::of_message(message, false).row_key(queue));
         if !message.group.is_empty() {
@@ -173,7 +175,7 @@ impl Queue {
         messages.iter().enumerate().map(find).collect()
     }
 
-    /// The result that the queue remembers for a key. Invariant: the command named its row.
+    /// The result that the queue remembers for a key. Invariant: its row was prefetched.
     pub(crate) fn first_result(
         &self,
         key: &DedupKey,
@@ -201,7 +203,7 @@ impl Queue {
         }
     }
 
-    /// Remembers a result from `now` on. Invariant: the command named the row of the key.
+    /// Remembers a result from `now` on. Invariant: the row of the key was prefetched.
     ///
     /// An idempotency key is kept at least as long as a deduplication id. A migration sends windows
     /// in the order of their ends, and would miss a new one that ends before those it has sent.
@@ -218,8 +220,8 @@ impl Queue {
         self.put_window((seconds_after(now, window_s), number), entry, rows);
     }
 
-    /// Writes both rows of a window, instead of a former one with the same key. Invariant: the
-    /// command named the row of the key.
+    /// Writes both rows of a window, replacing an earlier window with the same key. Invariant: the
+    /// row of the key was prefetched.
     pub(crate) fn put_window(&mut self, window: DedupWindow, entry: DedupEntry, rows: &mut Rows) {
         let Some(key) = entry.key.row_key(self.id) else { return };
         let ids = &mut self.counters.dedup_ids;

@@ -9,12 +9,12 @@ use crate::lane::LaneName;
 use crate::lanes::Lanes;
 
 impl Lanes {
-    /// From now on earlier messages may still arrive.
+    /// Starts an incoming migration: older messages may arrive from the source.
     pub(crate) const fn begin_arrival(&mut self) {
         self.is_arriving = true;
     }
 
-    /// All earlier messages have arrived.
+    /// Ends an incoming migration: all older messages have arrived.
     pub(crate) fn end_arrival(&mut self) {
         self.is_arriving = false;
         self.deferred_lanes().into_iter().for_each(|lane| self.update_held(lane));
@@ -37,7 +37,7 @@ impl Lanes {
 
     /// Whether a deferred lane waits for `lane`, or may do so soon. Acked messages must not keep
     /// such a lane alive.
-    pub(crate) fn delays_deferred_lane(&self, lane: u32) -> bool {
+    pub(crate) fn blocks_deferred_lane(&self, lane: u32) -> bool {
         self.get(lane).is_some_and(|it| {
             let is_regular = !it.name.group.is_empty() && !it.name.is_deferred;
             is_regular && (self.is_arriving || self.exists(&it.name.sibling(true)))
@@ -50,7 +50,8 @@ impl Lanes {
         self.set_held(lane, is_held);
     }
 
-    /// Loads, after all rows, whether messages arrive. Which lanes are held follows from it.
+    /// Restores whether a migration is incoming, and derives which lanes are held. Call it after
+    /// all rows are loaded.
     pub(crate) fn load_arrival(&mut self, is_arriving: bool) {
         self.is_arriving = is_arriving;
         for lane in self.deferred_lanes() {

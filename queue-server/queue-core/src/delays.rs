@@ -1,7 +1,7 @@
 //! Delayed messages in memory: how many there are, and when the next of them may be due.
 //!
-//! A delay can last 400 days, and a queue can hold a million delayed messages. So the messages are
-//! rows, and memory only counts them by spans of about a second.
+//! A delay can last 400 days, and a queue can hold a million delayed messages. So the messages stay
+//! on disk, and memory holds only a count for each span: a time bucket of about a second.
 //!
 //! A purge starts a new epoch and forgets the spans at once. The row of a span from an old epoch is
 //! deleted when the first of its messages is erased.
@@ -67,11 +67,11 @@ impl DelayedCounts {
         self.dirty.insert(due.0 >> DELAY_SPAN_BITS);
     }
 
-    /// Loads the row of a span.
-    pub(crate) fn load(&mut self, span: u64, more: u32) {
+    /// Adds messages to the count of a span, without marking its row as changed.
+    pub(crate) fn load(&mut self, span: u64, added: u32) {
         let count = self.spans.entry(span).or_insert(0);
-        *count = count.saturating_add(more);
-        self.count = self.count.saturating_add(u64::from(more));
+        *count = count.saturating_add(added);
+        self.count = self.count.saturating_add(u64::from(added));
     }
 
     /// Writes the changed spans.
@@ -86,7 +86,7 @@ impl DelayedCounts {
     }
 }
 
-/// How many delays end within a span. The row of an old epoch does not count.
+/// How many delays end within a span. A row from an old epoch is ignored when loading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct DelaySpanRow {

@@ -2,7 +2,7 @@
 //! machine of the directory group.
 //!
 //! A name keeps its location even without a queue of this name, since only its group can decide
-//! whether the queue exists. So a create that was interrupted, and a delete during a create, cannot
+//! whether the queue exists. So neither an interrupted create nor a delete during a create can
 //! leave one name in two groups.
 //!
 //! ```text
@@ -35,7 +35,7 @@ const MAX_NAMES: usize = 100_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
     locations: BTreeMap<(NameKind, String), QueueLocation>,
-    /// The names with upper-case letters, each after its lower-case form.
+    /// The names that contain upper-case letters: kind, lower-case form, name.
     mixed_case: BTreeSet<(NameKind, String, String)>,
     partitions: PartitionCounts,
     keys: KeyPairs,

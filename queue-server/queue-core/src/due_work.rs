@@ -1,7 +1,7 @@
 //! Due work: what a tick contains. The leader finds it (see `work_finder`), and `apply` checks
 //! every item against its state and the timestamp of the log entry.
 //!
-//! An item names the rows that `apply` may read, since a replica reads the rows of a batch in
+//! An item identifies the rows that `apply` may read, since a replica reads the rows of a batch in
 //! advance. An item does nothing if its message was acked, extended or purged meanwhile.
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use machine::{Key, Layout, TimestampMs};
 
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{MAX_EVENTS_ERASE, MAX_REDRIVE_PICKS};
+use crate::limits::{MAX_ERASED_EVENTS, MAX_REDRIVE_PICKS};
 use crate::migration_batch::MigrationBatch;
 
 /// One item of a tick.
@@ -135,7 +135,7 @@ pub enum DueWork {
 pub struct RedriveBatch {
     /// The cursor of the job.
     pub from: u64,
-    /// The end of the range; the greatest number if there are no more messages.
+    /// The end of the range; `u64::MAX` if there are no more messages.
     pub to: u64,
     /// The messages that match, in the order of positions.
     #[layout(max = MAX_REDRIVE_PICKS)]
@@ -180,26 +180,29 @@ impl DueWork {
         }
     }
 
-    /// Names the rows that `apply` may read for this item.
-    pub(crate) fn keys(&self, named: &mut Vec<Key>) {
+    /// Adds the keys to prefetch: the rows that `apply` may read for this item.
+    pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
         match self {
             Self::Redrive { queue, batch } => {
-                batch.picks.iter().for_each(|pick| keys::name_message(*queue, pick.seq, named));
+                batch
+                    .picks
+                    .iter()
+                    .for_each(|pick| keys::prefetch_message(*queue, pick.seq, prefetch));
             }
             Self::Delay { queue, epoch, due, id } => {
-                named.push(keys::delayed(*queue, *epoch, *due, *id));
+                prefetch.push(keys::delayed(*queue, *epoch, *due, *id));
             }
             Self::DedupWindow { queue, until, number } => {
-                named.push(keys::dedup_window(*queue, (*until, *number)));
+                prefetch.push(keys::dedup_window(*queue, (*until, *number)));
             }
-            Self::Migrate { queue, batch } => batch.keys(*queue, named),
+            Self::Migrate { queue, batch } => batch.keys(*queue, prefetch),
             Self::Events { queue, from, to } => {
-                let to = (*to).min(from.saturating_add(MAX_EVENTS_ERASE));
-                named.extend((*from..to).map(|number| keys::event(*queue, number)));
+                let to = (*to).min(from.saturating_add(MAX_ERASED_EVENTS));
+                prefetch.extend((*from..to).map(|number| keys::event(*queue, number)));
             }
             _ => {
                 if let Some((queue, seq)) = self.position() {
-                    keys::name_message(queue, seq, named);
+                    keys::prefetch_message(queue, seq, prefetch);
                 }
             }
         }

@@ -15,7 +15,7 @@ use crate::due_work::WorkOutcome;
 use crate::event::NewEvent;
 use crate::ids::QueueId;
 use crate::keys;
-use crate::limits::{MAX_EVENT_MS, MAX_EVENTS_ERASE, MAX_EVENTS_PER_QUEUE};
+use crate::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_EVENTS_PER_QUEUE};
 
 /// The numbers of one queue's events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
@@ -39,8 +39,9 @@ impl EventLog {
     /// When the next event has to be erased.
     pub(crate) fn next_due(&self) -> Option<TimestampMs> {
         let has_dropped = self.erased < self.floor;
-        (!self.is_erased())
-            .then(|| if has_dropped { TimestampMs(0) } else { self.oldest.plus(MAX_EVENT_MS) })
+        (!self.is_erased()).then(|| {
+            if has_dropped { TimestampMs(0) } else { self.oldest.plus(EVENT_RETENTION_MS) }
+        })
     }
 
     /// Records an event of `queue`.
@@ -65,7 +66,7 @@ impl EventLog {
     }
 
     /// Erases the first events if they are dropped or too old. The first event that stays updates
-    /// `oldest`. Invariant: the command named the rows `from..to`.
+    /// `oldest`. Invariant: the rows `from..to` were prefetched.
     pub(crate) fn erase(
         &mut self,
         queue: QueueId,
@@ -77,14 +78,14 @@ impl EventLog {
             return WorkOutcome::NotDue;
         }
         let before = *self;
-        let to = to.min(from.saturating_add(MAX_EVENTS_ERASE)).min(self.next);
+        let to = to.min(from.saturating_add(MAX_ERASED_EVENTS)).min(self.next);
         for number in from..to {
             let key = keys::event(queue, number);
             let event = rows.get(&key).map(NewEvent::from_bytes).and_then(Result::ok);
             assert!(event.is_some(), "the row of an event exists and can be decoded");
             let Some(event) = event else { break };
             self.oldest = event.time;
-            if number >= self.floor && event.time.plus(MAX_EVENT_MS) > now {
+            if number >= self.floor && event.time.plus(EVENT_RETENTION_MS) > now {
                 break;
             }
             rows.delete(key);

@@ -4,8 +4,8 @@
 //!  highest priority ──> tenant served longest ago ──> its lane served longest ago ──> first message
 //! ```
 //!
-//! Time is the queue's count of deliveries. A lane or tenant that was served, and a new one, goes
-//! behind all others, so each waits for at most one round.
+//! Service times are logical: the clock is the queue's delivery counter. A lane or tenant that is
+//! new or was just served goes to the back, so each waits for at most one round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,8 +89,8 @@ impl FairScheduler {
         });
     }
 
-    /// Removes a lane that is not ready. If its row stored the tenant's service time, returns the
-    /// lane that stores it from now on, and the time.
+    /// Removes a lane that is not ready. A tenant's service time is stored in the row of one of its
+    /// lanes. If that was this lane, returns another lane to store it in, and the time.
     pub(crate) fn remove(
         &mut self,
         lane: u32,
@@ -100,11 +100,11 @@ impl FairScheduler {
         let key = (rank(name), Arc::clone(&name.tenant));
         let tenant = self.tenants.get_mut(&key)?;
         tenant.lanes.remove(&lane);
-        let heir = tenant.lanes.first().map(|heir| (*heir, tenant.served));
-        if heir.is_none() {
+        let successor = tenant.lanes.first().map(|successor| (*successor, tenant.served));
+        if successor.is_none() {
             self.tenants.remove(&key);
         }
-        heir.filter(|(_, tenant_served)| served.tenant == *tenant_served)
+        successor.filter(|(_, tenant_served)| served.tenant == *tenant_served)
     }
 
     /// Changes the service time of a ready lane from `before` to `after`. `None`: the lane is not
@@ -119,11 +119,11 @@ impl FairScheduler {
             before.map(|served| tenant.ready.remove(&(served, lane)));
             after.map(|served| tenant.ready.insert((served, lane)));
         });
-        let (less, more) = (u64::from(before.is_some()), u64::from(after.is_some()));
-        self.ready_lanes = self.ready_lanes.saturating_sub(less).saturating_add(more);
+        let (removed, added) = (u64::from(before.is_some()), u64::from(after.is_some()));
+        self.ready_lanes = self.ready_lanes.saturating_sub(removed).saturating_add(added);
     }
 
-    /// A lane of the tenant was served at `now`.
+    /// Records that a lane of the tenant was served at `now`.
     pub(crate) fn set_served(&mut self, name: &LaneName, now: u64) {
         self.change(name, |tenant| tenant.served = now);
     }

@@ -96,7 +96,7 @@ impl QueueMachine {
     ) -> Result<Option<LocatedMessage>, StoreFailure> {
         if let Some(half) = queue.halves.get(id) {
             let half = std::iter::once((id, half.next));
-            let message = self.read_halves(rows, queue.id, half)?.pop();
+            let message = self.read_half_messages(rows, queue.id, half)?.pop();
             return Ok(message.map(|message| located(queue, PeekState::Half, None, message)));
         }
         for seq in queue.index.positions_of(id) {

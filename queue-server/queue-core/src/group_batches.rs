@@ -6,9 +6,9 @@
 //!                       can be received │ wait for the first leased message
 //! ```
 //!
-//! A message is delivered if no earlier one of its group is leased. Each lane stores how many
-//! messages that applies to. The number depends on the lane, its leases and the ready set, so it is
-//! computed after each command, for the lanes that have changed.
+//! A message is delivered if no earlier one of its group is leased. Each lane stores how many of
+//! its messages can be delivered. The number depends on the lane, its leases and the ready set, so
+//! it is computed after each command, for the lanes that have changed.
 
 use crate::lanes::lane_of;
 use crate::queue::Queue;

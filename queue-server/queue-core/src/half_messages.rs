@@ -1,20 +1,20 @@
 //! The half messages of a queue in memory: when each is checked, and the outcome of the last ones.
 //!
 //! ```text
-//!             open ──check──> open ... ──last check──> spent ──no answer──> rolled back
-//!   send ──────┘  └──commit──> appended to the queue     │
-//!                 └──roll back──> gone <─────────────────┘
+//!             open ──check──> open ... ──last check──> exhausted ──no answer──> rolled back
+//!   send ──────┘  └──commit──> appended to the queue       │
+//!                 └──roll back──> gone <───────────────────┘
 //! ```
 //!
-//! They are in memory because the command that takes the due checks cannot name the rows it will
-//! need in advance. Their number is limited, and their messages stay on disk.
+//! They are in memory because the command that takes the due checks cannot list in advance the rows
+//! to prefetch. Their number is limited, and their messages stay on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine::{Layout, TimestampMs};
 
 use crate::ids::MessageId;
-use crate::limits::MAX_DECISIONS;
+use crate::limits::MAX_TRANSACTION_OUTCOMES;
 
 /// When one half message is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
@@ -26,7 +26,7 @@ pub(crate) struct HalfMessage {
     /// Checks so far.
     pub(crate) checks: u32,
     /// The last check was made.
-    pub(crate) is_spent: bool,
+    pub(crate) has_exhausted_checks: bool,
     /// The lane to which it will be appended.
     pub(crate) lane: u32,
 }
@@ -43,10 +43,11 @@ pub(crate) struct TransactionOutcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HalfMessages {
     by_id: BTreeMap<MessageId, HalfMessage>,
-    /// Ids from another group, of a migrated queue, are not in the order of sends.
+    /// Needed because the ids in a migrated queue come from several groups, and do not sort by send
+    /// time.
     by_sent: BTreeSet<(TimestampMs, MessageId)>,
     open: BTreeSet<(TimestampMs, MessageId)>,
-    spent: BTreeSet<(TimestampMs, MessageId)>,
+    exhausted: BTreeSet<(TimestampMs, MessageId)>,
     outcomes: BTreeMap<u64, TransactionOutcome>,
     outcome_by_id: BTreeMap<MessageId, bool>,
 }
@@ -71,7 +72,7 @@ impl HalfMessages {
     /// Adds or replaces a half message.
     pub(crate) fn put(&mut self, id: MessageId, half: HalfMessage) {
         self.remove(id);
-        let checks = if half.is_spent { &mut self.spent } else { &mut self.open };
+        let checks = if half.has_exhausted_checks { &mut self.exhausted } else { &mut self.open };
         checks.insert((half.next, id));
         self.by_sent.insert((half.sent, id));
         self.by_id.insert(id, half);
@@ -81,7 +82,7 @@ impl HalfMessages {
         let half = self.by_id.remove(&id)?;
         self.by_sent.remove(&(half.sent, id));
         self.open.remove(&(half.next, id));
-        self.spent.remove(&(half.next, id));
+        self.exhausted.remove(&(half.next, id));
         Some(half)
     }
 
@@ -98,7 +99,7 @@ impl HalfMessages {
     /// When the next half message is rolled back because it was not decided.
     pub(crate) fn next_expiry(&self, retention_ms: u64) -> Option<TimestampMs> {
         let oldest = self.by_sent.first().map(|(sent, _)| sent.plus(retention_ms));
-        oldest.into_iter().chain(self.spent.first().map(|(next, _)| *next)).min()
+        oldest.into_iter().chain(self.exhausted.first().map(|(next, _)| *next)).min()
     }
 
     /// Messages that are rolled back at `now`: first those without an answer to their last check,
@@ -108,9 +109,9 @@ impl HalfMessages {
         retention_ms: u64,
         now: TimestampMs,
     ) -> impl Iterator<Item = MessageId> {
-        let is_unanswered = move |half: &HalfMessage| half.is_spent && half.next <= now;
+        let is_unanswered = move |half: &HalfMessage| half.has_exhausted_checks && half.next <= now;
         let unanswered =
-            self.spent.iter().take_while(move |(next, _)| *next <= now).map(|(_, id)| *id);
+            self.exhausted.iter().take_while(move |(next, _)| *next <= now).map(|(_, id)| *id);
         let old = self.by_sent.iter().take_while(move |(sent, _)| sent.plus(retention_ms) <= now);
         let is_listed = move |id: &MessageId| self.get(*id).is_some_and(is_unanswered);
         unanswered.chain(old.map(|(_, id)| *id).filter(move |id| !is_listed(id)))
@@ -126,8 +127,11 @@ impl HalfMessages {
     pub(crate) fn add_outcome(&mut self, outcome: TransactionOutcome) -> (u64, Option<u64>) {
         let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
         self.load_outcome(number, outcome);
-        let dropped =
-            if self.outcomes.len() > MAX_DECISIONS { self.outcomes.pop_first() } else { None };
+        let dropped = if self.outcomes.len() > MAX_TRANSACTION_OUTCOMES {
+            self.outcomes.pop_first()
+        } else {
+            None
+        };
         if let Some((_, old)) = dropped {
             self.outcome_by_id.remove(&old.id);
         }

@@ -176,9 +176,10 @@ pub(crate) fn message(queue: QueueId, seq: u64) -> [u8; 13] {
     numbered_array(MESSAGE, queue, seq)
 }
 
-/// Names the two rows of which one contains the message at `seq`: its own, and that of its pack.
-pub(crate) fn name_message(queue: QueueId, seq: u64, names: &mut Vec<Key>) {
-    names.extend([numbered(MESSAGE, queue, seq), pack(queue, pack_of(seq))]);
+/// Adds the keys to prefetch for the message at `seq`. It is stored either in its own row or in the
+/// row of its pack.
+pub(crate) fn prefetch_message(queue: QueueId, seq: u64, prefetch: &mut Vec<Key>) {
+    prefetch.extend([numbered(MESSAGE, queue, seq), pack(queue, pack_of(seq))]);
 }
 
 pub(crate) fn delayed(queue: QueueId, epoch: u32, due: TimestampMs, id: MessageId) -> Key {

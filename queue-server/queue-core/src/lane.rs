@@ -109,7 +109,8 @@ pub(crate) struct QueueLane {
     /// A deferred lane that waits for the regular one.
     #[layout(skip)]
     pub(crate) is_held: bool,
-    /// Most messages that a receive can take, see `group_batches`. `None`: the queue has none.
+    /// Most messages that a receive can take, see `group_batches`. `None`: group batches do not
+    /// apply to this lane.
     #[layout(skip)]
     pub(crate) max_batch: Option<u64>,
 }

@@ -66,7 +66,7 @@ pub(crate) struct Lanes {
     ready: u64,
     stale: u64,
     /// The first number of a new lane; higher than every number in a removed lane.
-    fresh: u64,
+    new_lane_start: u64,
     /// The queue is being migrated here, and earlier messages have not arrived yet.
     pub(crate) is_arriving: bool,
     /// See `group_batches`.
@@ -92,7 +92,7 @@ impl Default for Lanes {
             visible: 0,
             ready: 0,
             stale: 0,
-            fresh: 1,
+            new_lane_start: 1,
             is_arriving: false,
             has_batches: false,
             outdated_batches: BTreeSet::new(),
@@ -150,15 +150,15 @@ impl Lanes {
         name.is_default() || self.by_name.contains_key(name)
     }
 
-    /// Whether a message from another queue can be appended, and numbers remain for all messages
-    /// that this queue itself may still accept.
+    /// Whether the lane has a sequence number for a message from another queue. Enough numbers stay
+    /// reserved for all messages that can still be sent to this queue directly.
     pub(crate) fn has_numbers_for_transfer(&self, name: &LaneName) -> bool {
         let lane =
             if name.is_default() { Some(DEFAULT_LANE) } else { self.by_name.get(name).copied() };
         let next = |lane| {
             self.get(lane).map_or(u64::MAX, |it| it.marks.next.saturating_sub(lane_start(lane)))
         };
-        lane.map_or(self.fresh, next) < (1 << LANE_NUMBER_BITS) - (1 << MESSAGE_BITS)
+        lane.map_or(self.new_lane_start, next) < (1 << LANE_NUMBER_BITS) - (1 << MESSAGE_BITS)
     }
 
     pub(crate) fn get(&self, lane: u32) -> Option<&QueueLane> {
@@ -180,9 +180,9 @@ impl Lanes {
         self.get(lane).map_or(u64::MAX, |it| it.marks.floor().max(lane_start(lane)))
     }
 
-    /// The number in the lane with which a new lane starts.
-    pub(crate) const fn fresh(&self) -> u64 {
-        self.fresh
+    /// The first number of a new lane, without the lane bits.
+    pub(crate) const fn new_lane_start(&self) -> u64 {
+        self.new_lane_start
     }
 
     /// Lower bound of when the visible messages were enqueued.
@@ -212,7 +212,7 @@ impl Lanes {
         }
         let lane = u32::try_from(self.used.first_gap(1)).unwrap_or(u32::MAX);
         assert!(u64::from(lane) <= MAX_LANES, "the caller checks the limit on lanes");
-        let next = lane_start(lane).saturating_add(self.fresh);
+        let next = lane_start(lane).saturating_add(self.new_lane_start);
         let served = self.scheduler.new_lane(name, now);
         let is_held = self.must_wait(name);
         let marks = Watermarks::starting_at(next);
@@ -228,23 +228,23 @@ impl Lanes {
         self.lanes.insert(lane, Box::new(it));
     }
 
-    /// Keeps a lane for a delayed message that will be appended at `due`.
-    pub(crate) fn expect_delayed(&mut self, lane: u32, due: TimestampMs) {
+    /// Keeps a lane alive for a delayed message that will be appended at `due`.
+    pub(crate) fn reserve_for_delayed(&mut self, lane: u32, due: TimestampMs) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| lane.last_due = lane.last_due.max(due));
-            self.expect_message(lane);
+            self.reserve(lane);
         }
     }
 
-    /// Keeps a lane for a message that will be appended later.
-    pub(crate) fn expect_message(&mut self, lane: u32) {
+    /// Keeps a lane alive for a message that will be appended later.
+    pub(crate) fn reserve(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| lane.expected = lane.expected.saturating_add(1));
         }
     }
 
-    /// Undoes [`Self::expect_message`]: the message was appended, or dropped.
-    pub(crate) fn end_expectation(&mut self, lane: u32) {
+    /// Undoes [`Self::reserve`]: the message was appended, or dropped.
+    pub(crate) fn release_reservation(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| {
                 lane.expected = lane.expected.saturating_sub(1);
@@ -261,7 +261,7 @@ impl Lanes {
         self.change(lane, |lane| lane.append(enqueued)).unwrap_or_default()
     }
 
-    /// Visible messages of a lane are received; the lane was served until `now`.
+    /// Marks `count` visible messages of a lane as leased, and sets its service time to `now`.
     pub(crate) fn deliver(&mut self, lane: u32, count: u64, now: u64) {
         let name = self.change(lane, |lane| {
             lane.served = ServiceTime { lane: now, tenant: now };
@@ -314,7 +314,7 @@ impl Lanes {
     }
 
     pub(crate) fn set_max_batch(&mut self, lane: u32, max_batch: Option<u64>) {
-        // It is not part of the row.
+        // `max_batch` is not stored, so changing it must not mark the lane as dirty.
         let was_dirty = self.dirty.contains(&lane);
         self.change(lane, |lane| lane.max_batch = max_batch);
         if !was_dirty {
@@ -359,7 +359,7 @@ impl Lanes {
         });
     }
 
-    /// Drops every visible message, and expects no delayed one any more.
+    /// Drops every visible message, and releases all reservations for delayed and half messages.
     pub(crate) fn purge(&mut self) {
         let numbers: Vec<u32> = self.lanes.keys().copied().collect();
         for lane in numbers {
@@ -389,10 +389,11 @@ impl Lanes {
         let Some(it) = self.lanes.remove(&lane) else { return };
         self.by_name.remove(&it.name);
         self.used.take(u64::from(lane), u64::from(lane).saturating_add(1), 1);
-        self.fresh = self.fresh.max(it.marks.next.saturating_sub(lane_start(lane)));
+        self.new_lane_start =
+            self.new_lane_start.max(it.marks.next.saturating_sub(lane_start(lane)));
         self.dirty.insert(lane);
-        if let Some((heir, served)) = self.scheduler.remove(lane, &it.name, it.served) {
-            self.change(heir, |lane| lane.served.tenant = served);
+        if let Some((successor, served)) = self.scheduler.remove(lane, &it.name, it.served) {
+            self.change(successor, |lane| lane.served.tenant = served);
         }
         if !it.name.group.is_empty() && !it.name.is_deferred {
             let deferred = self.by_name.get(&it.name.sibling(true)).copied();
@@ -450,10 +451,14 @@ impl Lanes {
     }
 
     /// Loads the default lane.
-    pub(crate) fn load_default(&mut self, (marks, served): (Watermarks, ServiceTime), fresh: u64) {
+    pub(crate) fn load_default(
+        &mut self,
+        (marks, served): (Watermarks, ServiceTime),
+        new_lane_start: u64,
+    ) {
         self.change(DEFAULT_LANE, |lane| (lane.marks, lane.served) = (marks, served));
         self.scheduler.insert(DEFAULT_LANE, &LaneName::default(), served);
-        self.fresh = fresh;
+        self.new_lane_start = new_lane_start;
     }
 
     /// Loads the row of a lane.

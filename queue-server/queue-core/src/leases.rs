@@ -127,7 +127,7 @@ impl Leases {
         }
     }
 
-    /// Loads that a pack has a row, after its leases.
+    /// Records that a pack has a stored row. Call it after the leases of the pack are loaded.
     pub(crate) fn load_pack(&mut self, pack: u64) {
         self.packs.insert(pack);
         self.dirty_packs.remove(&pack);

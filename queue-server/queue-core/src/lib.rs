@@ -2,7 +2,7 @@
 //!
 //! Three replicas apply the same commands and must get the same state. So this crate uses no clock,
 //! randomness, I/O or floats: time is a field of the log entry, and rows are read before a command
-//! is applied.
+//! is applied (the command lists the keys to prefetch).
 //!
 //! ```text
 //!  Command ──> QueueMachine ──> Queue ──> lanes: ready positions, message ids

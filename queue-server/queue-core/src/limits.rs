@@ -21,13 +21,13 @@ pub const QUEUE_ID_BITS: u32 = 20;
 pub const MAX_QUEUE_ID: u32 = (1 << QUEUE_ID_BITS) - 1;
 /// Bits of the group in a message id.
 pub const GROUP_BITS: u32 = 8;
-/// Bits of the message number of a queue in a message id.
+/// Bits of the per-queue counter in a message id.
 pub const MESSAGE_BITS: u32 = 36;
-/// Bits of the delivery count of a queue in a delivery number.
+/// Bits of the per-queue counter in a delivery number.
 pub const DELIVERY_BITS: u32 = 44;
-/// After a restore from a copy that may lack the latest ids, a counter skips one in this many of
-/// its remaining ids: about four billion messages of a queue. The ids never run out, however often
-/// this happens.
+/// After a restore from a copy that may lack the latest ids, each counter advances by its remaining
+/// ids divided by this number: about four billion for the message ids of a queue. Repeated restores
+/// therefore never exhaust the ids.
 pub const ID_SKIP_DIVISOR: u64 = 16;
 /// Bits of a lane in a sequence number.
 pub const LANE_BITS: u32 = 24;
@@ -45,7 +45,7 @@ pub const PRIORITY_DEFAULT: u8 = 4;
 /// Bytes of a tenant's name.
 pub const MAX_TENANT_BYTES: usize = 128;
 /// Bytes of a message group's name.
-pub const MAX_GROUP_BYTES: usize = 128;
+pub const MAX_MESSAGE_GROUP_BYTES: usize = 128;
 /// Bytes of a deduplication id, an idempotency key, or the id of a redrive.
 pub const MAX_DEDUP_ID_BYTES: usize = 128;
 /// Maximum of `dedup_window_s`.
@@ -91,11 +91,11 @@ pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
 pub const MAX_METADATA_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum and default of a topic's `retention_s` (CMQ: one day).
 pub const MAX_TOPIC_RETENTION_S: u32 = 86_400;
-/// Maximum limit of a dead-letter policy.
+/// Largest `limit` of a dead-letter policy that counts receives or failures.
 pub const MAX_DEAD_LETTER_LIMIT: u32 = 1_000;
-/// Minimum limit of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
+/// Smallest `limit` of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
 pub const MIN_DEAD_LETTER_AGE_S: u32 = 300;
-/// Maximum limit of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
+/// Largest `limit` of a dead-letter policy by age (CMQ: MaxTimeToLive). Units: seconds.
 pub const MAX_DEAD_LETTER_AGE_S: u32 = 43_200;
 /// Minimum of `first_check_s`.
 pub const MIN_FIRST_CHECK_S: u32 = 1;
@@ -125,12 +125,12 @@ pub const BACKOFF_MS: (u64, u64) = (10_000, 20_000);
 /// Retries of the strategy `ExponentialDecay` (CMQ 406/4552: 176, about a day).
 pub const DECAY_RETRIES: u32 = 176;
 /// Longest delay before such a retry.
-pub const MAX_DECAY_MS: u64 = 512_000;
+pub const MAX_DECAY_DELAY_MS: u64 = 512_000;
 /// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
 /// 4 s and so on, up to this.
 pub const MAX_FORWARD_RETRY_MS: u64 = 60_000;
-/// For how long pushes are also signed with the secret before the last change, so that subscribers
-/// can change to the new one.
+/// How long pushes are also signed with the previous secret after a rotation, so that subscribers
+/// have time to switch.
 pub const SECRET_OVERLAP_MS: u64 = 86_400_000;
 
 /// Redrives that a queue remembers, including the last one.
@@ -145,8 +145,8 @@ pub const MAX_REDRIVE_RATE: u32 = 100_000;
 pub const REDRIVE_POLL_MS: u64 = 1_000;
 /// Delay after which a redrive tries again if its target is missing or full.
 pub const REDRIVE_RETRY_MS: u64 = 5_000;
-/// Migrations from one group to others, including finished ones, which redirect to the new group:
-/// about 150 bytes each.
+/// Outgoing migrations of one group, about 150 bytes each. Finished ones count, since they stay as
+/// redirects to the new group.
 pub const MAX_MIGRATIONS: usize = 10_000;
 /// Messages that one item of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;
@@ -171,7 +171,7 @@ pub const MAX_MESSAGE_ATTRIBUTES: usize = 16;
 pub const MAX_ATTRIBUTE_NAME_BYTES: usize = 1_024;
 /// Longest delay of a message: 400 days.
 pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
-/// Longest lease, and longest time from a receive to the end of a lease that `Settle` has changed.
+/// Longest lease. `Settle` cannot extend a lease beyond this time after the receive.
 pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
 /// Delayed messages of one queue (CMQ, 2020: 1,000,000).
@@ -184,27 +184,27 @@ pub const MAX_UNSETTLED: u64 = 2_000_000;
 pub const MAX_HALF_MESSAGES_PER_QUEUE: u64 = 10_000;
 /// Longest time between two checks of a half message.
 pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
-/// Decisions about half messages that a queue remembers to recognize repeated ones.
-pub const MAX_DECISIONS: usize = 1_024;
+/// Commits and rollbacks that a queue remembers, so that repeating one succeeds.
+pub const MAX_TRANSACTION_OUTCOMES: usize = 1_024;
 /// Positions in one rewind command: at most one for each lane.
 pub const MAX_REWIND_POSITIONS: usize = 1_024;
 
 /// Events that one queue keeps.
 pub const MAX_EVENTS_PER_QUEUE: u64 = 1_000_000;
 /// How long an event is kept: three days.
-pub const MAX_EVENT_MS: u64 = 3 * 86_400_000;
+pub const EVENT_RETENTION_MS: u64 = 3 * 86_400_000;
 /// Events that one item of a tick erases.
-pub const MAX_EVENTS_ERASE: u64 = 1_024;
+pub const MAX_ERASED_EVENTS: u64 = 1_024;
 /// Events that a message trace contains: of the message, and of its queue.
 pub const MAX_TRACE_EVENTS: usize = 1_000;
 /// Rows that one search, or the lookup of one message, reads.
 pub const MAX_SEARCH_ROWS: usize = 1_000;
 /// Bytes of bodies that one search reads.
 pub const MAX_SEARCH_BODY_BYTES: usize = 16 * 1024 * 1024;
-/// Bytes of the text for which a search looks.
-pub const MAX_SEARCH_BYTES: usize = 256;
+/// Bytes of the search text.
+pub const MAX_SEARCH_TEXT_BYTES: usize = 256;
 /// Messages, queues, topics or subscriptions in one page of a list.
-pub const MAX_LIST: usize = 128;
+pub const MAX_LIST_ITEMS: usize = 128;
 
 /// Key pairs of a cluster.
 pub const MAX_KEY_PAIRS: usize = 1_000;
@@ -228,7 +228,7 @@ pub const MAX_TICK_EVENT_ERASES: usize = 4;
 /// Items of one tick that erase messages.
 pub const MAX_TICK_ERASES: usize = 4;
 /// Messages that one item of a tick erases.
-pub const MAX_ERASE: usize = 4_096;
+pub const MAX_ERASED_MESSAGES: usize = 4_096;
 /// Bytes of the bodies that one tick sends to other groups. A larger body is sent alone. Forwarded
 /// and redriven messages, and dead letters by age, use at most half of it.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
@@ -237,23 +237,23 @@ pub const MAX_IN_TRANSIT: usize = 10_000;
 /// Delay before retrying a dead letter that the dead-letter queue rejected.
 pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
 
-/// Consecutive sequence numbers that share a row.
+/// Positions in one page of the message index. A page is stored as a unit.
 pub const PAGE: u64 = 4_096;
 /// Ranges or runs in the row of a page: at worst one for each number.
 pub const MAX_PAGE_PIECES: usize = 4_096;
 /// Consecutive messages, or deliveries, that may share a row.
 pub const PACK_SIZE: u64 = 32;
-/// Delayed messages are counted in memory for spans of 2 to this power milliseconds.
+/// Delayed messages are counted in memory in time buckets of `1 << DELAY_SPAN_BITS` milliseconds.
 pub const DELAY_SPAN_BITS: u32 = 10;
 
 /// Bytes of a message in a command besides its body and headers, with room for the rest of the
 /// command.
 const MESSAGE_FRAME_BYTES: usize = 2_048;
 /// Rows that a command reads for each message.
-const ROWS_OF_MESSAGE: usize = 2;
+const ROWS_PER_MESSAGE: usize = 2;
 /// Rows that one tick reads, without migrations.
 const MAX_TICK_ROWS: u64 =
-    (ROWS_OF_MESSAGE * MAX_TICK_ITEMS) as u64 + MAX_TICK_EVENT_ERASES as u64 * MAX_EVENTS_ERASE;
+    (ROWS_PER_MESSAGE * MAX_TICK_ITEMS) as u64 + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
 
 // Ids.
 const _: () = assert!(GROUP_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);
@@ -268,7 +268,8 @@ const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
 const _: () = assert!(PAGE <= u16::MAX as u64 && MAX_PAGE_PIECES as u64 == PAGE);
 const _: () = assert!(PAGE.is_multiple_of(PACK_SIZE) && PACK_SIZE <= u8::MAX as u64);
 
-// A migrated queue has at worst two lanes for each former one, and half as many new ones.
+// During a migration, each lane may have a deferred twin, and new messages may create up to half of
+// the per-queue limit in addition.
 const _: () = assert!(2 * MAX_LANES_PER_QUEUE + MAX_LANES_PER_QUEUE / 2 <= MAX_LANES);
 
 // Attributes.
@@ -294,17 +295,17 @@ const _: () =
     assert!(MAX_SEND_BYTES + MAX_BATCH * MESSAGE_FRAME_BYTES < machine::limits::MAX_COMMAND_BYTES);
 const _: () = assert!(MAX_TICK_ROWS <= machine::limits::MAX_ROWS_PER_COMMAND as u64);
 const _: () =
-    assert!(ROWS_OF_MESSAGE * MAX_REWIND_POSITIONS <= machine::limits::MAX_ROWS_PER_COMMAND);
+    assert!(ROWS_PER_MESSAGE * MAX_REWIND_POSITIONS <= machine::limits::MAX_ROWS_PER_COMMAND);
 const _: () = assert!(MAX_TICK_ERASES <= MAX_TICK_ITEMS);
 const _: () = assert!(MAX_TICK_FORWARDS < MAX_TICK_ITEMS && MAX_TICK_REDRIVES < MAX_TICK_ITEMS);
 const _: () = assert!(
-    ROWS_OF_MESSAGE * (MAX_TICK_ITEMS + MAX_TICK_REDRIVES * MAX_REDRIVE_PICKS)
+    ROWS_PER_MESSAGE * (MAX_TICK_ITEMS + MAX_TICK_REDRIVES * MAX_REDRIVE_PICKS)
         <= machine::limits::MAX_ROWS_PER_COMMAND
 );
 const _: () = assert!(
     MAX_TICK_ROWS
         + (MAX_TICK_MIGRATIONS
-            * (ROWS_OF_MESSAGE * MAX_MIGRATION_MESSAGES + MAX_MIGRATION_DEDUP_IDS))
+            * (ROWS_PER_MESSAGE * MAX_MIGRATION_MESSAGES + MAX_MIGRATION_DEDUP_IDS))
             as u64
         <= machine::limits::MAX_ROWS_PER_COMMAND as u64
 );

@@ -41,7 +41,7 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     })?;
     for_each_row(rows, keys::LEASES, &mut machine, load_leases)?;
     for_each_row(rows, keys::ATTEMPTS, &mut machine, |queue, seq, value| {
-        queue.returned.extend(queue.index.find_id(seq).map(|id| (id, seq)));
+        queue.redeliveries.extend(queue.index.find_id(seq).map(|id| (id, seq)));
         queue.attempts.insert(seq, AttemptsRow::from_bytes(value)?.0);
         Ok(())
     })?;
@@ -160,7 +160,7 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
     scan(rows, keys::COUNTERS, &mut |mut key, value| {
         let queue = queue_of(machine, &mut key)?;
         let row = CountersRow::from_bytes(value)?;
-        queue.lanes.load_default(row.default_lane, row.fresh);
+        queue.lanes.load_default(row.default_lane, row.new_lane_start);
         queue.counters = row.counters;
         key.end()
     })?;

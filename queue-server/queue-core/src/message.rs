@@ -1,6 +1,5 @@
 //! The row of a message: everything but its body, which is stored under the message's id. Sends,
-//! receives and acks work without it. Plain messages share rows, see
-//! `packed_messages`.
+//! receives and acks do not read this row. Plain messages share rows, see `packed_messages`.
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, Rows, TimestampMs};
@@ -163,7 +162,7 @@ pub(crate) fn size(body: &Bytes, headers: &[Header]) -> usize {
     headers.iter().fold(body.len(), |bytes, header| bytes.saturating_add(header_bytes(header)))
 }
 
-/// Reads a row that was named by the command. `None`: it does not exist.
+/// Reads a prefetched row. `None`: it does not exist.
 pub(crate) fn read(key: &[u8], rows: &Rows) -> Option<MessageRow> {
     let row = rows.get(key).map(MessageRow::from_bytes)?;
     assert!(row.is_ok(), "the row of a message can be decoded");

@@ -13,7 +13,7 @@ use crate::event::{EventKind, NewEvent, QueueEvent};
 use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::lanes::lane_of;
-use crate::limits::{MAX_LIST, MAX_TRACE_EVENTS};
+use crate::limits::{MAX_LIST_ITEMS, MAX_TRACE_EVENTS};
 use crate::load::row_error;
 use crate::queue::Queue;
 use crate::queue_machine::QueueMachine;
@@ -121,7 +121,7 @@ impl QueueMachine {
             None => first_event_since(rows, queue, from)?,
         };
         let end = first
-            .saturating_add(u64::try_from(limit.min(MAX_LIST)).unwrap_or(0))
+            .saturating_add(u64::try_from(limit.min(MAX_LIST_ITEMS)).unwrap_or(0))
             .min(queue.events.next);
         let numbers: Vec<_> = (first..end).map(|number| (queue.id, number)).collect();
         let mut events = read_events(rows, &numbers)?;

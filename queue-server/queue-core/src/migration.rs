@@ -18,17 +18,17 @@ use crate::refusal::Refusal;
 /// The progress of a migration at its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum MigrationPhase {
-    /// The target has to create the queue. The queue is used here.
+    /// Waiting for the target to create the queue. The source still serves clients.
     #[layout(tag = 1)]
     Requested,
-    /// Deduplication ids are sent. The queue is used here.
+    /// Deduplication ids are being sent. The source still serves clients.
     #[layout(tag = 2)]
     DedupIds,
     /// After the cutover, leased and half messages are sent. The queue cannot be used until the
     /// target opens it.
     #[layout(tag = 3)]
     Leases,
-    /// The queue is used at the target; the other messages follow.
+    /// The target serves clients; the remaining messages are being sent.
     #[layout(tag = 4)]
     Backlog,
     /// The target has all messages.
@@ -83,7 +83,7 @@ pub struct OutgoingMigration {
     pub(crate) target: QueueId,
     /// Identifies this migration in its group.
     pub(crate) number: u64,
-    /// Number of batches that were sent. A tick with another one is obsolete.
+    /// Number of batches that were sent. A batch with a different step number is obsolete.
     pub(crate) step: u64,
     /// The last deduplication window that was sent.
     pub(crate) cursor: DedupWindow,

@@ -76,16 +76,16 @@ pub enum MigratingMessage {
 }
 
 impl MigratingMessage {
-    /// Names the rows of the message.
-    fn keys(&self, queue: QueueId, named: &mut Vec<Key>) {
+    /// Adds the keys to prefetch for the message.
+    fn keys(&self, queue: QueueId, prefetch: &mut Vec<Key>) {
         match self {
             Self::Ready { seq, .. } | Self::Leased { seq, .. } => {
-                keys::name_message(queue, *seq, named);
+                keys::prefetch_message(queue, *seq, prefetch);
             }
             Self::Delayed { epoch, due, id, .. } => {
-                named.push(keys::delayed(queue, *epoch, *due, *id));
+                prefetch.push(keys::delayed(queue, *epoch, *due, *id));
             }
-            Self::Half { id, .. } => named.push(keys::half(queue, *id)),
+            Self::Half { id, .. } => prefetch.push(keys::half(queue, *id)),
         }
     }
 
@@ -100,16 +100,16 @@ impl MigratingMessage {
 }
 
 impl MigrationBatch {
-    /// Names the rows that `apply` may read.
-    pub(crate) fn keys(&self, queue: QueueId, named: &mut Vec<Key>) {
-        named.extend(self.windows.iter().map(|window| keys::dedup_window(queue, *window)));
-        self.messages.iter().for_each(|message| message.keys(queue, named));
+    /// Adds the keys to prefetch: the rows that `apply` may read.
+    pub(crate) fn keys(&self, queue: QueueId, prefetch: &mut Vec<Key>) {
+        prefetch.extend(self.windows.iter().map(|window| keys::dedup_window(queue, *window)));
+        self.messages.iter().for_each(|message| message.keys(queue, prefetch));
     }
 }
 
 impl WorkFinder<'_> {
-    /// Adds a batch of some migrations: first those with a queue that is unavailable until it has
-    /// arrived, then those that have waited longest.
+    /// Adds one batch each for a limited number of migrations. Those in the `Leases` phase come
+    /// first, since their queue is unavailable; then those that have waited longest.
     pub(crate) fn add_migrations(&mut self) -> Result<(), StoreFailure> {
         let machine = self.machine;
         let sending = machine.outgoing.values().filter(|migration| migration.phase.is_sending());
@@ -117,9 +117,9 @@ impl WorkFinder<'_> {
         sending.sort_by_key(|migration| {
             (migration.phase != MigrationPhase::Leases, migration.changed)
         });
-        let most = self.items.len().saturating_add(MAX_TICK_MIGRATIONS);
+        let limit = self.items.len().saturating_add(MAX_TICK_MIGRATIONS);
         for migration in sending {
-            if self.items.len() >= most {
+            if self.items.len() >= limit {
                 break;
             }
             let Some(queue) = machine.queues.get(&migration.queue) else { continue };

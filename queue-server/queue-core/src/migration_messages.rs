@@ -105,5 +105,5 @@ pub(crate) enum MigratedState {
         is_parked: bool,
     },
     #[layout(tag = 4)]
-    Half { next: TimestampMs, checks: u32, is_spent: bool },
+    Half { next: TimestampMs, checks: u32, has_exhausted_checks: bool },
 }

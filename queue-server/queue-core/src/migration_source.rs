@@ -43,9 +43,9 @@ impl QueueMachine {
         let is_known = self.outgoing.contains_key(stored_name(name));
         Refusal::TooManyQueues.unless(is_known || self.outgoing.len() < MAX_MIGRATIONS)?;
         check_group(Some(to))?;
-        let is_redriven =
+        let has_running_redrive =
             self.redrives.get(&id).is_some_and(|job| job.state == RedriveState::Running);
-        Refusal::RedriveRunning.unless(!is_redriven)?;
+        Refusal::RedriveRunning.unless(!has_running_redrive)?;
         let is_migrating = self.is_migrating_away(id) || self.incoming.contains_key(&id);
         Refusal::QueueMigrating.unless(!is_migrating)?;
         Refusal::MigrationToSameGroup.unless(to != context.group)?;
@@ -138,9 +138,9 @@ impl QueueMachine {
     }
 
     fn requested_migration(&self, number: u64) -> Option<OutgoingMigration> {
-        let is_it =
+        let is_requested =
             |it: &&OutgoingMigration| it.number == number && it.phase == MigrationPhase::Requested;
-        self.outgoing.values().find(is_it).cloned()
+        self.outgoing.values().find(is_requested).cloned()
     }
 
     /// The target has created the queue. If the migration was cancelled meanwhile, the target
@@ -195,7 +195,7 @@ impl QueueMachine {
             return WorkOutcome::NotDue;
         };
         if migration.phase == MigrationPhase::DedupIds {
-            self.hold_back_windows(&migration, &mut batch);
+            self.postpone_windows(&migration, &mut batch);
         }
         migration.step = migration.step.saturating_add(1);
         migration.changed = context.now;
@@ -215,12 +215,12 @@ impl QueueMachine {
         WorkOutcome::Done
     }
 
-    /// Postpones until after the cutover the deduplication windows that end later than a new window
-    /// would.
+    /// Removes from the batch the deduplication windows that end later than a new window would.
+    /// They are sent after the cutover.
     ///
     /// Windows are sent in the order of their ends. If `dedup_window_s` was reduced, a new window
     /// may end before older ones and would be skipped.
-    fn hold_back_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
+    fn postpone_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
         let Some(queue) = self.queues.get(&migration.queue) else { return };
         let next = queue.earliest_window_end(migration.changed);
         let count = batch.windows.len();
@@ -236,9 +236,10 @@ impl QueueMachine {
         rows: &mut Rows,
     ) {
         let id = migration.queue;
-        // The answers to messages in transit arrive in this group.
-        let has_answers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
-        if migration.phase == MigrationPhase::DedupIds && is_last_window && has_answers {
+        // The cutover waits for messages in transit, since the replies to them arrive in this
+        // group.
+        let has_no_transfers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
+        if migration.phase == MigrationPhase::DedupIds && is_last_window && has_no_transfers {
             migration.phase = MigrationPhase::Leases;
             self.names.remove(stored_name(&migration.name));
             self.forget_redrive(id, rows);
@@ -332,7 +333,7 @@ impl Queue {
                 MigratedState::Half {
                     next: half.next,
                     checks: half.checks,
-                    is_spent: half.is_spent,
+                    has_exhausted_checks: half.has_exhausted_checks,
                 }
             }
             MigratingMessage::Ready { seq, .. } => {
@@ -352,7 +353,7 @@ impl Queue {
                 rows.drop_body(id.body());
                 self.delays.remove(due);
                 let lane = self.lane_for(&row);
-                self.lanes.end_expectation(lane);
+                self.lanes.release_reservation(lane);
                 MigratedState::Delayed
             }
         };

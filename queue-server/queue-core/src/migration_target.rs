@@ -173,7 +173,8 @@ impl QueueMachine {
         Ok(())
     }
 
-    /// Whether a queue that is not open yet accepts a message that `from` transfers on its own.
+    /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
+    /// from the group `from`.
     ///
     /// The source's own transfers come before the record that opens the queue, so they may use any
     /// free lane. Other groups may use only half of the lanes; the rest is reserved for migrated
@@ -206,9 +207,9 @@ impl QueueMachine {
         let Some(migration) = self.incoming.get(&target).copied() else { return };
         let name = self.change(target, |queue| {
             let counters = &mut queue.counters;
-            // Clients cannot send to a queue that is not open. If it has counted messages
-            // nevertheless, this copy was restored from before the opening, and receipts may exist
-            // that were assigned since.
+            // Clients cannot send to a queue that is not open. If its message counter has advanced
+            // anyway, this copy was restored from a state before the queue was opened, and clients
+            // may hold receipts that were assigned since.
             let is_restored = counters.next_message > 1;
             let next_delivery =
                 if is_restored { advance_deliveries(next_delivery) } else { next_delivery };
@@ -275,11 +276,11 @@ impl Queue {
                 self.add_delayed(&row, rows);
                 0
             }
-            MigratedState::Half { next, checks, is_spent } => {
+            MigratedState::Half { next, checks, has_exhausted_checks } => {
                 rows.put(keys::half(self.id, id), row.to_bytes());
                 let lane = self.lane_for(&row);
-                self.lanes.expect_message(lane);
-                let half = HalfMessage { sent: row.sent, next, checks, is_spent, lane };
+                self.lanes.reserve(lane);
+                let half = HalfMessage { sent: row.sent, next, checks, has_exhausted_checks, lane };
                 self.put_half(id, half, rows);
                 0
             }

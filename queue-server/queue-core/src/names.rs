@@ -39,11 +39,11 @@ pub fn stored_name(name: &str) -> &str {
     name.strip_suffix(".0").unwrap_or(name)
 }
 
-/// Whether a list that is searched for `search` shows `name`. A search ignores the case.
+/// Whether `name` contains `search`, ignoring ASCII case.
 #[must_use]
 pub fn matches_search(name: &str, search: &str) -> bool {
-    let is_search = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
-    search.is_empty() || name.as_bytes().windows(search.len()).any(is_search)
+    let is_match = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
+    search.is_empty() || name.as_bytes().windows(search.len()).any(is_match)
 }
 
 #[cfg(test)]

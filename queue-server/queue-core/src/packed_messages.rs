@@ -125,7 +125,8 @@ impl OpenPack {
         }
     }
 
-    /// Ends a batch after which `next` is the next position.
+    /// Writes the pack at the end of a batch, and closes it if the next position, `next`, is in
+    /// another pack.
     pub(crate) fn write(&mut self, queue: QueueId, next: u64, rows: &mut Rows) {
         self.write_if_dirty(queue, rows);
         if self.number != pack_of(next) {

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! An ack contains only the receipt, so the receipt has to identify the partition; queue ids are
-//! assigned by each group on its own. The day, and a count that starts with the time of day, make a
-//! recreated partition continue after every receipt of its predecessor.
+//! assigned by each group on its own. The receipt also contains the day of creation, and the count
+//! starts at a value derived from the time of day. So the receipts of a recreated partition are
+//! higher than all those of its predecessor.
 
 use machine::TimestampMs;
 
@@ -69,7 +70,8 @@ pub(crate) fn is_storable_name(name: &str) -> bool {
     is_queue_name(name) || is_partition_name(name)
 }
 
-/// The delivery count of a new queue. That of a partition contains all bits of its receipts.
+/// The initial delivery count of a queue. For a partition, the count is the whole receipt,
+/// including the prefix.
 pub(crate) fn first_delivery(name: &str, now: TimestampMs) -> u64 {
     let (_, Some(partition @ 1..)) = split_partition_name(name) else { return 1 };
     let (day, time_of_day) = (now.0.wrapping_div(DAY_MS), now.0.wrapping_rem(DAY_MS));

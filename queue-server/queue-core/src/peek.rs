@@ -49,11 +49,11 @@ impl QueueMachine {
         queue: QueueId,
         checks: &[TransactionCheck],
     ) -> Result<Vec<MessageView>, StoreFailure> {
-        self.read_halves(rows, queue, checks.iter().map(|check| (check.id, check.next)))
+        self.read_half_messages(rows, queue, checks.iter().map(|check| (check.id, check.next)))
     }
 
     /// Reads half messages, given with the time of their next check.
-    pub(crate) fn read_halves(
+    pub(crate) fn read_half_messages(
         &self,
         rows: &dyn RowSource,
         queue: QueueId,

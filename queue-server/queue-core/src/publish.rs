@@ -60,13 +60,12 @@ impl QueueMachine {
         for (queue, indexes) in &matches {
             let subscription = self.topics.subscriptions.get(queue);
             let format = subscription.map_or(NotifyFormat::Simplified, |it| it.attributes.format);
-            for (message, id_of_message) in
+            for (message, message_id) in
                 indexes.iter().filter_map(|index| Some((messages.get(*index)?, *ids.get(*index)?)))
             {
                 let (topic, tags) = (name.clone(), message.tags.clone());
-                let published =
-                    TopicOrigin { topic, topic_id: id, id: id_of_message, tags, format };
-                self.copy(context, *queue, (message, published), rows);
+                let published = TopicOrigin { topic, topic_id: id, id: message_id, tags, format };
+                self.append_copy(context, *queue, (message, published), rows);
                 copies = copies.saturating_add(1);
             }
         }
@@ -96,12 +95,13 @@ impl QueueMachine {
         let key = DedupKey::Publish { topic, key };
         Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
         let found = self.topics.by_id.get(&topic);
-        let oldest = found.and_then(|topic| topic.subscriptions.values().min().copied());
-        if let Some(queue) = oldest.and_then(|queue| self.live(queue)) {
+        let oldest_subscription =
+            found.and_then(|topic| topic.subscriptions.values().min().copied());
+        if let Some(queue) = oldest_subscription.and_then(|queue| self.live(queue)) {
             queue.check_dedup_room(1)?;
         }
         let reply = self.publish(context, topic, messages, rows)?;
-        if let (Some(queue), Reply::Published { ids, .. }) = (oldest, &reply) {
+        if let (Some(queue), Reply::Published { ids, .. }) = (oldest_subscription, &reply) {
             let repeat = Reply::Published { ids: ids.clone(), copies: 0, readied: Vec::new() };
             let entry = DedupEntry { key, result: FirstResult::Send(repeat) };
             self.change(queue, |queue| queue.remember(entry, context.now, rows));
@@ -139,7 +139,7 @@ impl QueueMachine {
         topic.subscriptions.values().filter_map(matching).collect()
     }
 
-    fn copy(
+    fn append_copy(
         &mut self,
         context: &Context,
         queue: QueueId,

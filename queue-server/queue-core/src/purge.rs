@@ -9,7 +9,7 @@ use crate::event::{EventKind, NewEvent};
 use crate::ids::DeliveryNumber;
 use crate::lanes::lane_start;
 use crate::leases::Lease;
-use crate::limits::MAX_ERASE;
+use crate::limits::MAX_ERASED_MESSAGES;
 use crate::queue::Queue;
 
 impl Queue {
@@ -26,7 +26,7 @@ impl Queue {
             self.counters.stale_delays = self.counters.stale_delays.saturating_add(delayed);
             self.counters.delay_epoch = self.counters.delay_epoch.saturating_add(1);
         }
-        let dropped = visible.saturating_add(delayed).saturating_add(self.drop_halves(rows));
+        let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
         // A message in transit is dropped if it comes back.
         let parked = self.list_leases(usize::MAX, |it| it.is_parked && !it.is_in_transit);
@@ -40,10 +40,11 @@ impl Queue {
     }
 
     /// Erases a limited number of dropped messages; of a deleted queue, leased ones too.
-    pub(crate) fn erase_some(&mut self, rows: &mut Rows) -> WorkOutcome {
-        let mut stale = self.take_stale(MAX_ERASE);
-        stale.append(&mut self.retained.take_stale(MAX_ERASE.saturating_sub(stale.len())));
-        let room = MAX_ERASE.saturating_sub(stale.len());
+    pub(crate) fn erase_batch(&mut self, rows: &mut Rows) -> WorkOutcome {
+        let mut stale = self.take_stale(MAX_ERASED_MESSAGES);
+        stale
+            .append(&mut self.retained.take_stale(MAX_ERASED_MESSAGES.saturating_sub(stale.len())));
+        let room = MAX_ERASED_MESSAGES.saturating_sub(stale.len());
         let leased =
             if self.definition.is_deleted { self.list_leases(room, |_| true) } else { Vec::new() };
         if stale.is_empty() && leased.is_empty() {

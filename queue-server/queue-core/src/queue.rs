@@ -49,9 +49,9 @@ pub(crate) struct Queue {
     pub(crate) in_transit: BTreeSet<u64>,
     /// Attempts of ready messages that were received before, by position.
     pub(crate) attempts: BTreeMap<u64, DeliveryAttempts>,
-    /// Ids and positions of messages that have outlived a delivery: those with `attempts`, and
-    /// those that are leased again. A stale receipt finds its message here.
-    pub(crate) returned: BTreeSet<(MessageId, u64)>,
+    /// Ids and positions of messages that were delivered before and are ready or leased again. A
+    /// settlement with a stale receipt looks its message up here.
+    pub(crate) redeliveries: BTreeSet<(MessageId, u64)>,
     /// The leases in message groups by position, if the queue has group batches.
     pub(crate) batch_leases: BTreeMap<u64, DeliveryNumber>,
     pub(crate) delays: DelayedCounts,
@@ -78,7 +78,7 @@ impl Queue {
             leases: Leases::default(),
             in_transit: BTreeSet::new(),
             attempts: BTreeMap::new(),
-            returned: BTreeSet::new(),
+            redeliveries: BTreeSet::new(),
             batch_leases: BTreeMap::new(),
             delays: DelayedCounts::default(),
             halves: HalfMessages::default(),
@@ -241,7 +241,7 @@ impl Queue {
         seq
     }
 
-    /// The message at `seq`; it may have been removed. Invariant: the command named its rows.
+    /// The message at `seq`; it may have been removed. Invariant: its rows were prefetched.
     pub(crate) fn message(&self, seq: u64, rows: &Rows) -> Option<MessageRow> {
         if !self.index.is_packed(seq) {
             return message::read(&keys::message(self.id, seq), rows);
@@ -259,7 +259,7 @@ impl Queue {
     pub(crate) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
         self.leases.put(delivery, lease);
         if lease.attempts.received > 1 {
-            self.returned.insert((self.index.id(lease.seq), lease.seq));
+            self.redeliveries.insert((self.index.id(lease.seq), lease.seq));
         }
         if self.is_in_batch_lane(lease.seq) {
             self.batch_leases.insert(lease.seq, delivery);
@@ -272,7 +272,7 @@ impl Queue {
             self.lanes.end_lease(lease.seq);
             self.batch_leases.remove(&lease.seq);
             if lease.attempts.received > 1 {
-                self.returned.remove(&(self.index.id(lease.seq), lease.seq));
+                self.redeliveries.remove(&(self.index.id(lease.seq), lease.seq));
             }
         }
     }
@@ -313,14 +313,14 @@ impl Queue {
             Some(_) => rows.put(key, row),
             None => rows.add(key, row),
         }
-        self.returned.insert((self.index.id(seq), seq));
+        self.redeliveries.insert((self.index.id(seq), seq));
     }
 
     /// Removes the attempts of a message that is not ready any more.
     pub(crate) fn take_attempts(&mut self, seq: u64, rows: &mut Rows) -> DeliveryAttempts {
         let Some(attempts) = self.attempts.remove(&seq) else { return DeliveryAttempts::default() };
         rows.delete(keys::attempts(self.id, seq));
-        self.returned.remove(&(self.index.id(seq), seq));
+        self.redeliveries.remove(&(self.index.id(seq), seq));
         attempts
     }
 
@@ -371,7 +371,7 @@ impl Queue {
     pub(crate) fn write(&mut self, rows: &mut Rows) {
         let row = CountersRow {
             default_lane: self.lanes.default_lane(),
-            fresh: self.lanes.fresh(),
+            new_lane_start: self.lanes.new_lane_start(),
             counters: self.counters.clone(),
         };
         rows.put(keys::counters(self.id), row.to_bytes());

@@ -102,7 +102,7 @@ impl QueueMachine {
             // Clear the blocked state: the next dead letter tests the new queue.
             if sets_policy {
                 queue.counters.dead_letter_blocked = None;
-                queue.counters.aged_retry = TimestampMs(0);
+                queue.counters.age_retry_at = TimestampMs(0);
             }
             rows.put(keys::definition(id), queue.definition.to_bytes());
         });
@@ -123,8 +123,8 @@ impl QueueMachine {
         Ok(Reply::Done)
     }
 
-    /// Marks a queue without a name as deleted and drops its messages. They are erased by later
-    /// ticks.
+    /// Marks a queue as deleted and drops its messages, which later ticks erase. The queue must not
+    /// be in `names` any more.
     pub(crate) fn remove_queue(&mut self, now: TimestampMs, id: QueueId, rows: &mut Rows) {
         self.forget_redrive(id, rows);
         self.forget_incoming(id, rows);

@@ -36,9 +36,9 @@ impl Queue {
     }
 
     /// Whether a message with these attempts cannot be delivered any more.
-    pub(crate) fn is_spent(&self, attempts: &DeliveryAttempts) -> bool {
+    pub(crate) fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
         match self.kind {
-            QueueKind::Named => self.definition.attributes.is_spent(attempts),
+            QueueKind::Named => self.definition.attributes.has_exhausted_attempts(attempts),
             QueueKind::Pushed { max_attempts } => attempts.failed >= max_attempts,
             QueueKind::Forwarded => false,
         }
@@ -52,10 +52,14 @@ impl Queue {
         count: DeadLetterCount,
     ) -> DeadLetterCount {
         let is_pushed = matches!(self.kind, QueueKind::Pushed { .. });
-        if is_pushed && self.is_spent(attempts) { DeadLetterCount::Failed } else { count }
+        if is_pushed && self.has_exhausted_attempts(attempts) {
+            DeadLetterCount::Failed
+        } else {
+            count
+        }
     }
 
-    /// A subscription could not deliver a message.
+    /// Records that a subscription could not deliver a message.
     pub(crate) fn note_failure(
         &mut self,
         now: TimestampMs,

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-/// A set of `u64`. Ranges are half open: start -> end.
+/// A set of `u64`. The map leads from the start of each range to its exclusive end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RangeSet {
     ranges: BTreeMap<u64, u64>,
@@ -45,10 +45,10 @@ impl RangeSet {
         self.ranges.insert(start, end);
     }
 
-    /// The first range of what is in the set from `floor` on.
+    /// The first range that ends after `floor`, clipped to start at `floor` or later.
     fn range_from(&self, floor: u64) -> Option<(u64, u64)> {
-        let around = self.ranges.range(..=floor).next_back().filter(|(_, end)| floor < **end);
-        around
+        let containing = self.ranges.range(..=floor).next_back().filter(|(_, end)| floor < **end);
+        containing
             .map(|(_, end)| (floor, *end))
             .or_else(|| self.ranges.range(floor..).next().map(|(a, b)| (*a, *b)))
     }
@@ -65,12 +65,12 @@ impl RangeSet {
 
     /// The ranges within `from..to`, clipped to it.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
-        let around = self.range_from(from).filter(|(start, _)| *start == from && from < to);
-        let behind = self
+        let containing = self.range_from(from).filter(|(start, _)| *start == from && from < to);
+        let following = self
             .ranges
             .range(from.saturating_add(1).min(to)..to)
             .map(|(start, end)| (*start, *end));
-        around.into_iter().chain(behind).map(move |(start, end)| (start, end.min(to)))
+        containing.into_iter().chain(following).map(move |(start, end)| (start, end.min(to)))
     }
 
     /// How many numbers are within `from..to`.
@@ -117,8 +117,9 @@ impl RangeSet {
 
     /// Removes `start..end`, which must lie within one range.
     fn cut(&mut self, start: u64, end: u64) {
-        let around = self.ranges.range(..=start).next_back().map(|(first, last)| (*first, *last));
-        let Some((first, last)) = around else { return };
+        let containing =
+            self.ranges.range(..=start).next_back().map(|(first, last)| (*first, *last));
+        let Some((first, last)) = containing else { return };
         self.ranges.remove(&first);
         if first < start {
             self.ranges.insert(first, start);

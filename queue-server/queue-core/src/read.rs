@@ -12,7 +12,7 @@ use crate::ids::QueueId;
 use crate::keys::{self, pack_of};
 use crate::lanes::lane_of;
 use crate::leases::Lease;
-use crate::limits::{MAX_LIST, MAX_SEARCH_ROWS};
+use crate::limits::{MAX_LIST_ITEMS, MAX_SEARCH_ROWS};
 use crate::load::row_error;
 use crate::message::MessageRow;
 use crate::migration::{IncomingMigration, OutgoingMigration};
@@ -152,7 +152,7 @@ impl QueueMachine {
             .filter(|(name, _)| matches_search(name, search))
             .map(|(_, id)| *id)
             .collect();
-        let page = found.iter().skip(offset).take(limit.min(MAX_LIST));
+        let page = found.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
         let queues =
             page.filter_map(|id| Some((*id, self.live(*id)?.definition.name.clone()))).collect();
         QueueList { total: found.len(), queues }
@@ -337,7 +337,7 @@ impl QueueMachine {
         queue: QueueId,
     ) -> Result<Option<TimestampMs>, StoreFailure> {
         let Some(queue) = self.live(queue) else { return Ok(None) };
-        self.older_visible(rows, queue, (None, MAX_LIST))
+        self.older_visible(rows, queue, (None, MAX_LIST_ITEMS))
     }
 
     /// The earlier of `oldest` and the time of the oldest visible message in the first `max_lanes`
@@ -372,7 +372,8 @@ impl QueueMachine {
 impl Queue {
     /// Looks at every lease.
     pub(crate) fn blocked_dead_letters(&self) -> BlockedDeadLetters {
-        let is_waiting = |lease: &&Lease| lease.is_parked && self.is_spent(&lease.attempts);
+        let is_waiting =
+            |lease: &&Lease| lease.is_parked && self.has_exhausted_attempts(&lease.attempts);
         let waiting = self.leases.iter().map(|(_, lease)| lease).filter(is_waiting).count();
         let waiting = u64::try_from(waiting).unwrap_or(u64::MAX);
         BlockedDeadLetters { waiting, since: self.counters.dead_letter_blocked_since }

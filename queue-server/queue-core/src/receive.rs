@@ -116,18 +116,18 @@ impl Queue {
 
     /// The lane to serve, whether it is the only one that can be served, and the position to start
     /// from. Normally it is the lane that is next in turn. At the limit of unsettled messages, it
-    /// is the first lane in turn with a redelivery, which already counts as unsettled. `None`: no
-    /// lane can be served.
+    /// is the first lane in service order with a redelivery, which already counts as unsettled.
+    /// `None`: no lane can be served.
     fn next_lane(&self, room: u64, max_lanes: usize) -> Option<(u32, bool, u64)> {
         let (next, is_only) = self.lanes.next()?;
         if room > 0 {
             return Some((next, is_only, 0));
         }
-        if let Some(seq) = self.first_attempted(next) {
+        if let Some(seq) = self.first_redelivery(next) {
             return Some((next, is_only, seq));
         }
-        let lane = self.next_attempted_lane(max_lanes);
-        let attempted = lane.and_then(|lane| Some((lane, false, self.first_attempted(lane)?)));
+        let lane = self.next_redelivery_lane(max_lanes);
+        let attempted = lane.and_then(|lane| Some((lane, false, self.first_redelivery(lane)?)));
         Some(attempted.unwrap_or((next, is_only, 0)))
     }
 
@@ -136,23 +136,23 @@ impl Queue {
     ///
     /// It may come after new messages that a rewind or a migration has put before it. These cannot
     /// be received until acks free capacity.
-    fn first_attempted(&self, lane: u32) -> Option<u64> {
+    fn first_redelivery(&self, lane: u32) -> Option<u64> {
         let (from, to) = self.visible_span(lane, 0);
         let next = self.index.first_ready((from, to))?;
         let attempted = self.attempts.range(next..to).next().map(|(seq, _)| *seq)?;
         (attempted == next || !self.is_message_group(lane)).then_some(attempted)
     }
 
-    /// The first lane in turn with a message that was received before, searching at most
+    /// The first lane in service order with a message that was received before, searching at most
     /// `max_lanes` lanes.
     ///
-    /// There may be 100,000 lanes with new messages only, or as many with messages that were
-    /// received before. So two searches run side by side, one through the lanes in turn and one
-    /// through the messages that were received before; the first to finish gives the result.
-    fn next_attempted_lane(&self, max_lanes: usize) -> Option<u32> {
+    /// There may be 100,000 lanes without redeliveries, or 100,000 with them. So two searches are
+    /// interleaved, one through the lanes in service order and one through the redeliveries. The
+    /// first to finish gives the result.
+    fn next_redelivery_lane(&self, max_lanes: usize) -> Option<u32> {
         let (mut from, mut first): (u64, Option<ServiceKey>) = (0, None);
         for lane in self.lanes.in_service_order().take(max_lanes) {
-            if self.first_attempted(lane).is_some() {
+            if self.first_redelivery(lane).is_some() {
                 return Some(lane);
             }
             let Some((seq, _)) = self.attempts.range(from..).next() else {
@@ -161,7 +161,7 @@ impl Queue {
             let attempted = lane_of(*seq);
             from = lane_end(attempted);
             let key = self.lanes.service_key(attempted);
-            let key = key.filter(|_| self.first_attempted(attempted).is_some());
+            let key = key.filter(|_| self.first_redelivery(attempted).is_some());
             first = first.into_iter().chain(key).min();
         }
         None
@@ -177,7 +177,7 @@ impl Queue {
         wanted: usize,
         room: &mut u64,
     ) -> Result<Vec<u64>, Refusal> {
-        let most = if self.is_message_group(lane) {
+        let limit = if self.is_message_group(lane) {
             let ready = self.lanes.get(lane).map_or(0, QueueLane::ready);
             usize::try_from(ready).unwrap_or(usize::MAX).min(wanted)
         } else if is_only {
@@ -192,7 +192,7 @@ impl Queue {
             fits
         };
         let span = self.visible_span(lane, from);
-        let count = self.index.list_ready(span, most).into_iter().take_while(has_room).count();
+        let count = self.index.list_ready(span, limit).into_iter().take_while(has_room).count();
         Refusal::TooManyLeased.unless(count > 0)?;
         let steps = u64::try_from(count).unwrap_or(u64::MAX);
         let served = self.counters.next_delivery.saturating_add(steps);

@@ -154,7 +154,7 @@ impl RedriveJob {
         (self.state == RedriveState::Running).then_some(self.next)
     }
 
-    /// Ends the job if it must not wait for the target that blocks it.
+    /// Fails the job if a target is missing and the options forbid waiting for it.
     pub(crate) fn fail_if_target_missing(&mut self) {
         if self.options.fail_if_target_missing && self.blocked == Some(BlockedReason::QueueMissing)
         {

@@ -1,9 +1,9 @@
 //! How a redrive works: it is started and stopped by commands, and continued by ticks.
 //!
 //! The leader scans from the cursor and puts the matching messages into the tick. `apply` checks
-//! each message again, moves it, and advances the cursor. If one target for all messages is missing
-//! or full, the job waits at that message. If each message returns to its own queue, blocked ones
-//! are skipped, and the job scans the queue again afterwards.
+//! each message again, moves it, and advances the cursor. With an explicit target, the job waits at
+//! the current message while that target is missing or full. Without one, each message returns to
+//! its origin: blocked messages are skipped, and the job scans the queue again afterwards.
 
 use machine::{Context, Layout, Rows, StoreFailure, TimestampMs};
 
@@ -29,11 +29,11 @@ use crate::work_finder::{BodyForTick, WorkFinder};
 enum PickOutcome {
     /// It was not moved, and the cursor advances.
     Skipped { is_match: bool },
-    /// It was moved. The queue, if it is in this group.
+    /// It was moved. Contains the target queue if that is in this group.
     Moved(Option<QueueId>),
     /// The job has to wait at this message.
     Wait(Option<BlockedReason>),
-    /// The message has to wait, the others do not.
+    /// The target of this message is missing or full. The job continues with the next message.
     Blocked(BlockedReason),
 }
 
@@ -241,7 +241,7 @@ impl QueueMachine {
             .and_then(|rate| count.saturating_mul(1_000).checked_div(u64::from(rate)));
         let is_at_end = end == u64::MAX;
         // Another group may still reject messages in transit.
-        let has_transit = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
+        let has_transfers = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
         let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
         let retry_ms = if must_wait { REDRIVE_RETRY_MS } else { 0 };
         (job.cursor, job.changed) = (end, now);
@@ -251,7 +251,7 @@ impl QueueMachine {
         if job.state == RedriveState::Failed {
             return self.put_redrive(id, job, rows);
         }
-        if is_last && !has_transit && (job.left() == 0 || job.blocked_messages == 0) {
+        if is_last && !has_transfers && (job.left() == 0 || job.blocked_messages == 0) {
             job.state = RedriveState::Done;
         } else if is_last {
             // The next scan counts the remaining messages again.
@@ -261,7 +261,7 @@ impl QueueMachine {
         self.put_redrive(id, job, rows);
     }
 
-    /// Another group has rejected a message, which is at `seq` again: the job tries it once more.
+    /// Schedules a retry for the message at `seq`, which another group has rejected.
     pub(crate) fn resume_redrive(
         &mut self,
         now: TimestampMs,
@@ -270,9 +270,9 @@ impl QueueMachine {
         rows: &mut Rows,
     ) {
         // Messages that were in transit when the job failed come back, too.
-        let counts =
+        let is_affected =
             |it: &&RedriveJob| matches!(it.state, RedriveState::Running | RedriveState::Failed);
-        let Some(mut job) = self.redrives.get(&id).filter(counts).cloned() else { return };
+        let Some(mut job) = self.redrives.get(&id).filter(is_affected).cloned() else { return };
         job.moved = job.moved.saturating_sub(1);
         job.matched = job.matched.saturating_sub(1);
         job.scanned = job.scanned.saturating_sub(1);

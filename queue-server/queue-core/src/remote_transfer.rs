@@ -61,7 +61,7 @@ impl QueueMachine {
             return self.finish_transfer(context, source, rows);
         }
         let to = Destination { group: source.group, stream: outbox_stream(name) };
-        // The answers to neighbouring records share a record.
+        // Consecutive acceptances are batched into one outbox record.
         if let Some(last) = rows.last_post(to).filter(|last| last.first() == Some(&ACCEPTED)) {
             let mut longer = Writer::with_capacity(last.len().saturating_add(32));
             longer.raw(last);
@@ -192,15 +192,15 @@ impl Queue {
             TransferCause::DeadLetter(_) => {
                 self.note_dead_letter_blocked(now, reason);
                 self.record(NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry.0), rows);
-                if self.is_spent(&lease.attempts) {
+                if self.has_exhausted_attempts(&lease.attempts) {
                     let lease = Lease { deadline: retry, is_in_transit: false, ..lease };
                     self.leases.put(source.delivery, lease);
                     return Some(seq);
                 }
-                self.counters.aged_retry = retry;
+                self.counters.age_retry_at = retry;
             }
-            // All messages that were sent before the first rejection come back, too: this is one
-            // failure.
+            // All messages that were in transit at the first rejection come back, too. Together
+            // they count as one failure.
             TransferCause::Forward if self.counters.failing.is_none_or(|it| it.retry <= now) => {
                 self.note_forward_failure(now, reason);
             }

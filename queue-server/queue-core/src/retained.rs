@@ -108,7 +108,7 @@ impl RetainedMessages {
     }
 
     /// Adds an acked message. `floor` is that of its lane. Returns false, and adds nothing, if the
-    /// message is as old as one that was dropped already.
+    /// message is below that floor or the floor of the retained messages.
     pub(crate) fn add(&mut self, seq: u64, floor: u64) -> bool {
         let lane = lane_of(seq);
         if seq < floor.max(self.floor(lane)) {

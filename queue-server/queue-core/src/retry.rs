@@ -4,7 +4,7 @@
 
 use machine::Layout;
 
-use crate::limits::{BACKOFF_MS, BACKOFF_RETRIES, DECAY_RETRIES, MAX_DECAY_MS};
+use crate::limits::{BACKOFF_MS, BACKOFF_RETRIES, DECAY_RETRIES, MAX_DECAY_DELAY_MS};
 
 /// How failed pushes are repeated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
@@ -47,7 +47,7 @@ pub fn next_retry(strategy: RetryStrategy, times_failed: u32, random: u64) -> Op
             min.saturating_add(random.checked_rem(choices).unwrap_or(0))
         }
         RetryStrategy::ExponentialDecay => {
-            2_u64.saturating_pow(retries).saturating_mul(1_000).min(MAX_DECAY_MS)
+            2_u64.saturating_pow(retries).saturating_mul(1_000).min(MAX_DECAY_DELAY_MS)
         }
     })
 }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Messages of a lane are enqueued in the order of their positions. So the API server looks up the
-//! position for a time, and the command names it.
+//! position for a time, and puts it into the command.
 
 use bytes::Bytes;
 use machine::{Layout, RowSource, Rows, StoreFailure, TimestampMs};

@@ -18,7 +18,7 @@ pub(crate) struct MachineRow {
     pub(crate) last_queue: QueueId,
 }
 
-/// What only management commands change.
+/// The state of a queue that only management commands change.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct QueueDefinition {
@@ -48,8 +48,8 @@ pub(crate) struct DedupSummary {
 pub(crate) struct CountersRow {
     pub(crate) counters: QueueCounters,
     pub(crate) default_lane: (Watermarks, ServiceTime),
-    /// See [`crate::lanes::Lanes::fresh`].
-    pub(crate) fresh: u64,
+    /// See [`crate::lanes::Lanes::new_lane_start`].
+    pub(crate) new_lane_start: u64,
 }
 
 /// Counters over all lanes of a queue.
@@ -58,7 +58,7 @@ pub(crate) struct QueueCounters {
     pub(crate) next_message: u64,
     pub(crate) next_delivery: u64,
     /// When a message that is too old is offered to a blocked dead-letter queue again.
-    pub(crate) aged_retry: TimestampMs,
+    pub(crate) age_retry_at: TimestampMs,
     /// Number of purges that dropped delayed messages.
     pub(crate) delay_epoch: u32,
     /// Delayed messages of earlier epochs that have not been erased yet.
@@ -77,7 +77,7 @@ impl Default for QueueCounters {
         Self {
             next_message: 1,
             next_delivery: 1,
-            aged_retry: TimestampMs(0),
+            age_retry_at: TimestampMs(0),
             delay_epoch: 0,
             stale_delays: 0,
             dead_letter_blocked: None,

@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(
             map.runs(),
             model.iter().filter(|entry| !continues(entry)).count(),
-            "runs are as long as can be"
+            "adjacent runs are merged"
         );
         let within = |seq: &&u64| (from..to).contains(*seq);
         let ends = model.keys().find(within).copied().zip(model.keys().rfind(within).copied());

@@ -11,7 +11,9 @@ use crate::attempts::DeliveryAttempts;
 use crate::attributes::DeadLetterCount;
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{MAX_LIST, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_BYTES, MAX_SEARCH_ROWS};
+use crate::limits::{
+    MAX_LIST_ITEMS, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_ROWS, MAX_SEARCH_TEXT_BYTES,
+};
 use crate::message::Header;
 use crate::peek::{MessageView, PeekState, read_delayed_from};
 use crate::queue::Queue;
@@ -68,7 +70,7 @@ pub struct SearchCandidates {
     /// `None`: the row does not exist any more, or does not match.
     messages: Vec<(SearchCursor, Option<MessageView>)>,
     /// Whether there may be more messages.
-    is_full: bool,
+    has_more: bool,
 }
 
 /// A page of search results.
@@ -84,8 +86,8 @@ pub struct SearchPage {
 pub(crate) type MessageState = (u64, DeliveryAttempts, Option<TimestampMs>);
 
 impl SearchCandidates {
-    /// The second half of [`QueueMachine::search`]: reads bodies while the state machine continues.
-    /// A body that was deleted since counts as empty.
+    /// The second phase of [`QueueMachine::search`]: reads bodies, and does not need the state
+    /// machine. A body that was deleted since counts as empty.
     ///
     /// Errors: the store failed.
     pub fn search(
@@ -96,7 +98,7 @@ impl SearchCandidates {
     ) -> Result<SearchPage, StoreFailure> {
         let (mut messages, mut bytes, mut last) = (Vec::new(), 0_usize, None);
         for (cursor, view) in self.messages {
-            if messages.len() >= limit.min(MAX_LIST) || bytes >= MAX_SEARCH_BODY_BYTES {
+            if messages.len() >= limit.min(MAX_LIST_ITEMS) || bytes >= MAX_SEARCH_BODY_BYTES {
                 return Ok(SearchPage { messages, next: last });
             }
             last = Some(cursor);
@@ -112,7 +114,7 @@ impl SearchCandidates {
             }
             messages.push(view);
         }
-        Ok(SearchPage { messages, next: last.filter(|_| self.is_full) })
+        Ok(SearchPage { messages, next: last.filter(|_| self.has_more) })
     }
 }
 
@@ -134,9 +136,9 @@ impl QueueMachine {
         candidates.search(rows, filter, limit)
     }
 
-    /// One step of the first half of [`Self::search`]: reads the rows of the next messages, at most
-    /// as many as a receive does. Only this half needs the state machine, and entries may be applied
-    /// between its steps. Returns whether another step is needed.
+    /// One step of the first phase of [`Self::search`]: reads the rows of the next messages, at
+    /// most 128. Only this phase needs the state machine, and entries may be applied between its
+    /// steps. Returns whether another step is needed.
     pub fn add_candidates(
         &self,
         rows: &dyn RowSource,
@@ -146,19 +148,19 @@ impl QueueMachine {
         limit: usize,
         candidates: &mut SearchCandidates,
     ) -> Result<bool, StoreFailure> {
-        candidates.is_full = false;
+        candidates.has_more = false;
         let Some(queue) = self.live(queue) else { return Ok(false) };
         let matches_all = *filter == SearchFilter::default();
-        let max_rows = if matches_all { limit.clamp(1, MAX_LIST) } else { MAX_SEARCH_ROWS };
-        let step = max_rows.saturating_sub(candidates.messages.len()).min(MAX_LIST);
+        let max_rows = if matches_all { limit.clamp(1, MAX_LIST_ITEMS) } else { MAX_SEARCH_ROWS };
+        let step = max_rows.saturating_sub(candidates.messages.len()).min(MAX_LIST_ITEMS);
         let after = candidates.messages.last().map(|(cursor, _)| *cursor).or(after);
         let mut messages = self.read_after(rows, queue, (state, after), step)?;
         for (_, view) in &mut messages {
             view.take_if(|view| !filter.matches(view));
         }
-        candidates.is_full = messages.len() >= step;
+        candidates.has_more = messages.len() >= step;
         candidates.messages.append(&mut messages);
-        Ok(candidates.is_full && candidates.messages.len() < max_rows)
+        Ok(candidates.has_more && candidates.messages.len() < max_rows)
     }
 
     /// The next messages in `state`, at most `max_rows`.
@@ -191,8 +193,11 @@ impl QueueMachine {
                     _ => MessageId(0),
                 };
                 let halves = queue.halves.iter_from(first).take(max_rows);
-                let views =
-                    self.read_halves(rows, queue.id, halves.map(|(id, half)| (id, half.next)))?;
+                let views = self.read_half_messages(
+                    rows,
+                    queue.id,
+                    halves.map(|(id, half)| (id, half.next)),
+                )?;
                 let cursor = |view: &MessageView| SearchCursor::Half(view.message.id);
                 Ok(views.into_iter().map(|view| (cursor(&view), Some(view))).collect())
             }
@@ -225,7 +230,7 @@ impl QueueMachine {
         Ok(messages)
     }
 
-    /// Reads the rows of messages with positions. Each is returned with its `T`.
+    /// Reads the rows of messages with positions. The caller's tag `T` is passed through.
     pub(crate) fn read_views<T>(
         &self,
         rows: &dyn RowSource,
@@ -260,7 +265,7 @@ fn list_leases(
 }
 
 impl SearchFilter {
-    /// Whether a message matches all conditions but that on the body.
+    /// Whether a message matches all conditions except `body_contains`.
     fn matches(&self, view: &MessageView) -> bool {
         let (message, attempts) = (&view.message, &view.attempts);
         let origin = message.origin.as_ref();
@@ -280,6 +285,6 @@ impl SearchFilter {
 }
 
 fn contains(body: &[u8], wanted: &[u8]) -> bool {
-    let fits = wanted.len() <= MAX_SEARCH_BYTES;
+    let fits = wanted.len() <= MAX_SEARCH_TEXT_BYTES;
     wanted.is_empty() || (fits && body.windows(wanted.len()).any(|window| window == wanted))
 }

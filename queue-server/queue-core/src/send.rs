@@ -11,8 +11,8 @@ use crate::ids::MessageId;
 use crate::keys;
 use crate::lane::LaneName;
 use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_DELAYED_PER_QUEUE, MAX_GROUP_BYTES,
-    MAX_HALF_MESSAGES_PER_QUEUE, MAX_PRIORITY, MAX_SEND_BYTES, MAX_TENANT_BYTES, PRIORITY_DEFAULT,
+    MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_DELAYED_PER_QUEUE, MAX_HALF_MESSAGES_PER_QUEUE,
+    MAX_MESSAGE_GROUP_BYTES, MAX_PRIORITY, MAX_SEND_BYTES, MAX_TENANT_BYTES, PRIORITY_DEFAULT,
 };
 use crate::message::{MessageRow, headers_fit, size};
 use crate::message_attributes::check_body;
@@ -49,7 +49,7 @@ impl Queue {
         let new = messages.iter().enumerate().filter(|(index, _)| is_new(index));
         let new: Vec<&NewMessage> = new.map(|(_, message)| message).collect();
         self.check_send(context, &messages, &new)?;
-        self.check_order(key.as_ref(), &messages, &new, capacity.lanes)?;
+        self.check_lanes_and_dedup(key.as_ref(), &messages, &new, capacity.lanes)?;
         self.check_half_messages(&new, capacity.unsettled)?;
         let reply = self.store_all(context, messages, &found, rows)?;
         if let Some(key) = key {
@@ -171,7 +171,7 @@ impl Queue {
         rows.put(key, row.to_bytes());
         self.delays.add(row.enqueued);
         let lane = self.lane_for(row);
-        self.lanes.expect_delayed(lane, row.enqueued);
+        self.lanes.reserve_for_delayed(lane, row.enqueued);
     }
 
     /// `new`: those of `messages` that are not duplicates.
@@ -200,7 +200,7 @@ impl Queue {
 
     /// Checks priorities, tenants, message groups and deduplication ids. `new`: messages that are
     /// not duplicates. `room`: how many lanes the state machine may create.
-    fn check_order(
+    fn check_lanes_and_dedup(
         &self,
         key: Option<&DedupKey>,
         messages: &[NewMessage],
@@ -212,7 +212,7 @@ impl Queue {
         Refusal::TenantOutOfRange
             .unless(all(|message| message.tenant.len() <= MAX_TENANT_BYTES))?;
         Refusal::MessageGroupOutOfRange
-            .unless(all(|message| message.group.len() <= MAX_GROUP_BYTES))?;
+            .unless(all(|message| message.group.len() <= MAX_MESSAGE_GROUP_BYTES))?;
         let ids_fit = all(|message| message.dedup_id.len() <= MAX_DEDUP_ID_BYTES);
         Refusal::DedupIdOutOfRange.unless(ids_fit && key.is_none_or(DedupKey::is_valid))?;
         let has_lane_name = |message: &&&NewMessage| {

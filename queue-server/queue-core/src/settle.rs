@@ -1,8 +1,8 @@
 //! Settles deliveries: ack, extend, release, and the return of messages that never reached a
 //! client.
 //!
-//! A receipt is valid until the deadline of its lease by the timestamp of the log entry, whether or
-//! not a tick has come. After that, only a settlement, which contains the id of the message, can
+//! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
+//! regardless of ticks. After that, only a settlement, which contains the id of the message, can
 //! still ack it.
 
 use machine::{Context, Rows};
@@ -72,7 +72,7 @@ impl Queue {
     fn retain(&mut self, seq: u64) -> bool {
         let lane = lane_of(seq);
         self.definition.attributes.rewind_s > 0
-            && !self.lanes.delays_deferred_lane(lane)
+            && !self.lanes.blocks_deferred_lane(lane)
             && self.retained.add(seq, self.lanes.floor(lane))
     }
 
@@ -136,7 +136,7 @@ impl Queue {
         }
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
         self.record(NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms), rows);
-        self.give_back(context, (receipt, Lease { attempts, ..lease }), delay_ms, rows);
+        self.requeue(context, (receipt, Lease { attempts, ..lease }), delay_ms, rows);
         Ok(())
     }
 
@@ -151,21 +151,22 @@ impl Queue {
         let id = self.index.id(lease.seq);
         self.record(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
         let lease = Lease { attempts: lease.attempts.fail(), ..lease };
-        self.give_back(context, (receipt, lease), 0, rows);
+        self.requeue(context, (receipt, lease), 0, rows);
     }
 
     /// Makes a leased message visible after `delay_ms`. A dead letter is parked and due at once:
     /// the next tick reads its row and moves it.
-    fn give_back(
+    fn requeue(
         &mut self,
         context: &Context,
         (receipt, lease): (DeliveryNumber, Lease),
         delay_ms: u64,
         rows: &mut Rows,
     ) {
-        let is_spent = self.is_spent(&lease.attempts);
-        if !self.is_dropped(lease.seq) && (is_spent || delay_ms > 0) {
-            let deadline = if is_spent { context.now } else { context.now.plus(delay_ms) };
+        let has_exhausted_attempts = self.has_exhausted_attempts(&lease.attempts);
+        if !self.is_dropped(lease.seq) && (has_exhausted_attempts || delay_ms > 0) {
+            let deadline =
+                if has_exhausted_attempts { context.now } else { context.now.plus(delay_ms) };
             self.leases.put(receipt, Lease { deadline, is_parked: true, ..lease });
         } else {
             self.end_lease(receipt);
@@ -222,12 +223,14 @@ impl Queue {
         Settlement { receipt, message, action }: Settlement,
         rows: &mut Rows,
     ) -> Result<(), Refusal> {
-        // The lease still exists if it is parked, or if no tick has come.
+        // The lease still exists if it is parked, or if no tick has ended it yet.
         let own = self.leases.get(receipt).map(|lease| lease.seq);
         let own = own.filter(|seq| self.index.id(*seq) == message);
-        let returned = self.returned.range((message, 0)..=(message, u64::MAX)).map(|(_, seq)| *seq);
+        let redeliveries =
+            self.redeliveries.range((message, 0)..=(message, u64::MAX)).map(|(_, seq)| *seq);
         let is_here = |seq: &u64| !self.is_dropped(*seq) && !self.in_transit.contains(seq);
-        let seq = own.into_iter().chain(returned).find(is_here).ok_or(Refusal::MessageMissing)?;
+        let seq =
+            own.into_iter().chain(redeliveries).find(is_here).ok_or(Refusal::MessageMissing)?;
         Refusal::ReceivedAgain.unless(own == Some(seq) || self.index.is_ready(seq))?;
         Refusal::LeaseExpired.unless(action == SettleAction::AckLate)?;
         if own == Some(seq) {

@@ -94,7 +94,7 @@ pub(crate) struct Subscription {
     /// The subscription's name.
     pub(crate) name: String,
     pub(crate) attributes: SubscriptionAttributes,
-    /// The secret before the last change, and until when it signs, too.
+    /// The previous secret, and until when pushes are also signed with it.
     pub(crate) former_secret: Option<(Secret, TimestampMs)>,
     pub(crate) created: TimestampMs,
     pub(crate) modified: TimestampMs,
@@ -154,8 +154,9 @@ impl SubscriptionAttributes {
     /// The attributes of the subscription's queue.
     ///
     /// A pushed message becomes a dead letter after too many attempts, or when the topic's
-    /// retention ends: a subscriber that does not respond delays each attempt so long that they
-    /// would never be used up. A dead letter that cannot move is kept for another retention period.
+    /// retention ends: a subscriber that does not respond makes each attempt so slow that the
+    /// retention ends before the last one. A dead letter that cannot move is kept for another
+    /// retention period.
     pub(crate) fn queue_attributes(&self, topic: &TopicAttributes) -> Attributes {
         let is_pushed = matches!(self.endpoint, SubscriptionEndpoint::Http { .. });
         let (count, limit, retention_s) = if is_pushed && self.dead_letter.is_some() {

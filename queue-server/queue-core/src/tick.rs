@@ -105,7 +105,7 @@ impl QueueMachine {
                 outcome
             }
             (DueWork::Erase { queue }, _) => {
-                let outcome = self.change(queue, |queue| queue.erase_some(rows));
+                let outcome = self.change(queue, |queue| queue.erase_batch(rows));
                 self.forget_if_erased(queue, rows);
                 outcome
             }
@@ -127,7 +127,7 @@ impl QueueMachine {
         Some(self.end_lease(context, queue, EndedLease { delivery, lease, row, body }, rows))
     }
 
-    /// The message of an expired lease is dropped, becomes a dead letter, or is visible again.
+    /// Ends an expired lease: its message is dropped, dead-lettered, or made visible again.
     fn end_lease(
         &mut self,
         context: &Context,
@@ -138,30 +138,31 @@ impl QueueMachine {
         let now = context.now;
         let Some(queue) = self.live(id) else { return WorkOutcome::NotDue };
         // The failure of a parked message was counted when it was released.
-        let was_held = !ended.lease.is_parked;
-        if was_held {
+        let was_held_by_consumer = !ended.lease.is_parked;
+        if was_held_by_consumer {
             ended.lease.attempts = ended.lease.attempts.fail();
         }
         let (seq, attempts, enqueued) = (ended.lease.seq, ended.lease.attempts, ended.row.enqueued);
         let attributes = &queue.definition.attributes;
         let expiry = enqueued.plus(attributes.retention_ms());
         let is_expired = queue.is_dropped(seq) || expiry <= now;
-        let is_dead = queue.is_spent(&attempts) || attributes.is_too_old(enqueued, now);
+        let is_dead_letter =
+            queue.has_exhausted_attempts(&attempts) || attributes.is_too_old(enqueued, now);
         if ended.lease.is_in_transit && !is_expired {
             // The retention was extended while the message was in transit.
             let lease = Lease { deadline: expiry, ..ended.lease };
             self.change(id, |queue| queue.leases.put(ended.delivery, lease));
             return WorkOutcome::Done;
         }
-        if was_held {
+        if was_held_by_consumer {
             let event = NewEvent::new(now, ended.row.id, EventKind::LeaseEnded, ended.delivery.0);
             self.change(id, |queue| queue.record(event, rows));
         }
-        if !is_expired && is_dead {
+        if !is_expired && is_dead_letter {
             return self.dead_letter(context, id, ended, rows);
         }
         let is_ready = self.change(id, |queue| {
-            if was_held {
+            if was_held_by_consumer {
                 queue.note_push_failure(now);
             }
             queue.end_lease(ended.delivery);
@@ -175,7 +176,7 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// The delay of a message has ended, or it was purged.
+    /// Makes a delayed message visible if it is due, or erases it if it was purged.
     fn end_delay(
         &mut self,
         message: DelayedMessage,
@@ -198,7 +199,7 @@ impl Queue {
         rows.delete(key);
         let id = row.id;
         let seq = self.append(&MessageRow { enqueued: now, ..row }, rows);
-        self.lanes.end_expectation(lane_of(seq));
+        self.lanes.release_reservation(lane_of(seq));
         self.record(NewEvent::new(now, id, EventKind::Visible, seq), rows);
         WorkOutcome::Readied(self.id)
     }

@@ -42,7 +42,7 @@ pub struct TopicChanges {
     pub trace: Option<bool>,
 }
 
-/// What only management commands change.
+/// The state of a topic that only management commands change.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct TopicDefinition {
@@ -53,7 +53,7 @@ pub(crate) struct TopicDefinition {
     pub(crate) modified: TimestampMs,
 }
 
-/// What changes with every publish.
+/// The state of a topic that changes with every publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct TopicCounters {

@@ -122,7 +122,7 @@ pub enum TopicCommand {
     /// the first ids. The oldest subscription holds the key, and forgets it when it is deleted.
     ///
     /// Refuses: `DedupIdOutOfRange`, `TooManyDedupIds`, then as `Publish`. If the key is
-    /// remembered: `IdempotencyKeyReused`, the first publish had another number of messages.
+    /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.
     #[layout(tag = 29)]
     PublishWithKey {
         /// The topic.

@@ -5,7 +5,7 @@ use machine::TimestampMs;
 use crate::address::BlockedReason;
 use crate::ids::{QueueId, TopicId};
 use crate::key_pairs::Secret;
-use crate::limits::MAX_LIST;
+use crate::limits::MAX_LIST_ITEMS;
 use crate::names::matches_search;
 use crate::queue::Queue;
 use crate::queue_kind::QueueKind;
@@ -111,7 +111,7 @@ impl QueueMachine {
             .map(|(_, id)| *id)
             .collect();
         let named = |id: &TopicId| Some((*id, self.topics.by_id.get(id)?.definition.name.clone()));
-        let page = found.iter().skip(offset).take(limit.min(MAX_LIST));
+        let page = found.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
         TopicList { total: found.len(), topics: page.filter_map(named).collect() }
     }
 
@@ -132,7 +132,7 @@ impl QueueMachine {
             .map(|(_, id)| *id)
             .collect();
         let named = |id: &QueueId| Some((*id, self.topics.subscriptions.get(id)?.name.clone()));
-        let page = found.iter().skip(offset).take(limit.min(MAX_LIST));
+        let page = found.iter().skip(offset).take(limit.min(MAX_LIST_ITEMS));
         SubscriptionList { total: found.len(), subscriptions: page.filter_map(named).collect() }
     }
 
@@ -161,8 +161,8 @@ impl QueueMachine {
         })
     }
 
-    /// The status of the subscription with the queue `queue`. [`Self::oldest_visible`] is the age
-    /// of the oldest one.
+    /// The status of the subscription with the queue `queue`. For the time of its oldest waiting
+    /// message, see [`Self::oldest_visible`].
     #[must_use]
     pub fn subscription_status(&self, queue: QueueId) -> Option<SubscriptionStatus> {
         let subscription = self.topics.subscriptions.get(&queue)?;

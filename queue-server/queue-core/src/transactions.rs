@@ -1,8 +1,8 @@
 //! Transactional messages: a half message is stored until its producer commits it or rolls it back.
 //! An undecided one is checked with the producer.
 //!
-//! A half message has no position in the queue until it is committed. It expires by the timestamp
-//! of the log entry, whether or not a tick has come.
+//! A half message has no position in the queue until it is committed. Its expiry depends on the
+//! timestamp of the log entry, regardless of ticks.
 
 use machine::{Context, Layout, Rows, TimestampMs};
 
@@ -32,8 +32,9 @@ impl Queue {
         let next = row.sent.plus(check_interval_ms(first_check_s, 0));
         rows.put(keys::half(self.id, row.id), row.to_bytes());
         let lane = self.lane_for(row);
-        self.lanes.expect_message(lane);
-        let half = HalfMessage { sent: row.sent, next, checks: 0, is_spent: false, lane };
+        self.lanes.reserve(lane);
+        let half =
+            HalfMessage { sent: row.sent, next, checks: 0, has_exhausted_checks: false, lane };
         self.put_half(row.id, half, rows);
         self.counters.totals.half_sent = self.counters.totals.half_sent.saturating_add(1);
         self.record(NewEvent::new(row.sent, row.id, EventKind::HalfSent, next.0), rows);
@@ -48,7 +49,7 @@ impl Queue {
         rows.delete(keys::half(self.id, id));
         rows.delete(keys::transaction_check(self.id, id));
         if let Some(half) = self.halves.remove(id) {
-            self.lanes.end_expectation(half.lane);
+            self.lanes.release_reservation(half.lane);
         }
     }
 
@@ -62,7 +63,7 @@ impl Queue {
 
     fn is_half_expired(&self, half: &HalfMessage, now: TimestampMs) -> bool {
         let is_old = half.sent.plus(self.definition.attributes.retention_ms()) <= now;
-        is_old || (half.is_spent && half.next <= now)
+        is_old || (half.has_exhausted_checks && half.next <= now)
     }
 
     /// Commits half messages, or rolls them back. See [`crate::Command::Confirm`].
@@ -128,8 +129,12 @@ impl Queue {
             let Some(half) = half.filter(|half| !self.is_half_expired(half, now)) else { continue };
             let count = half.checks.saturating_add(1);
             let next = now.plus(check_interval_ms(policy.first_check_s, count));
-            let is_spent = count >= policy.max_checks;
-            self.put_half(id, HalfMessage { next, checks: count, is_spent, ..half }, rows);
+            let has_exhausted_checks = count >= policy.max_checks;
+            self.put_half(
+                id,
+                HalfMessage { next, checks: count, has_exhausted_checks, ..half },
+                rows,
+            );
             self.record(NewEvent::new(now, id, EventKind::Checked, u64::from(count)), rows);
             checks.push(TransactionCheck { id, sent: half.sent, check_count: count, next });
         }
@@ -148,7 +153,7 @@ impl Queue {
         let Some(half) = half.filter(|half| self.is_half_expired(half, now)) else {
             return WorkOutcome::NotDue;
         };
-        let is_unanswered = half.is_spent && half.next <= now;
+        let is_unanswered = half.has_exhausted_checks && half.next <= now;
         self.remove_half(id, rows);
         self.remember_outcome(TransactionOutcome { id, is_commit: false }, rows);
         rows.drop_body(id.body());
@@ -161,7 +166,7 @@ impl Queue {
     }
 
     /// Drops all half messages. Returns their number.
-    pub(crate) fn drop_halves(&mut self, rows: &mut Rows) -> u64 {
+    pub(crate) fn drop_half_messages(&mut self, rows: &mut Rows) -> u64 {
         let ids: Vec<MessageId> = self.halves.iter_from(MessageId(0)).map(|(id, _)| id).collect();
         for id in &ids {
             self.remove_half(*id, rows);

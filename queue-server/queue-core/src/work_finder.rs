@@ -15,7 +15,7 @@ use crate::ids::{MessageId, QueueId};
 use crate::keys;
 use crate::leases::Lease;
 use crate::limits::{
-    MAX_EVENT_MS, MAX_EVENTS_ERASE, MAX_TICK_BYTES, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES,
+    EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES,
     MAX_TICK_FORWARDS, MAX_TICK_ITEMS,
 };
 use crate::load::row_error;
@@ -75,7 +75,7 @@ pub(crate) struct WorkFinder<'a> {
 /// The body of a message for an item.
 pub(crate) enum BodyForTick<T> {
     Found(T),
-    /// The tick contains enough bytes. The message is taken by a later one.
+    /// The tick has reached its byte limit. A later tick takes the message.
     TickFull,
     /// The body is missing, which should not happen. The message is skipped, or every tick would
     /// fail.
@@ -163,7 +163,7 @@ impl WorkFinder<'_> {
             return Ok(false);
         }
         let attempts = if lease.is_parked { lease.attempts } else { lease.attempts.fail() };
-        if queue.is_spent(&attempts) {
+        if queue.has_exhausted_attempts(&attempts) {
             return Ok(true);
         }
         let age_ms = queue.definition.attributes.dead_letter_age_ms();
@@ -179,8 +179,8 @@ impl WorkFinder<'_> {
         let forwards = self.count_items(|item| matches!(item, DueWork::Forward { .. }));
         // After a rejection, one message is enough to see whether the endpoint accepts messages
         // again.
-        let most = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
-        let room = self.room().min(most.saturating_sub(forwards));
+        let limit = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
+        let room = self.room().min(limit.saturating_sub(forwards));
         for seq in queue.visible_from(0, room) {
             match self.read_body_if(is_remote, queue.index.id(seq))? {
                 BodyForTick::Found(body) => {
@@ -310,7 +310,7 @@ impl WorkFinder<'_> {
             return Ok(());
         }
         let (from, floor) = (queue.events.erased, queue.events.floor);
-        let end = from.saturating_add(MAX_EVENTS_ERASE).min(queue.events.next);
+        let end = from.saturating_add(MAX_ERASED_EVENTS).min(queue.events.next);
         let (mut to, mut failure) = (from, None);
         self.rows.scan(
             &keys::event(queue.id, from),
@@ -318,7 +318,7 @@ impl WorkFinder<'_> {
             &mut |key, value| {
                 to = to.saturating_add(1);
                 match NewEvent::from_bytes(&Bytes::copy_from_slice(value)) {
-                    Ok(event) => to <= floor || event.time.plus(MAX_EVENT_MS) <= self.now,
+                    Ok(event) => to <= floor || event.time.plus(EVENT_RETENTION_MS) <= self.now,
                     Err(error) => {
                         failure = Some(row_error(key, error));
                         false
@@ -439,8 +439,9 @@ impl Queue {
     }
 }
 
-/// The last position within `first..end` that matches, if `first` does and all matching ones come
-/// first. `next` finds the first message from a position on.
+/// Binary search for the last position within `first..end` that matches. `first` must match, and
+/// all matching positions must precede the others. `next` finds the first message from a position
+/// on.
 fn last_match(
     (first, mut end): (u64, u64),
     next: impl Fn(u64) -> Option<u64>,

@@ -7,7 +7,7 @@ use queue_core::{Attributes, Command, NewMessage, Reply};
 use crate::test_group::{TestGroup, message};
 
 #[test]
-fn every_delay_ends_and_none_early() {
+fn every_delay_ends_and_never_early() {
     for delay_ms in [1, 1_023, 1_024, 59_999, 3_600_000, MAX_DELAY_MS] {
         let (mut test, queue) = TestGroup::with_queue(Attributes::default());
         test.send(queue, &[("later", delay_ms)]);
@@ -141,7 +141,7 @@ fn purge_of_many_delays_writes_few_rows_and_erases_in_steps() {
 }
 
 #[test]
-fn message_without_a_delay_of_its_own_has_that_of_the_queue() {
+fn message_without_a_delay_uses_the_default_of_the_queue() {
     let attributes = Attributes { delay_s: 900, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
     let at_once = NewMessage { delay_ms: Some(0), ..message("at once", 0) };

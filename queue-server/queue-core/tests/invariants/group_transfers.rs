@@ -616,7 +616,7 @@ impl Pair {
             .map(|id| held(&self.near, *id) + lost(&self.near, *id))
             .sum();
         let there = self.orders_id().map_or(0, |id| held(&self.there, id) + lost(&self.there, id));
-        // An accepted message is in both queues until the source knows.
+        // An accepted message is in both queues until the acceptance reaches the source.
         let twice = accepted(&self.near, &self.there) + accepted(&self.there, &self.near);
         assert_eq!(
             self.published + twice,

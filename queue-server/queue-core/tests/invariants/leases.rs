@@ -1,5 +1,5 @@
-//! Leases: who can ack a message until when, and what happens otherwise. Receipts expire without a
-//! tick.
+//! Leases: which receipt can ack a message until when, and what happens otherwise. Receipts expire
+//! without a tick.
 
 use machine::{Machine as _, TimestampMs};
 use queue_core::{Attributes, Command, DueWork, Refusal, Reply};

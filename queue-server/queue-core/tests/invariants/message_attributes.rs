@@ -45,7 +45,7 @@ fn attributes_count_towards_the_size_and_are_checked() {
 }
 
 #[test]
-fn search_looks_at_the_body_alone() {
+fn body_search_ignores_attributes() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let messages = vec![with_attributes("apple", vec![attribute("n", b"pear")])];
     test.run(&Command::Send { queue, messages });

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use machine::TimestampMs;
-use queue_core::limits::{MAX_EVENT_MS, MAX_EVENTS_ERASE, MAX_SEARCH_ROWS};
+use queue_core::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_SEARCH_ROWS};
 use queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, EventKind, Header, MessageId,
     NewMessage, PeekState, QueueId, Reply, SearchCursor, SearchFilter, TransactionPolicy,
@@ -183,7 +183,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
     test.ack(queue, &[receipt]);
     test.pass(60_000);
     let new = test.send(queue, &[("new", 0)])[0];
-    test.now = START.plus(MAX_EVENT_MS - 1);
+    test.now = START.plus(EVENT_RETENTION_MS - 1);
     assert_eq!((test.tick(), rows_of_events(&test)), (0, 8));
     test.pass(1);
     test.tick();
@@ -193,7 +193,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
     );
     assert_eq!(
         test.machine().next_due(),
-        Some(START.plus(60_000 + MAX_EVENT_MS)),
+        Some(START.plus(60_000 + EVENT_RETENTION_MS)),
         "the age of the first event is known"
     );
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
@@ -205,7 +205,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
 fn excess_events_are_erased_in_steps() {
     let (mut test, queue) = TestGroup::with_queue(traced());
     let id = test.send(queue, &[("first", 0)])[0];
-    for _ in 0..2 * MAX_EVENTS_ERASE / 128 {
+    for _ in 0..2 * MAX_ERASED_EVENTS / 128 {
         test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); 128] });
     }
     // As if the queue had kept only the last event: version u8, next, floor, erased, then the

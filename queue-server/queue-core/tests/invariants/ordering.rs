@@ -1,7 +1,9 @@
 //! The order of messages: strict priorities, fair sharing between tenants, and message groups that
 //! are delivered one by one.
 
-use queue_core::limits::{MAX_BATCH, MAX_GROUP_BYTES, MAX_LANES_PER_QUEUE, MAX_TENANT_BYTES};
+use queue_core::limits::{
+    MAX_BATCH, MAX_LANES_PER_QUEUE, MAX_MESSAGE_GROUP_BYTES, MAX_TENANT_BYTES,
+};
 use queue_core::{
     Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Refusal, Reply,
 };
@@ -217,7 +219,7 @@ fn ordering_attributes_are_refused_in_precedence() {
     let long = |bytes: usize| "x".repeat(bytes + 1);
     let worst = NewMessage {
         dedup_id: long(128),
-        ..of("x", (10, &long(MAX_TENANT_BYTES), &long(MAX_GROUP_BYTES)))
+        ..of("x", (10, &long(MAX_TENANT_BYTES), &long(MAX_MESSAGE_GROUP_BYTES)))
     };
     let tenant = NewMessage { priority: 9, ..worst.clone() };
     let group = NewMessage { tenant: "t".to_owned(), ..tenant.clone() };

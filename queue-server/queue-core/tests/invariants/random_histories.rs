@@ -32,8 +32,8 @@ struct History {
 }
 
 impl History {
-    /// A group with all queues, a topic, and three subscriptions: one is forwarded, two are pushed,
-    /// of these one without dead letters.
+    /// A group with all queues, a topic, and three subscriptions: one is forwarded and two are
+    /// pushed. One of the pushed ones has no dead-letter queue.
     fn new() -> Self {
         let (test, model) = (TestGroup::new(), Model::default());
         let (receipts, commands, halves, topic) = (Vec::new(), Vec::new(), Vec::new(), TopicId(0));
@@ -277,7 +277,7 @@ impl History {
         }
     }
 
-    /// Applies an action to a queue in both worlds, if it exists.
+    /// Applies an action to a queue in the state machine and in the model, if it exists.
     fn on(&mut self, name: usize, act: impl FnOnce(&mut Self, usize) -> (Reply, Reply)) {
         if let Some(at) = self.model.named(NAMES[name]) {
             let (reply, expected) = act(self, at);
@@ -357,7 +357,7 @@ impl History {
             reply = self.run(Command::Rewind { queue, to, positions: places });
             assert_eq!(
                 reply,
-                self.model.rewind(at, to, &self.model.lanes_with_done(at)),
+                self.model.rewind(at, to, &self.model.retained_lanes(at)),
                 "all lanes are found"
             );
             return;

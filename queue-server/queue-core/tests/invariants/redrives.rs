@@ -179,7 +179,7 @@ fn any_queue_can_be_redriven_to_another() {
 }
 
 #[test]
-fn redrive_keeps_its_rate_with_any_ticks() {
+fn redrive_keeps_its_rate_regardless_of_tick_timing() {
     let (mut test, queue) = TestGroup::with_queue(Attributes::default());
     let other = test.create("other", Attributes::default());
     test.run(&Command::Send { queue, messages: vec![message("x", 0); 100] });
@@ -189,7 +189,7 @@ fn redrive_keeps_its_rate_with_any_ticks() {
         test.tick();
         seen.push(test.counts(other).0);
         test.pass(250);
-        // Another leader knows only the rows.
+        // A new leader has only the rows.
         test.insert_rows([]);
     }
     assert!(

@@ -33,7 +33,7 @@ pub(crate) enum State {
     Half {
         next: TimestampMs,
         check_count: u32,
-        is_spent: bool,
+        is_exhausted: bool,
     },
     /// Acked, and retained for a rewind.
     Done,
@@ -75,7 +75,7 @@ pub(crate) struct Queue {
     /// Decided half messages: whether they were committed.
     decided: BTreeMap<MessageId, bool>,
     /// Dead letters by age are not sent again before this.
-    aged_retry: TimestampMs,
+    age_retry_at: TimestampMs,
     /// By lane: messages that are acked below are not retained.
     done_floors: BTreeMap<Order, u64>,
     /// Lanes of visible messages that were dropped and are not erased yet.
@@ -223,7 +223,7 @@ impl Queue {
         }
     }
 
-    fn is_spent(&self, attempts: &DeliveryAttempts) -> bool {
+    fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
         match self.role {
             Role::Named => {}
             Role::Pushed { attempts: most } => return attempts.failed >= most,
@@ -249,9 +249,9 @@ impl Queue {
         policy.is_some_and(|policy| now >= message.enqueued.plus(u64::from(policy.limit) * 1_000))
     }
 
-    fn is_half_over(&self, message: &Message, now: TimestampMs) -> bool {
-        let State::Half { next, is_spent, .. } = message.state else { return false };
-        self.outlives(message, now) || (is_spent && next <= now)
+    fn is_half_expired(&self, message: &Message, now: TimestampMs) -> bool {
+        let State::Half { next, is_exhausted, .. } = message.state else { return false };
+        self.outlives(message, now) || (is_exhausted && next <= now)
     }
 
     fn is_too_old_for_rewind(&self, message: &Message, now: TimestampMs) -> bool {
@@ -340,7 +340,7 @@ impl Model {
             totals,
             is_deleted: false,
             decided: BTreeMap::new(),
-            aged_retry: TimestampMs(0),
+            age_retry_at: TimestampMs(0),
             done_floors: BTreeMap::new(),
             stale: BTreeSet::new(),
             stale_done: BTreeSet::new(),
@@ -448,7 +448,7 @@ impl Model {
             queue.totals.half_sent += 1;
             let first_s = queue.attributes.transaction.map_or(0, |policy| policy.first_check_s);
             let next = now.plus(u64::from(first_s) * 1_000);
-            (0, State::Half { next, check_count: 0, is_spent: false }, &[EventKind::HalfSent])
+            (0, State::Half { next, check_count: 0, is_exhausted: false }, &[EventKind::HalfSent])
         } else if due.is_none() {
             (queue.next_seq(&order), State::Visible, &[EventKind::Sent])
         } else {
@@ -509,13 +509,13 @@ impl Model {
         if deliveries.is_empty() { Reply::Empty } else { Reply::Received { deliveries } }
     }
 
-    /// Ends a lease of no duration. A dead letter waits for a tick.
+    /// Ends a zero-length lease. A dead letter waits for a tick.
     fn expire_at_once(&mut self, at: usize, delivery: &LeasedMessage) {
         let queue = &mut self.queues[at];
         let attempts =
             DeliveryAttempts { failed: delivery.attempts.failed + 1, ..delivery.attempts };
         let parked = State::Parked { receipt: delivery.receipt, until: delivery.deadline };
-        let (state, kinds): (_, &[EventKind]) = if queue.is_spent(&attempts) {
+        let (state, kinds): (_, &[EventKind]) = if queue.has_exhausted_attempts(&attempts) {
             (parked, &[EventKind::LeaseEnded])
         } else {
             (State::Visible, &[EventKind::LeaseEnded, EventKind::Visible])
@@ -611,7 +611,7 @@ impl Model {
     }
 
     /// Numbers of the lanes with retained messages.
-    pub(crate) fn lanes_with_done(&self, at: usize) -> BTreeSet<u64> {
+    pub(crate) fn retained_lanes(&self, at: usize) -> BTreeSet<u64> {
         let done = self.queues[at].messages.iter().filter(|message| message.state == State::Done);
         done.map(|message| message.seq >> 40).collect()
     }
@@ -646,7 +646,7 @@ impl Model {
         let is_it =
             |message: &Message| message.id == id && matches!(message.state, State::Half { .. });
         let found = queue.messages.iter().position(is_it);
-        let found = found.filter(|found| !queue.is_half_over(&queue.messages[*found], now));
+        let found = found.filter(|found| !queue.is_half_expired(&queue.messages[*found], now));
         let found = found.ok_or(Refusal::HalfSettled)?;
         queue.decided.insert(id, is_commit);
         let kind = if is_commit {
@@ -672,7 +672,7 @@ impl Model {
         };
         let mut due: Vec<(TimestampMs, MessageId)> = Vec::new();
         for message in &queue.messages {
-            if let State::Half { next, is_spent: false, .. } = message.state
+            if let State::Half { next, is_exhausted: false, .. } = message.state
                 && next <= now
             {
                 due.push((next, message.id));
@@ -693,7 +693,7 @@ impl Model {
             let wait_ms = (u64::from(policy.first_check_s) * 1_000) << check_count;
             let next = now.plus(wait_ms.min(MAX_CHECK_INTERVAL_MS));
             message.state =
-                State::Half { next, check_count, is_spent: check_count >= policy.max_checks };
+                State::Half { next, check_count, is_exhausted: check_count >= policy.max_checks };
             checks.push(TransactionCheck { id, sent: message.sent, check_count, next });
         }
         let queue = queue.id;
@@ -734,12 +734,12 @@ impl Model {
         };
         queue.messages[at].attempts.failed += u32::from(failed);
         let message = queue.messages[at].clone();
-        let is_spent = queue.is_spent(&message.attempts);
+        let is_exhausted = queue.has_exhausted_attempts(&message.attempts);
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
         let then = if message.is_purged || message.is_expired {
             queue.drop_at(at);
             Some(if message.is_purged { EventKind::Purged } else { EventKind::Expired })
-        } else if is_spent {
+        } else if is_exhausted {
             queue.messages[at].state = State::Parked { receipt, until: now };
             None
         } else if delay_ms > 0 {

@@ -1,5 +1,5 @@
 //! Refusals in precedence. The first command of each table violates all rules, and each following
-//! one a rule less.
+//! one violates one rule fewer.
 
 use bytes::Bytes;
 use queue_core::limits::{
@@ -25,7 +25,7 @@ fn refused(test: &mut TestGroup, command: &Command, expected: Refusal) {
 type Correction = fn(&mut Attributes);
 
 /// Attributes that violate all rules, corrected one by one.
-fn attribute_ladder(own_name: &str) -> Vec<(Attributes, Refusal)> {
+fn attribute_fixes(own_name: &str) -> Vec<(Attributes, Refusal)> {
     let dead_letter_queue = |queue: &str, limit| DeadLetterPolicy {
         group: None,
         queue: queue.to_owned(),
@@ -103,10 +103,10 @@ fn create_is_refused_in_precedence() {
         name: name.to_owned(),
         attributes,
     };
-    let worst = attribute_ladder("new").swap_remove(0).0;
+    let worst = attribute_fixes("new").swap_remove(0).0;
     refused(&mut test, &create("1 bad name", worst.clone()), Refusal::NameInvalid);
     refused(&mut test, &create("orders", worst), Refusal::QueueExists);
-    let ladder = attribute_ladder("new");
+    let ladder = attribute_fixes("new");
     for (attributes, refusal) in ladder.clone() {
         refused(&mut test, &create("new", attributes), refusal);
     }
@@ -135,7 +135,7 @@ fn set_attributes_and_delete_are_refused_in_precedence() {
         name: name.to_owned(),
         changes: changes(attributes),
     };
-    let ladder = attribute_ladder("orders");
+    let ladder = attribute_fixes("orders");
     refused(&mut test, &set("1 bad name", ladder[0].0.clone()), Refusal::NameInvalid);
     refused(&mut test, &set("nobody", ladder[0].0.clone()), Refusal::QueueMissing);
     for (attributes, refusal) in ladder {

@@ -65,7 +65,8 @@ fn returned_older_message_expires_in_time() {
     let receipt = test.receive(queue, 1, 200_000)[0].receipt;
     test.pass(50_000);
     test.send(queue, &[("new", 0)]);
-    // The old message expires while it is leased, and the queue learns only the age of the new one.
+    // The old message expires while it is leased, and the queue records only the age of the new
+    // one.
     test.pass(10_000);
     test.tick();
     test.release(queue, receipt, 0, false);

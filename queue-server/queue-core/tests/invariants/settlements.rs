@@ -1,4 +1,4 @@
-//! Settlements: what a receipt can still do after its lease has ended, and leases of no duration.
+//! Settlements: what a receipt can still do after its lease has ended, and zero-length leases.
 
 use queue_core::SettleAction::{Ack, AckLate, SetLease};
 use queue_core::limits::MAX_LEASE_MS;
@@ -124,7 +124,7 @@ fn lease_ends_at_most_twelve_hours_after_the_receive() {
 }
 
 #[test]
-fn lease_of_no_duration_counts_and_leaves_the_message_visible() {
+fn zero_length_lease_counts_as_a_receive_and_leaves_the_message_visible() {
     let mut test = TestGroup::new();
     let dead = test.create("dead", Attributes::default());
     let attributes = policy("dead", DeadLetterCount::Received, 2);

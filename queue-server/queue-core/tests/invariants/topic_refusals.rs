@@ -1,5 +1,5 @@
-//! Refusals of topics and redrives in precedence. Each row of a table violates a rule less than the
-//! one before.
+//! Refusals of topics and redrives in precedence. Each row of a table violates one rule fewer than
+//! the one before.
 
 use bytes::Bytes;
 use machine::GroupId;

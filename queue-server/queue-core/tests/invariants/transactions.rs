@@ -1,7 +1,9 @@
-//! Transactions: half messages are invisible until their producer commits them. The producer is
-//! asked in growing intervals.
+//! Transactions: half messages are invisible until their producer commits them. Transaction checks
+//! are repeated at growing intervals.
 
-use queue_core::limits::{MAX_CHECK_INTERVAL_MS, MAX_DECISIONS, MAX_HALF_MESSAGES_PER_QUEUE};
+use queue_core::limits::{
+    MAX_CHECK_INTERVAL_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_TRANSACTION_OUTCOMES,
+};
 use queue_core::{
     AttributeChanges, Attributes, Command, MessageId, NewMessage, PeekState, QueueId, Refusal,
     Reply, TransactionCheck, TransactionPolicy,
@@ -95,20 +97,23 @@ fn decision_can_be_repeated_but_not_changed() {
 fn queue_remembers_a_limited_number_of_decisions() {
     let (mut test, queue) = transactional_queue(5, 3);
     let mut all = Vec::new();
-    for _ in 0..=MAX_DECISIONS.div_ceil(128) {
+    for _ in 0..=MAX_TRANSACTION_OUTCOMES.div_ceil(128) {
         let ids = halves(&mut test, queue, &["x"; 128]);
         assert!(confirm(&mut test, queue, &ids, false).iter().all(Option::is_none));
         all.extend(ids);
     }
     assert_eq!(confirm(&mut test, queue, &all[all.len() - 1..], false), [None]);
-    assert_eq!(confirm(&mut test, queue, &all[all.len() - MAX_DECISIONS..][..1], false), [None]);
+    assert_eq!(
+        confirm(&mut test, queue, &all[all.len() - MAX_TRANSACTION_OUTCOMES..][..1], false),
+        [None]
+    );
     assert_eq!(
         confirm(&mut test, queue, &all[..1], false),
         [Some(Refusal::HalfSettled)],
         "the decision is forgotten"
     );
     let rows = test.store.rows().filter(|(key, _)| key.first() == Some(&0x22)).count();
-    assert_eq!(rows, MAX_DECISIONS);
+    assert_eq!(rows, MAX_TRANSACTION_OUTCOMES);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
     assert_eq!(test.remains(), 0);

@@ -35,7 +35,8 @@ impl Model {
                 let is_it =
                     |message: &Message| message.seq == seq && message.state == State::Visible;
                 let Some(at) = queue.messages.iter().position(is_it) else { return };
-                if queue.aged_retry <= now && queue.is_dead_letter_by_age(&queue.messages[at], now)
+                if queue.age_retry_at <= now
+                    && queue.is_dead_letter_by_age(&queue.messages[at], now)
                 {
                     self.move_dead_letter(id, at, now);
                 }
@@ -90,11 +91,11 @@ impl Model {
     fn end_half(&mut self, id: QueueId, message: MessageId, now: TimestampMs) {
         let Some(queue) = self.live(id) else { return };
         let found =
-            queue.messages.iter().position(|it| it.id == message && queue.is_half_over(it, now));
+            queue.messages.iter().position(|it| it.id == message && queue.is_half_expired(it, now));
         let Some(found) = found else { return };
         let it = queue.remove(found);
         let is_unanswered =
-            matches!(it.state, State::Half { next, is_spent: true, .. } if next <= now);
+            matches!(it.state, State::Half { next, is_exhausted: true, .. } if next <= now);
         queue.decided.insert(message, false);
         let total =
             if is_unanswered { &mut queue.totals.half_expired } else { &mut queue.totals.expired };
@@ -130,7 +131,9 @@ impl Model {
                 message.id,
                 &[if message.is_purged { EventKind::Purged } else { EventKind::Expired }],
             );
-        } else if queue.is_spent(&message.attempts) || queue.is_dead_letter_by_age(&message, now) {
+        } else if queue.has_exhausted_attempts(&message.attempts)
+            || queue.is_dead_letter_by_age(&message, now)
+        {
             self.move_dead_letter(id, at, now);
         } else {
             queue.messages[at].state = State::Visible;
@@ -158,7 +161,7 @@ impl Model {
                 let id = queue.messages[at].id;
                 self.log(source, id, &[EventKind::DeadLetterBlocked]);
             } else {
-                queue.aged_retry = now.plus(DEAD_LETTER_RETRY_MS);
+                queue.age_retry_at = now.plus(DEAD_LETTER_RETRY_MS);
             }
             return;
         };
@@ -273,10 +276,10 @@ impl Model {
                 State::Visible => {
                     let is_forwarded = matches!(queue.role, Role::Forwarded { .. });
                     queue.outlives(message, now)
-                        || (queue.is_dead_letter_by_age(message, now) && queue.aged_retry <= now)
+                        || (queue.is_dead_letter_by_age(message, now) && queue.age_retry_at <= now)
                         || (is_forwarded && queue.held_back.1 <= now)
                 }
-                State::Half { .. } => queue.is_half_over(message, now),
+                State::Half { .. } => queue.is_half_expired(message, now),
                 State::Done => queue.is_too_old_for_rewind(message, now),
                 State::Held { until, .. }
                 | State::Parked { until, .. }
