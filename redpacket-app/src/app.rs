@@ -29,8 +29,8 @@ use crate::audit::{self, check::FullAuditReport};
 use crate::config::Config;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    AUDIT_GRACE_MS, MAX_FUND_FEN, MAX_READY_LAG, MAX_RECONCILIATION_BYTES,
-    MAX_RECONCILIATION_MERCHANT_BYTES, MAX_SESSION_TIME_AGE, MAX_STREAMS,
+    AUDIT_GRACE_MS, MAX_CACHED_TIME_AGE, MAX_FUND_FEN, MAX_READY_LAG, MAX_RECONCILIATION_BYTES,
+    MAX_RECONCILIATION_MERCHANT_BYTES, MAX_STREAMS,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::packet::directory::Directory;
@@ -60,7 +60,7 @@ pub(crate) struct App {
     pub(crate) account_passwords: PasswordVerifier,
     pub(crate) passkeys: Passkeys,
     pub(crate) origin: Option<PublicOrigin>,
-    /// Wrong passwords of packets.
+    /// Counts wrong guesses of packet passwords.
     pub(crate) guesses: GuessLimiter<UserId>,
     pub(crate) subscribers: Subscribers,
     pub(crate) changes: Arc<ChangeCounters>,
@@ -84,7 +84,7 @@ pub(crate) struct App {
     pub(crate) started: Instant,
     /// Cached time for checking sessions, and when it was read.
     time: Mutex<Option<(TimestampMs, Instant)>>,
-    /// Age at which a claim that is neither credited nor queued is queued.
+    /// Age at which the sweep queues a claim that is neither credited nor queued yet.
     pub(crate) resend_after_ms: u64,
 }
 
@@ -276,7 +276,7 @@ impl App {
     pub(crate) fn recent_time(&self) -> Result<TimestampMs, Failure> {
         let cached = *self.time.lock();
         if let Some((time, read_at)) = cached
-            && read_at.elapsed() < MAX_SESSION_TIME_AGE
+            && read_at.elapsed() < MAX_CACHED_TIME_AGE
         {
             return Ok(time);
         }

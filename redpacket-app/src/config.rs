@@ -185,7 +185,9 @@ impl Config {
             ));
         }
         if members.len() < self.members.len() {
-            return Some("two --member have the same number".to_owned());
+            return Some(
+                "two --member flags have the same number; give each node its own".to_owned(),
+            );
         }
         if self.min_share_fen > self.max_share_fen {
             return Some("--min-share-fen is greater than --max-share-fen".to_owned());
@@ -259,7 +261,7 @@ impl Config {
 
     /// The highest feature level that this process supports.
     #[must_use]
-    pub fn known_format(&self) -> FeatureLevel {
+    pub fn supported_feature_level(&self) -> FeatureLevel {
         self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 

@@ -95,9 +95,9 @@ pub(crate) fn unexpected(reply: &impl std::fmt::Debug) -> Failure {
     Failure::Unknown("the reply does not match the command".to_owned())
 }
 
-/// Converts the failure of a step that follows a completed one. The completed step stays, so "not
-/// applied" becomes "unknown".
-pub(crate) fn after_done(failure: Failure) -> Failure {
+/// Converts a failure that happens after an earlier step has, or may have, committed. That step is
+/// not rolled back, so "not applied" becomes "unknown".
+pub(crate) fn after_commit(failure: Failure) -> Failure {
     match failure {
         Failure::NotApplied(reason) => Failure::Unknown(reason),
         Failure::Busy { .. } => Failure::Unknown("overloaded: cannot read the result".to_owned()),

@@ -14,25 +14,26 @@ use tls::{ConnectionLimits, ConnectionTimeouts};
 // Commands and reads of a group.
 
 /// Timeout of a command with its retries.
-pub(crate) const COMMAND_DEADLINE: Duration = Duration::from_secs(8);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one attempt; the leader may change before the next one.
-pub(crate) const COMMAND_ATTEMPT: Duration = Duration::from_secs(2);
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts.
-pub(crate) const COMMAND_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const COMMAND_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Retries that all callers of a node together may send at once to a group that does not answer.
-pub(crate) const MAX_RETRIES_AT_ONCE: u64 = 1024;
+pub(crate) const MAX_RETRY_BURST: u64 = 1024;
 /// Retries per second to an unresponsive group: as many as a single caller makes.
 pub(crate) const RETRIES_PER_S: u64 = 50;
-/// Retries that one reply permits. More than one, so that all waiting calls are soon served.
+/// Retry tokens that each reply adds to the budget. More than one, so that all waiting calls are
+/// soon served.
 pub(crate) const RETRIES_PER_REPLY: u64 = 2;
 /// Timeout of a read.
-pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum age of the group's time on a follower, for reads that depend on the current time.
-pub(crate) const MAX_TIME_AGE: Duration = Duration::from_secs(1);
+pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for refreshing that time. It does not advance in a group that accepts no commands.
-pub(crate) const MAX_TIME_WAIT: Duration = Duration::from_millis(300);
-/// Memory for the rows of all groups. Accounts are accessed at random, and all changes of one since
-/// the last flush are written once.
+pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
+/// Memory for the rows of all groups. Accounts are accessed at random, and the write buffers merge
+/// all changes to an account between two flushes into one write.
 pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
     all_bytes: 320 * MIB,
     write_buffers_bytes: 192 * MIB,
@@ -50,8 +51,8 @@ pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
 
 /// Batches of a ledger shard that a node has in flight.
 pub(crate) const MAX_BATCHES_IN_FLIGHT: u32 = 2;
-/// A batch that begins with fewer operations is the only one in flight, so that more callers share
-/// the next one: a log entry costs the same regardless of its size.
+/// A batch that begins with fewer operations than this does not overlap with other batches, so that
+/// more callers share the next one: a log entry costs the same regardless of its size.
 pub(crate) const LARGE_BATCH_OPERATIONS: usize = 1024;
 /// Requests that wait for a batch. Further callers wait until there is room.
 pub(crate) const MAX_BATCH_REQUESTS_WAITING: usize = 4096;
@@ -64,7 +65,7 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 /// does not answer, not for a slow one: a queued credit costs three times as much.
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// If the queue has not stored a credit within this time, its state is unknown.
-pub(crate) const QUEUE_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a worker for one credit. Then the message is released.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A packet that is not created within this time after its payment is created by a worker.
@@ -72,9 +73,9 @@ pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500)
 /// Timeout for booking a payer's pending credits before a payment is refused.
 pub(crate) const PENDING_CREDITS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pending credits that are booked for one payment.
-pub(crate) const MAX_PENDING_CREDITS: usize = 128;
+pub(crate) const MAX_CREDITS_PER_PAYMENT: usize = 128;
 /// Payers of a batch for which pending credits are booked concurrently.
-pub(crate) const PAYERS_AT_ONCE: usize = 16;
+pub(crate) const MAX_CONCURRENT_PAYERS: usize = 16;
 /// Buffered status updates of credits. Further ones are dropped and left to the sweep.
 pub(crate) const MAX_STATUS_UPDATES_WAITING: usize = 8192;
 /// Status updates of credits in flight.
@@ -93,7 +94,8 @@ pub(crate) const ORPHAN_SEARCHES: u64 = 24;
 /// A payment or refund between shards that is not settled within this time is reported as in
 /// transit.
 pub(crate) const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Attempts of one payer to pay one order; all but the last have been returned.
+/// Attempts of one payer to pay one order. A new one is made only after the previous payment was
+/// returned.
 pub(crate) const MAX_PAYMENT_ATTEMPTS: u32 = 16;
 /// Maximum amount of one top-up: 10 million yuan.
 pub(crate) const MAX_FUND_FEN: i64 = 1_000_000_000;
@@ -161,7 +163,7 @@ pub(crate) const BACKGROUND_AUDIT_EVERY: Duration = Duration::from_secs(10);
 pub(crate) const FULL_AUDIT_EVERY: Duration = Duration::from_secs(60);
 /// Pause between them, as a multiple of the last one's duration.
 pub(crate) const FULL_AUDIT_PAUSE_FACTOR: u32 = 50;
-/// With more records only operators start full audits.
+/// Above this number of records the periodic full audit is skipped; operators can still start one.
 pub(crate) const MAX_PERIODIC_AUDIT_RECORDS: u64 = 100_000;
 /// Details that a failed invariant reports.
 pub(crate) const MAX_AUDIT_DETAILS: usize = 5;
@@ -178,25 +180,25 @@ pub(crate) const MAX_DEVICE_NAME_CHARS: usize = 48;
 pub(crate) const USERNAME_BYTES: RangeInclusive<usize> = 3..=32;
 /// Length of an account's password.
 pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
-/// Usernames with a count of sign-in attempts, in each ledger shard. A new count evicts a given one
-/// with a probability of one in this number.
+/// Slots for sign-in attempt counters in each ledger shard. A new counter takes a random slot and
+/// evicts the counter in it.
 pub(crate) const SIGN_IN_COUNT_SLOTS: u32 = 1 << 20;
 /// Attempts to write a login that other requests change at the same time.
 pub(crate) const MAX_LOGIN_WRITE_ATTEMPTS: usize = 8;
 /// Maximum age of the cached time that is used to check whether a session has ended.
-pub(crate) const MAX_SESSION_TIME_AGE: Duration = Duration::from_secs(1);
-/// Wrong passwords of packets after which a user must wait, and for how long.
+pub(crate) const MAX_CACHED_TIME_AGE: Duration = Duration::from_secs(1);
+/// Wrong guesses of packet passwords after which a user is locked out, and for how long.
 pub(crate) const MAX_GUESSES: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
 /// Passwords of one kind that are hashed concurrently. Each takes 19 MiB and tens of milliseconds.
 pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
 /// Password checks that may wait for a permit, and their timeout.
 pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
-pub(crate) const MAX_PASSWORD_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum staleness of the password hash that is read for sending a packet.
-pub(crate) const MAX_PASSWORD_AGE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_PASSWORD_STALENESS: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.
-pub(crate) const RISK_DEADLINE: Duration = Duration::from_millis(500);
+pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Largest payment that is allowed if the risk system does not answer: 200 yuan.
 pub(crate) const MAX_RISK_FAIL_OPEN_FEN: i64 = 20_000;
 /// Largest payment of an order: 50,000 yuan.
@@ -215,7 +217,7 @@ pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Burst size of the rate limits, as a duration at the permitted rate.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
 /// Keys in each cache of recent requests, guesses or sessions.
-pub(crate) const MAX_RATE_KEYS: NonZeroUsize =
+pub(crate) const MAX_CACHE_KEYS: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("the number is not zero");
 /// How often the degradation file is read.
 pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
@@ -264,43 +266,43 @@ pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 /// File descriptors that are reserved for the log, the rows and the other nodes.
 const RESERVED_DESCRIPTORS: usize = 1_024;
 /// A client that reads nothing for this long is disconnected.
-const MAX_STALL: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The HTTP server limits the time for the headers itself.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: None, stall: MAX_STALL };
+    ConnectionTimeouts { first: None, stall: STALL_TIMEOUT };
 /// The preface of HTTP/2 must arrive within this time.
 pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: MAX_STALL };
-/// Time for the headers of an HTTP request, counted from the end of the previous one. It closes
+    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: STALL_TIMEOUT };
+/// Timeout for the headers of an HTTP request, counted from the end of the previous one. It closes
 /// idle connections too.
-pub(crate) const MAX_HTTP_HEADERS: Duration = Duration::from_secs(20);
+pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size of the request line and the headers.
 pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 16 * 1024;
-/// Time for the body of an HTTP request.
-pub(crate) const MAX_BODY: Duration = Duration::from_secs(10);
+/// Timeout for the body of an HTTP request.
+pub(crate) const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of gRPC keepalives, and the timeout for their replies.
 pub(crate) const GRPC_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-pub(crate) const MAX_GRPC_KEEPALIVE: Duration = Duration::from_secs(5);
+pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent gRPC calls of one connection, and calls that it may cancel at once.
 pub(crate) const MAX_GRPC_STREAMS: u32 = 4096;
 /// Size of a call's headers.
 pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
 /// Flow control windows of a call and of a connection. A whole batch fits into the first.
 pub(crate) const GRPC_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
-/// Timeout of a gRPC call that is not a stream: the longest command, and time for a slow
+/// Timeout of a gRPC call that is not a stream: it covers the slowest command plus a slow
 /// connection.
-pub(crate) const MAX_GRPC_CALL: Duration = Duration::from_secs(45);
-/// Time for the body of a gRPC call.
-pub(crate) const MAX_GRPC_BODY: Duration = Duration::from_secs(30);
+pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
+/// Timeout for the body of a gRPC call.
+pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory for incomplete request bodies of all programs and operators. Further calls are rejected.
 pub(crate) const MAX_GRPC_HELD_BYTES: usize = 256 * 1024 * 1024;
 /// The share of that memory for one certificate or address.
 pub(crate) const MAX_GRPC_CALLER_HELD_BYTES: usize = MAX_GRPC_HELD_BYTES / 4;
-/// The same for users and merchants, and once more for callers without credentials. The HTTP API
-/// has budgets of the same sizes.
+/// The same two limits for users and merchants. Callers without credentials have a separate budget
+/// of that size. The HTTP API has budgets of the same sizes.
 pub(crate) const MAX_GRPC_OPEN_HELD_BYTES: usize = 32 * 1024 * 1024;
 pub(crate) const MAX_GRPC_OPEN_ADDRESS_HELD_BYTES: usize = MAX_GRPC_OPEN_HELD_BYTES / 16;
-/// Retry-after time of a call that is rejected for this reason.
+/// Retry-after time of a call that is rejected because of its body: no memory, or a timeout.
 pub(crate) const GRPC_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Size of health and reflection requests.
 pub(crate) const MAX_GRPC_OPEN_BYTES: usize = 4 * 1024;
@@ -312,13 +314,13 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 64 * 1024;
 const _: () = assert!(MAX_STREAMS + 256 <= MAX_GRPC_STREAMS as usize);
 const _: () =
     assert!(MAX_SUBSCRIBERS + MAX_REQUESTS_IN_FLIGHT < HTTP_CONNECTION_LIMITS.max_connections);
-const _: () = assert!(MAX_GRPC_CALL.as_millis() > 2 * COMMAND_DEADLINE.as_millis());
+const _: () = assert!(GRPC_CALL_TIMEOUT.as_millis() > 2 * COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(MAX_PASSWORDS_WAITING * 4 < MAX_REQUESTS_IN_FLIGHT);
 const _: () = assert!(STATE_ITEMS <= packets::limits::MAX_PAGE_ITEMS);
-const _: () = assert!(IMMEDIATE_CREDIT_TIMEOUT.as_millis() < QUEUE_DEADLINE.as_millis());
-const _: () = assert!(SETTLEMENT_TIMEOUT.as_millis() < COMMAND_DEADLINE.as_millis());
+const _: () = assert!(IMMEDIATE_CREDIT_TIMEOUT.as_millis() < QUEUE_SEND_TIMEOUT.as_millis());
+const _: () = assert!(SETTLEMENT_TIMEOUT.as_millis() < COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(MAX_RISK_FAIL_OPEN_FEN < MAX_RISK_PAYMENT_FEN);
-const _: () = assert!(COMMAND_ATTEMPT.as_millis() < COMMAND_DEADLINE.as_millis());
+const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < COMMAND_TIMEOUT.as_millis());
 const _: () = assert!(WORKER_CREDIT_TIMEOUT.as_millis() < WORKER_LEASE.as_millis());
 const _: () = assert!(MAX_SEND_MESSAGES <= queue_client::limits::MAX_SEND_MESSAGES);
 const _: () = assert!(SWEEP_BATCH <= packets::limits::MAX_SWEEP_ITEMS);

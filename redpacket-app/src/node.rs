@@ -158,7 +158,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     result
 }
 
-/// Opens the data directory. Errors: also if its groups do not match the flags.
+/// Opens the data directory. Errors: it cannot be opened, or its groups do not match the flags.
 fn open(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
     let replica = RaftNode::open(RaftNodeConfig {
         node: config.node,
@@ -168,7 +168,7 @@ fn open(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
         linger: Duration::from_millis(config.linger_ms),
         wall: system_wall_clock(),
         tls: NodeTls::of(&tls.identity),
-        max_feature_level: config.known_format(),
+        max_feature_level: config.supported_feature_level(),
         scrub: ScrubSchedule::default(),
     })?;
     match config.group_mismatch(&replica.stored_groups().map_err(StartError::from)?) {
@@ -198,7 +198,7 @@ async fn join_groups(config: &Config, replica: &RaftNode) -> Result<ShardMap, St
 
 fn server_error(end: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {
     NodeError::Server(match end {
-        Ok(Ok(())) => "it has returned".to_owned(),
+        Ok(Ok(())) => "it exited without an error".to_owned(),
         Ok(Err(reason)) => reason,
         Err(error) => error.to_string(),
     })

@@ -32,7 +32,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::limits::{
-    EXPIRY_MARGIN_MS, MAX_QUEUE_MESSAGES, MAX_SEND_MESSAGES, QUEUE_DEADLINE, QUEUE_RETENTION_S,
+    EXPIRY_MARGIN_MS, MAX_QUEUE_MESSAGES, MAX_SEND_MESSAGES, QUEUE_RETENTION_S, QUEUE_SEND_TIMEOUT,
     RETRY_CAP, RETRY_FIRST, WORKER_LEASE, WORKER_WAIT,
 };
 use crate::tenpay::ledger_writer::ledger_share;
@@ -52,7 +52,7 @@ pub(crate) struct Queues {
     /// Batches the credits of concurrent opens.
     credits: Producer,
     /// Batches expiry messages.
-    reminders: Producer,
+    expiries: Producer,
 }
 
 impl Queues {
@@ -68,10 +68,13 @@ impl Queues {
         config.tls = tls;
         config.attempt_timeout = Duration::from_secs(2);
         let client = Client::new(config)?;
-        let credits =
-            Producer::new(&client.with_timeout(QUEUE_DEADLINE), CREDITS, ProducerConfig::default());
-        let reminders = Producer::new(&client, PACKET_EXPIRY, ProducerConfig::default());
-        Ok(Self { client, credits, reminders })
+        let credits = Producer::new(
+            &client.with_timeout(QUEUE_SEND_TIMEOUT),
+            CREDITS,
+            ProducerConfig::default(),
+        );
+        let expiries = Producer::new(&client, PACKET_EXPIRY, ProducerConfig::default());
+        Ok(Self { client, credits, expiries })
     }
 
     /// Creates a queue, or restores the retention of an existing one. Retries until `stop`.
@@ -168,7 +171,7 @@ impl Queues {
     /// Queues a credit. Errors: the queue has not confirmed it in time.
     pub(crate) async fn send_credit(&self, credit: &Credit) -> Result<(), Failure> {
         let sending = self.credits.send(message(ledger_share(credit).to_bytes()));
-        match timeout(QUEUE_DEADLINE, sending).await {
+        match timeout(QUEUE_SEND_TIMEOUT, sending).await {
             Ok(sent) => sent.map(|_| ()).map_err(|error| Failure::Unknown(error.to_string())),
             Err(_) => Err(Failure::Unknown("no reply from the queue in time".to_owned())),
         }
@@ -176,7 +179,7 @@ impl Queues {
 
     /// Queues many credits.
     pub(crate) async fn send_credits(&self, credits: &[Credit]) -> Result<(), Error> {
-        let client = self.client.with_timeout(QUEUE_DEADLINE);
+        let client = self.client.with_timeout(QUEUE_SEND_TIMEOUT);
         for part in credits.chunks(MAX_SEND_MESSAGES) {
             let messages = part.iter().map(|credit| message(ledger_share(credit).to_bytes()));
             client.send(CREDITS, messages.collect()).await?;
@@ -199,11 +202,11 @@ impl Queues {
         packet: PacketId,
         delay_ms: u64,
     ) -> Result<(), Error> {
-        let reminder = NewMessage {
+        let expiry = NewMessage {
             delay_ms: Some(delay_ms.saturating_add(EXPIRY_MARGIN_MS)),
             ..message(packet.to_bytes())
         };
-        self.reminders.send(reminder).await.map(|_| ())
+        self.expiries.send(expiry).await.map(|_| ())
     }
 
     /// A consumer that retries failed messages forever, with growing delays.

@@ -37,9 +37,9 @@ impl Recover {
 /// Exit code for a failure.
 const FAILED: u8 = 3;
 
-/// Inspects or recovers, and prints the result. Returns the exit code: 0: it is possible, or done;
-/// 1: there is nothing to recover, or this node cannot; 3: it failed. A failure before the recovery
-/// begins changes nothing.
+/// Inspects or recovers, and prints the result. Returns the exit code: 0 if recovery is possible or
+/// done, 1 if there is nothing to recover or this node cannot be recovered, 3 on failure. A failure
+/// before the recovery begins changes nothing.
 ///
 /// The future is boxed for the same reason as that of [`crate::run`].
 pub fn recover(command: &Recover) -> LocalBoxFuture<'_, u8> {
@@ -61,17 +61,17 @@ async fn run(command: &Recover) -> u8 {
 }
 
 async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
-    let survey = Inspection::read(&command.data, FeatureLevel::LATEST)?;
-    if survey.groups.iter().any(|of| of.group == GroupId::DIRECTORY) {
+    let inspection = Inspection::read(&command.data, FeatureLevel::LATEST)?;
+    if inspection.groups.iter().any(|stored| stored.group == GroupId::DIRECTORY) {
         return Err(StartError::Recover("this is not the data of a payment server".to_owned()));
     }
     if !command.yes {
-        return Ok(match survey.refusal() {
-            Some(refusal) => (false, format!("{survey}\nnothing to recover: {refusal}")),
+        return Ok(match inspection.refusal() {
+            Some(refusal) => (false, format!("{inspection}\nnothing to recover: {refusal}")),
             None => (
                 true,
                 format!(
-                    "{survey}\nnothing was changed; run with --yes to make this node a cluster"
+                    "{inspection}\nnothing was changed; run with --yes to make this node a cluster"
                 ),
             ),
         });
@@ -86,7 +86,7 @@ async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     }
     let recovered = recovery.end()?;
     let next = "all groups are read-only until a full audit passes: start the node, then run `tercet recover unlock`";
-    Ok((true, format!("{survey}\n{recovered}\n{next}")))
+    Ok((true, format!("{inspection}\n{recovered}\n{next}")))
 }
 
 #[cfg(test)]

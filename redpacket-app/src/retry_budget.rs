@@ -11,7 +11,7 @@
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::limits::{MAX_RETRIES_AT_ONCE, RETRIES_PER_REPLY, RETRIES_PER_S};
+use crate::limits::{MAX_RETRY_BURST, RETRIES_PER_REPLY, RETRIES_PER_S};
 
 #[derive(Clone, Copy, Debug)]
 struct Tokens {
@@ -27,7 +27,7 @@ pub(crate) struct RetryBudget(Mutex<Tokens>);
 impl RetryBudget {
     /// A full budget.
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Mutex::new(Tokens { milli: MAX_RETRIES_AT_ONCE * 1000, updated: now }))
+        Self(Mutex::new(Tokens { milli: MAX_RETRY_BURST * 1000, updated: now }))
     }
 
     /// Takes a token, if there is one.
@@ -38,7 +38,7 @@ impl RetryBudget {
         let milli = tokens
             .milli
             .saturating_add(ms.saturating_mul(RETRIES_PER_S))
-            .min(MAX_RETRIES_AT_ONCE * 1000);
+            .min(MAX_RETRY_BURST * 1000);
         let left = milli.checked_sub(1000);
         *tokens = Tokens { milli: left.unwrap_or(milli), updated: now };
         left.is_some()
@@ -48,7 +48,7 @@ impl RetryBudget {
     pub(crate) fn deposit(&self) {
         let mut tokens = self.0.lock();
         let milli = tokens.milli.saturating_add(RETRIES_PER_REPLY * 1000);
-        tokens.milli = milli.min(MAX_RETRIES_AT_ONCE * 1000);
+        tokens.milli = milli.min(MAX_RETRY_BURST * 1000);
     }
 }
 
@@ -63,10 +63,10 @@ mod tests {
     }
 
     #[test]
-    fn silent_group_gets_no_more_retries_than_the_budget() {
+    fn unresponsive_group_gets_no_more_retries_than_the_budget() {
         let start = Instant::now();
         let budget = RetryBudget::new(start);
-        assert_eq!(withdraw_all(&budget, start), MAX_RETRIES_AT_ONCE);
+        assert_eq!(withdraw_all(&budget, start), MAX_RETRY_BURST);
         let retries =
             (1..=100).map(|step| withdraw_all(&budget, start + Duration::from_millis(10 * step)));
         assert_eq!(retries.sum::<u64>(), RETRIES_PER_S, "in one second");

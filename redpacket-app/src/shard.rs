@@ -3,7 +3,7 @@
 //! | read | returns |
 //! |---|---|
 //! | `read_local` | what this node has applied |
-//! | `read_max_staleness` | a state that is at most so old |
+//! | `read_max_staleness` | a state with bounded staleness |
 //! | `read_linearizable` | everything that was acknowledged before the call |
 //! | `read_linearizable_with_time` | the same, with the current time of the group |
 //!
@@ -26,9 +26,10 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::downstream::Downstream;
-use crate::failure::{Failure, after_done};
+use crate::failure::{Failure, after_commit};
 use crate::limits::{
-    COMMAND_ATTEMPT, COMMAND_PAUSE, MAX_TIME_AGE, MAX_TIME_WAIT, OUTBOX_POLL, READ_DEADLINE,
+    ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, TIME_REFRESH_EVERY,
+    TIME_REFRESH_TIMEOUT,
 };
 use crate::retry_budget::RetryBudget;
 
@@ -73,7 +74,8 @@ pub(crate) struct Shard<M: Machine> {
     retry_budget: RetryBudget,
     /// Number of linearizable reads that have begun.
     reads_begun: AtomicU64,
-    /// How many of these reads the leader's last answer covers.
+    /// How many of these reads began before the last successful request for the leader's commit
+    /// index.
     reads_covered: Mutex<u64>,
     /// When the last read of the leader's commit index began: the local state is at most that old.
     caught_up: parking_lot::Mutex<Option<Instant>>,
@@ -115,13 +117,13 @@ impl<M: TimeCommand> Shard<M> {
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
         let began = std::time::Instant::now();
-        let applied = self.repeat(level, command, timeout).await;
+        let applied = self.propose_with_retries(level, command, timeout).await;
         let index = applied.as_ref().ok().map(|applied| applied.receipt.index);
         Proposal { group: self.group.id(), index, began, fsyncs: &self.fsyncs }.record();
         applied
     }
 
-    async fn repeat(
+    async fn propose_with_retries(
         &self,
         level: u32,
         command: &M::Command,
@@ -132,7 +134,7 @@ impl<M: TimeCommand> Shard<M> {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let metadata = self.downstream.request_metadata(level);
-            let attempt = left.min(COMMAND_ATTEMPT);
+            let attempt = left.min(ATTEMPT_TIMEOUT);
             let proposed =
                 self.group.propose_with_priority(metadata, RequestId::NONE, command, attempt);
             let failure = match proposed.await {
@@ -150,14 +152,14 @@ impl<M: TimeCommand> Shard<M> {
                 Err(error) => Failure::from(error),
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
-            if left <= COMMAND_PAUSE {
-                return Err(if may_have_happened { after_done(failure) } else { failure });
+            if left <= COMMAND_RETRY_DELAY {
+                return Err(if may_have_happened { after_commit(failure) } else { failure });
             }
-            sleep(COMMAND_PAUSE).await;
+            sleep(COMMAND_RETRY_DELAY).await;
             while !self.retry_budget.withdraw(Instant::now())
-                && Instant::now() + COMMAND_PAUSE < deadline
+                && Instant::now() + COMMAND_RETRY_DELAY < deadline
             {
-                sleep(COMMAND_PAUSE).await;
+                sleep(COMMAND_RETRY_DELAY).await;
             }
         }
     }
@@ -187,13 +189,13 @@ impl<M: TimeCommand> Shard<M> {
             return;
         }
         let mut refreshed = self.time_refreshed.lock().await;
-        if refreshed.is_some_and(|at| at.elapsed() <= MAX_TIME_AGE) {
+        if refreshed.is_some_and(|at| at.elapsed() <= TIME_REFRESH_EVERY) {
             return;
         }
         *refreshed = Some(Instant::now());
         let command = M::time_command();
         let proposed =
-            self.group.propose_via_leader(RequestId::NONE, &command, MAX_TIME_WAIT).await;
+            self.group.propose_via_leader(RequestId::NONE, &command, TIME_REFRESH_TIMEOUT).await;
         if let Err(error) = proposed {
             // The time of a group that takes no commands does not advance.
             tracing::debug!(group = self.group.id().0, %error, "cannot refresh the time");
@@ -236,12 +238,12 @@ impl<M: TimeCommand> Shard<M> {
     pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
         let read = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut covered =
-            timeout(READ_DEADLINE, self.reads_covered.lock()).await.map_err(|_| too_late())?;
+            timeout(READ_TIMEOUT, self.reads_covered.lock()).await.map_err(|_| behind_leader())?;
         if *covered >= read {
             return Ok(());
         }
         let (covers, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());
-        self.group.read_via_leader(READ_DEADLINE, |_| ()).await?;
+        self.group.read_via_leader(READ_TIMEOUT, |_| ()).await?;
         *covered = covers;
         *self.caught_up.lock() = Some(began);
         Ok(())
@@ -260,14 +262,14 @@ impl<M: TimeCommand> Shard<M> {
     /// Waits until this node has applied the entry at `index`. Errors: `NotApplied`.
     pub(crate) async fn wait_applied(&self, index: u64) -> Result<(), Failure> {
         let mut applied = self.group.applied_index();
-        match timeout(READ_DEADLINE, applied.wait_for(|applied| *applied >= index)).await {
+        match timeout(READ_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(too_late()),
+            _ => Err(behind_leader()),
         }
     }
 }
 
-fn too_late() -> Failure {
+fn behind_leader() -> Failure {
     Failure::NotApplied("this node is behind the leader".to_owned())
 }
 

@@ -5,9 +5,9 @@
 //!                                 └─ rejected with a retry-after time  └── queueing delay ──┘
 //! ```
 //!
-//! A request yields once before it takes a permit. A node that is limited by its processors never
-//! runs out of permits: requests wait in the run queue of the runtime, and only a request that goes
-//! to the end of that queue can measure its length.
+//! A request yields once before it takes a permit. A CPU-bound node never runs out of permits:
+//! requests wait in the run queue of the runtime, and only a request that goes to the end of that
+//! queue can measure its length.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
 /// A request that is being processed. Dropping it frees its permit.
 pub(crate) struct AdmittedRequest {
     _permit: OwnedSemaphorePermit,
-    /// The request's level, for the groups that it calls.
+    /// The request's priority level, for load shedding in the groups that it calls.
     pub(crate) level: u32,
 }
 
@@ -113,7 +113,7 @@ impl AdmissionControl {
         address.and_then(rate_limit_key).map_or(Ok(()), |key| self.sign_ins_by_address.check(&key))
     }
 
-    /// Admits a request, after its time in the queue. Errors: `Busy`.
+    /// Admits a request, after waiting for a permit. Errors: `Busy`.
     pub(crate) async fn admit(
         &self,
         class: RequestClass,
@@ -148,7 +148,7 @@ impl AdmissionControl {
         }
     }
 
-    /// The part of all levels that is accepted, in thousandths, and the number of requests in
+    /// The fraction of levels that are accepted, in thousandths, and the number of requests in
     /// flight.
     pub(crate) fn load(&self) -> (u32, usize) {
         let queue_limit = self.queue_limit(self.now_ms()) * 1000 / LEVELS;

@@ -23,12 +23,10 @@ use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::Failure;
 use crate::limits::DEGRADATION_POLL;
 
-/// Name of the file.
-const FILE: &str = "degradation";
+const FILE_NAME: &str = "degradation";
 /// Retry-after time of a request that is turned off.
 const RETRY_AFTER_MS: u64 = 5000;
 
-/// The settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DegradationFlags {
     pub(crate) has_lists_off: bool,
@@ -59,7 +57,7 @@ impl From<DegradationFlags> for DegradationState {
 }
 
 impl Degradation {
-    /// Whether requests of this class are on. Errors: `Busy`.
+    /// Checks that requests of this class are enabled and within their rate limit. Errors: `Busy`.
     pub(crate) fn check(&self, class: RequestClass) -> Result<(), Failure> {
         let settings = self.0.lock();
         let DegradationState { flags, grabs } = &*settings;
@@ -90,7 +88,7 @@ impl Degradation {
     /// Reads the file in `folder` every second, until `stop`. If it is invalid, the settings stay.
     pub(crate) async fn follow_file(&self, folder: &Path, mut stop: watch::Receiver<bool>) {
         loop {
-            match tokio::fs::read_to_string(folder.join(FILE)).await {
+            match tokio::fs::read_to_string(folder.join(FILE_NAME)).await {
                 Ok(text) => match parse(&text) {
                     Ok(flags) => self.set(flags),
                     Err(line) => {

@@ -26,7 +26,7 @@ use crate::limits::ADVERTISED_LIMIT_LIFETIME;
 /// Classes that may be shed: all except `Money`.
 const SHED_CLASSES: usize = CLASSES - 1;
 
-/// Level of a command for which no client waits. It is logged together with other commands. Like
+/// Level of a command for which no client waits. It shares a log entry with other commands. Like
 /// level 0, it is never rejected.
 pub(crate) const BACKGROUND_LEVEL: u32 = 1;
 
@@ -54,7 +54,7 @@ impl Downstream {
         }
     }
 
-    /// Whether the leader accepts this level, as far as known. Errors: `Busy`.
+    /// Checks this level against the leader's last report. Errors: `Busy`.
     pub(crate) fn check(&self, level: u32, now: Instant) -> Result<(), Failure> {
         let Some((advertised, at)) = *self.advertised.lock() else { return Ok(()) };
         let is_expired = now.saturating_duration_since(at) >= ADVERTISED_LIMIT_LIFETIME;
@@ -72,26 +72,26 @@ impl Downstream {
     /// Metadata of a command. From the lowest bits: its level as u16, then a u16 for each class
     /// except `Money` with the number of rejected requests.
     pub(crate) fn request_metadata(&self, level: u32) -> u64 {
-        let counts = self.unreported.iter().rev().fold(0, |word, unreported| {
+        let counts = self.unreported.iter().rev().fold(0, |packed, unreported| {
             let count = unreported.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
                 Some(count.saturating_sub(u32::from(u16::MAX)))
             });
-            (word << 16) | u64::from(count.unwrap_or(0).min(u32::from(u16::MAX)))
+            (packed << 16) | u64::from(count.unwrap_or(0).min(u32::from(u16::MAX)))
         });
         (counts << 16) | u64::from(u16::try_from(level).unwrap_or(u16::MAX))
     }
 
     /// Stores the limit that the leader has reported with a reply.
-    pub(crate) fn record_report(&self, word: u64, now: Instant) {
-        if let Some(advertised) = AdvertisedLimit::decode(word) {
+    pub(crate) fn record_report(&self, packed: u64, now: Instant) {
+        if let Some(advertised) = AdvertisedLimit::decode(packed) {
             *self.advertised.lock() = Some((advertised, now));
         }
     }
 
     /// Retry-after time of a request that the leader has rejected with this report, in
     /// milliseconds.
-    pub(crate) fn retry_after_ms(word: u64, level: u32) -> u64 {
-        AdvertisedLimit::decode(word)
+    pub(crate) fn retry_after_ms(packed: u64, level: u32) -> u64 {
+        AdvertisedLimit::decode(packed)
             .unwrap_or_else(|| LoadShedder::default().advertised_limit())
             .retry_after_ms(level)
     }

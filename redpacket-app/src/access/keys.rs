@@ -79,7 +79,7 @@ impl ClusterKeys {
     }
 
     /// Reads the secret from `file`, or takes `variable`, the value of [`SECRET_VARIABLE`]. With
-    /// open registration none is needed. Errors: text for the operator.
+    /// open registration (`is_open`) the secret is optional. Errors: text for the operator.
     pub(crate) fn read(
         file: Option<&Path>,
         variable: Option<String>,
@@ -101,8 +101,8 @@ impl ClusterKeys {
     }
 }
 
-/// Reads a file with a secret, without surrounding white space. Errors: text for the operator; also
-/// if other users may read the file.
+/// Reads a file with a secret, without surrounding white space. Errors: a message for the operator,
+/// if the file cannot be read or is world-readable.
 pub(crate) fn read_secret(file: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", file.display());
     let mode = std::fs::metadata(file).map_err(failed)?.permissions().mode() & 0o777;

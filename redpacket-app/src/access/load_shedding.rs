@@ -1,13 +1,13 @@
 //! Load shedding: which requests are accepted when there are more than the node can handle.
 //!
-//! Each request has a level: its class, then a pseudo-random position of its user. Levels below the
-//! limit are accepted. The limit changes at the end of each window, which is 1 s or 2,000 requests
-//! long:
+//! Each request has a priority level, where lower is more important. Levels are ordered by class,
+//! and within a class by a hash of the user. Levels below the limit are accepted. The limit changes
+//! at the end of each window, which is 1 s or 2,000 requests long:
 //!
-//! - If the mean queueing delay exceeds 20 ms, the limit falls so far that 95 % of the processed
-//!   requests would have passed, but at most to half of the accepted ones. Up to a delay of 40 ms
-//!   all opens still pass. Windows with fewer than 50 requests do not count: their delay has
-//!   another cause, such as an election.
+//! - If the mean queueing delay exceeds 20 ms, the limit is lowered to admit 95 % as many requests
+//!   as the window has processed, but no fewer than half as many as it has accepted. Up to a delay
+//!   of 40 ms all opens still pass. Windows with fewer than 50 requests do not count: their delay
+//!   has another cause, such as an election.
 //! - Otherwise the limit rises: at once to 80 % of the known capacity, then by 1 % of the accepted
 //!   requests, by 2 % and by 4 %. After a burst that interrupted ten calm windows it rises by 25 %.
 //!
@@ -51,8 +51,8 @@ pub(crate) enum RequestClass {
     Grab = 2,
     /// Lists and views.
     List = 3,
-    /// Sending a packet. It is counted as an open and passes after most of them: existing packets
-    /// are opened before new ones are sent.
+    /// Sending a packet. It is counted as an open, with a lower priority than most opens: existing
+    /// packets are opened before new ones are sent.
     Send = 4,
 }
 
@@ -73,18 +73,19 @@ const MAX_DELAY_US: u64 = 20_000;
 const MAX_OPENS_DELAY_US: u64 = 40_000;
 /// Windows with fewer requests are never an overload.
 const MIN_OVERLOAD_REQUESTS: u32 = 50;
-/// After an overload this part of the processed requests passes, and at least this part of the
-/// accepted ones.
+/// After an overload the limit falls to this percentage of the processed requests.
 const FALL_PERCENT: u64 = 95;
+/// It never falls below this percentage of the accepted requests.
 const MIN_FALL_PERCENT: u64 = 50;
-/// Increase after the first calm window, and the largest one.
+/// The first and the largest increase of the limit after a calm window, that is, one without
+/// overload.
 const RISE_PERCENT: u64 = 1;
 const MAX_RISE_PERCENT: u64 = 4;
 /// Increase after each calm window that follows a burst.
 const RISE_PERCENT_AFTER_BURST: u64 = 25;
 /// An overload after this many calm windows without shedding is a burst.
 const CALM_WINDOWS: u32 = 10;
-/// This part of the known capacity is accepted as soon as the queueing delay is short.
+/// This percentage of the known capacity is accepted as soon as the queueing delay is short.
 const CAPACITY_PERCENT: u64 = 80;
 const SHUFFLE_MS: u64 = 3_600_000;
 /// Longest retry-after time by class. It is short for opens, so that the node does not idle once
@@ -148,12 +149,12 @@ impl AdvertisedLimit {
     pub(crate) fn retry_after_ms(self, level: u32) -> u64 {
         let tenths = self.retry_after.get(class_of(level));
         let ms = tenths.map_or(MIN_RETRY_AFTER_MS, |tenths| 100 * u64::from(*tenths));
-        spread(ms, level)
+        add_jitter(ms, level)
     }
 }
 
-/// Adds up to half of the time, by the user's position, so that clients do not return together.
-fn spread(ms: u64, level: u32) -> u64 {
+/// Adds jitter of up to 50 %, derived from the level, so that clients do not retry together.
+fn add_jitter(ms: u64, level: u32) -> u64 {
     ms + ms * u64::from(level % USER_LEVELS) / u64::from(2 * USER_LEVELS)
 }
 
@@ -179,7 +180,7 @@ pub(crate) struct LoadShedder {
     accepted: [u64; CLASSES],
     /// Accepted requests per second in the previous window, by class.
     accepted_per_s: [u64; CLASSES],
-    /// Requests per second that the node can process, as far as known.
+    /// Estimated requests per second that the node can process.
     capacity_per_s: u64,
     /// Increase after the next calm window.
     rise_percent: u64,
@@ -188,7 +189,7 @@ pub(crate) struct LoadShedder {
     retries: [RetrySchedule; CLASSES],
     /// Rejected requests since the start, by class.
     shed: [u64; CLASSES],
-    /// Level offset at which the next requests that callers have shed are counted.
+    /// Round-robin position of [`Self::record_shed`] among the rejected levels.
     next_offset: u32,
     now_ms: u64,
 }
@@ -267,7 +268,7 @@ impl LoadShedder {
     /// When the client of a rejected request should retry, in milliseconds.
     pub(crate) fn retry_after_ms(&self, level: u32) -> u64 {
         let ms = self.retry_after().get(class_of(level)).copied();
-        spread(ms.unwrap_or(MIN_RETRY_AFTER_MS), level)
+        add_jitter(ms.unwrap_or(MIN_RETRY_AFTER_MS), level)
     }
 
     fn retry_after(&self) -> [u64; CLASSES] {

@@ -12,9 +12,9 @@ use packets::{Command, Login, LoginSession, Refusal, Reply, UserId, read};
 use parking_lot::Mutex;
 
 use crate::access::session::UserSession;
-use crate::failure::{Failure, RequestError, after_done, unexpected};
+use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::limits::{
-    COMMAND_DEADLINE, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS, MAX_RATE_KEYS, MAX_SESSIONS,
+    COMMAND_TIMEOUT, MAX_CACHE_KEYS, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS, MAX_SESSIONS,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::shard_map::ShardMap;
@@ -41,7 +41,7 @@ impl Logins {
         changes: Arc<ChangeCounters>,
         session_ms: u64,
     ) -> Self {
-        Self { shards, changes, session_ms, cache: Mutex::new(LruCache::sparse(MAX_RATE_KEYS)) }
+        Self { shards, changes, session_ms, cache: Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)) }
     }
 
     /// The current login of a user; an empty one if there is none.
@@ -80,11 +80,11 @@ impl Logins {
             }
             login.revision += 1;
             let command = Command::PutLogin { user, login: Box::new(login) };
-            let applied = shard.propose(&command, COMMAND_DEADLINE).await?;
+            let applied = shard.propose(&command, COMMAND_TIMEOUT).await?;
             match applied.reply {
                 // The next request to this node must see the change.
                 Reply::Done => {
-                    return shard.wait_applied(applied.receipt.index).await.map_err(after_done);
+                    return shard.wait_applied(applied.receipt.index).await.map_err(after_commit);
                 }
                 Reply::Refused(Refusal::LoginChanged) => {}
                 Reply::Refused(refusal) => return Err(refusal.into()),
@@ -94,7 +94,8 @@ impl Logins {
         Err(Failure::Unknown("the account was changed by other requests: retry".to_owned()))
     }
 
-    /// Begins a session in the same write as `change`. Beyond the limit the oldest session ends.
+    /// Begins a session in the same write as `change`. If the user has too many sessions, the
+    /// oldest one ends.
     pub(crate) async fn begin_session(
         &self,
         user: UserId,
@@ -119,11 +120,11 @@ impl Logins {
     }
 
     /// Whether an earlier check has found that the session has ended.
-    pub(crate) fn is_known_as_ended(&self, session: &UserSession) -> bool {
+    pub(crate) fn is_cached_as_ended(&self, session: &UserSession) -> bool {
         self.cache.lock().peek(&session.id) == Some(&CachedSession::Ended)
     }
 
-    /// Whether the local rows have the session. Errors: `NotApplied`.
+    /// Whether the session is active according to the local replica. Errors: `NotApplied`.
     pub(crate) fn is_active_locally(&self, session: &UserSession) -> Result<bool, Failure> {
         // Read before the row, so that a change during the read is noticed by the next call.
         let active = CachedSession::Active(self.changes.sum(&[session.user.0]));

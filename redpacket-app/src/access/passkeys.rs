@@ -80,7 +80,7 @@ pub(crate) struct PasskeyChallenge {
 #[derive(Layout)]
 struct CeremonyState {
     issued: TimestampMs,
-    /// The state of the library.
+    /// The encoded server state of `webauthn_rp`.
     state: Bytes,
 }
 
@@ -103,7 +103,7 @@ impl Passkeys {
         user: UserId,
         login: &Login,
     ) -> Result<PasskeyChallenge, Failure> {
-        let (_, party) = self.party()?;
+        let (_, relying_party) = self.relying_party()?;
         check_passkey_limit(login)?;
         let handle = UserHandle::from(user.0.to_be_bytes());
         let name = Username::try_from(login.username.as_str()).map_err(rejected)?;
@@ -113,7 +113,7 @@ impl Passkeys {
             Some(PublicKeyCredentialDescriptor { id, transports: AuthTransports::NONE })
         });
         let mut options =
-            PublicKeyCredentialCreationOptions::passkey(&party, entity, existing.collect());
+            PublicKeyCredentialCreationOptions::passkey(&relying_party, entity, existing.collect());
         // Many phones lack this extension. Each sign-in requires user verification anyway.
         options.extensions.cred_protect = CredProtect::None;
         let (server, client) = options.start_ceremony().map_err(rejected)?;
@@ -151,7 +151,7 @@ impl Passkeys {
         credential: &Value,
         device: &str,
     ) -> Result<Passkey, Failure> {
-        let (origin, party) = self.party()?;
+        let (origin, relying_party) = self.relying_party()?;
         let server =
             RegistrationServerState::<16>::decode(&ceremony.state[..]).map_err(rejected)?;
         let registration =
@@ -161,7 +161,7 @@ impl Passkeys {
             error_on_unsolicited_extensions: false,
             ..RegistrationVerificationOptions::default()
         };
-        let verified = server.verify(&party, &registration, &options).map_err(rejected)?;
+        let verified = server.verify(&relying_party, &registration, &options).map_err(rejected)?;
         let (id, _, handle, public_key, state, _) = verified.into_parts();
         if handle != UserHandle::from(user.0.to_be_bytes()) {
             return Err(rejected("the ceremony belongs to another user"));
@@ -179,8 +179,8 @@ impl Passkeys {
 
     /// Begins a sign-in. Refuses: `PasskeysUnavailable`.
     pub(crate) fn begin_sign_in(&self) -> Result<PasskeyChallenge, Failure> {
-        let (_, party) = self.party()?;
-        let options = DiscoverableCredentialRequestOptions::passkey(&party);
+        let (_, relying_party) = self.relying_party()?;
+        let options = DiscoverableCredentialRequestOptions::passkey(&relying_party);
         let (server, client) = options.start_ceremony().map_err(rejected)?;
         let ceremony = self.sign(b"sign in", server.encode().map_err(rejected)?);
         Ok(PasskeyChallenge { options: json!(client), ceremony })
@@ -215,7 +215,7 @@ impl Passkeys {
         ceremony: &CeremonyState,
         response: &DiscoverableAuthentication16,
     ) -> Result<(), Failure> {
-        let (origin, party) = self.party()?;
+        let (origin, relying_party) = self.relying_party()?;
         if ceremony.issued <= passkey.last_challenge {
             return Err(rejected("the challenge was used before"));
         }
@@ -234,7 +234,7 @@ impl Passkeys {
             error_on_unsolicited_extensions: false,
             ..AuthenticationVerificationOptions::default()
         };
-        server.verify(&party, response, &mut credential, &options).map_err(rejected)?;
+        server.verify(&relying_party, response, &mut credential, &options).map_err(rejected)?;
         let Ok(state) = credential.dynamic_state().encode();
         passkey.state = Bytes::copy_from_slice(&state);
         passkey.last_challenge = ceremony.issued;
@@ -242,7 +242,7 @@ impl Passkeys {
     }
 
     /// The origin and id of the relying party. Refuses: `PasskeysUnavailable`.
-    fn party(&self) -> Result<(&str, RpId), Failure> {
+    fn relying_party(&self) -> Result<(&str, RpId), Failure> {
         let origin = self.origin.as_ref().ok_or(RequestError::PasskeysUnavailable)?;
         let domain = AsciiDomain::try_from(origin.host.clone()).map_err(rejected)?;
         Ok((&origin.url, RpId::Domain(domain)))

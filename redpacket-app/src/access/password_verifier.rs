@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    COMMAND_DEADLINE, MAX_PASSWORD_CHECKS, MAX_PASSWORD_WAIT, MAX_PASSWORDS_WAITING,
+    COMMAND_TIMEOUT, MAX_PASSWORD_CHECKS, MAX_PASSWORDS_WAITING, PASSWORD_PERMIT_TIMEOUT,
 };
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -54,7 +54,7 @@ impl PasswordVerifier {
         // Take the permit first, so that a request rejected as busy does not count as an attempt.
         let permit = self.permit().await?;
         let begin = Operation::BeginPasswordCheck(attempts);
-        match self.ledger_writer.execute(attempts.account, begin, COMMAND_DEADLINE).await {
+        match self.ledger_writer.execute(attempts.account, begin, COMMAND_TIMEOUT).await {
             Ok(_) => {}
             Err(locked) if locked == ledger::Refusal::PasswordLocked.into() => {
                 return Err(RequestError::LockedOut.into());
@@ -73,7 +73,7 @@ impl PasswordVerifier {
     /// Resets the attempt counter. If that fails, the next correct password resets it.
     pub(crate) async fn clear_attempts(&self, attempts: PasswordCheck) {
         let clear = Operation::ClearPasswordChecks(attempts);
-        let cleared = self.ledger_writer.execute(attempts.account, clear, COMMAND_DEADLINE).await;
+        let cleared = self.ledger_writer.execute(attempts.account, clear, COMMAND_TIMEOUT).await;
         if let Err(failure) = cleared {
             tracing::debug!(%failure, "cannot clear the count of attempts");
         }
@@ -83,7 +83,7 @@ impl PasswordVerifier {
     async fn permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let busy = || Failure::Busy { after_ms: 1000 };
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
-        match timeout(MAX_PASSWORD_WAIT, Arc::clone(&self.hashing).acquire_owned()).await {
+        match timeout(PASSWORD_PERMIT_TIMEOUT, Arc::clone(&self.hashing).acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(busy()),
         }

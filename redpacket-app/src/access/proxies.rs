@@ -15,13 +15,14 @@ use std::str::FromStr;
 pub struct ProxyNetwork {
     /// First address as a number; IPv4 is mapped into IPv6.
     base: u128,
-    /// Length of the common prefix, of 128 bits.
+    /// Prefix length of the IPv6 form, from 0 to 128.
     prefix: u32,
 }
 
-const IPV4_PREFIX: u32 = 96;
+/// Bits that precede an IPv4 address when it is mapped into IPv6.
+const IPV4_MAPPED_PREFIX_BITS: u32 = 96;
 
-fn number(address: IpAddr) -> u128 {
+fn to_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().into(),
         IpAddr::V6(address) => address.into(),
@@ -32,7 +33,7 @@ impl ProxyNetwork {
     fn contains(self, address: IpAddr) -> bool {
         let host_bits = 128_u32.saturating_sub(self.prefix);
         let network = |number: u128| number.checked_shr(host_bits).unwrap_or(0);
-        network(number(address)) == network(self.base)
+        network(to_bits(address)) == network(self.base)
     }
 }
 
@@ -44,11 +45,11 @@ impl FromStr for ProxyNetwork {
             text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let invalid = || format!("{text:?} is not a network: write it as 10.0.0.0/8 or fd00::/8");
         let address: IpAddr = address.parse().map_err(|_| invalid())?;
-        let offset = if address.is_ipv4() { IPV4_PREFIX } else { 0 };
+        let offset = if address.is_ipv4() { IPV4_MAPPED_PREFIX_BITS } else { 0 };
         let bits =
             bits.map_or(Ok(128 - offset), |bits| bits.parse::<u32>().map_err(|_| invalid()))?;
         let prefix = Some(offset + bits).filter(|_| bits <= 128 - offset).ok_or_else(invalid)?;
-        Ok(Self { base: number(address), prefix })
+        Ok(Self { base: to_bits(address), prefix })
     }
 }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
-use crate::limits::{LOCKOUT, MAX_GUESSES, MAX_RATE_KEYS};
+use crate::limits::{LOCKOUT, MAX_CACHE_KEYS, MAX_GUESSES};
 
 /// The limiter states of the most recently used keys.
 struct RecentKeys<K: Eq + Hash>(Mutex<LruCache<K, InMemoryState>>);
@@ -43,7 +43,8 @@ pub(crate) struct KeyedRateLimiter<K: Clone + Eq + Hash>(
 );
 
 impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
-    /// Allows `count` requests per second, with a burst size of `burst` at that rate. 0: unlimited.
+    /// Allows `count` requests per second, with bursts of `burst`'s worth of requests. 0:
+    /// unlimited.
     pub(crate) fn per_second(count: u32, burst: Duration) -> Self {
         let seconds = u32::try_from(burst.as_secs()).unwrap_or(u32::MAX);
         let burst = NonZeroU32::new(count.saturating_mul(seconds)).unwrap_or(NonZeroU32::MIN);
@@ -56,7 +57,7 @@ impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
     }
 
     fn new(quota: Option<Quota>) -> Self {
-        let states = || RecentKeys(Mutex::new(LruCache::sparse(MAX_RATE_KEYS)));
+        let states = || RecentKeys(Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)));
         Self(quota.map(|quota| RateLimiter::new(quota, states(), DefaultClock::default())))
     }
 
@@ -78,13 +79,13 @@ struct WrongGuesses {
     previous: Instant,
 }
 
-/// Counts wrong passwords of packets by key. The ledger counts those of payment passwords.
+/// Counts wrong passwords of packets by key. Wrong payment passwords are counted by the ledger.
 #[derive(Debug)]
 pub(crate) struct GuessLimiter<K: Eq + Hash>(Mutex<LruCache<K, WrongGuesses>>);
 
 impl<K: Eq + Hash> Default for GuessLimiter<K> {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(MAX_RATE_KEYS)))
+        Self(Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)))
     }
 }
 
@@ -92,7 +93,7 @@ impl<K: Eq + Hash> GuessLimiter<K> {
     /// Whether `key` must wait because of too many recent wrong guesses.
     pub(crate) fn is_locked(&self, key: &K, now: Instant) -> bool {
         let guesses = self.0.lock().peek(key).copied();
-        guesses.is_some_and(|guesses| guesses.count >= MAX_GUESSES && !guesses.is_old(now))
+        guesses.is_some_and(|guesses| guesses.count >= MAX_GUESSES && !guesses.is_expired(now))
     }
 
     /// Counts a wrong guess.
@@ -100,7 +101,7 @@ impl<K: Eq + Hash> GuessLimiter<K> {
         let mut all = self.0.lock();
         let first = || WrongGuesses { count: 0, last: now, previous: now };
         let guesses = all.get_or_insert_mut(key, first);
-        let count = if guesses.is_old(now) { 0 } else { guesses.count };
+        let count = if guesses.is_expired(now) { 0 } else { guesses.count };
         let count = count.saturating_add(1);
         *guesses = WrongGuesses { count, last: now, previous: guesses.last };
     }
@@ -116,7 +117,7 @@ impl<K: Eq + Hash> GuessLimiter<K> {
 }
 
 impl WrongGuesses {
-    fn is_old(&self, now: Instant) -> bool {
+    fn is_expired(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.last) >= LOCKOUT
     }
 }
@@ -150,13 +151,13 @@ mod tests {
     fn memory_is_bounded_for_any_number_of_keys() {
         let (limiter, guesses, now) =
             (KeyedRateLimiter::per_minute(1), GuessLimiter::default(), Instant::now());
-        for key in 0..2 * MAX_RATE_KEYS.get() {
+        for key in 0..2 * MAX_CACHE_KEYS.get() {
             assert_eq!(limiter.check(&key), Ok(()));
             guesses.count(key, now);
         }
         let states = limiter.0.expect("it has a quota").into_state_store();
-        assert_eq!(states.0.lock().len(), MAX_RATE_KEYS.get());
-        assert_eq!(guesses.0.lock().len(), MAX_RATE_KEYS.get());
+        assert_eq!(states.0.lock().len(), MAX_CACHE_KEYS.get());
+        assert_eq!(guesses.0.lock().len(), MAX_CACHE_KEYS.get());
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(crate) struct UserSession {
 pub(crate) struct SessionTokens {
     key: HmacKey,
     programs: ProgramCredentials,
-    /// Calls need no token.
+    /// Open registration: calls need no token.
     is_open: bool,
 }
 
@@ -51,10 +51,10 @@ impl SessionTokens {
         URL_SAFE_NO_PAD.encode([&body[..], &signature].concat())
     }
 
-    /// Verifies that the token is a session of `user` or a program's credential. Without a session
-    /// (`None`) the caller is a program, or registration is open. The user may have ended the
-    /// returned session since. Refuses: `BadToken`, also with open registration if an invalid token
-    /// is sent.
+    /// Verifies that the token is a session of `user` or a program's credential. Returns `None` for
+    /// a program, and for a missing token with open registration. It does not check whether the
+    /// user has signed out. Refuses: `BadToken`; an invalid token is refused even with open
+    /// registration.
     pub(crate) fn check(
         &self,
         token: Option<&str>,

@@ -16,12 +16,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::access::session::UserSession;
 use crate::app::App;
-use crate::failure::{Failure, RequestError, after_done};
+use crate::failure::{Failure, RequestError, after_commit};
 use crate::ids::{derive_id, wallet_of};
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 
-/// Scope of the attempts at an account's password. Scope 0 is that of payment passwords.
-const ACCOUNT_PASSWORD: u128 = 1;
+/// Scope of the attempt counters for account passwords. Payment passwords use scope 0.
+const ACCOUNT_PASSWORD_SCOPE: u128 = 1;
 /// Compared if the username does not exist. It has the parameters of real hashes.
 const UNMATCHABLE_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$\
                                 AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
@@ -73,7 +73,7 @@ pub(crate) async fn sign_up(
         }
         Ok(())
     });
-    session.await.map_err(after_done)
+    session.await.map_err(after_commit)
 }
 
 /// Begins a session by password. Refuses: `UsernameInvalid`, `LockedOut`, `SignInFailed`.
@@ -108,7 +108,7 @@ pub(crate) async fn recover(
     let (code, new_code) =
         (recovery_hash(&form.recovery_code)?, recovery_hash(&form.new_recovery_code)?);
     app.admission.check_sign_in(address)?;
-    // A repeat finds the new code.
+    // A retry of a successful recovery finds the new code stored, so that one is valid too.
     let is_valid = |login: &Login| [code, new_code].contains(&login.recovery_hash);
     let found = app.logins.find(&username).await?;
     let (user, _) =
@@ -214,12 +214,12 @@ pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(),
 fn attempts_of(username: &str) -> PasswordCheck {
     let account = AccountId(derive_id(&[b"username", username.as_bytes()]));
     let slot = Some(rand::random_range(0..SIGN_IN_COUNT_SLOTS));
-    PasswordCheck { account, scope: ACCOUNT_PASSWORD, slot }
+    PasswordCheck { account, scope: ACCOUNT_PASSWORD_SCOPE, slot }
 }
 
 /// A separate counter for signed-in users, so that failed sign-ins by others cannot lock them out.
 const fn attempts_when_signed_in(user: UserId) -> PasswordCheck {
-    PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD, slot: None }
+    PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD_SCOPE, slot: None }
 }
 
 /// The username in lower case. Refuses: `UsernameInvalid`.

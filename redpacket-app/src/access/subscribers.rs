@@ -55,9 +55,9 @@ impl Subscribers {
     /// node is full, or too many streams of the user have not closed yet.
     pub(crate) fn add(&self, user: UserId) -> Result<Subscriber, Failure> {
         let mut streams = self.streams.lock();
-        let of_user = streams.by_user.get(&user).map_or(0, Vec::len);
+        let user_streams = streams.by_user.get(&user).map_or(0, Vec::len);
         let max_per_user = MAX_SUBSCRIBERS_PER_USER + MAX_SUBSCRIBERS_CLOSING;
-        if streams.count >= MAX_SUBSCRIBERS || of_user >= max_per_user {
+        if streams.count >= MAX_SUBSCRIBERS || user_streams >= max_per_user {
             return Err(Failure::Busy { after_ms: RETRY_AFTER_MS });
         }
         streams.count += 1;

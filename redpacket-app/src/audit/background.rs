@@ -58,11 +58,11 @@ impl AuditedShard for LedgerShard {
 pub(crate) struct ShardAuditStatus {
     /// Number of complete audits.
     pub(crate) rounds: u64,
-    /// Discrepancies of the last one by invariant; each one needs an operator.
-    pub(crate) broken: BTreeMap<u32, u64>,
-    /// Journal entries that the last one has read.
+    /// Discrepancies of the last audit by invariant; each one needs an operator.
+    pub(crate) violations: BTreeMap<u32, u64>,
+    /// Journal entries that the last audit has read.
     pub(crate) entries: u64,
-    /// Duration of the last one.
+    /// Duration of the last audit.
     pub(crate) round_ms: u64,
 }
 
@@ -76,16 +76,16 @@ impl BackgroundAuditStatus {
     }
 
     fn record(&self, group: GroupId, report: &IncrementalAuditReport, took: Duration) {
-        let mut broken: BTreeMap<u32, u64> = SHARD_INVARIANTS.map(|number| (number, 0)).into();
+        let mut violations: BTreeMap<u32, u64> = SHARD_INVARIANTS.map(|number| (number, 0)).into();
         for discrepancy in &report.discrepancies {
             let invariant = violated_invariant(discrepancy);
-            *broken.entry(invariant).or_default() += 1;
+            *violations.entry(invariant).or_default() += 1;
             tracing::error!(group = group.0, invariant, %discrepancy, "the ledger audit has found a discrepancy on this node");
         }
         let mut shards = self.0.lock();
         let status = shards.entry(group).or_default();
         status.rounds += 1;
-        status.broken = broken;
+        status.violations = violations;
         status.entries = report.entries;
         status.round_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
     }
@@ -114,7 +114,7 @@ pub(crate) async fn run(
                 (IncrementalAudit::default(), BACKGROUND_AUDIT_EVERY)
             }
             Err(failure) => {
-                tracing::warn!(group = group.0, %failure, "the background audit starts again");
+                tracing::warn!(group = group.0, %failure, "the background audit failed; restarting it");
                 (IncrementalAudit::default(), BACKGROUND_AUDIT_EVERY)
             }
         };
@@ -135,10 +135,10 @@ async fn log_details(shard: &Arc<impl AuditedShard>) {
     let logged = async {
         let counts = shard.read(|state| state.machine.counts())?;
         let parts = (counts.accounts + counts.holds + counts.packets) / MAX_AUDIT_RECORDS;
-        let of = u32::try_from(parts).unwrap_or(u32::MAX).saturating_add(1);
-        for index in 0..of {
+        let slices = u32::try_from(parts).unwrap_or(u32::MAX).saturating_add(1);
+        for index in 0..slices {
             let shard = Arc::clone(shard);
-            let part = AuditSlice { index, count: of };
+            let part = AuditSlice { index, count: slices };
             let audit =
                 spawn_blocking(move || shard.scan(|rows| LedgerView::over(rows).audit_slice(part)));
             let audit =

@@ -34,8 +34,7 @@ pub(crate) struct Snapshots {
 pub(crate) struct InvariantResult {
     pub(crate) number: u32,
     pub(crate) name: &'static str,
-    /// Number of violations.
-    pub(crate) broken: u64,
+    pub(crate) violations: u64,
     pub(crate) details: Vec<String>,
 }
 
@@ -57,10 +56,11 @@ pub(crate) struct FullAuditReport {
 }
 
 impl FullAuditReport {
-    /// Adds the report of another slice. Totals of whole groups are the same in each of them.
+    /// Adds the report of another slice. The packet and fen totals are not added: every slice
+    /// already reports them for the whole group.
     pub(crate) fn add(&mut self, slice: Self) {
         for (item, more) in self.items.iter_mut().zip(slice.items) {
-            item.broken += more.broken;
+            item.violations += more.violations;
             let is_new = |detail: &String| !item.details.contains(detail);
             let details: Vec<String> = more.details.into_iter().filter(is_new).collect();
             item.details.extend(details);
@@ -72,7 +72,7 @@ impl FullAuditReport {
 
     /// Whether all invariants hold.
     pub(crate) fn is_ok(&self) -> bool {
-        self.items.iter().all(|item| item.broken == 0)
+        self.items.iter().all(|item| item.violations == 0)
     }
 }
 
@@ -153,7 +153,7 @@ fn booked_amounts(snapshots: &Snapshots) -> BookedAmounts {
     booked
 }
 
-fn find(groups: &[PacketGroupSnapshot], packet: LedgerPacket) -> Option<&PacketSnapshot> {
+fn find_packet(groups: &[PacketGroupSnapshot], packet: LedgerPacket) -> Option<&PacketSnapshot> {
     let packet = PacketId::new(packet.0);
     groups.iter().find_map(|group| group.packets.get(&packet))
 }
@@ -177,15 +177,15 @@ impl<'a> Checker<'a> {
         shard_for(AccountId(packet.payer.0), &self.groups)
     }
 
-    /// The packet of a payment in `group`, in the last snapshot.
+    /// The packet that was paid for in the ledger shard `group`, from the `after` snapshots.
     fn packet_of(&self, (group, packet): (GroupId, LedgerPacket)) -> Option<&'a PacketSnapshot> {
         let snapshots: &'a Snapshots = self.snapshots;
-        find(&snapshots.after, packet).filter(|packet| self.payer_shard(packet) == group)
+        find_packet(&snapshots.after, packet).filter(|packet| self.payer_shard(packet) == group)
     }
 
     fn violation(&mut self, number: u32, detail: String) {
         if let Some(item) = self.report.items.iter_mut().find(|item| item.number == number) {
-            item.broken += 1;
+            item.violations += 1;
             if item.details.len() < MAX_AUDIT_DETAILS {
                 item.details.push(detail);
             }
@@ -229,8 +229,9 @@ impl<'a> Checker<'a> {
         );
     }
 
-    /// Invariant 1 of read-only shards: every received payment was sent, and every sent one was
-    /// received or is in the outbox. For writable shards it might be in transit.
+    /// Invariant 1, checked only if all shards are read-only: every received payment was sent, and
+    /// every sent one was received or is in the outbox. Writable shards can change between their
+    /// snapshots.
     fn payments_between_shards(&mut self) {
         let shards = &self.snapshots.ledger;
         let count = |(group, peer, currency), is_sent: bool| {
@@ -239,14 +240,14 @@ impl<'a> Checker<'a> {
             payments.and_then(|all| all.get(&(peer, currency))).map_or(0, |payments| payments.count)
         };
         let mut not_received: BTreeMap<(GroupId, GroupId), u64> = BTreeMap::new();
-        let mut found = Vec::new();
+        let mut violations = Vec::new();
         for (group, audit) in shards {
             for ((source, currency), received) in &audit.summary.received {
                 let sent = count((*source, *group, *currency), true);
                 if received.count > sent {
                     let (here, source) = (group.0, source.0);
                     let count = received.count;
-                    found.push(format!(
+                    violations.push(format!(
                         "shard {here} received {count} payments of shard {source}, which has sent {sent}"
                     ));
                 }
@@ -261,12 +262,12 @@ impl<'a> Checker<'a> {
             let in_outbox = self.snapshots.in_outbox.get(&(source, target)).copied().unwrap_or(0);
             if missing > in_outbox {
                 let (source, target) = (source.0, target.0);
-                found.push(format!(
+                violations.push(format!(
                     "shard {target} lacks {missing} payments of shard {source}, which has {in_outbox} in its outbox"
                 ));
             }
         }
-        found.into_iter().for_each(|what| self.violation(1, what));
+        violations.into_iter().for_each(|what| self.violation(1, what));
     }
 
     /// Invariants 5, 10 and 11: each packet group.
@@ -286,8 +287,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Invariant 4: everything marked is booked, and everything booked is claimed, by the same
-    /// user.
+    /// Invariant 4: every claim that is marked as credited is booked, and every booked credit has a
+    /// claim with the same user and amount.
     fn credits(&mut self) {
         for (packet, stored) in all_packets(&self.snapshots.before) {
             let group = self.payer_shard(stored);
@@ -297,7 +298,7 @@ impl<'a> Checker<'a> {
                     self.booked.credits.get(&(group, ShareId { packet, share: number })).copied();
                 if booked != Some(share.fen.0) {
                     let what = format!(
-                        "share {number} of {:032x} is marked with {}, booked {booked:?}",
+                        "share {number} of {:032x} is marked as credited with {}, booked {booked:?}",
                         packet.0, share.fen
                     );
                     self.violation(4, what);
@@ -385,7 +386,7 @@ impl<'a> Checker<'a> {
                 self.violation(
                     6,
                     format!(
-                        "{:032x} has ended with a rest of {}, refunded {refunded}",
+                        "{:032x} has ended with {} unclaimed, refunded {refunded}",
                         packet.0, stored.refund
                     ),
                 );

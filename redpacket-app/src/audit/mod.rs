@@ -59,10 +59,10 @@ async fn exclusively<T: Send + 'static>(
 }
 
 async fn audit_all(shards: &Arc<ShardMap>, late_after_ms: u64) -> Result<FullAuditReport, Failure> {
-    let of = slice_count(shards)?;
-    let mut report = audit_slice(shards, late_after_ms, AuditSlice { index: 0, count: of }).await?;
-    for index in 1..of {
-        report.add(audit_slice(shards, late_after_ms, AuditSlice { index, count: of }).await?);
+    let count = slice_count(shards)?;
+    let mut report = audit_slice(shards, late_after_ms, AuditSlice { index: 0, count }).await?;
+    for index in 1..count {
+        report.add(audit_slice(shards, late_after_ms, AuditSlice { index, count }).await?);
     }
     Ok(report)
 }

@@ -31,12 +31,12 @@ impl FullAuditStatus {
     }
 
     fn record(&self, report: &FullAuditReport) {
-        for item in report.items.iter().filter(|item| item.broken > 0) {
+        for item in report.items.iter().filter(|item| item.violations > 0) {
             let (invariant, violations, details) =
-                (item.number, item.broken, item.details.join("; "));
+                (item.number, item.violations, item.details.join("; "));
             tracing::error!(invariant, violations, details, "audit failed: {}", item.name);
         }
-        *self.0.lock() = report.items.iter().map(|item| (item.number, item.broken)).collect();
+        *self.0.lock() = report.items.iter().map(|item| (item.number, item.violations)).collect();
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
         let status = FullAuditStatus::default();
         assert!(status.read().is_empty(), "there was no audit");
         let mut report = check(&Snapshots::default());
-        report.items[9].broken = 3;
+        report.items[9].violations = 3;
         status.record(&report);
         let read = status.read();
         assert_eq!(read.keys().copied().collect::<Vec<_>>(), (1..=12).collect::<Vec<_>>());

@@ -3,12 +3,12 @@
 /// Size of a transfer in a packed batch.
 pub(crate) const PACKED_TRANSFER_BYTES: usize = 80;
 /// Default page size.
-pub(crate) const PAGE_DEFAULT: u32 = 20;
+pub(crate) const DEFAULT_PAGE_ITEMS: u32 = 20;
 /// Maximum page size of the ledger service.
 pub(crate) const MAX_LEDGER_PAGE: u32 = 1000;
 /// Default time in which an order can be paid.
-pub(crate) const ORDER_MS_DEFAULT: u64 = 2 * 3_600_000;
+pub(crate) const DEFAULT_ORDER_LIFETIME_MS: u64 = 2 * 3_600_000;
 
 const _: () = assert!(MAX_LEDGER_PAGE as usize <= ledger::limits::MAX_PAGE);
-const _: () = assert!(PAGE_DEFAULT as usize <= packets::limits::MAX_PAGE_ITEMS);
-const _: () = assert!(ORDER_MS_DEFAULT <= ledger::limits::MAX_ORDER_MS);
+const _: () = assert!(DEFAULT_PAGE_ITEMS as usize <= packets::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(DEFAULT_ORDER_LIFETIME_MS <= ledger::limits::MAX_ORDER_MS);

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn change_increases_the_sum_for_its_id_and_a_snapshot_all_sums() {
+    fn change_increases_the_sum_of_its_id_and_reset_increases_all_sums() {
         let counters = Arc::new(ChangeCounters::new());
         let listener = RowListener {
             counters: Arc::clone(&counters),

@@ -2,8 +2,8 @@
 //!
 //! The first packet group is the directory: a user exists, or is a member of a chat, once that
 //! group has committed it. The other groups have copies, so that an open needs only one group. A
-//! copy is written right away, but may fail. So before a group's refusal of a user is returned,
-//! [`repair_copies`] writes what that group lacks.
+//! copy is written right away, but may fail. So when a group refuses a user, [`repair_copies`]
+//! writes the missing copies before the refusal is trusted.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use packets::{ChatId, Command, PacketId, Reply, UserId, read};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::wallet_of;
-use crate::limits::{COMMAND_ATTEMPT, COMMAND_DEADLINE};
+use crate::limits::{ATTEMPT_TIMEOUT, COMMAND_TIMEOUT};
 use crate::shard_map::{PacketShard, ShardMap};
 
 /// Registers users, and creates and fills chats.
@@ -57,13 +57,13 @@ impl Directory {
         propose(self.shards.directory(), command).await?;
         let others = self.shards.packet_shards().skip(1);
         // Failed copies are repaired when they are needed.
-        join_all(others.map(|shard| shard.propose(command, COMMAND_ATTEMPT))).await;
+        join_all(others.map(|shard| shard.propose(command, ATTEMPT_TIMEOUT))).await;
         Ok(())
     }
 }
 
 async fn propose(shard: &PacketShard, command: &Command) -> Result<(), Failure> {
-    match shard.propose(command, COMMAND_DEADLINE).await?.reply {
+    match shard.propose(command, COMMAND_TIMEOUT).await?.reply {
         Reply::Done => Ok(()),
         Reply::Refused(refusal) => Err(refusal.into()),
         other => Err(unexpected(&other)),
@@ -79,10 +79,10 @@ pub(crate) async fn repair_copies(
     users: &[UserId],
 ) -> Result<(), Failure> {
     let directory = shards.directory();
-    let facts =
+    let expected =
         directory.read_linearizable(|state| commands_for(state.rows, chat, users)).await??;
     let copied = shard.read_local(|state| commands_for(state.rows, chat, users))??;
-    for command in facts.iter().filter(|command| !copied.contains(command)) {
+    for command in expected.iter().filter(|command| !copied.contains(command)) {
         propose(shard, command).await?;
     }
     Ok(())
@@ -99,7 +99,8 @@ pub(crate) async fn repair_copies_for_packet(
     repair_copies(shards, shard, terms.and_then(|terms| terms.kind.chat()), &[user]).await
 }
 
-/// The commands that create what `rows` have of these users and this chat, in a valid order.
+/// The commands that would recreate these users, this chat and their memberships as stored in
+/// `rows`, in dependency order.
 fn commands_for(
     rows: &dyn RowSource,
     chat: Option<ChatId>,

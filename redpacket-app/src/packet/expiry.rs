@@ -10,7 +10,7 @@ use packets::{Command, PacketId, Refusal, Reply};
 use queue_client::Delivery;
 
 use crate::failure::{Failure, unexpected};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 use crate::queues::PACKET_EXPIRY;
 use crate::shard_map::ShardMap;
 use crate::tenpay::packet_refunds::PacketRefunds;
@@ -28,7 +28,7 @@ impl ExpiryWorker {
             return Ok(());
         };
         let shard = self.shards.packet_for(packet);
-        match shard.propose(&Command::CloseExpired { packet }, COMMAND_DEADLINE).await?.reply {
+        match shard.propose(&Command::CloseExpired { packet }, COMMAND_TIMEOUT).await?.reply {
             Reply::Closed(refunds) => {
                 for refund in refunds {
                     self.refunds.settle(shard, &refund).await?;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::access::degradation::Degradation;
 use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_DEADLINE, IMMEDIATE_CREDIT_TIMEOUT};
+use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::packet::directory::repair_copies_for_packet;
 use crate::packet::settle::{CreditStatus, ImmediateCredit, QueuedCredit, settle};
 use crate::queues::Queues;
@@ -113,7 +113,7 @@ impl PacketOpener {
             GrabResult::Available { chat, .. } => chat,
         };
         let open = Command::OpenPacket(OpenPacket { packet, user, chat, password });
-        match shard.propose_with_level(level, &open, COMMAND_DEADLINE).await?.reply {
+        match shard.propose_with_level(level, &open, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
                 self.results.lock().insert_claim(&credit);
                 let status = settle(&credit, self, self).await;
@@ -131,8 +131,8 @@ impl PacketOpener {
         self.results.lock().get(packet, user)
     }
 
-    /// The state of the packet for this user: from local rows if it is final or only a hint,
-    /// otherwise by a linearizable read.
+    /// The state of the packet for this user: local rows are enough for a final result, and for
+    /// "available", which is only a hint. Other refusals are confirmed by a linearizable read.
     async fn read_grab(&self, packet: PacketId, user: UserId) -> Result<GrabResult, Failure> {
         let shard = self.shards.packet_for(packet);
         let answer = shard.read_local(|state| grab(state.rows, packet, user, state.now))??;
@@ -199,7 +199,7 @@ pub(super) async fn read_grab_linearizable(
 }
 
 impl ImmediateCredit for PacketOpener {
-    async fn is_settled(&self, credit: &Credit) -> bool {
+    async fn try_settle(&self, credit: &Credit) -> bool {
         if self.degradation.has_queued_credits() {
             return false;
         }
@@ -221,8 +221,8 @@ impl ImmediateCredit for PacketOpener {
 }
 
 impl QueuedCredit for PacketOpener {
-    async fn is_queued(&self, credit: &Credit) -> bool {
-        // The index is only informative, so the phone does not wait for it.
+    async fn try_enqueue(&self, credit: &Credit) -> bool {
+        // The index of pending credits holds no money, so the phone does not wait for it.
         let (credit_status, pending) = (self.credit_status.clone(), self.pending.clone());
         let copy = *credit;
         tokio::spawn(async move { pending.announce(&copy).await });

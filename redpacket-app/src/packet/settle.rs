@@ -22,14 +22,14 @@ pub(crate) enum CreditStatus {
 
 /// Books credits at once.
 pub(crate) trait ImmediateCredit {
-    /// Whether the credit is settled, within a short timeout.
-    fn is_settled(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
+    /// Tries to book the credit. Returns whether it was settled within a short timeout.
+    fn try_settle(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
 }
 
 /// Queues credits.
 pub(crate) trait QueuedCredit {
-    /// Whether the queue has confirmed the credit.
-    fn is_queued(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
+    /// Sends the credit to the queue. Returns whether the queue has confirmed it.
+    fn try_enqueue(&self, credit: &Credit) -> impl Future<Output = bool> + Send;
 }
 
 /// Settles the credit of a new claim.
@@ -38,9 +38,9 @@ pub(crate) async fn settle(
     ledger: &impl ImmediateCredit,
     queue: &impl QueuedCredit,
 ) -> CreditStatus {
-    if ledger.is_settled(credit).await {
+    if ledger.try_settle(credit).await {
         CreditStatus::Arrived
-    } else if queue.is_queued(credit).await {
+    } else if queue.try_enqueue(credit).await {
         CreditStatus::Waiting
     } else {
         CreditStatus::Unknown
@@ -73,13 +73,13 @@ mod tests {
     }
 
     impl ImmediateCredit for FakeService {
-        async fn is_settled(&self, _: &Credit) -> bool {
+        async fn try_settle(&self, _: &Credit) -> bool {
             self.call()
         }
     }
 
     impl QueuedCredit for FakeService {
-        async fn is_queued(&self, _: &Credit) -> bool {
+        async fn try_enqueue(&self, _: &Credit) -> bool {
             self.call()
         }
     }

@@ -32,7 +32,7 @@ pub(crate) struct ClaimSweep {
     pub(crate) queues: Queues,
     pub(crate) credit_status: CreditStatusUpdater,
     pub(crate) refunds: PacketRefunds,
-    /// Age at which a claim that is neither credited nor queued is queued.
+    /// Age at which the sweep queues a claim that is neither credited nor queued yet.
     pub(crate) resend_after_ms: u64,
 }
 
@@ -85,7 +85,7 @@ impl ClaimSweep {
         }
     }
 
-    /// Runs `find` for claims of this age, unless all claims are credited.
+    /// Runs `find` for claims that are older than `after_ms`, unless all claims are credited.
     fn late_claims<T: Default>(
         &self,
         after_ms: u64,

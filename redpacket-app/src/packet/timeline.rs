@@ -16,7 +16,7 @@ use crate::shard_map::ShardMap;
 pub(crate) struct TimelineItem {
     pub(crate) item: PacketItem,
     pub(crate) sender_name: String,
-    /// All claims for the sender; for other users their own.
+    /// The sender sees all claims; other users see only their own.
     pub(crate) claims: Vec<TimelineClaim>,
     /// The claim with the largest share, once all shares are taken.
     pub(crate) luckiest: Option<TimelineClaim>,

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Both are derived, so a repeated registration returns the same ones. The generation is stored in
-//! the row that holds the payment password for a user's account. Renewing the keys increases it and
-//! invalidates the former key. Webhooks are signed with the former secret too, so that a merchant
-//! can switch without losing any.
+//! the account's password row, which for a user holds the payment password. Renewing the keys
+//! increases it and invalidates the former key. Webhooks are signed with the former secret too, so
+//! that a merchant can switch without losing any.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use ledger::{AccountId, Effect, LedgerView, Operation, PasswordHash, SetPassword
 
 use crate::access::keys::{ClusterKeys, HmacKey};
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 use crate::pay::payment_passwords::fingerprint;
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
@@ -89,7 +89,7 @@ impl MerchantKeys {
             hash: Bytes::copy_from_slice(&next.0.to_be_bytes()),
         };
         let operation = Operation::SetPasswordHash(set);
-        match self.ledger_writer.execute(merchant, operation, COMMAND_DEADLINE).await {
+        match self.ledger_writer.execute(merchant, operation, COMMAND_TIMEOUT).await {
             Ok(Effect::Updated) => Ok(next),
             Ok(other) => Err(unexpected(&other)),
             Err(concurrent) if concurrent == ledger::Refusal::PasswordChanged.into() => {

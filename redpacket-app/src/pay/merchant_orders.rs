@@ -20,16 +20,16 @@ use ledger::{
 use machine::{GroupId, LoadError, RowSource, TimestampMs};
 use tokio::time::Instant;
 
-use crate::failure::{Failure, after_done, unexpected};
+use crate::failure::{Failure, after_commit, unexpected};
 use crate::ids::derive_id;
-use crate::limits::{COMMAND_DEADLINE, MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
+use crate::limits::{COMMAND_TIMEOUT, MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::pending_credits::PendingCredits;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
-/// An order at a time of its shard.
+/// An order, with its shard's time at the read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OrderView {
     pub(crate) id: OrderId,
@@ -104,7 +104,7 @@ impl MerchantOrders {
     pub(crate) async fn place(&self, place: PlaceOrder) -> Result<OrderView, Failure> {
         let (merchant, order) = (place.merchant, place.order);
         self.execute(merchant, Operation::PlaceOrder(place), Effect::Opened).await?;
-        self.get(merchant, order).await.map_err(after_done)
+        self.get(merchant, order).await.map_err(after_commit)
     }
 
     /// An order of `merchant`. Refuses: `OrderUnknown`, `MerchantDiffers`.
@@ -174,7 +174,7 @@ impl MerchantOrders {
     ) -> Result<OrderView, Failure> {
         let close = CloseOrder { order, merchant };
         self.execute(merchant, Operation::CloseOrder(close), Effect::Closed).await?;
-        self.get(merchant, order).await.map_err(after_done)
+        self.get(merchant, order).await.map_err(after_commit)
     }
 
     /// Pays an order. A repeat returns the result of the last attempt, unless that one was returned
@@ -219,7 +219,7 @@ impl MerchantOrders {
         let reply = self.pending.spend(&self.accounts, spender, Operation::PayOrder(pay)).await?;
         match reply.single()? {
             Effect::Booked(_) => Ok(SettlementState::Settled),
-            Effect::Sent(_) => self.wait_for_order(&pay, deadline).await.map_err(after_done),
+            Effect::Sent(_) => self.wait_for_order(&pay, deadline).await.map_err(after_commit),
             other => Err(unexpected(&other)),
         }
     }
@@ -260,8 +260,7 @@ impl MerchantOrders {
         operation: Operation,
         expected: Effect,
     ) -> Result<(), Failure> {
-        let done =
-            self.accounts.ledger_writer.execute(account, operation, COMMAND_DEADLINE).await?;
+        let done = self.accounts.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await?;
         if done == expected { Ok(()) } else { Err(unexpected(&done)) }
     }
 }

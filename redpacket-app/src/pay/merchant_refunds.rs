@@ -14,9 +14,9 @@ use ledger::{
 use machine::TimestampMs;
 use tokio::time::Instant;
 
-use crate::failure::{Failure, RequestError, after_done, unexpected};
+use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::ids::derive_id;
-use crate::limits::{COMMAND_DEADLINE, SETTLEMENT_TIMEOUT};
+use crate::limits::{COMMAND_TIMEOUT, SETTLEMENT_TIMEOUT};
 use crate::pay::merchant_orders::MerchantOrders;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
@@ -57,12 +57,12 @@ impl MerchantOrders {
         };
         let operation = Operation::RefundOrder(refund);
         let done =
-            self.accounts.ledger_writer.execute(merchant, operation, COMMAND_DEADLINE).await?;
+            self.accounts.ledger_writer.execute(merchant, operation, COMMAND_TIMEOUT).await?;
         if done.journal_number().is_none() {
             return Err(unexpected(&done));
         }
         let view = self.refund_view(merchant, (order, payment), number, SETTLEMENT_TIMEOUT).await;
-        view.map_err(after_done)
+        view.map_err(after_commit)
     }
 
     /// A refund of an order. Refuses: `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`,

@@ -1,7 +1,8 @@
 //! Creates packets that are paid, right after the payment or from the queue "packet-paid".
 //!
-//! The first way is fast, the second one reliable; the second attempt finds the packet. Its terms
-//! and its payment are read from the ledger: the message only names the packet.
+//! The direct path is fast and the queue is reliable. Both run for every payment, and the later one
+//! finds that the packet exists. The consumer reads the terms and the payment from the ledger: the
+//! message only names the packet.
 //!
 //! A payment is refunded only if its packet can never be created: the terms are invalid, another
 //! payer has the packet id, or the packet was closed.
@@ -19,7 +20,7 @@ use queue_client::{Delivery, Error};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::owner_of;
-use crate::limits::{COMMAND_ATTEMPT, COMMAND_DEADLINE};
+use crate::limits::{ATTEMPT_TIMEOUT, COMMAND_TIMEOUT};
 use crate::queues::{PACKET_PAID, Queues};
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
@@ -65,7 +66,7 @@ impl PacketCreator {
         let payment = (orphan.payer, orphan.total);
         // A single attempt: the next search for orphaned payments retries.
         let command = Command::RefundOrphanedPayment(orphan);
-        match self.propose(packet, &command, payment, COMMAND_ATTEMPT).await {
+        match self.propose(packet, &command, payment, ATTEMPT_TIMEOUT).await {
             Err(failure) if failure != Refusal::AlreadyExists.into() => Err(failure),
             _ => Ok(()),
         }
@@ -108,7 +109,7 @@ impl PacketCreator {
             Some(existing) if existing.terms.payer != payer => {
                 let ended = existing.created;
                 let refund = Refund { packet, payer, fen, ended, is_undone: true };
-                self.ledger_writer.refund(&refund, COMMAND_DEADLINE).await
+                self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
             }
             // The packet was closed, and its own refund returns the payment.
             Some(existing) if existing.terms.is_orphaned() => Ok(()),
@@ -153,7 +154,7 @@ impl PacketCreator {
         if check_terms(&terms).is_err() {
             return self.close(orphan(&payment)).await;
         }
-        let created = self.create(packet, terms, COMMAND_DEADLINE).await;
+        let created = self.create(packet, terms, COMMAND_TIMEOUT).await;
         if created == Err(Refusal::AlreadyExists.into()) {
             return Ok(());
         }
@@ -163,7 +164,7 @@ impl PacketCreator {
             }
         })?;
         let lifetime_ms = expires.since(created);
-        reminder_result(packet, self.queues.schedule_expiry(packet, lifetime_ms).await)
+        expiry_send_result(packet, self.queues.schedule_expiry(packet, lifetime_ms).await)
     }
 }
 
@@ -181,10 +182,10 @@ pub(crate) fn orphan(payment: &PaidPacket) -> OrphanedPayment {
 /// message. A refusal is not retried: a queue holds at most a million delayed messages, and there
 /// may be more packets. The packet's group closes expired packets anyway, and retries would fill
 /// the queue "packet-paid".
-fn reminder_result(packet: PacketId, sent: Result<(), Error>) -> Result<(), Failure> {
+fn expiry_send_result(packet: PacketId, sent: Result<(), Error>) -> Result<(), Failure> {
     match sent {
         Err(refused @ Error::Refused { .. }) => {
-            tracing::debug!(packet = packet.bits(), %refused, "no reminder for an expiry");
+            tracing::debug!(packet = packet.bits(), %refused, "the queue refused an expiry message");
             Ok(())
         }
         sent => sent.map_err(|error| Failure::NotApplied(error.to_string())),
@@ -198,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_is_done_if_the_queue_refuses_the_reminder() {
+    fn message_is_acknowledged_if_the_queue_refuses_the_expiry_message() {
         let full = Error::Refused { number: 22, text: "too many delayed messages".to_owned() };
         let unavailable = Error::NotApplied { reason: "no leader".to_owned() };
         let silent = Error::Unknown {
@@ -208,7 +209,7 @@ mod tests {
         for (sent, is_done) in
             [(Ok(()), true), (Err(full), true), (Err(unavailable), false), (Err(silent), false)]
         {
-            let result = reminder_result(PacketId::new(0x100), sent.clone());
+            let result = expiry_send_result(PacketId::new(0x100), sent.clone());
             assert_eq!(result.is_ok(), is_done, "{sent:?}");
         }
     }

@@ -23,7 +23,7 @@ pub(crate) enum PacketOrderState {
     Sent,
     /// Cancelled before the payment.
     Cancelled,
-    /// The rest was refunded.
+    /// The unclaimed amount was refunded.
     Refunded,
 }
 
@@ -67,8 +67,8 @@ pub(crate) async fn find(
     Ok(status)
 }
 
-/// Whether the packet of this payer exists. If another payer has its id, or it was closed, the
-/// payment is being refunded.
+/// Whether the packet was created for this payer. False if another payer has used its id, or if it
+/// was closed as an orphan: in both cases the payment is refunded.
 fn exists(rows: &dyn RowSource, packet: PacketId, payer: AccountId) -> Result<bool, LoadError> {
     let terms = read::packet(rows, packet)?.map(|view| view.packet.terms);
     Ok(terms.is_some_and(|terms| terms.payer.0 == payer.0 && !terms.is_orphaned()))

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  terms, users and chat ─> payer's shard: payer ─> escrow, with an outbox record "packet paid" ─> create the packet
-//!          │ invalid              │ balance too low: book pending credits, try again                  │ not now
+//!          │ invalid              │ balance too low: book pending credits, try again                  │ failed
 //!       refused                   └── still too low: refused                                        created by a worker
 //! ```
 //!
@@ -93,8 +93,9 @@ impl PacketSender {
         }
     }
 
-    /// Checks the terms, and whether the groups of payer and packet accept a request of this level.
-    /// Refuses: as [`check_terms`], also by the operator's limits. Errors: `Busy`.
+    /// Checks the terms, and that neither the payer's shard nor the packet's group is shedding
+    /// requests of this priority level. Refuses: as [`check_terms`] and [`PacketLimits::check`].
+    /// Errors: `Busy`.
     pub(crate) fn check(&self, terms: &PacketTerms, level: u32) -> Result<(), Failure> {
         check_terms(terms)?;
         self.limits.check(terms)?;
@@ -110,11 +111,11 @@ impl PacketSender {
         terms: &PacketTerms,
     ) -> Result<(), Failure> {
         let shard = self.shards.packet_for(packet);
-        if shard.read_local(|state| participants(state.rows, terms))??.is_ok() {
+        if shard.read_local(|state| validate_participants(state.rows, terms))??.is_ok() {
             return Ok(());
         }
         repair_copies(&self.shards, shard, terms.kind.chat(), &users_of(terms)).await?;
-        shard.read_linearizable(|state| participants(state.rows, terms)).await???;
+        shard.read_linearizable(|state| validate_participants(state.rows, terms)).await???;
         Ok(())
     }
 
@@ -166,9 +167,9 @@ fn users_of(terms: &PacketTerms) -> Vec<UserId> {
     users
 }
 
-/// Whether the packet's group has sender, chat and recipients, and no other payer has the packet
-/// id.
-fn participants(
+/// Checks that the sender, the chat and the recipients exist in the packet's group, and that no
+/// other payer has used the packet id.
+fn validate_participants(
     rows: &dyn RowSource,
     terms: &PacketTerms,
 ) -> Result<Result<(), Refusal>, LoadError> {

@@ -12,7 +12,7 @@ use super::common_passwords::is_common;
 use crate::access::password_verifier::PasswordVerifier;
 use crate::failure::{Failure, RequestError, unexpected};
 use crate::ids::wallet_of;
-use crate::limits::{COMMAND_DEADLINE, MAX_PASSWORD_AGE};
+use crate::limits::{COMMAND_TIMEOUT, MAX_PASSWORD_STALENESS};
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -69,7 +69,7 @@ impl PaymentPasswords {
     ///
     /// Sends are frequent, so the hash comes from a read that may be a second stale.
     pub(crate) async fn check_if_set(&self, user: UserId, password: &str) -> Result<(), Failure> {
-        let stored = self.stored(user, MAX_PASSWORD_AGE).await?;
+        let stored = self.stored(user, MAX_PASSWORD_STALENESS).await?;
         self.verify_if_set(user, stored.as_ref(), password).await
     }
 
@@ -109,7 +109,7 @@ impl PaymentPasswords {
         let (account, hash) = (wallet_of(user), self.verifier.hash(password).await?);
         let set = SetPasswordHash { account, previous: fingerprint(stored), hash };
         let operation = Operation::SetPasswordHash(set);
-        match self.ledger_writer.execute(account, operation, COMMAND_DEADLINE).await? {
+        match self.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await? {
             Effect::Updated => Ok(()),
             other => Err(unexpected(&other)),
         }

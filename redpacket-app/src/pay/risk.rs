@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::{Failure, RequestError};
-use crate::limits::{MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_PAYMENT_FEN, RISK_BURST, RISK_DEADLINE};
+use crate::limits::{MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_PAYMENT_FEN, RISK_BURST, RISK_TIMEOUT};
 
 /// A payment before it is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl RiskCheck {
             self.payers.check(&attempt.payer)?;
         }
         let Some(client) = &self.client else { return Ok(()) };
-        let error = match timeout(RISK_DEADLINE, client.is_allowed(attempt)).await {
+        let error = match timeout(RISK_TIMEOUT, client.is_allowed(attempt)).await {
             Ok(Ok(true)) => return Ok(()),
             Ok(Ok(false)) => return Err(RequestError::TooRisky.into()),
             Ok(Err(error)) => error,

@@ -4,13 +4,13 @@
 //!  outbox record ─> signed ─> topic webhooks-X ─> the merchant's subscription ─> POST, with retries
 //! ```
 //!
-//! The body contains an id, a time and a signature, as the Standard Webhooks specification has them
+//! The body contains an id, a time and a signature, which the Standard Webhooks specification puts
 //! in headers: `{"id", "timestamp", "signature", "payload"}`. The signature is an HMAC over
 //! "id.timestamp.payload".
 //!
-//! The topic's subscriptions provide leases, growing delays for a day, a limit for slow merchants,
-//! a check of the target address, and a dead-letter queue. A merchant without a webhook reads its
-//! orders by number.
+//! The topic's subscriptions provide leases, exponential backoff for a day, a limit for slow
+//! merchants, a check of the target address, and a dead-letter queue. A merchant without a webhook
+//! reads its orders by number.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -100,7 +100,7 @@ fn signed(
 /// published again.
 fn publish_result(merchant: AccountId, published: Result<(), Error>) -> Result<(), Error> {
     match published {
-        Err(no) if no.is_call_refused() => {
+        Err(error) if error.is_call_refused() => {
             tracing::debug!(merchant = merchant.0, "the merchant has no webhook");
             Ok(())
         }

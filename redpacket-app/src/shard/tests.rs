@@ -60,7 +60,7 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
     Node { _replica: replica, _data: data, shards }
 }
 
-async fn three() -> Vec<Node> {
+async fn start_cluster() -> Vec<Node> {
     let listeners: Vec<TcpListener> =
         (0..3).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
     let address =
@@ -78,7 +78,7 @@ fn tick() -> Command {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entries() {
     const READS: u64 = 40;
-    let nodes = three().await;
+    let nodes = start_cluster().await;
     for node in &nodes {
         node.shards[&HOT].propose(&tick(), DEADLINE).await.expect("the group serves");
     }
@@ -88,10 +88,10 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     let applied = || *follower.group.applied_index().borrow();
     let before = applied();
     for _ in 0..READS {
-        let answered =
+        let acknowledged =
             nodes[0].shards[&HOT].propose(&tick(), DEADLINE).await.expect("answered").receipt.index;
         follower.catch_up().await.expect("it catches up");
-        assert!(applied() >= answered, "it has applied the acknowledged entry");
+        assert!(applied() >= acknowledged, "it has applied the acknowledged entry");
     }
     // The leader writes an entry or two of its own.
     assert!(
@@ -123,7 +123,7 @@ fn overload(leader: &Shard<LedgerMachine>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
-    let nodes = three().await;
+    let nodes = start_cluster().await;
     for node in &nodes {
         for shard in node.shards.values() {
             shard.propose(&tick(), DEADLINE).await.expect("the group serves");
@@ -133,30 +133,38 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
     let (leader, caller) = (nodes.iter().find(leads), nodes.iter().find(|node| !leads(node)));
     let (leader, caller) = (leader.expect("a leader"), caller.expect("a follower"));
     let (hot, cold) = (&caller.shards[&HOT], &caller.shards[&COLD]);
-    let last = level(RequestClass::Open, 0, 0).max(128 * RequestClass::Grab as u32 - 1);
-    assert_eq!(hot.downstream.check(last, Instant::now()), Ok(()), "nothing is shed");
+    let low_priority = level(RequestClass::Open, 0, 0).max(128 * RequestClass::Grab as u32 - 1);
+    assert_eq!(hot.downstream.check(low_priority, Instant::now()), Ok(()), "nothing is shed");
 
     overload(&leader.shards[&HOT]);
-    let rejected = hot.propose_with_level(last, &tick(), DEADLINE).await;
+    let rejected = hot.propose_with_level(low_priority, &tick(), DEADLINE).await;
     assert!(matches!(rejected, Err(Failure::Busy { .. })), "the leader rejects it: {rejected:?}");
     assert!(
-        hot.downstream.check(last, Instant::now()).is_err(),
+        hot.downstream.check(low_priority, Instant::now()).is_err(),
         "the caller rejects further requests itself"
     );
     overload(&leader.shards[&HOT]);
     hot.propose(&tick(), DEADLINE).await.expect("payments are accepted");
-    assert!(hot.downstream.check(last, Instant::now()).is_err(), "replies report the limit too");
-    cold.propose_with_level(last, &tick(), DEADLINE).await.expect("another group is not affected");
-    assert_eq!((cold.downstream.check(last, Instant::now()), hot.downstream.shed()), (Ok(()), 2));
+    assert!(
+        hot.downstream.check(low_priority, Instant::now()).is_err(),
+        "replies report the limit too"
+    );
+    cold.propose_with_level(low_priority, &tick(), DEADLINE)
+        .await
+        .expect("another group is not affected");
+    assert_eq!(
+        (cold.downstream.check(low_priority, Instant::now()), hot.downstream.shed()),
+        (Ok(()), 2)
+    );
 
     // After windows without a delay, a reply reports that everything is accepted again.
     let until = Instant::now() + DEADLINE;
-    while hot.downstream.check(last, Instant::now()).is_err() {
+    while hot.downstream.check(low_priority, Instant::now()).is_err() {
         assert!(Instant::now() < until, "the leader recovers");
         for _ in 0..2000 {
             leader.shards[&HOT].downstream.record_wait(Duration::ZERO);
         }
         hot.propose(&tick(), DEADLINE).await.expect("payments are accepted");
     }
-    hot.propose_with_level(last, &tick(), DEADLINE).await.expect("it is accepted");
+    hot.propose_with_level(low_priority, &tick(), DEADLINE).await.expect("it is accepted");
 }

@@ -12,7 +12,7 @@ use packets::UserId;
 
 use crate::failure::Failure;
 use crate::ids::{derive_id, wallet_of};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -55,12 +55,12 @@ pub(crate) struct Accounts {
 }
 
 impl Accounts {
-    /// Opens a user's wallet with the initial limits, and funds it once. Errors: as the ledger's
-    /// `OpenAccount` and `Wallet`.
+    /// Opens a user's wallet with the initial limits, and funds it once. Refuses: as the ledger's
+    /// `OpenAccount` and `Fund`.
     pub(crate) async fn open_wallet(&self, user: UserId, fund_fen: i64) -> Result<(), Failure> {
         let account = wallet_of(user);
         let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
-        self.ledger_writer.execute(account, Operation::OpenAccount(open), COMMAND_DEADLINE).await?;
+        self.ledger_writer.execute(account, Operation::OpenAccount(open), COMMAND_TIMEOUT).await?;
         // Set the limits before the user has a session and can pay. Limits set by an operator are
         // kept.
         if self.initial_limits != InitialLimits::default() {
@@ -72,13 +72,13 @@ impl Accounts {
                 is_initial: true,
             };
             self.ledger_writer
-                .execute(account, Operation::SetSpendingLimit(limit), COMMAND_DEADLINE)
+                .execute(account, Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT)
                 .await?;
         }
         if fund_fen > 0 {
             let id = first_funding(user);
             let fund = ExternalTransfer { id, account, money: Money::cny(fund_fen), memo: 0 };
-            self.ledger_writer.execute(account, Operation::Fund(fund), COMMAND_DEADLINE).await?;
+            self.ledger_writer.execute(account, Operation::Fund(fund), COMMAND_TIMEOUT).await?;
         }
         Ok(())
     }

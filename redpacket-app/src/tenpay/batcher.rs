@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::{
-    COMMAND_DEADLINE, LARGE_BATCH_OPERATIONS, MAX_BATCH_BYTES, MAX_BATCH_REQUESTS_WAITING,
+    COMMAND_TIMEOUT, LARGE_BATCH_OPERATIONS, MAX_BATCH_BYTES, MAX_BATCH_REQUESTS_WAITING,
     MAX_BATCHES_IN_FLIGHT,
 };
 use crate::shard_map::LedgerShard;
@@ -60,8 +60,8 @@ struct BatchRequest {
 }
 
 impl BatchRequest {
-    /// Whether the last operation is linked to a next one. Nothing may follow in the same batch
-    /// then.
+    /// Whether the last operation is linked to a next one. If so, it must end the batch, or it
+    /// would be linked to another caller's operation.
     fn has_open_chain(&self) -> bool {
         self.steps.last().is_some_and(|step| step.is_linked)
     }
@@ -91,7 +91,7 @@ impl LedgerBatcher {
     pub(crate) async fn execute(
         &self,
         steps: Vec<BatchItem>,
-        deadline: Duration,
+        max_wait: Duration,
     ) -> Result<LedgerReply, Failure> {
         let (reply, result) = oneshot::channel();
         let bytes = steps.iter().map(encoded_bytes).sum();
@@ -103,7 +103,7 @@ impl LedgerBatcher {
                 .unwrap_or_else(|_| Err(Failure::Unknown("the node is stopping".to_owned())))
         };
         let late = || Failure::Unknown("no reply in time".to_owned());
-        timeout(deadline, execution).await.unwrap_or_else(|_| Err(late()))
+        timeout(max_wait, execution).await.unwrap_or_else(|_| Err(late()))
     }
 }
 
@@ -172,7 +172,7 @@ async fn propose(
 ) {
     let counts: Vec<usize> = batch.iter().map(|request| request.steps.len()).collect();
     let steps = batch.iter_mut().flat_map(|request| std::mem::take(&mut request.steps)).collect();
-    let applied = shard.propose(&Command::Batch(steps), COMMAND_DEADLINE).await;
+    let applied = shard.propose(&Command::Batch(steps), COMMAND_TIMEOUT).await;
     drop(permits);
     let replies = applied.and_then(|applied| split(applied.reply, applied.receipt.index, &counts));
     let replies: Vec<Result<LedgerReply, Failure>> = match replies {

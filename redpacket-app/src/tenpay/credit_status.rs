@@ -2,7 +2,7 @@
 //!
 //! A phone gets "arrived" as soon as the ledger has booked the credit; the status follows. If an
 //! update is lost, the sweep finds the claim, books it again without effect, and updates it. So
-//! these updates have a low priority and are logged together with other commands.
+//! these updates have a low priority and share a log entry with other commands.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::access::downstream::BACKGROUND_LEVEL;
 use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_DEADLINE, MAX_STATUS_UPDATES_IN_FLIGHT, MAX_STATUS_UPDATES_WAITING};
+use crate::limits::{COMMAND_TIMEOUT, MAX_STATUS_UPDATES_IN_FLIGHT, MAX_STATUS_UPDATES_WAITING};
 use crate::shard_map::ShardMap;
 
 /// Reads and updates the status of credits.
@@ -89,7 +89,7 @@ async fn update(
     command: Command,
 ) -> Result<(), Failure> {
     let shard = shards.packet_for(packet);
-    match shard.propose_with_level(level, &command, COMMAND_DEADLINE).await?.reply {
+    match shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await?.reply {
         Reply::Done => Ok(()),
         Reply::Refused(refusal) => Err(refusal.into()),
         other => Err(unexpected(&other)),

@@ -28,8 +28,8 @@ impl JournalCursor {
         Self { shard, applied, next: from.max(JournalNumber(1)) }
     }
 
-    /// Waits for the next postings. Returns at most `limit`, and the number of the journal's last
-    /// one. Errors: `NotApplied`.
+    /// Waits for the next postings. Returns up to `limit` of them, together with the number of the
+    /// journal's last posting. Errors: `NotApplied`.
     pub(crate) async fn read(
         &mut self,
         limit: usize,

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::access::downstream::BACKGROUND_LEVEL;
 use crate::limits::{
-    COMMAND_DEADLINE, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
+    COMMAND_TIMEOUT, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
     OUTBOX_POLL,
 };
 use crate::queues::Queues;
@@ -81,11 +81,11 @@ impl JournalPublisher {
         let bodies = pages.iter().map(|page| (self.encode)(page, last)).collect();
         let key = routing_key(self.shard.group.id().0);
         self.queues.publish(&self.topic, &key, bodies).await.map_err(|error| error.to_string())?;
-        // After the last posting the new position is not urgent: it is logged together with the
+        // After the last posting the new position is not urgent: it shares a log entry with the
         // next posting.
         let level = if *end == last { BACKGROUND_LEVEL } else { 0 };
         let command = Command::Published(*end);
-        let stored = self.shard.propose_with_level(level, &command, COMMAND_DEADLINE).await;
+        let stored = self.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await;
         stored.map(|_| true).map_err(|failure| failure.to_string())
     }
 }

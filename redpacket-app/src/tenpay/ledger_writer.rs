@@ -104,7 +104,7 @@ impl LedgerWriter {
         }
     }
 
-    /// Refunds the rest of a packet to its payer. Errors: as [`Self::credit`].
+    /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
     pub(crate) async fn refund(&self, refund: &Refund, timeout: Duration) -> Result<(), Failure> {
         if refund.fen.0 == 0 {
             return Ok(());
@@ -130,11 +130,11 @@ impl LedgerWriter {
         timeout: Duration,
     ) -> Result<Effect, Failure> {
         let steps = vec![BatchItem::single(operation)];
-        self.execute_steps(self.shards.ledger_group(account), steps, timeout).await?.single()
+        self.execute_batch(self.shards.ledger_group(account), steps, timeout).await?.single()
     }
 
     /// Executes operations in a shard. Refuses: `GroupUnknown`.
-    pub(crate) async fn execute_steps(
+    pub(crate) async fn execute_batch(
         &self,
         group: GroupId,
         steps: Vec<BatchItem>,

@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use packets::{Command, Refund, Reply, sweep};
 
 use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_DEADLINE, MAX_REFUNDS_IN_FLIGHT, SWEEP_BATCH};
+use crate::limits::{COMMAND_TIMEOUT, MAX_REFUNDS_IN_FLIGHT, SWEEP_BATCH};
 use crate::shard_map::PacketShard;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -39,9 +39,9 @@ impl PacketRefunds {
 
     /// Settles one refund. Errors: it is tried again.
     pub(crate) async fn settle(&self, shard: &PacketShard, refund: &Refund) -> Result<(), Failure> {
-        self.ledger_writer.refund(refund, COMMAND_DEADLINE).await?;
+        self.ledger_writer.refund(refund, COMMAND_TIMEOUT).await?;
         let command = Command::MarkRefunded { packet: refund.packet };
-        match shard.propose(&command, COMMAND_DEADLINE).await?.reply {
+        match shard.propose(&command, COMMAND_TIMEOUT).await?.reply {
             // A sold-out packet has no refund, so there is nothing to mark.
             Reply::Done | Reply::Refused(packets::Refusal::NothingToRefund) => Ok(()),
             Reply::Refused(refusal) => Err(refusal.into()),

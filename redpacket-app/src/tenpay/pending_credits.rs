@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
 use crate::limits::{
-    COMMAND_DEADLINE, IMMEDIATE_CREDIT_TIMEOUT, MAX_PENDING_CREDITS, PENDING_CREDITS_TIMEOUT,
+    COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT,
 };
 use crate::shard_map::ShardMap;
 use crate::tenpay::accounts::Accounts;
@@ -80,7 +80,7 @@ impl PendingCredits {
                         self.ledger_writer.credit_share(step, PENDING_CREDITS_TIMEOUT).await;
                     if state == Ok(SettlementState::Settled) { claim.money.amount.0 } else { 0 }
                 })
-                .buffered(MAX_PENDING_CREDITS / 8);
+                .buffered(MAX_CREDITS_PER_PAYMENT / 8);
             while settled < missing
                 && let Some(fen) = credits.next().await
             {
@@ -138,13 +138,13 @@ impl PendingCredits {
     ) -> Result<LedgerReply, Failure> {
         let group = self.shards.ledger_group(payer);
         let first = BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
-        let reply = self.ledger_writer.execute_steps(group, vec![first], COMMAND_DEADLINE).await?;
+        let reply = self.ledger_writer.execute_batch(group, vec![first], COMMAND_TIMEOUT).await?;
         if reply.answers.first() != Some(&Err(ledger::Refusal::CreditsPending)) {
             return Ok(reply);
         }
         self.cover(accounts, payer, fen).await?;
         self.ledger_writer
-            .execute_steps(group, vec![BatchItem::single(operation)], COMMAND_DEADLINE)
+            .execute_batch(group, vec![BatchItem::single(operation)], COMMAND_TIMEOUT)
             .await
     }
 
@@ -156,7 +156,7 @@ impl PendingCredits {
             shard.read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
         let claims = read.await??;
         let mut funded = Vec::new();
-        for (key, claim) in claims.into_iter().take(MAX_PENDING_CREDITS) {
+        for (key, claim) in claims.into_iter().take(MAX_CREDITS_PER_PAYMENT) {
             match self.payer(&key, &claim).await {
                 Ok(Some(payer)) => funded.push(FundedClaim { key, claim, payer }),
                 Ok(None) => self.remove(key).await,
@@ -189,7 +189,7 @@ impl PendingCredits {
         if let Err(failure) =
             self.ledger_writer.execute(key.account, operation, IMMEDIATE_CREDIT_TIMEOUT).await
         {
-            tracing::debug!(%failure, "cannot remove it now");
+            tracing::debug!(%failure, "cannot remove a pending credit from the index");
         }
     }
 }

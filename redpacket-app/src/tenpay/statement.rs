@@ -1,4 +1,4 @@
-//! Adds the subject to statement lines: a packet or a merchant's order.
+//! Looks up what a statement line is about: a packet or a merchant's order.
 
 use ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
 use packets::{PacketId, read};

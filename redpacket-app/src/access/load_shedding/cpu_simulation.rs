@@ -15,9 +15,9 @@ use std::collections::VecDeque;
 use super::queue_delay::QueueDelay;
 use super::*;
 
-const CLASSES_ALL: [RequestClass; CLASSES] =
+const ALL_CLASSES: [RequestClass; CLASSES] =
     [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List];
-/// Microseconds of processor that a node has in a millisecond.
+/// CPU time of a node per millisecond, in microseconds.
 const STEP_US: u64 = 1000;
 /// Reading and rejecting a request.
 const READ_US: u64 = 20;
@@ -111,10 +111,10 @@ impl SimulatedNode {
     fn run(&mut self, now_ms: u64) {
         let mut used_us = self.overdraft_us;
         while used_us < STEP_US {
-            let Some(mut first) = self.queue.pop_front() else { break };
-            let level = level(first.class, u128::from(first.client), 0);
-            let index = usize::try_from(first.client).expect("it fits");
-            match first.admitted_ms {
+            let Some(mut request) = self.queue.pop_front() else { break };
+            let level = level(request.class, u128::from(request.client), 0);
+            let index = usize::try_from(request.client).expect("it fits");
+            match request.admitted_ms {
                 None => {
                     used_us += READ_US;
                     let max_limit = if self.has_queue_delay {
@@ -123,16 +123,16 @@ impl SimulatedNode {
                         LEVELS
                     };
                     if self.shedder.admit_below(max_limit, level, now_ms) {
-                        first.admitted_ms = Some(now_ms);
-                        self.queue.push_back(first);
+                        request.admitted_ms = Some(now_ms);
+                        self.queue.push_back(request);
                     } else {
                         let until = now_ms + self.shedder.retry_after_ms(level);
-                        self.retry_times[index] = (first.class as usize, until);
+                        self.retry_times[index] = (request.class as usize, until);
                         self.has_request[index] = false;
                     }
                 }
                 Some(admitted_ms) => {
-                    used_us += self.run_step(first, (now_ms - admitted_ms) * 1000, now_ms);
+                    used_us += self.run_step(request, (now_ms - admitted_ms) * 1000, now_ms);
                 }
             }
         }
@@ -141,25 +141,26 @@ impl SimulatedNode {
 
     /// Runs one step of a request that was admitted `since_us` ago, and returns its cost in
     /// microseconds.
-    fn run_step(&mut self, mut first: RunnableRequest, since_us: u64, now_ms: u64) -> u64 {
-        let class = first.class as usize;
+    fn run_step(&mut self, mut request: RunnableRequest, since_us: u64, now_ms: u64) -> u64 {
+        let class = request.class as usize;
         let step_us = WORK_US[class] / STEPS[class];
-        if first.steps == 0 {
+        if request.steps == 0 {
             self.shedder.record_delay(since_us, now_ms);
             self.queue_delay.record(since_us, now_ms);
             self.in_flight += 1;
         }
-        first.steps += 1;
-        if first.steps < STEPS[class] {
-            self.queue.push_back(first);
+        request.steps += 1;
+        if request.steps < STEPS[class] {
+            self.queue.push_back(request);
             return step_us;
         }
         self.in_flight -= 1;
-        self.has_request[usize::try_from(first.client).expect("it fits")] = false;
-        let took_ms = now_ms - first.requested_ms;
+        self.has_request[usize::try_from(request.client).expect("it fits")] = false;
+        let took_ms = now_ms - request.requested_ms;
         if now_ms >= SETTLED_MS && took_ms <= CLIENT_TIMEOUT_MS {
             self.result.done[class] += 1;
-            self.result.fast += u64::from(first.class == RequestClass::Open && took_ms <= FAST_MS);
+            self.result.fast +=
+                u64::from(request.class == RequestClass::Open && took_ms <= FAST_MS);
         }
         step_us
     }
@@ -171,21 +172,21 @@ fn capacity_per_s() -> u64 {
     STEP_US * 1000 * 1000 / each
 }
 
-fn simulate(tenths: u64, obeys_retry_after: bool) -> SimulationResult {
-    simulate_node(SimulatedNode::new(true), tenths, obeys_retry_after)
+fn simulate(load_tenths: u64, obeys_retry_after: bool) -> SimulationResult {
+    simulate_node(SimulatedNode::new(true), load_tenths, obeys_retry_after)
 }
 
 fn simulate_node(
     mut node: SimulatedNode,
-    tenths: u64,
+    load_tenths: u64,
     obeys_retry_after: bool,
 ) -> SimulationResult {
     let mut number = 0;
     for now_ms in 0..END_MS {
-        let until = capacity_per_s() * tenths * (now_ms + 1) / 10_000;
+        let until = capacity_per_s() * load_tenths * (now_ms + 1) / 10_000;
         for number in number..until {
             let mut position = mix(number) % 1000;
-            let class = CLASSES_ALL.into_iter().find(|class| {
+            let class = ALL_CLASSES.into_iter().find(|class| {
                 let share = MIX[*class as usize];
                 let is_chosen = position < share;
                 position = position.saturating_sub(share);
@@ -207,28 +208,35 @@ fn simulate_node(
 #[test]
 fn goodput_is_kept_at_ten_times_the_capacity_of_the_processors() {
     let best = simulate(10, true);
-    for tenths in [20, 50, 100] {
-        let overloaded = simulate(tenths, true);
+    for load_tenths in [20, 50, 100] {
+        let overloaded = simulate(load_tenths, true);
         let opens = |result: &SimulationResult| result.done[RequestClass::Open as usize];
         let kept = opens(&overloaded) * 100 / opens(&best);
-        assert!(kept >= 90, "{tenths} tenths: {} of {} opens", opens(&overloaded), opens(&best));
+        assert!(
+            kept >= 90,
+            "{load_tenths} tenths: {} of {} opens",
+            opens(&overloaded),
+            opens(&best)
+        );
         let money = overloaded.done[RequestClass::Money as usize];
         assert!(
             money * 100 >= best.done[RequestClass::Money as usize] * 90,
-            "{tenths} tenths: {money} requests about money"
+            "{load_tenths} tenths: {money} requests about money"
         );
     }
 }
 
 #[test]
 fn queue_delay_keeps_opens_fast() {
-    for tenths in [15, 20, 30] {
-        let (with_delay, without_delay) =
-            (simulate(tenths, true), simulate_node(SimulatedNode::new(false), tenths, true));
+    for load_tenths in [15, 20, 30] {
+        let (with_delay, without_delay) = (
+            simulate(load_tenths, true),
+            simulate_node(SimulatedNode::new(false), load_tenths, true),
+        );
         let opens = |result: &SimulationResult| result.done[RequestClass::Open as usize];
         assert!(
             with_delay.fast * 10 >= opens(&with_delay) * 9,
-            "{tenths} tenths: {} of {}",
+            "{load_tenths} tenths: {} of {}",
             with_delay.fast,
             opens(&with_delay)
         );
@@ -245,17 +253,17 @@ fn queue_delay_keeps_opens_fast() {
 #[test]
 fn retry_after_times_limit_the_load_to_the_capacity() {
     let seconds = (END_MS - SETTLED_MS) / 1000;
-    let (patient, impatient) = (simulate(100, true), simulate(100, false));
+    let (with_backoff, without_backoff) = (simulate(100, true), simulate(100, false));
     assert!(
-        patient.arrived / seconds <= capacity_per_s(),
+        with_backoff.arrived / seconds <= capacity_per_s(),
         "{} a second",
-        patient.arrived / seconds
+        with_backoff.arrived / seconds
     );
     assert!(
-        impatient.arrived > 5 * patient.arrived,
+        without_backoff.arrived > 5 * with_backoff.arrived,
         "{} and {}",
-        impatient.arrived,
-        patient.arrived
+        without_backoff.arrived,
+        with_backoff.arrived
     );
 }
 

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::limits::{ADVERTISED_LIMIT_LIFETIME, COMMAND_ATTEMPT};
+use crate::limits::{ADVERTISED_LIMIT_LIFETIME, ATTEMPT_TIMEOUT};
 
 const CALLERS: usize = 3;
 /// Requests that a group processes in a millisecond.
@@ -96,7 +96,7 @@ impl SimulatedGroup {
 
     fn work(&mut self, now_ms: u64) {
         // Abandoned calls are skipped, as in a group.
-        let max_ms = u64::try_from(COMMAND_ATTEMPT.as_millis()).expect("seconds fit");
+        let max_ms = u64::try_from(ATTEMPT_TIMEOUT.as_millis()).expect("seconds fit");
         while self.queue.front().is_some_and(|first| now_ms - first.since_ms >= max_ms) {
             self.queue.pop_front();
         }
@@ -109,8 +109,8 @@ impl SimulatedGroup {
     }
 }
 
-/// Opens for one group at `times` its capacity until `overload_end_ms`, and for another one at half
-/// of its capacity.
+/// Sends opens to one group at `times` its capacity until `overload_end_ms`, and to another one at
+/// half of its capacity.
 fn simulate(times: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedGroup; 2] {
     let mut groups = [SimulatedGroup::new(has_feedback), SimulatedGroup::new(has_feedback)];
     let mut numbers = [0_u64; 2];

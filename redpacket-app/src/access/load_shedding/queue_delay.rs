@@ -1,4 +1,4 @@
-//! The queueing delay at this moment, and which classes may join a queue of that length.
+//! Tracks the current queueing delay, and decides which classes are admitted at that delay.
 //!
 //! ```text
 //!  delay          2 ms              4 ms              8 ms          12 ms                 20 ms
@@ -23,7 +23,7 @@ const SEND_THRESHOLDS_US: (u32, u32) = (12_000, 20_000);
 const MIN_IN_FLIGHT: usize = 32;
 /// The delay is a moving average over about this many requests.
 const SAMPLES: u32 = 16;
-/// Without new samples the average halves in this time: rejected requests give none.
+/// Without new samples the average halves in this time: rejected requests produce no samples.
 const HALF_LIFE_MS: u64 = 10;
 
 const _: () = assert!(THRESHOLDS_US[1].1 <= THRESHOLDS_US[0].0, "lists are reduced before grabs");
@@ -50,7 +50,7 @@ impl QueueDelay {
         *self = Self { mean_us, updated_ms: now_ms };
     }
 
-    /// Levels below it are accepted.
+    /// The level limit for the current delay. Lower levels are accepted.
     pub(crate) fn limit(&self, in_flight: usize, now_ms: u64) -> u32 {
         if in_flight < MIN_IN_FLIGHT {
             return LEVELS;
@@ -60,8 +60,8 @@ impl QueueDelay {
             + THRESHOLDS_US.map(|thresholds| levels_below(thresholds, mean_us)).iter().sum::<u32>()
     }
 
-    /// As [`Self::limit`], for sends. They have the last quarter of the levels of opens, which all
-    /// pass.
+    /// As [`Self::limit`], for sends. Sends use the last quarter of the levels of opens; this limit
+    /// does not apply to opens.
     pub(crate) fn limit_for_sends(&self, in_flight: usize, now_ms: u64) -> u32 {
         if in_flight < MIN_IN_FLIGHT {
             return LEVELS;

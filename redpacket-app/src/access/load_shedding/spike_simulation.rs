@@ -13,8 +13,9 @@
 use super::*;
 
 const CLIENTS: u64 = 6_667;
-/// Grabs in a millisecond; before midnight there is one in this many milliseconds.
+/// Grabs per millisecond after midnight.
 const SPIKE_PER_MS: u64 = 8;
+/// Interval between grabs before midnight.
 const BASE_LOAD_EVERY_MS: u64 = 4;
 /// The node accepts one grab in this many milliseconds, and a few at once after a pause.
 const CAPACITY_EVERY_MS: u64 = 3;

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use super::*;
 use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT};
 
-const CLASSES_ALL: [RequestClass; CLASSES] =
+const ALL_CLASSES: [RequestClass; CLASSES] =
     [RequestClass::Money, RequestClass::Open, RequestClass::Grab, RequestClass::List];
 /// Duration of a request. 1,024 permits / 200 ms = 5,120 requests per second.
 const WORK_MS: u64 = 200;
@@ -86,7 +86,7 @@ fn simulate(times: u64, percentages: [u64; CLASSES]) -> ([u64; CLASSES], Queuein
         let until = CAPACITY_PER_S * times * (now_ms + 1) / 1000;
         let arrivals = (number..until).map(|number| {
             let mut position = number * 37 % 100;
-            let class = CLASSES_ALL.into_iter().find(|class| {
+            let class = ALL_CLASSES.into_iter().find(|class| {
                 let percent = percentages[*class as usize];
                 let is_chosen = position < percent;
                 position = position.saturating_sub(percent);
@@ -148,7 +148,7 @@ fn nothing_is_rejected_below_the_capacity() {
 /// A window in which 200 users send a request of each class.
 fn window(shedder: &mut LoadShedder, delay_us: u64, now_ms: &mut u64) {
     for user in 0..200_u128 {
-        for class in CLASSES_ALL {
+        for class in ALL_CLASSES {
             shedder.admit(level(class, user, 0), *now_ms);
         }
     }
@@ -249,7 +249,7 @@ fn everything_passes_soon_after_the_load_has_fallen() {
         // 1,000 requests in a second, of which 100 are processed, with a long delay.
         for user in 0..1000_u128 {
             shedder
-                .admit(level(CLASSES_ALL[usize::try_from(user % 4).expect("four")], user, 0), now);
+                .admit(level(ALL_CLASSES[usize::try_from(user % 4).expect("four")], user, 0), now);
         }
         for _ in 0..99 {
             shedder.record_delay(500_000, now);

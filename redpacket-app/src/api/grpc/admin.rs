@@ -23,7 +23,7 @@ use crate::failure::RequestError;
 use crate::limits::PACKET_GROUPS_BASE;
 
 /// Longest wait for a new leader.
-const TRANSFER_DEADLINE: Duration = Duration::from_secs(5);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tonic::async_trait]
 impl Admin for ApiService {
@@ -136,11 +136,11 @@ pub(super) fn audit_reply(report: FullAuditReport) -> AuditReply {
     let items = report.items.into_iter().map(|item| AuditItem {
         number: item.number,
         name: item.name.to_owned(),
-        ok: item.broken == 0,
-        detail: if item.broken == 0 {
+        ok: item.violations == 0,
+        detail: if item.violations == 0 {
             item.details.join("; ")
         } else {
-            format!("{} differences: {}", item.broken, item.details.join("; "))
+            format!("{} differences: {}", item.violations, item.details.join("; "))
         },
     });
     AuditReply {
@@ -157,7 +157,7 @@ pub(super) fn audit_reply(report: FullAuditReport) -> AuditReply {
 
 /// Waits until another node leads `group`.
 async fn new_leader(app: &App, group: GroupId) -> Result<u64, Status> {
-    let until = Instant::now() + TRANSFER_DEADLINE;
+    let until = Instant::now() + LEADER_TRANSFER_TIMEOUT;
     loop {
         let status = app.replica.status().into_iter().find(|status| status.group == group);
         match status.and_then(|status| status.leader) {

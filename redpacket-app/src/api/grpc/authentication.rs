@@ -35,7 +35,7 @@ use super::convert::{bearer, packet_status};
 use super::service::ApiService;
 use crate::failure::Failure;
 use crate::limits::{
-    GRPC_RETRY_AFTER, MAX_GRPC_BODY, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
+    GRPC_BODY_TIMEOUT, GRPC_RETRY_AFTER, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
     MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES,
 };
 
@@ -84,9 +84,9 @@ pub(in crate::api) struct Authentication {
     is_plain: bool,
     /// Memory for incomplete bodies of programs and operators.
     bodies: SharedBudget,
-    /// Memory for those of users and merchants.
+    /// Memory for incomplete bodies of users and merchants.
     customer_bodies: SharedBudget,
-    /// Memory for those of callers without credentials.
+    /// Memory for incomplete bodies of callers without credentials.
     open_bodies: SharedBudget,
 }
 
@@ -142,8 +142,7 @@ impl Authentication {
         Ok(())
     }
 
-    /// The part of the memory that the caller may use: that of its certificate, or else that of its
-    /// address.
+    /// The caller's memory budget, keyed by its certificate, or by its address if it has none.
     pub(in crate::api) fn budget(
         &self,
         access: Access,
@@ -190,7 +189,7 @@ pub(super) async fn authenticate(
     // Only reflection has streaming requests, and its calls are short.
     let limits = BodyLimits {
         budget: authentication.budget(access, peer.names.first(), address),
-        within: MAX_GRPC_BODY,
+        within: GRPC_BODY_TIMEOUT,
         is_stream: false,
         answer: body_error,
     };

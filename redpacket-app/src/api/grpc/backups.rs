@@ -31,7 +31,7 @@ impl Backups for ApiService {
         let parts =
             if hash_only { replica.export_hash(id, at) } else { replica.export(id, at, known) };
         let parts = parts.map_err(|reason| failed(&reason))?;
-        tracing::info!(group, index, hash_only, "an operator copies the group");
+        tracing::info!(group, index, hash_only, "backup of the group requested");
         let parts =
             futures::stream::unfold(parts, async |mut parts| Some((parts.recv().await?, parts)));
         let parts = parts.map(|part| part.map(encode).map_err(|reason| failed(&reason)));
@@ -43,8 +43,8 @@ impl Backups for ApiService {
         request: Request<PauseWritesRequest>,
     ) -> Result<Response<PauseWritesReply>, Status> {
         let PauseWritesRequest { group, timeout_ms } = request.into_inner();
-        let at_most = Duration::from_millis(timeout_ms);
-        let paused = self.app()?.replica.pause_writes(GroupId(group), at_most).await;
+        let timeout = Duration::from_millis(timeout_ms);
+        let paused = self.app()?.replica.pause_writes(GroupId(group), timeout).await;
         Ok(Response::new(PauseWritesReply { index: paused.map_err(|reason| failed(&reason))? }))
     }
 

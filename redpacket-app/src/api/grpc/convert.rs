@@ -20,7 +20,8 @@ use crate::packet::lists::PageRequest;
 /// Offset of the ledger's refusals in the red-packet service.
 const PAYMENT_REFUSALS: u16 = API_REFUSALS + 1000;
 
-/// The service that reports a failure: numbers below 10,000 are those of its own state machine.
+/// The service that reports a failure. Error numbers below 10,000 belong to that service's own
+/// state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contract {
     Packets,
@@ -181,7 +182,7 @@ pub(in crate::api) async fn admit<T>(
     let session = app.sessions.check(token(request), user, app.recent_time()?)?;
     // Reject sessions cached as ended before the user's rate limit is counted, so that a client
     // that was signed out does not use it up.
-    if session.is_some_and(|session| app.logins.is_known_as_ended(&session)) {
+    if session.is_some_and(|session| app.logins.is_cached_as_ended(&session)) {
         return Err(RequestError::BadToken.into());
     }
     let admitted = app.admission.admit(class, user).await?;

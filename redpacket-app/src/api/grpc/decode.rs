@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::failure::RequestError;
 use crate::ids::wallet_of;
-use crate::limits::{ORDER_MS_DEFAULT, PAGE_DEFAULT};
+use crate::limits::{DEFAULT_ORDER_LIFETIME_MS, DEFAULT_PAGE_ITEMS};
 
 /// A decoded field.
 type Decoded<T> = Result<T, RequestError>;
@@ -57,7 +57,7 @@ pub(crate) fn transfer(bytes: &Bytes) -> Decoded<TransferId> {
 
 /// The size of a page; 0: the default. Refuses: `BadField`.
 pub(crate) fn limit(limit: u32, max: usize) -> Decoded<usize> {
-    let limit = if limit == 0 { PAGE_DEFAULT } else { limit };
+    let limit = if limit == 0 { DEFAULT_PAGE_ITEMS } else { limit };
     usize::try_from(limit).ok().filter(|limit| *limit <= max).ok_or(RequestError::BadField)
 }
 
@@ -223,7 +223,11 @@ pub(crate) fn place(
         order: id_of(number),
         merchant,
         money: Money::cny(request.amount_fen),
-        lifetime_ms: if request.lifetime_ms == 0 { ORDER_MS_DEFAULT } else { request.lifetime_ms },
+        lifetime_ms: if request.lifetime_ms == 0 {
+            DEFAULT_ORDER_LIFETIME_MS
+        } else {
+            request.lifetime_ms
+        },
         number: Bytes::copy_from_slice(number.as_bytes()),
         subject: Bytes::copy_from_slice(request.subject.as_bytes()),
     })

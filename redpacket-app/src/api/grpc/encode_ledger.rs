@@ -15,8 +15,8 @@ use super::decode::wire_line_kind;
 use super::encode_packet::transfer_id;
 use crate::shard_map::ShardMap;
 
-/// An answer; with its time if it was booked by this call.
-pub(super) type DatedAnswer = (OperationResult, Option<TimestampMs>);
+/// The result of an operation, with the booking time if this call has booked it.
+pub(super) type TimedResult = (OperationResult, Option<TimestampMs>);
 
 pub(super) const fn account_kind(kind: CustomerKind) -> AccountKind {
     match kind {
@@ -40,7 +40,7 @@ pub(super) fn transfer_operation(
 }
 
 /// The result of one transfer of a batch.
-pub(super) fn transfer_result((answer, at): &DatedAnswer) -> TransferResult {
+pub(super) fn transfer_result((answer, at): &TimedResult) -> TransferResult {
     match answer {
         Ok(done) => TransferResult {
             journal: done.journal_number().map_or(0, |number| number.0),
@@ -137,7 +137,7 @@ fn memo(memo: u128) -> Bytes {
     if memo == 0 { Bytes::new() } else { wire_id(memo) }
 }
 
-/// The id of an account. Internal accounts have small numbers: that of a group or a currency.
+/// The id of an account. An internal account uses the id of its packet, group or currency.
 fn account_id(key: AccountKey) -> Bytes {
     wire_id(match key {
         AccountKey::Customer(account) => account.0,

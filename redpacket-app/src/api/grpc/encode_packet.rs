@@ -44,7 +44,7 @@ pub(super) fn claimed(credit: &Credit) -> Claim {
     }
 }
 
-/// A share of a list.
+/// A stored share, with the status of its credit.
 fn share(packet: PacketId, number: u16, share: &Share, name: &str) -> Claim {
     let credit = match share.state {
         State::Waiting | State::Queued => CreditState::Waiting,
@@ -64,23 +64,23 @@ fn share(packet: PacketId, number: u16, share: &Share, name: &str) -> Claim {
 pub(super) fn details(details: &PacketDetails) -> GetPacketReply {
     let PacketView { id, packet, progress, shares } = &details.view;
     let claims = (1_u16..).zip(shares.iter().zip(&details.names));
-    let is_decided = progress.luckiest(packet).is_some();
+    let has_luckiest = progress.luckiest(packet).is_some();
     GetPacketReply {
         packet: Some(self::packet(*id, packet, progress, &details.sender)),
-        claims: claims.map(|(number, (taken, name))| share(*id, number, taken, name)).collect(),
+        claims: claims.map(|(number, (stored, name))| share(*id, number, stored, name)).collect(),
         luckiest_share: progress
             .largest
-            .filter(|_| is_decided)
+            .filter(|_| has_luckiest)
             .map_or(0, |largest| u32::from(largest.share)),
     }
 }
 
-/// A packet of a list.
+/// An item of a list of packets.
 pub(in crate::api) fn item(id: PacketId, item: &PacketItem, sender: &str) -> Packet {
     packet(id, &item.packet, &item.progress, sender)
 }
 
-/// A share of a list.
+/// An item of the list of shares that a user has received.
 pub(in crate::api) fn received(id: PacketId, item: &ReceivedItem, sender: &str) -> Received {
     let terms = &item.packet.terms;
     Received {
@@ -173,7 +173,7 @@ fn statement_line(line: &Line) -> StatementLine {
         }
         IdempotencyKey::Refund(packet) => (StatementLineKind::PacketRefunded, Some(packet)),
         _ if line.kind == ledger::EntryKind::Payment => (payment_kind(line), None),
-        IdempotencyKey::Client(_) => (own_kind(line), None),
+        IdempotencyKey::Client(_) => (client_transfer_kind(line), None),
         IdempotencyKey::IncomingTransfer(..)
         | IdempotencyKey::Reversal(..)
         | IdempotencyKey::IncomingReversal(..) => (StatementLineKind::Transfer, None),
@@ -201,7 +201,7 @@ const fn payment_kind(line: &Line) -> StatementLineKind {
     }
 }
 
-const fn own_kind(line: &Line) -> StatementLineKind {
+const fn client_transfer_kind(line: &Line) -> StatementLineKind {
     match (line.entry.debit, line.entry.credit) {
         (ledger::AccountKey::Issue(_), _) => StatementLineKind::Funded,
         (_, ledger::AccountKey::Issue(_)) => StatementLineKind::Withdrawn,

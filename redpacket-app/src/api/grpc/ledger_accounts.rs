@@ -17,7 +17,7 @@ use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::{COMMAND_DEADLINE, MAX_LEDGER_PAGE, MAX_STALE_MS};
+use crate::limits::{COMMAND_TIMEOUT, MAX_LEDGER_PAGE, MAX_STALE_MS};
 
 pub(super) async fn open(
     app: &App,
@@ -29,7 +29,7 @@ pub(super) async fn open(
     match app
         .accounts
         .ledger_writer
-        .execute(account, Operation::OpenAccount(open), COMMAND_DEADLINE)
+        .execute(account, Operation::OpenAccount(open), COMMAND_TIMEOUT)
         .await?
     {
         Effect::Opened => Ok(OpenAccountReply { group: app.shards.ledger_group(account).0 }),
@@ -50,7 +50,7 @@ pub(super) async fn restrict(
     match app
         .accounts
         .ledger_writer
-        .execute(account, Operation::RestrictAccount(restrict), COMMAND_DEADLINE)
+        .execute(account, Operation::RestrictAccount(restrict), COMMAND_TIMEOUT)
         .await?
     {
         Effect::Updated => Ok(RestrictAccountReply {}),
@@ -66,7 +66,7 @@ pub(super) async fn close(
     match app
         .accounts
         .ledger_writer
-        .execute(account, Operation::CloseAccount(account), COMMAND_DEADLINE)
+        .execute(account, Operation::CloseAccount(account), COMMAND_TIMEOUT)
         .await?
     {
         Effect::Closed => Ok(CloseAccountReply {}),

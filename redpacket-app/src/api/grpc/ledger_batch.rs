@@ -14,11 +14,11 @@ use proto::ledger::v1::{BatchReply, BatchRequest};
 use tokio::time::{Instant, timeout};
 
 use super::decode;
-use super::encode_ledger::{self as encode, DatedAnswer};
+use super::encode_ledger::{self as encode, TimedResult};
 use super::packed_batch;
 use crate::app::App;
-use crate::failure::{Failure, RequestError, after_done};
-use crate::limits::{COMMAND_DEADLINE, PAYERS_AT_ONCE, PENDING_CREDITS_TIMEOUT};
+use crate::failure::{Failure, RequestError, after_commit};
+use crate::limits::{COMMAND_TIMEOUT, MAX_CONCURRENT_PAYERS, PENDING_CREDITS_TIMEOUT};
 use crate::tenpay::batcher::LedgerReply;
 
 /// A transfer, and whether it is linked to the next.
@@ -65,7 +65,7 @@ async fn execute(
     app: &App,
     transfers: Vec<LinkedTransfer>,
     is_first_attempt: bool,
-) -> Result<Vec<DatedAnswer>, Failure> {
+) -> Result<Vec<TimedResult>, Failure> {
     let count = transfers.len();
     if count == 0 || count > ledger::limits::MAX_BATCH_ITEMS {
         return Err(RequestError::BadField.into());
@@ -90,13 +90,13 @@ async fn execute(
         && let Some((group, batch)) = batches.pop_first()
     {
         let reply =
-            app.accounts.ledger_writer.execute_steps(group, batch.steps, COMMAND_DEADLINE).await?;
-        let answers: Vec<DatedAnswer> =
-            reply.answers.iter().map(|answer| dated(&reply, *answer)).collect();
-        return if answers.len() == count { Ok(answers) } else { Err(missing()) };
+            app.accounts.ledger_writer.execute_batch(group, batch.steps, COMMAND_TIMEOUT).await?;
+        let answers: Vec<TimedResult> =
+            reply.answers.iter().map(|answer| with_booking_time(&reply, *answer)).collect();
+        return if answers.len() == count { Ok(answers) } else { Err(missing_result()) };
     }
     let replies = batches.into_iter().map(|(group, ShardBatch { indexes, steps })| async move {
-        (indexes, app.accounts.ledger_writer.execute_steps(group, steps, COMMAND_DEADLINE).await)
+        (indexes, app.accounts.ledger_writer.execute_batch(group, steps, COMMAND_TIMEOUT).await)
     });
     let mut answers = vec![None; count];
     for (indexes, reply) in futures::future::join_all(replies).await {
@@ -104,33 +104,33 @@ async fn execute(
         let reply = reply.map_err(|failure| Failure::Unknown(failure.to_string()))?;
         for (index, answer) in indexes.into_iter().zip(&reply.answers) {
             if let Some(cell) = answers.get_mut(index) {
-                *cell = Some(dated(&reply, *answer));
+                *cell = Some(with_booking_time(&reply, *answer));
             }
         }
     }
-    let answers: Option<Vec<DatedAnswer>> = answers.into_iter().collect();
-    answers.ok_or_else(missing)
+    let answers: Option<Vec<TimedResult>> = answers.into_iter().collect();
+    answers.ok_or_else(missing_result)
 }
 
-fn missing() -> Failure {
-    Failure::Unknown("an answer is missing".to_owned())
+fn missing_result() -> Failure {
+    Failure::Unknown("the ledger's reply lacks the result of a transfer".to_owned())
 }
 
-fn dated(reply: &LedgerReply, answer: OperationResult) -> DatedAnswer {
+fn with_booking_time(reply: &LedgerReply, answer: OperationResult) -> TimedResult {
     (answer, answer.ok().and_then(|done| reply.booked_at(done)))
 }
 
-fn is_underfunded((answer, _): &DatedAnswer) -> bool {
+fn is_underfunded((answer, _): &TimedResult) -> bool {
     matches!(answer, Err(Refusal::CreditsPending))
 }
 
 /// Books the pending credits of payers with insufficient funds, then executes their transfers, and
-/// the chains that contain them, once more. These answers are final. Errors: `Unknown`, the other
-/// transfers are booked.
+/// the chains that contain them, once more. These answers are final. Errors: `Unknown`, because the
+/// other transfers are already booked.
 async fn retry_underfunded(
     app: &App,
     transfers: &[LinkedTransfer],
-    answers: &mut [DatedAnswer],
+    answers: &mut [TimedResult],
 ) -> Result<(), Failure> {
     let indexes = underfunded_chains(transfers, answers);
     let transfers: Vec<LinkedTransfer> =
@@ -140,8 +140,8 @@ async fn retry_underfunded(
         let owed = owed.entry(*debit).or_default();
         *owed = owed.saturating_add(money.amount.0);
     }
-    book_pending(app, owed).await.map_err(after_done)?;
-    let new_answers = execute(app, transfers, false).await.map_err(after_done)?;
+    book_pending(app, owed).await.map_err(after_commit)?;
+    let new_answers = execute(app, transfers, false).await.map_err(after_commit)?;
     for (index, answer) in indexes.into_iter().zip(new_answers) {
         if let Some(cell) = answers.get_mut(index) {
             *cell = answer;
@@ -152,7 +152,7 @@ async fn retry_underfunded(
 
 /// The indexes of all chains in which a payer has insufficient funds. An unlinked transfer is a
 /// chain of one.
-fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[DatedAnswer]) -> Vec<usize> {
+fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> Vec<usize> {
     let (mut indexes, mut begin, mut has_underfunded) = (Vec::new(), 0, false);
     for (index, ((is_linked, _), answer)) in transfers.iter().zip(answers).enumerate() {
         has_underfunded |= is_underfunded(answer);
@@ -171,7 +171,7 @@ async fn book_pending(app: &App, owed: BTreeMap<AccountId, i64>) -> Result<(), F
     let (pending, since) = (&app.packet_opener.pending, Instant::now());
     let payers = owed.into_iter().map(|(payer, fen)| pending.settle_for_payment(payer, fen, since));
     let booking =
-        futures::stream::iter(payers).buffer_unordered(PAYERS_AT_ONCE).try_collect::<()>();
+        futures::stream::iter(payers).buffer_unordered(MAX_CONCURRENT_PAYERS).try_collect::<()>();
     timeout(PENDING_CREDITS_TIMEOUT, booking).await.unwrap_or(Ok(()))
 }
 
@@ -194,31 +194,31 @@ mod tests {
             code: 0,
             memo: 0,
         };
-        let (done, short_of, failed) = (
+        let (done, underfunded, failed) = (
             Ok(Effect::Booked(JournalNumber(1))),
             Err(Refusal::CreditsPending),
             Err(Refusal::LinkedFailed),
         );
         // Answers, and the indexes that are repeated.
         let table: [(AnsweredTransfers<'_>, &[usize]); 4] = [
-            (&[(false, done), (false, short_of), (false, failed)], &[1]),
+            (&[(false, done), (false, underfunded), (false, failed)], &[1]),
             (
                 &[
-                    (false, short_of),
+                    (false, underfunded),
                     (true, failed),
-                    (true, short_of),
+                    (true, underfunded),
                     (false, failed),
                     (false, done),
                 ],
                 &[0, 1, 2, 3],
             ),
-            (&[(true, failed), (false, Err(Refusal::SameAccount)), (false, short_of)], &[2]),
+            (&[(true, failed), (false, Err(Refusal::SameAccount)), (false, underfunded)], &[2]),
             (&[(false, done)], &[]),
         ];
         for (steps, indexes) in table {
             let transfers: Vec<LinkedTransfer> =
                 steps.iter().map(|(is_linked, _)| (*is_linked, transfer)).collect();
-            let answers: Vec<DatedAnswer> =
+            let answers: Vec<TimedResult> =
                 steps.iter().map(|(_, answer)| (*answer, None)).collect();
             assert_eq!(underfunded_chains(&transfers, &answers), indexes, "{steps:?}");
         }

@@ -17,7 +17,7 @@ use super::ledger_queries::find;
 use super::ledger_transfers::book;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
     let transfer = decode::transfer_step(request.transfer.as_ref().ok_or(RequestError::BadField)?)?;
@@ -67,7 +67,7 @@ pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, 
         FoundHold::Ended { .. } => return Err(RequestError::HoldEnded.into()),
     };
     let operation = Operation::VoidHold(VoidHold { id, hold, debit, credit });
-    match app.accounts.ledger_writer.execute(debit, operation, COMMAND_DEADLINE).await? {
+    match app.accounts.ledger_writer.execute(debit, operation, COMMAND_TIMEOUT).await? {
         Effect::Voided => Ok(VoidReply {}),
         other => Err(unexpected(&other)),
     }
@@ -82,7 +82,7 @@ enum FoundHold {
     Ended {
         /// The accounts of the transfer that was booked under the caller's id.
         posting: Option<DebitAndCredit>,
-        /// The hold was not posted, and the caller's id has voided a hold.
+        /// The hold was not posted, and the caller's transfer id is recorded as a void.
         is_voided: bool,
     },
 }

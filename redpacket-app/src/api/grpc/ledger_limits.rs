@@ -9,7 +9,7 @@ use proto::ledger::v1::{
 use super::decode;
 use crate::app::App;
 use crate::failure::{Failure, unexpected};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 
 pub(super) async fn set(
     app: &App,
@@ -25,7 +25,7 @@ pub(super) async fn set(
     match app
         .accounts
         .ledger_writer
-        .execute(account, Operation::SetSpendingLimit(limit), COMMAND_DEADLINE)
+        .execute(account, Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT)
         .await?
     {
         Effect::Updated => Ok(LimitPaymentsReply {}),
@@ -43,12 +43,12 @@ pub(super) async fn get(
         let row = view.account(ledger::AccountKey::Customer(account))?;
         Ok::<_, machine::LoadError>((row, view.spending_limit(account)?, state.now))
     });
-    let (row, allowance, now) = read.await??;
+    let (row, limit, now) = read.await??;
     row.ok_or(ledger::Refusal::AccountUnknown)?;
-    let allowance = allowance.unwrap_or_default();
+    let limit = limit.unwrap_or_default();
     Ok(GetPaymentLimitsReply {
-        max_payment_fen: allowance.max_payment.0,
-        max_day_fen: allowance.max_day.0,
-        day_fen_spent: allowance.spent_on(now).0,
+        max_payment_fen: limit.max_payment.0,
+        max_day_fen: limit.max_day.0,
+        day_fen_spent: limit.spent_on(now).0,
     })
 }

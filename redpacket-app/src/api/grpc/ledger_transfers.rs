@@ -13,7 +13,7 @@ use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 use crate::tenpay::batcher::LedgerReply;
 
 /// Funds a wallet, or withdraws from it.
@@ -53,17 +53,17 @@ pub(super) async fn retry_suspense_item(
     request: &RetrySuspenseItemRequest,
 ) -> Result<TransferReply, Failure> {
     let group = GroupId(request.group);
-    let (id, parked) = (decode::transfer(&request.id)?, ledger::JournalNumber(request.number));
+    let (id, item_number) = (decode::transfer(&request.id)?, ledger::JournalNumber(request.number));
     let shard = app.shards.ledger_by_group(group).ok_or(RequestError::GroupUnknown)?;
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
-        let before = ledger::JournalNumber(parked.0.saturating_sub(1));
-        let row = view.suspense_items(before, 1)?.into_iter().find(|(number, _)| *number == parked);
+        let before = ledger::JournalNumber(item_number.0.saturating_sub(1));
+        let row =
+            view.suspense_items(before, 1)?.into_iter().find(|(number, _)| *number == item_number);
         Ok::<_, machine::LoadError>((row.map(|(_, credit)| credit), find_booked(&view, id)?))
     });
     let (row, booked) = read.await??;
-    // The row is gone if this call was already answered once. Its journal entry has the account
-    // then.
+    // On a retry the suspense item is already gone, so the account comes from the journal entry.
     let known = row.map(|credit| (Some(credit.account), credit.money.currency)).or(booked);
     let account = match (request.account.is_empty(), known) {
         (false, _) => decode::account(&request.account)?,
@@ -72,7 +72,7 @@ pub(super) async fn retry_suspense_item(
     };
     let currency = known.map_or(Currency::CNY, |(_, currency)| currency);
     let to_group = app.shards.ledger_group(account);
-    let retry = RetrySuspenseItem { id, item: parked, account, to_group, currency };
+    let retry = RetrySuspenseItem { id, item: item_number, account, to_group, currency };
     let reply = book(app, group, Operation::RetrySuspenseItem(retry)).await?;
     if let Some(PaymentId::Share(share)) = row.map(|credit| credit.payment_id)
         && let Ok(number) = u16::try_from(share.share)
@@ -107,7 +107,7 @@ pub(super) async fn book(
     operation: Operation,
 ) -> Result<TransferReply, Failure> {
     let steps = vec![BatchItem::single(operation)];
-    let reply = app.accounts.ledger_writer.execute_steps(group, steps, COMMAND_DEADLINE).await?;
+    let reply = app.accounts.ledger_writer.execute_batch(group, steps, COMMAND_TIMEOUT).await?;
     transfer_reply(app, group, &reply).await
 }
 

@@ -60,8 +60,8 @@ use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
-    GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_KEEPALIVE_EVERY, GRPC_WINDOWS,
-    MAX_GRPC_CALL, MAX_GRPC_HEADER_BYTES, MAX_GRPC_KEEPALIVE, MAX_GRPC_OPEN_BYTES,
+    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_KEEPALIVE_EVERY,
+    GRPC_KEEPALIVE_TIMEOUT, GRPC_WINDOWS, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES,
     MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
 
@@ -113,7 +113,7 @@ pub(crate) async fn serve(
         .initial_connection_window_size(GRPC_WINDOWS.1)
         .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(GRPC_KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(MAX_GRPC_KEEPALIVE))
+        .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
         .max_concurrent_streams(MAX_GRPC_STREAMS)
         .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_STREAMS as usize))
@@ -126,7 +126,7 @@ pub(crate) async fn serve(
 /// Applies the call timeout; for a stream, only until the response begins. After a timeout the
 /// outcome is unknown.
 async fn with_timeout(request: Request, next: Next) -> Response {
-    let response = timeout(MAX_GRPC_CALL, next.run(request)).await;
+    let response = timeout(GRPC_CALL_TIMEOUT, next.run(request)).await;
     response.unwrap_or_else(|_| unknown("the call has timed out", Hint::default()).into_http())
 }
 

@@ -20,7 +20,7 @@ use super::service::ApiService;
 use super::{decode, encode_packet as encode};
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
-use crate::failure::{RequestError, after_done};
+use crate::failure::{RequestError, after_commit};
 use crate::ids::wallet_of;
 use crate::packet::open::{Grabbed, OpenAttempt};
 use crate::packet::{details, lists};
@@ -42,7 +42,7 @@ impl RedPacket for ApiService {
             app.admission.admit(RequestClass::List, user).await.map_err(packet_status)?;
         app.register(user, &name, fund_fen, token.as_deref()).await.map_err(packet_status)?;
         let session = app.logins.begin_session(user, "", |_| Ok(())).await;
-        let token = app.sessions.issue(&session.map_err(after_done).map_err(packet_status)?);
+        let token = app.sessions.issue(&session.map_err(after_commit).map_err(packet_status)?);
         Ok(Response::new(RegisterUserReply { account: wire_id(wallet_of(user).0), token }))
     }
 

@@ -12,7 +12,7 @@ use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
 use super::convert::wire_id;
-use crate::limits::RISK_DEADLINE;
+use crate::limits::RISK_TIMEOUT;
 use crate::pay::risk::{PaymentAttempt, RiskClient};
 
 struct GrpcRiskClient(GrpcClient<Channel>);
@@ -25,7 +25,7 @@ pub(crate) fn risk_client(
 ) -> Result<Arc<dyn RiskClient>, String> {
     let endpoint = Endpoint::try_from(format!("http://{address}"))
         .map_err(|error| format!("invalid address {address:?} for --risk: {error}"))?;
-    let channel = connector.channel(&endpoint.connect_timeout(RISK_DEADLINE));
+    let channel = connector.channel(&endpoint.connect_timeout(RISK_TIMEOUT));
     Ok(Arc::new(GrpcRiskClient(GrpcClient::new(channel))))
 }
 

@@ -17,7 +17,7 @@ use crate::access::load_shedding::RequestClass;
 use crate::app::App;
 use crate::failure::{Failure, unexpected};
 use crate::ids::{derive_id, wallet_of};
-use crate::limits::COMMAND_DEADLINE;
+use crate::limits::COMMAND_TIMEOUT;
 
 #[tonic::async_trait]
 impl Wallet for ApiService {
@@ -96,7 +96,7 @@ async fn top_up(
     app.check_funding(*amount_fen, convert::token(request))?;
     let operation = Operation::Fund(wallet_transfer(user, id, *amount_fen)?);
     let account = wallet_of(user);
-    match app.accounts.ledger_writer.execute(account, operation, COMMAND_DEADLINE).await? {
+    match app.accounts.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await? {
         Effect::Booked(_) => Ok(TopUpReply {}),
         other => Err(unexpected(&other)),
     }

@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 
 use super::json::{digits, id, id_digits};
 use super::phone_api::{JsonReply, PhoneQuery};
-use super::request::{JsonBody, QueryOf, admit_user, bearer_token};
+use super::request::{JsonBody, QueryParams, admit_user, bearer_token};
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::sign_in::{self, SignInForm};
 use crate::api::grpc::convert::CheckedAddress;
 use crate::api::grpc::{ApiService, decode};
 use crate::app::App;
-use crate::failure::{Failure, after_done};
+use crate::failure::{Failure, after_commit};
 
 type ClientAddress = Option<Extension<CheckedAddress>>;
 
@@ -44,12 +44,12 @@ fn ip(address: ClientAddress) -> Option<IpAddr> {
     address.map(|Extension(CheckedAddress(address))| address)
 }
 
-fn done() -> JsonReply {
+fn empty_reply() -> JsonReply {
     Ok(Json(json!({})))
 }
 
-async fn signed_in(app: &App, session: UserSession) -> JsonReply {
-    let name = app.directory.name_of(session.user).await.map_err(after_done)?;
+async fn session_reply(app: &App, session: UserSession) -> JsonReply {
+    let name = app.directory.name_of(session.user).await.map_err(after_commit)?;
     let (user, token) = (id_digits(session.user.0), app.sessions.issue(&session));
     Ok(Json(json!({ "user": user, "name": name, "token": token })))
 }
@@ -93,7 +93,7 @@ impl FormAction {
             Self::SignIn => sign_in::sign_in(app, &form, address).await?,
             Self::Recover => sign_in::recover(app, &form, address).await?,
         };
-        signed_in(app, session).await
+        session_reply(app, session).await
     }
 }
 
@@ -109,13 +109,14 @@ pub(super) async fn sign_in_with_passkey(
     let app = api.app()?;
     app.admission.check_sign_in(ip(address))?;
     let response = (command.ceremony.as_str(), &command.credential);
-    signed_in(app, app.passkeys.finish_sign_in(&app.logins, response, &command.device).await?).await
+    session_reply(app, app.passkeys.finish_sign_in(&app.logins, response, &command.device).await?)
+        .await
 }
 
 pub(super) async fn account(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::Money).await?;
@@ -141,7 +142,8 @@ pub(super) async fn account(
     })))
 }
 
-/// Ends the caller's session, another one by its id, or all `others`.
+/// Ends sessions. The field `session` selects them: empty for the caller's own, an id for that
+/// session, or "others" for all except the caller's.
 pub(super) async fn sign_out(
     State(api): State<ApiService>,
     headers: HeaderMap,
@@ -150,17 +152,17 @@ pub(super) async fn sign_out(
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
     let current = current_session(app, &headers, user)?;
-    let (session, keeps_it) = match command.session.as_str() {
+    let (session, ends_others) = match command.session.as_str() {
         "" => (current, false),
         "others" => (current, true),
         session => (Some(decode::id(&id(session))?), false),
     };
     let update = app.logins.update(user, |login, _| {
-        login.sessions.retain(|own| (Some(own.id) == session) == keeps_it);
+        login.sessions.retain(|own| (Some(own.id) == session) == ends_others);
         Ok(())
     });
     update.await?;
-    done()
+    empty_reply()
 }
 
 pub(super) async fn change_password(
@@ -172,7 +174,7 @@ pub(super) async fn change_password(
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
     let caller = (user, current_session(app, &headers, user)?);
     sign_in::change_password(app, caller, &command.password, &command.new_password).await?;
-    done()
+    empty_reply()
 }
 
 pub(super) async fn replace_recovery_code(
@@ -184,7 +186,7 @@ pub(super) async fn replace_recovery_code(
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
     let passwords = (command.password.as_str(), command.pay_password.as_str());
     sign_in::replace_recovery_code(app, user, passwords, &command.new_recovery_code).await?;
-    done()
+    empty_reply()
 }
 
 pub(super) async fn reset_pay_password(
@@ -196,7 +198,7 @@ pub(super) async fn reset_pay_password(
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
     sign_in::check_recovery_code(app, user, &command.recovery_code).await?;
     app.passwords.reset(user, &command.pay_password).await?;
-    done()
+    empty_reply()
 }
 
 pub(super) async fn begin_adding_passkey(
@@ -219,7 +221,7 @@ pub(super) async fn add_passkey(
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
     let response = (command.ceremony.as_str(), &command.credential);
     app.passkeys.finish_registration(&app.logins, user, response, &command.device).await?;
-    done()
+    empty_reply()
 }
 
 pub(super) async fn remove_passkey(
@@ -235,5 +237,5 @@ pub(super) async fn remove_passkey(
         Ok(())
     });
     update.await?;
-    done()
+    empty_reply()
 }

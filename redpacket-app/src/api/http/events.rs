@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::json::{self, ErrorResponse, digits};
 use super::phone_api::{PhoneQuery, timeline_chat};
-use super::request::{QueryOf, admit_user, bearer_token};
+use super::request::{QueryParams, admit_user, bearer_token};
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::subscribers::Subscriber;
@@ -56,15 +56,14 @@ struct EventStream {
     digest: String,
     /// The users, packets and chats in that state.
     ids: Vec<u128>,
-    /// The sum of their change counters when the state was read; `None`: it is read again in any
-    /// case.
+    /// The sum of their change counters when the state was read. `None` forces another read.
     changes: Option<u64>,
 }
 
 pub(super) async fn subscribe(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
     let app = api.app()?;
     // The stream shows whether a credit has arrived, so it has the same class as a request for that
@@ -138,8 +137,8 @@ impl EventStream {
             ids.extend(chat.map(|chat| chat.0));
             encoded["timeline"] = json::timeline(&page, self.user);
         }
-        // New ids were not counted, and may have changed during the read. Then the state is read
-        // once more.
+        // The sum does not cover new ids, which may have changed during the read. So if the ids
+        // differ, the state is read once more.
         self.changes = (ids == self.ids).then_some(changes);
         self.ids = ids;
         Ok(encoded)

@@ -88,7 +88,8 @@ fn refused_status(number: u16, code: Code) -> StatusCode {
     }
 }
 
-/// 16 bytes from 32 digits. Invalid ones become an empty id, which the service refuses.
+/// Parses an id of 32 hexadecimal digits. Invalid input becomes an empty id, which the service
+/// refuses.
 pub(super) fn id(digits: &str) -> Bytes {
     match u128::from_str_radix(digits, 16) {
         Ok(id) if digits.len() == 32 => Bytes::copy_from_slice(&id.to_be_bytes()),
@@ -96,7 +97,7 @@ pub(super) fn id(digits: &str) -> Bytes {
     }
 }
 
-/// An id as digits.
+/// Formats an id as 32 hexadecimal digits.
 pub(super) fn id_digits(id: u128) -> String {
     digits(&id.to_be_bytes())
 }
@@ -112,7 +113,7 @@ pub(super) fn id_cursor(cursor: &str) -> Result<Option<u128>, RequestError> {
     (!cursor.is_empty()).then(|| decode::id(&id(cursor))).transpose()
 }
 
-/// Bytes as digits.
+/// Formats bytes as hexadecimal digits.
 pub(super) fn digits(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
@@ -122,7 +123,7 @@ pub(super) fn digits(bytes: &[u8]) -> String {
     })
 }
 
-/// Bytes from digits, for a cursor. The service refuses invalid ones.
+/// Parses the hexadecimal digits of a cursor. The service refuses an invalid cursor.
 pub(super) fn bytes_of(digits: &str) -> Bytes {
     let pairs =
         digits.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap_or_default());

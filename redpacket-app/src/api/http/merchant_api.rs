@@ -1,4 +1,5 @@
-//! The merchants' service in JSON, with the list of orders and the reconciliation file.
+//! The HTTP API for merchants: the calls of the gRPC service as JSON, plus the list of orders and
+//! the reconciliation file.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::json::{self, ErrorResponse, digits, id, id_digits};
 use super::phone_api::{JsonReply, with_token};
-use super::request::{JsonBody, QueryOf, bearer_token};
+use super::request::{JsonBody, QueryParams, bearer_token};
 use crate::api::grpc::{ApiService, decode, encode_pay};
 use crate::app::App;
 use crate::failure::Failure;
@@ -47,7 +48,8 @@ pub(super) struct MerchantFields {
 
 /// An order with the link at which it is paid, and the QR code of that link.
 fn order_with_link(app: &App, order: &Order) -> JsonReply {
-    let url = app.origin.as_ref().map(|to| format!("{}/#pay/{}", to.url, digits(&order.order)));
+    let url =
+        app.origin.as_ref().map(|origin| format!("{}/#pay/{}", origin.url, digits(&order.order)));
     let qr_svg = url.as_deref().map(json::qr_svg).transpose()?;
     Ok(Json(json!({ "order": json::merchant_order(order), "pay_url": url, "qr_svg": qr_svg })))
 }
@@ -98,7 +100,7 @@ pub(super) async fn place_order(
 pub(super) async fn order(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(MerchantFields { merchant, number, .. }): QueryOf<MerchantFields>,
+    QueryParams(MerchantFields { merchant, number, .. }): QueryParams<MerchantFields>,
 ) -> JsonReply {
     let request = GetOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
     let order = api.get_order(with_token(&headers, request)).await?;
@@ -129,7 +131,7 @@ pub(super) async fn refund_order(
 pub(super) async fn refund(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(MerchantFields { merchant, number, refund, .. }): QueryOf<MerchantFields>,
+    QueryParams(MerchantFields { merchant, number, refund, .. }): QueryParams<MerchantFields>,
 ) -> JsonReply {
     let request = GetRefundRequest { merchant: id(&merchant), order: Bytes::new(), number, refund };
     refund_json(api.get_refund(with_token(&headers, request)).await?.get_ref())
@@ -138,7 +140,7 @@ pub(super) async fn refund(
 pub(super) async fn orders(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(fields): QueryOf<MerchantFields>,
+    QueryParams(fields): QueryParams<MerchantFields>,
 ) -> JsonReply {
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;
@@ -155,7 +157,7 @@ pub(super) async fn orders(
 pub(super) async fn reconciliation(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(fields): QueryOf<MerchantFields>,
+    QueryParams(fields): QueryParams<MerchantFields>,
 ) -> Result<Response, ErrorResponse> {
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;

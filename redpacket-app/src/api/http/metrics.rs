@@ -104,7 +104,7 @@ fn add_audits(page: &mut MetricsPage, app: &App) {
     let invariant = |number: u32| vec![("invariant", number.to_string())];
     let discrepancies = groups.iter().flat_map(|(group, status)| {
         let labels = move |number| [group_label(*group), invariant(number)].concat();
-        status.broken.iter().map(move |(number, count)| (labels(*number), *count))
+        status.violations.iter().map(move |(number, count)| (labels(*number), *count))
     });
     let help = "Discrepancies found by the last audit of this node's replica";
     page.gauges("background_audit_discrepancies", help, discrepancies);

@@ -17,7 +17,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 use super::json::{self, ErrorResponse, bytes_of, digits, id};
-use super::request::{JsonBody, QueryOf, admit_user};
+use super::request::{JsonBody, QueryParams, admit_user};
 use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{ApiService, convert, decode};
 use crate::app::App;
@@ -96,7 +96,7 @@ pub(super) async fn register(
 pub(super) async fn balance(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let request = BalanceRequest { user: id(&query.user) };
     let reply = api.balance(with_token(&headers, request)).await?.into_inner();
@@ -156,7 +156,7 @@ pub(super) async fn send(
 pub(super) async fn order(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let request = OrderRequest { order: id(&query.order), sender: id(&query.user) };
     let reply = api.order(with_token(&headers, request)).await?.into_inner();
@@ -190,7 +190,7 @@ pub(super) async fn open(
 pub(super) async fn packet(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let request = GetPacketRequest { user: id(&query.user), packet: id(&query.packet) };
     let reply = api.get_packet(with_token(&headers, request)).await?.into_inner();
@@ -200,7 +200,7 @@ pub(super) async fn packet(
 pub(super) async fn sent(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let request = ListSentRequest {
         user: id(&query.user),
@@ -216,7 +216,7 @@ pub(super) async fn sent(
 pub(super) async fn received(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let request = ListReceivedRequest {
         user: id(&query.user),
@@ -246,7 +246,7 @@ pub(super) async fn timeline_chat(
 pub(super) async fn timeline(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
@@ -259,7 +259,7 @@ pub(super) async fn timeline(
 pub(super) async fn chat(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, _) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
@@ -272,7 +272,7 @@ pub(super) async fn chat(
 pub(super) async fn qr_code(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let (_admitted, _) = admit_user(api.app()?, &headers, &query.user, RequestClass::List).await?;
     Ok(Json(json!({ "svg": json::qr_svg(&query.text)? })))
@@ -281,7 +281,7 @@ pub(super) async fn qr_code(
 pub(super) async fn chats(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
@@ -293,7 +293,7 @@ pub(super) async fn chats(
 pub(super) async fn members(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<PhoneQuery>,
+    QueryParams(query): QueryParams<PhoneQuery>,
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;

@@ -1,5 +1,4 @@
-//! Authentication and extractors of the HTTP API, with its own errors instead of those of the
-//! framework.
+//! Authentication and extractors of the HTTP API, which return the API's errors instead of axum's.
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::decode;
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
-use crate::limits::{MAX_BODY, MAX_REQUEST_BYTES};
+use crate::limits::{HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
 
 /// The credentials that a path requires. An unlisted one requires a session token.
 pub(super) fn access_of(path: &str) -> Access {
@@ -55,10 +54,10 @@ pub(super) async fn authenticate(
     let access = access_of(parts.uri.path());
     let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
     authentication.check(access, &parts.headers, &peer)?;
-    // The share is that of the client's address: a certificate here is usually a proxy's.
+    // The budget is keyed by the client's address: a certificate here is usually a proxy's.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
     let mut permit = BudgetPermit::none(&authentication.budget(access, None, client));
-    let Ok(body) = timeout(MAX_BODY, read_body(body, &mut permit)).await else {
+    let Ok(body) = timeout(HTTP_BODY_TIMEOUT, read_body(body, &mut permit)).await else {
         return Err(not_applied("the request did not arrive in time", Hint::default()).into());
     };
     let body = Body::from(body?);
@@ -97,9 +96,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 }
 
 /// The query of the URL. Refuses: `BadForm`.
-pub(super) struct QueryOf<T>(pub(super) T);
+pub(super) struct QueryParams<T>(pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryOf<T> {
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParams<T> {
     type Rejection = ErrorResponse;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ErrorResponse> {

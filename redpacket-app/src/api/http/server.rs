@@ -1,5 +1,6 @@
-//! Accepts HTTP connections. The loop of the framework limits neither the number of connections,
-//! nor the time for the headers, nor how long a response waits for a client that does not read.
+//! Accepts HTTP connections. `axum::serve` is not used because it limits neither the number of
+//! connections, nor the time for the headers, nor how long a response waits for a client that does
+//! not read.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -16,7 +17,7 @@ use tokio::net::TcpListener;
 use tonic::transport::server::Connected as _;
 
 use crate::limits::{
-    HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS,
+    HTTP_CONNECTION_LIMITS, HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES,
 };
 
 /// Address of the other end of a connection.
@@ -49,7 +50,7 @@ async fn serve_connection(connection: ServerConnection, router: Router) {
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(MAX_HTTP_HEADERS)
+        .header_read_timeout(HTTP_HEADER_TIMEOUT)
         .max_buf_size(MAX_HTTP_HEADER_BYTES)
         .serve_connection(TokioIo::new(connection), with_peer);
     if let Err(error) = served.await {

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::json::{digits, id, id_digits, merchant_order};
 use super::phone_api::{JsonReply, with_token};
-use super::request::{JsonBody, QueryOf, admit_user};
+use super::request::{JsonBody, QueryParams, admit_user};
 use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{ApiService, decode, encode_packet};
 use crate::failure::RequestError;
@@ -69,7 +69,7 @@ fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
 pub(super) async fn statement(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(filter): QueryOf<StatementFilter>,
+    QueryParams(filter): QueryParams<StatementFilter>,
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &filter.user, RequestClass::Money).await?;
@@ -101,7 +101,7 @@ pub(super) async fn statement(
 pub(super) async fn order(
     State(api): State<ApiService>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<OrderQuery>,
+    QueryParams(query): QueryParams<OrderQuery>,
 ) -> JsonReply {
     let request = ShowOrderRequest { user: id(&query.user), order: id(&query.order) };
     let reply = api.show_order(with_token(&headers, request)).await?.into_inner();

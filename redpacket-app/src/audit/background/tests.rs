@@ -76,11 +76,11 @@ fn shard(damage: impl FnOnce(&mut BTreeMap<Key, Bytes>)) -> MemoryShard {
         code: 0,
         memo: 0,
     };
-    for (index, verb) in
+    for (index, operation) in
         (1..).zip([open(ANN), open(BEN), Operation::Fund(fund), Operation::Transfer(pay)])
     {
         store
-            .run(&mut host, LogIndex(index), TimestampMs(1_000), &Command::Single(verb))
+            .run(&mut host, LogIndex(index), TimestampMs(1_000), &Command::Single(operation))
             .expect("the layout holds");
     }
     let mut rows: BTreeMap<Key, Bytes> =
@@ -138,7 +138,7 @@ fn account_row(account: u128) -> Key {
 async fn consistent_shard_has_no_discrepancy() {
     let (status, errors) = audited(shard(|_| ())).await;
     assert_eq!(errors, Vec::<String>::new());
-    assert!(status.read()[&GROUP].broken.values().all(|count| *count == 0));
+    assert!(status.read()[&GROUP].violations.values().all(|count| *count == 0));
 }
 
 #[tokio::test]
@@ -161,11 +161,14 @@ async fn discrepancy_is_logged_with_the_affected_ids() {
             |rows| {
                 // Ids that differ in their last six bits share a row.
                 let id = (PAYMENT & !0x3f).to_be_bytes();
-                let is_of = |key: &Key| {
+                let is_payment_row = |key: &Key| {
                     key.first() == Some(&0x11) && key.windows(id.len()).any(|part| part == id)
                 };
-                let key =
-                    rows.keys().find(|key| is_of(key)).cloned().expect("the payment has a row");
+                let key = rows
+                    .keys()
+                    .find(|key| is_payment_row(key))
+                    .cloned()
+                    .expect("the payment has a row");
                 rows.remove(&key);
             },
             12,
@@ -174,7 +177,7 @@ async fn discrepancy_is_logged_with_the_affected_ids() {
     ];
     for (name, damage, invariant, id) in table {
         let (status, errors) = audited(shard(damage)).await;
-        assert!(status.read()[&GROUP].broken[&invariant] > 0, "{name}: {:?}", status.read());
+        assert!(status.read()[&GROUP].violations[&invariant] > 0, "{name}: {:?}", status.read());
         let is_named =
             |line: &String| line.contains(&format!("{id:x}")) && line.contains("group=3");
         assert!(errors.iter().any(is_named), "{name}: {id:x} is not named in {errors:#?}");

@@ -38,11 +38,11 @@ fn group(phase: PacketPhase, refund: i64, shares: Vec<Share>) -> PacketGroupSnap
 /// A shard with `escrow` fen for the packet, the credit of share 1, and a refund.
 fn shard(escrow: i64, credited: Option<i64>, refunded: Option<i64>) -> ShardAudit {
     let packet = LedgerPacket(PACKET);
-    let mut facts = ShardSummary::default();
-    facts.escrows.extend((escrow > 0).then_some((packet, LedgerFen(escrow))));
-    facts.credits.extend(credited.map(|fen| (ShareId { packet, share: 1 }, LedgerFen(fen))));
-    facts.refunds.extend(refunded.map(|fen| (packet, LedgerFen(fen))));
-    ShardAudit { discrepancies: Vec::new(), summary: facts }
+    let mut summary = ShardSummary::default();
+    summary.escrows.extend((escrow > 0).then_some((packet, LedgerFen(escrow))));
+    summary.credits.extend(credited.map(|fen| (ShareId { packet, share: 1 }, LedgerFen(fen))));
+    summary.refunds.extend(refunded.map(|fen| (packet, LedgerFen(fen))));
+    ShardAudit { discrepancies: Vec::new(), summary }
 }
 
 fn snapshots(
@@ -64,7 +64,7 @@ fn snapshots(
 fn expect(what: &str, snapshots: &Snapshots, broken: &[u32]) {
     let report = check(snapshots);
     let found: Vec<u32> =
-        report.items.iter().filter(|item| item.broken > 0).map(|item| item.number).collect();
+        report.items.iter().filter(|item| item.violations > 0).map(|item| item.number).collect();
     assert_eq!(found, broken, "{what}: {:?}", report.items);
     assert_eq!(report.is_ok(), broken.is_empty(), "{what}");
 }
@@ -176,13 +176,13 @@ fn violation_is_reported_with_its_invariant() {
         &[],
     );
 
-    for (law, invariant) in
+    for (violated, invariant) in
         [(Invariant::Sums, 5), (Invariant::Lists, 10), (Invariant::Luckiest, 11)]
     {
         let mut broken = live(vec![]);
         broken.report.violations.push(InvariantViolation {
             packet: None,
-            invariant: law,
+            invariant: violated,
             what: "a violation",
         });
         expect(
@@ -247,13 +247,13 @@ fn totals_distinguish_immediate_and_queued_credits() {
 #[test]
 fn payments_between_read_only_shards_are_checked_exactly() {
     let (sender, receiver) = (GroupId(1), GroupId(2));
-    let trail =
+    let payments =
         |count| PaymentSummary { count, sum: i128::from(count) * 5, ..PaymentSummary::default() };
     let side = |peer, is_sender: bool, count| {
         let mut audit = shard(0, None, None);
         let (pair, sum) = ((peer, Currency::CNY), i64::try_from(count).expect("small") * 5);
-        let trails = if is_sender { &mut audit.summary.sent } else { &mut audit.summary.received };
-        trails.insert(pair, trail(count));
+        let by_peer = if is_sender { &mut audit.summary.sent } else { &mut audit.summary.received };
+        by_peer.insert(pair, payments(count));
         audit.summary.clearing.insert(pair, LedgerFen(if is_sender { sum } else { -sum }));
         audit
     };

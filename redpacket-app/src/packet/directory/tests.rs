@@ -71,7 +71,7 @@ async fn members_of_the_directory_can_send_see_and_open_in_every_group() {
     let (shard, create) = (shards.packet_for(packet), Command::CreatePacket { packet, terms });
     assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));
     repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("repaired");
-    let created = shard.propose(&create, COMMAND_DEADLINE).await.expect("it is answered").reply;
+    let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("it is answered").reply;
     assert!(matches!(created, Reply::Created { .. }), "{created:?}");
 
     let grabbed = read_grab_linearizable(&shards, packet, opener).await;
