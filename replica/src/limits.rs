@@ -162,7 +162,7 @@ const _: () = assert!(WRITE_BUFFERS_BYTES < ROW_STORE_MEMORY_BYTES);
 const _: () = assert!(MIN_MEMTABLE_BYTES < MEMTABLE_BYTES);
 const _: () = assert!(TAIL_CACHE_BYTES >= MAX_ENTRIES_IN_FLIGHT_BYTES);
 const _: () = assert!(MAX_PROPOSALS_WAITING_BYTES > machine::limits::MAX_COMMAND_BYTES);
-const _: () = assert!(MAX_ENTRIES_IN_FLIGHT_BYTES >= machine::limits::ENTRY_BYTES_SOFT);
+const _: () = assert!(MAX_ENTRIES_IN_FLIGHT_BYTES >= machine::limits::ENTRY_SOFT_LIMIT_BYTES);
 const _: () = assert!(MAX_LINGERING_COMMANDS < machine::limits::MAX_COMMANDS_PER_ENTRY);
 const _: () = assert!(MAX_APPEND_BYTES + machine::limits::MAX_COMMAND_BYTES < MAX_MESSAGE_BYTES);
 const _: () =
@@ -177,7 +177,7 @@ const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);
 const _: () = assert!(LOG_BYTES_KEPT / SCRUB_BYTES_PER_S < SCRUB_EVERY.as_secs());
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES < MAX_MESSAGE_BYTES);
-const _: () = assert!(machine::limits::ENTRY_BYTES_SOFT <= MAX_APPEND_BYTES);
+const _: () = assert!(machine::limits::ENTRY_SOFT_LIMIT_BYTES <= MAX_APPEND_BYTES);
 const _: () = assert!(
     MAX_OUTBOX_DELIVERY_BYTES + machine::limits::MAX_OUTBOX_RECORD_BYTES
         < machine::limits::MAX_COMMAND_BYTES

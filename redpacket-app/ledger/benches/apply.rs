@@ -212,7 +212,7 @@ fn main() {
         (debit, (debit + 1 + number % (accounts - 1)) % accounts)
     };
     measure("64 accounts", Ids::InOrder, 64, |number| spread(number, 64));
-    measure("64, ids by lot", Ids::ByLot, 64, |number| spread(number, 64));
+    measure("64, random ids", Ids::ByLot, 64, |number| spread(number, 64));
     measure("200,000 accounts", Ids::InOrder, 200_000, |number| spread(number, 200_000));
     measure("one hot account", Ids::InOrder, 200_000, |number| (1 + spread(number, 199_999).0, 0));
 }

@@ -148,7 +148,7 @@ impl Customer {
     }
 }
 
-/// The part of an account's row that depends on its key.
+/// The fields that depend on the kind of account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum AccountBody {
     /// For [`AccountKey::Customer`].
@@ -190,7 +190,7 @@ pub struct Account {
     /// Machine time of the first command for the account.
     #[layout(with = varint)]
     pub opened: TimestampMs,
-    /// The part that depends on the key.
+    /// The fields that depend on the kind of account.
     pub body: AccountBody,
 }
 
@@ -228,7 +228,8 @@ impl Account {
         }
     }
 
-    /// Checks that `amount` more is within the account's own limit. Refuses: `MaxBalanceExceeded`.
+    /// Checks that a credit of `amount` stays within the account's own limit. Refuses:
+    /// `MaxBalanceExceeded`.
     pub(crate) fn check_max_balance(&self, amount: Fen) -> Result<(), Refusal> {
         let limited = self.customer().filter(|customer| customer.max_balance > Fen::ZERO);
         let Some(customer) = limited else { return Ok(()) };
@@ -262,7 +263,7 @@ pub(crate) fn check_limit(limit: Option<Fen>) -> Result<(), Refusal> {
 
 impl Transaction<'_> {
     /// A customer's account that is not closed. Refuses: `AccountUnknown`, `AccountClosed`.
-    pub(crate) fn open_customer(&self, account: AccountId) -> Result<Account, Refusal> {
+    pub(crate) fn unclosed_customer(&self, account: AccountId) -> Result<Account, Refusal> {
         let row = self.account(AccountKey::Customer(account)).ok_or(Refusal::AccountUnknown)?;
         if row.customer().is_some_and(Customer::is_open) {
             Ok(row)
@@ -297,7 +298,7 @@ impl Transaction<'_> {
     pub(crate) fn restrict_account(&mut self, restrict: &RestrictAccount) -> OperationResult {
         let RestrictAccount { account, max_balance, is_frozen } = *restrict;
         check_limit(max_balance)?;
-        self.open_customer(account)?;
+        self.unclosed_customer(account)?;
         self.update_customer(account, |customer| {
             customer.max_balance = max_balance.unwrap_or(customer.max_balance);
             customer.status = match is_frozen {

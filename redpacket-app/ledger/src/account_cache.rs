@@ -17,8 +17,8 @@ pub(crate) struct AccountSlot(usize);
 pub(crate) enum CacheState {
     /// Equal to the row.
     Clean,
-    /// An unused default without a row. The next lookup creates it again, with the time of that
-    /// command.
+    /// An internal account that has no row and was not changed. The next lookup creates it again,
+    /// with the time of that command.
     Default,
     /// Changed: it will be written.
     Dirty,
@@ -56,7 +56,7 @@ impl AccountCache {
         cached.map_or(&NO_ACCOUNT, |cached| &cached.account)
     }
 
-    /// The account, for a change: it will be written.
+    /// The account, marked as dirty.
     pub(crate) fn get_mut(&mut self, slot: AccountSlot) -> Option<&mut Account> {
         let cached = self.accounts.get_mut(slot.0);
         assert!(cached.is_some(), "an account slot is valid until its batch ends");

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  journal ──sum──> balances ──=──> account rows ──sum──> zero, and the sums in memory
-//!     │ └─hashes                    holds, pending credits, suspense items, statements, transfers, orders
+//!     │ └─hashes                    holds, pending credits, suspense items,
+//!     │                             statements, transfers, orders
 //!     └─sent, received──> ShardSummary ──> reconcile
 //! ```
 //!
@@ -85,7 +86,7 @@ impl AuditSlice {
 pub struct ShardAudit {
     /// Invariants that do not hold.
     pub discrepancies: Vec<Discrepancy>,
-    /// What can be compared with other shards and with the packets.
+    /// The input for the reconciliation with other shards and with the packets.
     pub summary: ShardSummary,
 }
 
@@ -281,8 +282,8 @@ impl Auditor<'_> {
         if self.last.0 == booked { Ok(()) } else { self.find_lost_transfers() }
     }
 
-    /// Finds entries without a transfer. It needs a lookup for each entry, so it runs only if their
-    /// numbers differ.
+    /// Finds entries without a transfer. It needs a lookup for each entry, so it runs only if the
+    /// counts of entries and transfers differ.
     fn find_lost_transfers(&mut self) -> Result<(), LoadError> {
         let view = LedgerView::over(self.rows);
         let mut failed = None;
@@ -309,8 +310,8 @@ impl Auditor<'_> {
         Ok(())
     }
 
-    /// Statement lines in rows of their own. Those in the rows of accounts are checked with the
-    /// accounts.
+    /// Checks the statement rows. The newest lines are in the account's row and are checked with
+    /// it.
     fn check_statement_rows(&mut self) -> Result<(), LoadError> {
         let mut journal = JournalReader::new(self.rows);
         let mut failed = None;

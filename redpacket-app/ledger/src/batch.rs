@@ -90,7 +90,7 @@ impl Transaction<'_> {
 
     /// If an operation is refused, all others of its chain are refused with `LinkedFailed`, except
     /// those that an earlier command applied. An open chain is refused with `ChainOpen`. Only the
-    /// refusal of the operation itself is stored; it fails every repeat of the chain.
+    /// refusal of the failed operation can be stored; then every repeat of the chain fails too.
     fn apply_chain(
         &mut self,
         chain: &[BatchItem],

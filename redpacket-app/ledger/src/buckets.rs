@@ -1,4 +1,4 @@
-//! Buckets: one row for all stored results with idempotency keys that differ only in the last six bits.
+//! Buckets: stored results share a row if their idempotency keys differ only in the last six bits.
 //!
 //! ```text
 //!  0x11 | kind | id, the last six bits zero  ->  { last byte of the id u8 | StoredTransfer } ...
@@ -39,7 +39,7 @@ struct Bucket {
 struct AddedResult {
     last_byte: u8,
     result: StoredTransfer,
-    /// The one added to the same bucket before, as [`Bucket::newest`].
+    /// The previous result added to the same bucket, encoded like [`Bucket::newest`].
     previous: u32,
 }
 

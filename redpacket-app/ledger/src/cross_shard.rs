@@ -1,14 +1,15 @@
 //! Payments between shards, and the records of the outbox.
 //!
 //! ```text
-//!  here   payer ─> clearing(there) ··Payment··> there  clearing(here) ─> payee
-//!                                                 or   clearing(here) ─> suspense ─> clearing(here)
-//!  here   clearing(there) ─> payer <··Reversal··
+//!  in the source shard                    in the target shard
+//!  payer ─> clearing(target) ··Payment··> clearing(source) ─> payee
+//!                                     or  clearing(source) ─> suspense ─> clearing(source)
+//!  payer <─ clearing(target) <··Reversal················································┘
 //! ```
 //!
 //! A record stays in the outbox until its target has applied it, and the target applies it once. So
-//! the money is in the source shard, in transit, or in the target shard. The serial numbers of the
-//! two clearing accounts show which.
+//! the money is in the source shard, in transit, or in the target shard. The serial numbers in the
+//! two clearing accounts show where it is.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
 //! to its escrow, so it becomes a suspense item, as does the refund of an order.
@@ -39,7 +40,8 @@ use crate::{rows, varint};
 /// the webhooks of merchants.
 pub const ORDER_EVENTS: OutboxStream = OutboxStream(1);
 
-/// A payment between two shards. Invariant: unique for each direction between two shards.
+/// Identifies a payment between two shards. Invariant: unique for each direction between two
+/// shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub enum PaymentId {
     /// A share of a red packet.
@@ -96,7 +98,8 @@ pub enum LedgerRecord {
         /// The caller's reference.
         #[layout(with = memo)]
         memo: u128,
-        /// The number among the payments of this currency in this direction: from 1, without gaps.
+        /// The sequence number among the payments in this currency from the source to the target.
+        /// It starts at 1 and has no gaps.
         #[layout(with = varint)]
         serial: u64,
         /// The day on which the payment counts towards the payer's spending limit, as

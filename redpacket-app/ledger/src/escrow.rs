@@ -1,7 +1,7 @@
 //! The escrow of a red packet: its payment, the credits of its shares, and the refund of the rest.
 //!
 //! ```text
-//!  PayPacket     payer ──> escrow(packet)        stores the description, puts "packet paid" into the outbox
+//!  PayPacket     payer ──> escrow(packet)        stores the details, sends `PacketPaid`
 //!  CreditShare   escrow ─> account               or ─> clearing(to_group), if the account is elsewhere
 //!  RefundPacket  escrow ─> payer                 once
 //! ```
@@ -10,8 +10,8 @@
 //! The packet's group decides what a share is worth. The ledger only ensures that an escrow never
 //! pays more than it holds.
 //!
-//! The packet's group creates the packet from the row of the paid packet. The message in the queue
-//! only names it, so a lost, repeated or forged message changes nothing.
+//! The packet is created from its [`PaidPacket`] in the ledger. The queue message only refers to
+//! it, so a lost, repeated or forged message changes nothing.
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, LoadError, TimestampMs, prefix_end};
@@ -185,8 +185,8 @@ impl LedgerView<'_> {
         row.map_or(Ok(None), |row| self.with_escrow(packet, row))
     }
 
-    /// Reads `limit` packets after `after`, and returns those that were paid at `until` or before.
-    /// The second value is the `after` of the next call; `None`: there are no more packets.
+    /// Scans up to `limit` packets after the cursor `after`, and returns those paid no later than
+    /// `until`. Also returns the next cursor, or `None` at the end.
     pub fn paid_packets(
         &self,
         after: Option<PacketId>,

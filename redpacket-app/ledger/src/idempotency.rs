@@ -25,10 +25,9 @@ pub enum IdempotencyKey {
     Refund(PacketId),
     /// A transfer that arrives from another group.
     IncomingTransfer(GroupId, TransferId),
-    /// The return of such a transfer, in the group that could not credit it.
+    /// The reversal of an incoming transfer, in the group that could not credit it.
     Reversal(GroupId, TransferId),
-    /// The return of a transfer that arrives in the group of its payer, with the group that
-    /// returned it.
+    /// A reversal that arrives in the payer's group. The group id is that of the sender.
     IncomingReversal(GroupId, TransferId),
 }
 
@@ -119,7 +118,8 @@ impl Layout for IdempotencyKey {
     }
 }
 
-/// The first half of a SHA-256 digest. It distinguishes a repeated operation from the reuse of an id.
+/// The first half of a SHA-256 digest. It distinguishes a repeated operation from the reuse of an
+/// id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct Fingerprint(pub [u8; 16]);
 

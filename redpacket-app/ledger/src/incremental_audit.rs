@@ -6,16 +6,17 @@
 //! ```text
 //!  step                                                   balances       lines       transfers
 //!  journal up to N      no gaps, hashes, serial numbers   + each change  + each line + each id
-//!  accounts, in slices, each as of the journal's end then - balance      - each line
+//!  accounts, slice by slice, with their statements        - balance      - each line
 //!  transfers up to N                                                                 - each id
-//!  journal after N      as far as the slices include it   + each change
+//!  journal after N      if booked before the slice's read + each change
 //!  end                                                    = 0            = 0         = 0
 //! ```
 //!
-//! For each journal entry, the checksum of the new balance is added and that of the old one
-//! subtracted. Over the whole journal only the last balance of each account remains, and the
-//! account's row subtracts it. One wrong fen, one lost line or one lost id leaves a difference.
-//! [`crate::LedgerView::audit_slice`] then finds the account.
+//! N is the last journal entry when the first step ends. For each journal entry, the checksum of
+//! the new balance is added and that of the old one subtracted. Over the whole journal only the
+//! last balance of each account remains, and the account's row subtracts it. One wrong fen, one
+//! lost line or one lost id leaves a difference. [`crate::LedgerView::audit_slice`] then finds the
+//! account.
 
 use std::collections::BTreeMap;
 
@@ -54,8 +55,8 @@ pub struct IncrementalAuditReport {
 #[derive(Debug)]
 enum AuditStep {
     Journal,
-    /// `next`: the first account of the next slice. `None`: all are read. `statements`: rows of
-    /// statements that belong to the last slice and are not read yet.
+    /// `next` is the first key of the next slice, or `None` after the last slice. `statements` are
+    /// the unread statement rows of the previous slice.
     Accounts {
         next: Option<Key>,
         statements: Vec<StatementRange>,
@@ -69,7 +70,7 @@ enum AuditStep {
     },
 }
 
-/// The rows of a statement with lines from `from` on and before `before`.
+/// The statement rows of an account with journal numbers in `from..before`.
 #[derive(Clone, Copy, Debug)]
 struct StatementRange {
     account: AccountId,
@@ -84,7 +85,7 @@ pub struct IncrementalAudit {
     report: IncrementalAuditReport,
     last: JournalNumber,
     hash: ChainHash,
-    /// The end of the journal when the first slice of accounts was read.
+    /// The last entry that the journal step read: N in the table above.
     end: JournalNumber,
     /// For each slice of accounts: its last key, and the end of the journal when it was read.
     slices: Vec<(Key, JournalNumber)>,
@@ -258,7 +259,7 @@ impl IncrementalAudit {
             (entry.debit, debit_after.saturating_add(fen), debit_after),
             (entry.credit, credit_after.saturating_sub(fen), credit_after),
         ] {
-            if self.is_in_slice(key, number) {
+            if self.is_in_audited_balance(key, number) {
                 let change =
                     balance_checksum(key, after).wrapping_sub(balance_checksum(key, before));
                 self.balances = self.balances.wrapping_add(change);
@@ -280,8 +281,9 @@ impl IncrementalAudit {
         self.check_serial(number, entry);
     }
 
-    /// Whether the account's row includes this entry when it is read.
-    fn is_in_slice(&self, key: AccountKey, number: JournalNumber) -> bool {
+    /// Whether the audit sees this entry in the account's balance, that is, whether the entry was
+    /// booked before the account's slice was read.
+    fn is_in_audited_balance(&self, key: AccountKey, number: JournalNumber) -> bool {
         if !matches!(self.step, AuditStep::NewJournal { .. }) {
             return true;
         }
@@ -460,7 +462,7 @@ mod tests {
     use machine::{Host, LogIndex, MemoryStore, TimestampMs};
 
     use super::*;
-    use crate::limits::STATEMENT_ROW_LINES;
+    use crate::limits::STATEMENT_TAIL_LINES;
     use crate::{
         Command, CustomerKind, ExternalTransfer, LedgerMachine, Money, OpenAccount, Operation,
     };
@@ -496,8 +498,8 @@ mod tests {
                 currency: Currency::CNY,
             };
             run(&mut store, &mut host, next(), Operation::OpenAccount(open));
-            // Each statement has a row of its own.
-            for _ in 0..=STATEMENT_ROW_LINES {
+            // Enough lines to move the tail of the statement into a separate row.
+            for _ in 0..=STATEMENT_TAIL_LINES {
                 let id = next();
                 run(&mut store, &mut host, id, fund(id, account));
             }

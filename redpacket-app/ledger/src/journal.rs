@@ -3,15 +3,16 @@
 //! ```text
 //!  row 0x14 first number u64 -> version u8=1 | hash 32 bytes | body
 //!  body:  at_ms varint | count u8 | count x entry
-//!  entry: flags u8 | id | debit | credit | amount | currency | code u16? | memo u128? | serial varint?
-//!         | debit balance | credit balance
+//!  entry: flags u8 | id | debit | credit | amount | currency | code u16? | memo u128?
+//!         | serial varint? | debit balance | credit balance
 //!         flags: bits 0-2 kind of idempotency key, 3 debit is a customer, 4 credit is a customer,
 //!                5 has a code, 6 has a memo, 7 has a serial number
 //! ```
 //!
 //! The hash of a page is SHA-256(hash of the page before | first number | body). It shows whether
-//! an entry was changed, removed or inserted. A page has the entries of one log entry only, at most
-//! 32. So commands share a hash, and the pages do not depend on how replicas batch log entries.
+//! an entry was changed, removed or inserted. A page has up to 32 journal entries, all from the
+//! same Raft log entry. So one hash covers several commands, and the pages do not depend on how
+//! replicas batch log entries.
 //!
 //! Invariant: an entry is never changed or removed.
 
@@ -31,7 +32,7 @@ use crate::varint;
 const VERSION: u8 = 1;
 /// Bytes of a page before its entries, without the time: version, hash, count.
 const HEADER_BYTES: usize = 1 + 32 + 1;
-/// Bytes of the entries of a full page, about: three ids each, and some small numbers.
+/// Estimated bytes of the entries of a full page: three ids each, and some small numbers.
 const ENTRIES_BYTES: usize = 72 * MAX_JOURNAL_PAGE_ENTRIES as usize;
 const KEY_KIND: u8 = 0x07;
 const DEBIT_IS_CUSTOMER: u8 = 0x08;
@@ -165,7 +166,7 @@ impl JournalEntry {
 pub struct ChainHash(pub [u8; 32]);
 
 impl ChainHash {
-    /// The hash after `previous`, of a body in several parts.
+    /// The hash of the page that follows `previous`. `body` is given in parts.
     fn after(previous: Self, first: JournalNumber, body: &[&[u8]]) -> Self {
         let hash = Sha256::new_with_prefix(previous.0).chain_update(first.0.to_be_bytes());
         Self(body.iter().fold(hash, Digest::chain_update).finalize().into())
@@ -182,7 +183,7 @@ pub struct HashedPage {
 }
 
 impl HashedPage {
-    /// Whether the hash is correct after that of the page before.
+    /// Whether this page continues the hash chain from `previous`.
     #[must_use]
     pub fn follows(&self, previous: ChainHash, first: JournalNumber) -> bool {
         self.hash == ChainHash::after(previous, first, &[&self.body])
@@ -208,7 +209,7 @@ impl HashedPage {
         out.finish()
     }
 
-    /// Machine time and number of the entries.
+    /// The machine time of the page, and its entry count.
     pub(crate) fn header(&self) -> Result<(TimestampMs, u8), DecodeError> {
         let mut input = Reader::new(self.body.clone());
         Ok((varint::decode(&mut input)?, input.u8()?))
@@ -286,6 +287,6 @@ pub(crate) struct PageRow {
 pub struct JournalPage {
     /// Entries in order.
     pub entries: Vec<(JournalNumber, JournalEntry)>,
-    /// Hashes with the last entry of their page, if that entry is in the range.
+    /// For each page that ends in the range: its last journal number and its hash.
     pub hashes: Vec<(JournalNumber, ChainHash)>,
 }

@@ -23,21 +23,21 @@ pub const MAX_DETAILS_BYTES: usize = 4096;
 /// Longest duration of a hold: 30 days.
 pub const MAX_HOLD_MS: u64 = 30 * 24 * 3_600_000;
 /// Longest time in which an order can be paid: 7 days.
-pub const MAX_ORDER_MS: u64 = 7 * 24 * 3_600_000;
+pub const MAX_ORDER_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
 /// Bytes of a merchant's order or refund number.
 pub const MAX_ORDER_NUMBER_BYTES: usize = 32;
 /// Bytes of the subject of an order.
 pub const MAX_ORDER_SUBJECT_BYTES: usize = 127;
 /// Bytes of the hash of a payment password.
 pub const MAX_PASSWORD_HASH_BYTES: usize = 128;
-/// Attempts at a payment password before the first delay. The count restarts after a match.
+/// Attempts at a payment password before the first delay. A correct password resets the counter.
 pub const PASSWORD_FREE_ATTEMPTS: u32 = 5;
-/// Delay before the next attempt, for each attempt after the free ones. The last delay repeats.
+/// Delays before the attempts that follow [`PASSWORD_FREE_ATTEMPTS`]. The last delay repeats.
 pub const PASSWORD_DELAYS_MS: [u64; 5] =
     [60_000, 5 * 60_000, 30 * 60_000, 3 * 3_600_000, 24 * 3_600_000];
 /// Highest transfer code that a caller may use. The ledger uses the codes above it.
 pub const MAX_CODE: u16 = 0xfeff;
-/// Pending credits of one account. The most packets that one user received in a day were 10,069.
+/// Pending credits of one account. The record for packets received by one user in a day is 10,069.
 pub const MAX_PENDING_CREDITS_PER_ACCOUNT: u32 = 16_384;
 /// Currencies of the accounts of one shard.
 pub const MAX_CURRENCIES: usize = 16;
@@ -48,9 +48,9 @@ pub const MAX_PAGE: usize = 1000;
 /// Journal entries of one row. Larger pages mean fewer rows, but more to read for a single entry.
 pub const MAX_JOURNAL_PAGE_ENTRIES: u8 = 32;
 /// Newest lines of a statement that are stored in the row of the account.
-pub const STATEMENT_ROW_LINES: u8 = 16;
+pub const STATEMENT_TAIL_LINES: u8 = 16;
 /// Bytes of these lines.
-pub const STATEMENT_ROW_BYTES: usize = 96;
+pub const STATEMENT_TAIL_BYTES: usize = 96;
 /// Lines that are read for one page of a filtered statement.
 pub const MAX_STATEMENT_LINES_SCANNED: usize = 65_536;
 
@@ -62,6 +62,7 @@ const _: () = assert!(MAX_BATCH_ITEMS < MAX_BATCH_ITEMS_DECODED);
 const _: () = assert!(MAX_BATCH_ITEMS * MAX_BATCH_ITEM_BYTES <= MAX_COMMAND_BYTES);
 const _: () =
     assert!(64 + MAX_ORDER_NUMBER_BYTES + MAX_ORDER_SUBJECT_BYTES <= MAX_BATCH_ITEM_BYTES);
-const _: () =
-    assert!(STATEMENT_ROW_BYTES < 256 && STATEMENT_ROW_BYTES > 2 * crate::varint::MAX_VARINT_BYTES);
+const _: () = assert!(
+    STATEMENT_TAIL_BYTES < 256 && STATEMENT_TAIL_BYTES > 2 * crate::varint::MAX_VARINT_BYTES
+);
 const _: () = assert!(MAX_DETAILS_BYTES + MAX_BATCH_ITEM_BYTES <= MAX_OUTBOX_RECORD_BYTES);

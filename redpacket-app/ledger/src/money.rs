@@ -48,7 +48,7 @@ impl core::fmt::Display for Fen {
     }
 }
 
-/// A variable-length integer; the sign is the lowest bit, so that small negative amounts are short.
+/// A zigzag varint: the sign is the lowest bit, so that small negative amounts are short.
 impl Layout for Fen {
     fn encode(&self, out: &mut Writer) {
         varint::encode(&(self.0.wrapping_shl(1) ^ (self.0 >> 63)).cast_unsigned(), out);

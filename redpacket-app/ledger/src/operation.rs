@@ -95,7 +95,7 @@ pub enum Operation {
     /// `PasswordLocked`.
     #[layout(tag = 24)]
     BeginPasswordCheck(PasswordCheck),
-    /// Resets the count after a match.
+    /// Resets the attempt counter after a correct password.
     #[layout(tag = 25)]
     ClearPasswordChecks(PasswordCheck),
 }
@@ -180,7 +180,7 @@ pub struct BatchItem {
 }
 
 impl BatchItem {
-    /// An unlinked item with a final result.
+    /// An item that is neither linked nor a first attempt.
     #[must_use]
     pub const fn single(operation: Operation) -> Self {
         Self { is_linked: false, is_first_attempt: false, operation }
@@ -236,11 +236,11 @@ pub struct SetSpendingLimit {
 pub struct PasswordCheck {
     /// The account.
     pub account: AccountId,
-    /// What the password is for. Each scope has its own count, so guesses in one scope do not lock
-    /// the others.
+    /// What the password is for. Each scope has its own counter, so guesses in one scope do not
+    /// lock the others.
     pub scope: u128,
-    /// If this attempt begins a count, the count takes this slot and evicts the count in it.
-    /// `None`: the count is never evicted. Ignored when a count is cleared.
+    /// The slot of the counter, if this attempt creates one. The previous counter in the slot is
+    /// evicted. `None`: the new counter is never evicted. `ClearPasswordChecks` ignores it.
     pub slot: Option<u32>,
 }
 
@@ -259,8 +259,8 @@ pub struct SetPasswordHash {
 
 /// Moves money between the outside world and a customer's account.
 ///
-/// Refuses a top-up: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `CreditUnknown`,
-/// `CreditClosed`, `CurrencyMismatch`, `MaxBalanceExceeded`, `BalanceLimit`. A withdrawal:
+/// Refuses for `Fund`: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `CreditUnknown`,
+/// `CreditClosed`, `CurrencyMismatch`, `MaxBalanceExceeded`, `BalanceLimit`. For `Withdraw`:
 /// `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DebitUnknown`, `DebitClosed`, `DebitFrozen`,
 /// `CurrencyMismatch`, `InsufficientFunds`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
@@ -432,7 +432,7 @@ pub struct RefundPacket {
     pub is_undone: bool,
 }
 
-/// Adds a credit that is on its way to the index of its account, so that the account can spend it.
+/// Adds an unbooked credit to the account's index of pending credits, so that it can be spent.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `AccountUnknown`, `AccountClosed`,
 /// `CurrencyMismatch`, `TooManyPendingCredits`.
@@ -446,8 +446,8 @@ pub struct AddPendingCredit {
 
 /// Credits a suspense item to its account or to another one, on behalf of an operator.
 ///
-/// If the account is in another group and cannot be credited, the money returns to the account for
-/// which it was meant first, or becomes a suspense item again.
+/// If the account is in another group and cannot be credited, the money returns to the item's
+/// original account, or becomes a suspense item again.
 ///
 /// Refuses: `IdReused`, `GroupInvalid`, `SuspenseItemUnknown`, `CreditUnknown`, `CreditClosed`,
 /// `CurrencyMismatch`, `MaxBalanceExceeded`, `BalanceLimit`.
@@ -471,7 +471,7 @@ pub struct RetrySuspenseItem {
 /// `HoldTimeInvalid`, `AccountUnknown`, `AccountClosed`, `CurrencyMismatch`, `NotMerchant`.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct PlaceOrder {
-    /// Derived from the merchant and the merchant's order number, by the caller.
+    /// The caller derives it from the merchant and the merchant's order number.
     pub order: OrderId,
     /// The account that will be paid.
     pub merchant: AccountId,
@@ -495,7 +495,7 @@ pub struct PlaceOrder {
 /// `OrderDiffers`, `OrderPaid`, `OrderClosed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct PayOrder {
-    /// Idempotency key, derived from the order and the payer by the caller.
+    /// Idempotency key. The caller derives it from the order and the payer.
     pub id: TransferId,
     /// The order.
     pub order: OrderId,
@@ -531,7 +531,7 @@ pub struct CloseOrder {
 /// `OrderUnknown`, `MerchantDiffers`, `OrderDiffers`, `OrderUnpaid`, `RefundTooLarge`.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct RefundOrder {
-    /// Idempotency key, derived from the order and the number of the refund by the caller.
+    /// Idempotency key. The caller derives it from the order and the refund number.
     pub id: TransferId,
     /// The order.
     pub order: OrderId,

@@ -5,7 +5,8 @@
 //!             └──close, or expiry──> closed
 //!
 //!  payer in this shard     payer ─> merchant, and the order is marked as paid, in one entry
-//!  payer in another shard  the same when the payment arrives; it is returned if the order is closed or paid
+//!  payer in another shard  the same when the payment arrives;
+//!                          it is returned if the order is already closed or paid
 //!  refund                  merchant ─> payer, or to another shard, or to the suspense account
 //! ```
 //!
@@ -22,7 +23,9 @@ use crate::account::{AccountKey, CustomerKind};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
-use crate::limits::{MAX_CODE, MAX_ORDER_MS, MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES};
+use crate::limits::{
+    MAX_CODE, MAX_ORDER_LIFETIME_MS, MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES,
+};
 use crate::money::{Fen, Money};
 use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder};
 use crate::refusal::Refusal;
@@ -154,10 +157,10 @@ impl Transaction<'_> {
         if number.len() > MAX_ORDER_NUMBER_BYTES || subject.len() > MAX_ORDER_SUBJECT_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
-        if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_MS {
+        if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_LIFETIME_MS {
             return Err(Refusal::HoldTimeInvalid);
         }
-        let account = self.open_customer(merchant)?;
+        let account = self.unclosed_customer(merchant)?;
         if account.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }

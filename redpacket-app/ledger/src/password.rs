@@ -1,4 +1,4 @@
-//! Payment passwords: the stored hash, and one count of attempts for all servers.
+//! Payment passwords: the stored hash, and the attempt counters that all servers share.
 //!
 //! The servers hash and compare; the ledger only stores the hash. A server counts an attempt before
 //! it compares: several servers may compare at the same time, and each of them may crash. So every
@@ -8,11 +8,11 @@
 //!  BeginPasswordCheck ─> compare the hash ──match──> ClearPasswordChecks
 //! ```
 //!
-//! Anybody can begin a count by inventing a username. Such a count occupies a slot, which the
-//! server draws at random from a fixed range. So their number is bounded, and a caller cannot
-//! choose the count that is evicted.
+//! Anybody can create a counter by trying a made-up username. To bound the number of such counters,
+//! each occupies a slot that the server picks at random from a fixed range. A new counter evicts
+//! the one in its slot, and a caller cannot choose which.
 //!
-//! Invariant: a count names a slot if and only if that slot names the count.
+//! Invariant: a counter refers to a slot if and only if that slot refers to the counter.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};
@@ -38,7 +38,7 @@ impl PasswordHash {
     }
 }
 
-/// Attempts since the last match.
+/// The counter of attempts since the last correct password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 struct PasswordAttempts {
@@ -50,7 +50,7 @@ struct PasswordAttempts {
     slot: Option<u32>,
 }
 
-/// The row of a slot: the attempt that began its count.
+/// The row of a slot: the attempt that created the counter in this slot.
 #[derive(Layout)]
 #[layout(version = 1)]
 struct SlotOwner(PasswordCheck);
@@ -72,7 +72,7 @@ impl Transaction<'_> {
         if set.hash.is_empty() || set.hash.len() > MAX_PASSWORD_HASH_BYTES {
             return Err(Refusal::DetailsTooLarge);
         }
-        self.open_customer(set.account)?;
+        self.unclosed_customer(set.account)?;
         let key = rows::password_hash(set.account);
         let current: Option<PasswordHash> = self.get(key);
         if current.as_ref().is_some_and(|current| current.0 == set.hash) {
@@ -88,7 +88,8 @@ impl Transaction<'_> {
 
     pub(crate) fn begin_password_check(&mut self, check: &PasswordCheck) -> OperationResult {
         let (key, now) = (rows::password_attempts(check), self.context.now);
-        let attempts: PasswordAttempts = self.get(key).unwrap_or_else(|| self.begin_count(check));
+        let attempts: PasswordAttempts =
+            self.get(key).unwrap_or_else(|| self.create_counter(check));
         if now < attempts.next_allowed() {
             return Err(Refusal::PasswordLocked);
         }
@@ -97,8 +98,8 @@ impl Transaction<'_> {
         Ok(Effect::Counted)
     }
 
-    /// Takes the slot of a new count.
-    fn begin_count(&mut self, check: &PasswordCheck) -> PasswordAttempts {
+    /// Creates a counter. If it has a slot, the previous counter in that slot is evicted.
+    fn create_counter(&mut self, check: &PasswordCheck) -> PasswordAttempts {
         if let Some(key) = check.slot.map(rows::password_slot) {
             if let Some(SlotOwner(evicted)) = self.get::<SlotOwner>(key) {
                 self.delete(rows::password_attempts(&evicted));

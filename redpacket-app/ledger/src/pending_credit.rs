@@ -2,8 +2,8 @@
 //! amount as soon as a share is drawn; when the user spends it, the server finds the credit here
 //! and books it first.
 //!
-//! The index moves no money. An entry is removed when its credit is booked, also as a suspense
-//! item.
+//! The index moves no money. An entry is removed when its credit is booked, even if the money goes
+//! to the suspense account.
 
 use machine::{Layout, TimestampMs};
 
@@ -48,7 +48,7 @@ impl Transaction<'_> {
             };
         }
         money.amount.check_amount()?;
-        let account = self.open_customer(key.account)?;
+        let account = self.unclosed_customer(key.account)?;
         if account.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }

@@ -1,9 +1,9 @@
 //! Compares the journals of all shards: what one shard sent must be what the other one received.
 //!
 //! An audit of a shard returns a summary. The serial numbers of payments make the comparison exact
-//! although the shards are read at different times. Payments that both shards have numbered must be
-//! equal. One that only the sender has numbered is in transit; one that only the receiver has
-//! numbered was sent after the sender was read.
+//! although the shards are read at different times. A payment that is in both journals must be
+//! equal in both. One that is only in the sender's journal is in transit. One that is only in the
+//! receiver's was sent after the sender was read.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub struct ShardSummary {
 /// The payments of one currency from one shard to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PaymentSummary {
-    /// Their number, which is the last serial number.
+    /// Their count, which equals the last serial number.
     pub count: u64,
     /// Their sum in fen.
     pub sum: i128,
@@ -65,8 +65,8 @@ impl PaymentSummary {
 }
 
 impl ShardSummary {
-    /// Adds a journal entry, and returns whether its serial number is the next one. What is not in
-    /// `slice` is only counted.
+    /// Adds a journal entry, and returns whether its serial number is the next one. Payments
+    /// outside `slice` are only counted and summed.
     pub(crate) fn add(&mut self, entry: &JournalEntry, slice: AuditSlice) -> bool {
         let Money { amount, currency } = entry.money;
         match entry.key {

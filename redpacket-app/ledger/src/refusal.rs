@@ -99,7 +99,7 @@ refusals! {
     DebitFrozen = 26, "the debit account is frozen";
     /// The account exists with another kind or currency.
     AccountDiffers = 27, "the account exists with another kind or currency";
-    /// The shard cannot hold accounts in another currency.
+    /// The shard has reached its limit of currencies.
     TooManyCurrencies = 28, "the shard has accounts in too many currencies";
     /// The account has another currency.
     CurrencyMismatch = 29, "the account has another currency";

@@ -12,7 +12,7 @@ use crate::varint;
 /// Bytes of a typical result: two tags, and a number below 2^35.
 const RESULT_BYTES: usize = 7;
 
-/// What an operation did. The journal has the details, under the number.
+/// What an operation did. The journal entry with the given number has the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum Effect {
     /// The money is in the credit account.
@@ -45,17 +45,18 @@ pub enum Effect {
     /// The pending credit is not in the index of its account.
     #[layout(tag = 10)]
     PendingCreditRemoved,
-    /// The account has these limits, or this password hash.
+    /// The account's limits or password hash are set.
     #[layout(tag = 11)]
     Updated,
     /// The payment from another group could not be credited and is on its way back.
     #[layout(tag = 12)]
     Reversed(#[layout(with = varint)] JournalNumber),
-    /// Stored for a hold that was posted, with the entry of the posting. Never a result: a repeat
-    /// of the hold gets [`Self::Held`].
+    /// Stored for a hold that was posted, with the entry of the posting. Never returned in a reply:
+    /// a repeat of the hold gets [`Self::Held`].
     #[layout(tag = 13)]
     Posted(#[layout(with = varint)] JournalNumber),
-    /// Stored for an operation that was refused forever. Never a result: a repeat gets the refusal.
+    /// Stored for an operation that was refused forever. Never returned in a reply: a repeat gets
+    /// the refusal as an error.
     #[layout(tag = 14)]
     Refused(Refusal),
     /// The attempt at a password was counted, or the count was reset.
@@ -88,7 +89,8 @@ pub struct Reply {
     /// Machine time of the command.
     #[layout(with = varint)]
     pub at: TimestampMs,
-    /// The first journal number that this command could use. Lower numbers are of earlier commands.
+    /// The first journal number that this command could use. Lower numbers belong to earlier
+    /// commands.
     #[layout(with = varint)]
     pub first: JournalNumber,
     /// The result.

@@ -1,8 +1,8 @@
-//! Maps the rows of a batch to positions in a list. A batch names tens of thousands of rows and
-//! looks up the same few again and again; the number of a row in the batch finds its cached value
-//! without a search.
+//! Maps the index of a declared row to its position in a cache. A batch declares tens of thousands
+//! of rows and reads a few of them repeatedly, so the lookup is an array access.
 
-/// For each row number, up to the last one that is used: the position in the list plus one, or 0.
+/// Indexed by row. Each element is the position in the cache plus one, or 0 if the row is not
+/// cached.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RowIndex(Vec<u32>);
 

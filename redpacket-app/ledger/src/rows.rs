@@ -156,7 +156,7 @@ pub(crate) fn state() -> RowKey {
     RowKey::tagged(STATE)
 }
 
-/// The bytes of a value, in a buffer that most rows and operations fit into.
+/// Encodes a value. The initial capacity suffices for most rows and operations.
 pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
     let mut out = Writer::with_capacity(128);
     value.encode(&mut out);
@@ -164,8 +164,8 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
 }
 
 impl AccountId {
-    /// The customer of a row that changes what a client of the account sees: the balance or a
-    /// pending credit. `None`: another row.
+    /// The customer that owns this account row or pending credit row, that is, a row that the
+    /// customer's client displays. `None` for all other rows.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {

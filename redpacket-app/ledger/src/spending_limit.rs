@@ -1,11 +1,11 @@
-//! Spending limits: how much an account may pay for packets and orders, at once and in a day.
+//! Spending limits: how much an account may pay for packets and orders, per payment and per day.
 //!
-//! The limit is checked here, so it holds for every server and for payments at the same time. The
-//! time of the log entry decides which day it is.
+//! The limit is checked here, so it holds for every server and for concurrent payments. The time of
+//! the log entry decides which day it is.
 //!
 //! A payment that was undone does not count: a merchant that could not be credited, an order that
 //! could not be paid, or a packet that was never created. Refunds of packets and orders do not
-//! change the count.
+//! change the spent amount.
 
 use machine::{Layout, TimestampMs};
 
@@ -35,7 +35,7 @@ pub struct SpendingLimit {
     pub max_payment: Fen,
     /// Maximum sum of the payments of a day; 0: no limit.
     pub max_day: Fen,
-    /// The day of the last payment in China, counted from 1970.
+    /// The day of the last payment, in days since 1970 in China's time zone.
     #[layout(with = varint)]
     pub day: u64,
     /// The sum of the payments of that day.
@@ -67,7 +67,7 @@ impl Transaction<'_> {
         let SetSpendingLimit { account, max_payment, max_day, is_initial } = *set;
         check_limit(max_payment)?;
         check_limit(max_day)?;
-        self.open_customer(account)?;
+        self.unclosed_customer(account)?;
         let current: Option<SpendingLimit> = self.get(rows::spending_limit(account));
         if is_initial && current.is_some() {
             return Ok(Effect::Updated);

@@ -61,7 +61,7 @@ pub struct LedgerCounts {
     pub holds: u64,
     /// Credits on their way to an account.
     pub pending_credits: u64,
-    /// Items in the suspense accounts. More than zero needs an operator.
+    /// Items in the suspense accounts. An operator must resolve each of them.
     pub suspense_items: u64,
     /// Orders, including closed ones.
     pub orders: u64,

@@ -3,7 +3,7 @@
 //! ```text
 //!  account row ... | lines varint | length u8 | line, line ...          the newest lines, at most 16
 //!  row 0x16 account u128, first number u64 -> version u8=1 | line, line ...
-//!  line: varint of (number - number of the line before) x 8 + kind; the first line has its full number
+//!  line: varint of (number - previous number) x 8 + kind; the first line has its full number
 //! ```
 //!
 //! A line refers to the journal entry. The newest lines are in the account's row, which every
@@ -18,7 +18,7 @@ use crate::ids::{AccountId, JournalNumber};
 use crate::journal::JournalEntry;
 use crate::journal_reader::JournalReader;
 use crate::limits::{
-    MAX_PAGE, MAX_STATEMENT_LINES_SCANNED, STATEMENT_ROW_BYTES, STATEMENT_ROW_LINES,
+    MAX_PAGE, MAX_STATEMENT_LINES_SCANNED, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES,
 };
 use crate::money::Fen;
 use crate::state::State;
@@ -76,7 +76,7 @@ pub struct StatementTail {
     /// Number of all lines of the statement.
     pub lines: u64,
     length: u8,
-    bytes: [u8; STATEMENT_ROW_BYTES],
+    bytes: [u8; STATEMENT_TAIL_BYTES],
     /// Number of lines in `bytes`, and the last journal number. Not stored: found when the row is
     /// decoded, so that a new line can be appended without reading the others.
     count: u8,
@@ -87,7 +87,7 @@ impl StatementTail {
     pub(crate) const EMPTY: Self = Self {
         lines: 0,
         length: 0,
-        bytes: [0; STATEMENT_ROW_BYTES],
+        bytes: [0; STATEMENT_TAIL_BYTES],
         count: 0,
         last: JournalNumber(0),
     };
@@ -108,15 +108,15 @@ impl StatementTail {
         let start = usize::from(self.length);
         let end = start.saturating_add(length);
         let free = self.bytes.get_mut(start..end).zip(line.get(..length));
-        assert!(free.is_some(), "a full statement tail was emptied before");
+        assert!(free.is_some(), "the statement tail has no room for another line");
         if let Some((free, line)) = free {
             free.copy_from_slice(line);
         }
         self.length = u8::try_from(end).unwrap_or(u8::MAX);
         self.lines = self.lines.saturating_add(1);
         (self.count, self.last) = (self.count.saturating_add(1), number);
-        let free_bytes = STATEMENT_ROW_BYTES.saturating_sub(end);
-        if self.count < STATEMENT_ROW_LINES && free_bytes >= varint::MAX_VARINT_BYTES {
+        let free_bytes = STATEMENT_TAIL_BYTES.saturating_sub(end);
+        if self.count < STATEMENT_TAIL_LINES && free_bytes >= varint::MAX_VARINT_BYTES {
             return None;
         }
         let first = decode_first(self.as_slice()).unwrap_or(number);
@@ -169,7 +169,7 @@ fn decode_first(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
 }
 
 fn decode_lines(lines: &[u8]) -> Result<Vec<EntryRef>, DecodeError> {
-    let mut decoded = Vec::with_capacity(usize::from(STATEMENT_ROW_LINES));
+    let mut decoded = Vec::with_capacity(usize::from(STATEMENT_TAIL_LINES));
     let mut damage = None;
     visit_lines(lines, &mut |(number, kind)| match EntryKind::numbered(kind) {
         Ok(kind) => decoded.push((number, kind)),
@@ -209,7 +209,7 @@ pub struct StatementQuery {
     pub order: StatementOrder,
     /// Earliest machine time.
     pub from: Option<TimestampMs>,
-    /// Machine time before which the lines were booked.
+    /// Exclusive upper bound of the machine time.
     pub before: Option<TimestampMs>,
     /// The kinds to return; empty: all.
     pub kinds: Vec<EntryKind>,
@@ -248,7 +248,7 @@ struct LineFilter<'a> {
     query: &'a StatementQuery,
     /// The first journal number that matches by time and cursor.
     from: JournalNumber,
-    /// The first one after the range.
+    /// The exclusive end of that range.
     before: JournalNumber,
     limit: usize,
     found: Vec<EntryRef>,

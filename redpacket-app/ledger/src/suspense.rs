@@ -1,8 +1,8 @@
 //! Credits incoming payments to customers' accounts, or to the suspense account if that fails.
 //!
-//! An account may be closed, unknown, or full. Its credit must neither be lost nor block the
-//! credits after it, so the money moves to the suspense account until an operator retries it. This
-//! is rare: an account with pending credits cannot be closed.
+//! An account may be closed, unknown, or at its maximum balance. Its credit must neither be lost
+//! nor block the credits after it, so the money moves to the suspense account until an operator
+//! retries it. This is rare: an account with pending credits cannot be closed.
 
 use machine::{GroupId, Layout, TimestampMs};
 
@@ -61,8 +61,8 @@ impl IncomingCredit {
 }
 
 impl Transaction<'_> {
-    /// Moves money from `debit` to its account or to the suspense account, and removes its pending
-    /// credit.
+    /// Moves money from `debit` to the payee, or to the suspense account if the payee cannot be
+    /// credited. Removes the matching pending credit.
     ///
     /// Refuses: `InsufficientEscrow`, `BalanceLimit` (of the ledger's own accounts).
     pub(crate) fn settle(&mut self, credit: &IncomingCredit, debit: Account) -> OperationResult {

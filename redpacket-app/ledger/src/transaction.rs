@@ -188,8 +188,8 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Books `posting`. The caller passes both accounts with all other changes; only the balances
-    /// are set here.
+    /// Books `posting`. Both accounts are stored as passed, including the caller's changes to them;
+    /// this function updates their balances and statements.
     ///
     /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
     pub(crate) fn post(
@@ -271,7 +271,8 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Both balances after a posting. Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
+/// Both balances after a posting. Refuses: `InsufficientEscrow`, `InsufficientFunds`,
+/// `BalanceLimit`.
 fn balances_after(
     posting: &Posting,
     debit: &Account,

@@ -1,5 +1,5 @@
-//! Variable-length integers, as in protobuf: seven bits a byte, the lowest first. Most amounts and
-//! counts are small, so the rows of a transfer take half the space.
+//! Variable-length integers, as in protobuf: seven bits per byte, least significant first. Most
+//! amounts and counts are small, so the rows of a transfer take half the space.
 //!
 //! Not for keys: the bytes do not sort as the numbers do.
 
@@ -58,7 +58,7 @@ impl Varint for JournalNumber {
     }
 }
 
-/// The bytes of an integer, and how many they are.
+/// Encodes an integer into a buffer, and returns the buffer and the encoded length.
 pub(crate) fn bytes_of(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
     let mut bytes = [0; MAX_VARINT_BYTES];
     let mut length: usize = 0;
@@ -113,7 +113,7 @@ mod tests {
     use crate::money::Fen;
 
     #[test]
-    fn integers_survive_encoding_and_truncated_or_endless_ones_are_errors() {
+    fn integers_round_trip_and_truncated_or_overlong_ones_are_errors() {
         for bits in 0..64_u32 {
             for value in [1_u64 << bits, (1_u64 << bits).wrapping_sub(1), u64::MAX >> bits] {
                 let mut out = Writer::default();
@@ -128,8 +128,8 @@ mod tests {
                 assert!(decode::<u64>(&mut Reader::new(bytes.slice(..end))).is_err());
             }
         }
-        for endless in [vec![0xff; 10], vec![0x80; 20]] {
-            assert!(decode::<u64>(&mut Reader::new(endless.into())).is_err());
+        for overlong in [vec![0xff; 10], vec![0x80; 20]] {
+            assert!(decode::<u64>(&mut Reader::new(overlong.into())).is_err());
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::counts::PacketCounts;
 use crate::fen::Fen;
 use crate::ids::{AccountId, PacketId};
 use crate::invariants;
-use crate::limits::{MAX_AUDIT_PACKETS, MAX_VIOLATIONS};
+use crate::limits::{AUDIT_PAGE_PACKETS, MAX_VIOLATIONS};
 use crate::packet::{Packet, PacketPhase};
 use crate::read::{PacketView, from_slice, shares};
 use crate::rows::{self, ScanDirection};
@@ -113,7 +113,7 @@ pub fn audit(
     loop {
         let range = (&*from, &*end);
         let page =
-            rows::scan(source, range, ScanDirection::Forward, MAX_AUDIT_PACKETS, |key, value| {
+            rows::scan(source, range, ScanDirection::Forward, AUDIT_PAGE_PACKETS, |key, value| {
                 Ok((PacketId::decode(key)?, from_slice::<Packet>(value)?))
             })?;
         let Some((last, _)) = page.last() else { break };

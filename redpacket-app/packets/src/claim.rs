@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The share is the record that the credit is due; a message in the queue only triggers the
-//! booking. Shares that are not credited are indexed by age. `MarkQueued` restarts the age, so the
+//! booking. Shares that are not credited are indexed by age. `MarkQueued` resets the age, so the
 //! leader queues a credit again only after the retry time.
 
 use bytes::Bytes;

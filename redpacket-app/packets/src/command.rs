@@ -123,7 +123,8 @@ pub enum Command {
         /// The packet.
         packet: PacketId,
     },
-    /// Closes the expired ones of the first [`MAX_TICK_PACKETS`] packets and ignores the others.
+    /// Closes the listed packets that have expired. Only the first [`MAX_TICK_PACKETS`] are
+    /// checked.
     #[layout(tag = 10)]
     Tick {
         /// The packets.

@@ -24,8 +24,8 @@ impl SplitMix {
         mix(self.0)
     }
 
-    /// A uniform number of `0..=max`, by rejection of larger numbers with as many bits. Less than
-    /// half of them are rejected.
+    /// A uniform number in `0..=max`, by rejection sampling with a bit mask. Fewer than half of the
+    /// samples are rejected.
     const fn up_to(&mut self, max: u64) -> u64 {
         let mask = match max.checked_ilog2() {
             Some(top) => u64::MAX >> 63_u32.saturating_sub(top),

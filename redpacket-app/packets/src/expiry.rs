@@ -17,7 +17,7 @@ use crate::packet::{Packet, PacketPhase, PacketProgress};
 use crate::refusal::Refusal;
 use crate::rows::{self, ScanDirection};
 
-/// Closes the expired ones of `packets` and ignores the others.
+/// Closes those of `packets` that have expired.
 pub(crate) fn tick(context: &mut CommandContext<'_>, packets: &[PacketId]) -> Reply {
     let mut refunds = Vec::new();
     for id in packets.iter().copied().take(MAX_TICK_PACKETS) {

@@ -10,8 +10,8 @@ impl Fen {
     /// No money.
     pub const ZERO: Self = Self(0);
 
-    /// The sum. Invariant: it fits into 63 bits, because the limits of a packet allow 10^12
-    /// packets.
+    /// The sum. Invariant: it fits into 63 bits, which hold the totals of more than 10^12 packets
+    /// of the maximum amount.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         let sum = self.0.checked_add(other.0);

@@ -131,7 +131,7 @@ pub(crate) fn check_users(
     let (mut sent, mut received) = ((0_u64, Fen::ZERO), (0_u64, Fen::ZERO));
     let mut is_complete = true;
     let users = visit_rows(source, rows::USER, from_slice::<User>, &mut |user| {
-        // With the maximum number of years, older ones may be deleted.
+        // A user with the maximum number of years may have lost the totals of older ones.
         is_complete = is_complete && user.years.len() < MAX_YEARS;
         for year in user.years.values() {
             sent = (sent.0.saturating_add(year.sent), sent.1.plus(year.sent_fen));
@@ -159,8 +159,8 @@ pub(crate) fn check_users(
     Ok(())
 }
 
-/// Checks the number of rows of each kind. Because [`check_indexes`] finds missing rows, this finds
-/// those without a packet or claim.
+/// Checks the number of rows of each kind. [`check_indexes`] finds missing rows; this finds extra
+/// rows without a packet or claim.
 pub(crate) fn check_row_counts(
     report: &mut AuditReport,
     source: &dyn RowSource,
@@ -169,15 +169,15 @@ pub(crate) fn check_row_counts(
     let counts = report.counts;
     let table = [
         (rows::ORDER, counts.packets, "an order has no packet"),
-        (rows::PROGRESS, counts.packets, "a progress has no packet"),
+        (rows::PROGRESS, counts.packets, "a progress row has no packet"),
         (rows::CLAIM, counts.claims, "a claim has no share"),
         (rows::SHARE, counts.claims, "a share has no packet"),
         (rows::EXPIRY, counts.live, "the index of expiry times has a packet that is not live"),
-        (rows::UNCREDITED, counts.uncredited, "the index of uncredited shares has another share"),
-        (rows::REFUND, counts.refunds, "the index of pending refunds has another packet"),
-        (rows::SENT, counts.packets, "a list of sent packets has another packet"),
-        (rows::RECEIVED, counts.claims, "a list of received shares has another packet"),
-        (rows::LUCKIEST, luckiest, "a list of luckiest users has another packet"),
+        (rows::UNCREDITED, counts.uncredited, "the index of uncredited shares has an extra row"),
+        (rows::REFUND, counts.refunds, "the index of pending refunds has an extra row"),
+        (rows::SENT, counts.packets, "a list of sent packets has an extra row"),
+        (rows::RECEIVED, counts.claims, "a list of received shares has an extra row"),
+        (rows::LUCKIEST, luckiest, "a list of luckiest users has an extra row"),
     ];
     for (tag, count, what) in table {
         let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };
@@ -185,7 +185,7 @@ pub(crate) fn check_row_counts(
     }
     let shown =
         row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
-    let what = "a list of a chat or recipient has another packet";
+    let what = "a list of a chat or recipient has an extra row";
     report.check(None, shown == counts.packets, (Invariant::Lists, what));
     Ok(())
 }

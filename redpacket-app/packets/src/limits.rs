@@ -43,7 +43,7 @@ pub const MAX_CACHED_PACKETS: usize = 16_384;
 /// Maximum number of claims in a result cache.
 pub const MAX_CACHED_CLAIMS: usize = 65_536;
 /// Number of packets that an audit reads at a time.
-pub const MAX_AUDIT_PACKETS: usize = 256;
+pub const AUDIT_PAGE_PACKETS: usize = 256;
 /// Maximum number of violations in an audit report. Further ones are only counted.
 pub const MAX_VIOLATIONS: usize = 100;
 

@@ -19,8 +19,8 @@ use crate::rows;
 pub struct Login {
     /// Number of writes so far.
     pub revision: u64,
-    /// The name for signing in. It never changes. Empty: a program has registered the user, and
-    /// only a program can begin a session.
+    /// The name for signing in. It never changes. Empty if a program registered the user; then only
+    /// a program can start a session.
     pub username: String,
     /// Hash of the password, in the format of the servers.
     pub password_hash: Bytes,
@@ -45,7 +45,8 @@ pub struct Passkey {
     pub device: String,
     /// When it was added.
     pub created: TimestampMs,
-    /// When the last challenge that it signed was issued. Only later ones are accepted.
+    /// The issue time of the last challenge that this passkey signed. Only later challenges are
+    /// accepted, which prevents replays.
     pub last_challenge: TimestampMs,
 }
 

@@ -37,7 +37,7 @@ pub enum PacketType {
         /// The chat.
         chat: ChatId,
     },
-    /// Equal shares, one for each of some members of a chat.
+    /// Equal shares for selected members of a chat, one each.
     #[layout(tag = 4)]
     Exclusive {
         /// The chat. All members see the packet.
@@ -149,7 +149,7 @@ pub enum PacketPhase {
     Refunded,
 }
 
-/// The largest claimed share. Of equal ones, the first.
+/// The largest claimed share. In a tie, the first one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct LargestShare {
     /// The number of the share.
@@ -192,7 +192,7 @@ impl PacketProgress {
         }
     }
 
-    /// Number of unclaimed shares, also of a closed packet.
+    /// Number of unclaimed shares, even if the packet is closed.
     #[must_use]
     pub const fn shares_left(&self, packet: &Packet) -> u16 {
         packet.terms.shares.saturating_sub(self.taken)

@@ -1,7 +1,7 @@
 //! Reads of single packets, users and chats, and the check before an open.
 //!
-//! These functions read committed rows without a log entry. For the newest rows, the caller does a
-//! read-index first.
+//! These functions read committed rows without a log entry. For a linearizable read, the caller
+//! runs Raft's ReadIndex first.
 
 use machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
@@ -15,7 +15,7 @@ use crate::refusal::Refusal;
 use crate::rows::{self, ScanDirection};
 use crate::user::{User, YearTotals};
 
-/// The result of a grab.
+/// The result of a grab: the read-only check before an open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrabResult {
     /// The user can try to open the packet.

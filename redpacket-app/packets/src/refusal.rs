@@ -60,7 +60,7 @@ refusals! {
     TooManyShares = 8, "the packet has too many shares";
     /// The total is less than one fen per share.
     ShareBelowOneFen = 9, "a share would be less than one fen";
-    /// The total exceeds the maximum per share.
+    /// The total is more than the maximum of a share times the number of shares.
     ShareAboveLimit = 10, "a share would exceed the maximum";
     /// The total cannot be divided into equal shares.
     BadTotal = 11, "the total cannot be divided into equal shares";

@@ -134,7 +134,7 @@ pub(crate) fn listed(tag: u8, owner: u128, at: TimestampMs, packet: PacketId) ->
     key!(tag, owner, at, packet)
 }
 
-/// The row that shows a packet to its recipient or chat.
+/// The packet's row in the list of its recipient or chat.
 pub(crate) fn recipient_list_entry(packet: &Packet, id: PacketId) -> Key {
     let (tag, owner) = match &packet.terms.kind {
         PacketType::Direct { recipient } => (DIRECT_TO, recipient.0),

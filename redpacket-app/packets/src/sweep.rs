@@ -34,8 +34,8 @@ pub fn uncredited(
     credits(source, &uncredited_shares(source, None, older_than, limit)?)
 }
 
-/// The credits that were never queued, among the next `limit` uncredited shares after `after`. Also
-/// returns the position of the last share read; `None`: there are no more.
+/// Scans up to `limit` uncredited shares after the cursor `after`, and returns the credits that
+/// were never queued. Also returns the next cursor, or `None` if no share was read.
 ///
 /// While the ledger is unavailable, most uncredited shares are in the queue. With the cursor, each
 /// is read only once. New entries of the index always come last, because log time does not
@@ -103,7 +103,7 @@ pub fn uncredited_since(source: &dyn RowSource) -> Result<Option<TimestampMs>, L
     Ok(first.first().copied())
 }
 
-/// Refunds that are not booked, oldest first, after the packet of `after`.
+/// Refunds that are not booked, oldest first, starting after the cursor `after`.
 pub fn pending_refunds(
     source: &dyn RowSource,
     after: Option<ListCursor>,

@@ -91,9 +91,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// The reply to a command, also to a rejected one.
     type Reply: Layout + Send + Sync + 'static;
 
-    /// The keys with most of the rows, if they are numbered consecutively.
+    /// The key range that holds most of the rows, if its keys are numbered consecutively.
     ///
-    /// Invariant: this never changes. Stores would not find their existing rows.
+    /// Invariant: this never changes, or stores would not find their existing rows.
     const DENSE_KEYS: Option<DenseKeyRange> = None;
 
     /// The feature level that introduced `command`. Groups below it reject the command. A replica
@@ -134,9 +134,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
         Err("this state machine accepts no records".to_owned())
     }
 
-    /// Returns a command for timers that have expired at `now`, a bounded number of them, or
-    /// `None`. Only the leader calls this. `apply` checks the timers again at the time of the
-    /// entry.
+    /// Returns a command for a bounded number of the timers that have expired at `now`, or `None`.
+    /// Only the leader calls this. `apply` checks the timers again at the time of the entry.
     fn due(
         &self,
         rows: &dyn RowSource,

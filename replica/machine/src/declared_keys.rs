@@ -12,7 +12,8 @@
 
 use std::cell::Cell;
 
-/// Declared keys that are compared. A rejected command does not read all keys that it declared.
+/// How many of the next declared keys are compared. A rejected command does not read all keys that
+/// it declared.
 const LOOKAHEAD: usize = 3;
 /// After this many misses in a row, the state machine is assumed to read in another order, and only
 /// the hash index is used.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::Layout;
 use crate::ids::{Destination, FeatureLevel, GroupId, LogIndex, OutboxStream, TimestampMs};
 use crate::layout::{DecodeError, Reader, Writer};
-use crate::limits::{ENTRY_BYTES_SOFT, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH};
+use crate::limits::{ENTRY_SOFT_LIMIT_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH_RECORDS};
 
 const VERSION: u8 = 1;
 const KIND_SYSTEM: u8 = 0;
@@ -103,7 +103,7 @@ pub enum SystemCommand {
         /// Sequence number of the first record.
         first: u64,
         /// Consecutive records.
-        #[layout(max = MAX_OUTBOX_BATCH)]
+        #[layout(max = MAX_OUTBOX_BATCH_RECORDS)]
         records: Vec<Bytes>,
     },
     /// Deletes records from the outbox that `target` has applied.
@@ -156,7 +156,7 @@ impl EntryWriter {
         let is_full = self.commands.len() >= MAX_COMMANDS_PER_ENTRY;
         let header_bytes = RequestId::MAX_BYTES.saturating_add(COMMAND_HEADER_BYTES);
         let after = self.written().saturating_add(bytes).saturating_add(header_bytes);
-        !is_full && (self.commands.is_empty() || after <= ENTRY_BYTES_SOFT)
+        !is_full && (self.commands.is_empty() || after <= ENTRY_SOFT_LIMIT_BYTES)
     }
 
     /// The size of the entry with the commands so far.
@@ -188,7 +188,7 @@ impl EntryWriter {
 pub struct EntryView {
     /// The leader's time. The host uses the last entry's time if that is later.
     pub timestamp: TimestampMs,
-    /// Random bits, from which each command gets its own.
+    /// Random bits from which the seed of each command is derived.
     pub seed: u64,
     /// The commands in order.
     pub commands: Vec<(RequestId, Command)>,

@@ -33,7 +33,7 @@ impl HashIndex {
         Self(vec![VACANT; count.saturating_mul(2).next_power_of_two()])
     }
 
-    /// Searches `key`. `is_at`: whether it is at a position of the list.
+    /// Looks up `key`. `is_at` returns whether `key` is at the given position of the list.
     pub(crate) fn find(&self, key: &[u8], is_at: impl Fn(usize) -> bool) -> Lookup {
         let mask = self.0.len().saturating_sub(1);
         let first = slot_hash(key);

@@ -163,7 +163,7 @@ impl<M: Machine> Host<M> {
         self.sessions.status(request) == RequestStatus::New
     }
 
-    /// The reply to an earlier request with this id, if it is still kept.
+    /// The reply to an earlier request with this id, if it is still cached.
     pub fn cached_reply(
         &self,
         request: RequestId,
@@ -178,7 +178,7 @@ impl<M: Machine> Host<M> {
         }
     }
 
-    /// The outbox streams with records that wait.
+    /// The outbox streams with pending records.
     pub fn outbox_status(&self) -> Vec<OutboxStatus> {
         self.outbox.status()
     }
@@ -188,8 +188,7 @@ impl<M: Machine> Host<M> {
         self.outbox.has_records()
     }
 
-    /// The first records that wait for `target`: at most `max_bytes` bytes, but at least one
-    /// record.
+    /// The first pending records for `target`: at most `max_bytes` bytes, but at least one record.
     pub fn outbox_records(
         &self,
         target: impl Into<Destination>,
@@ -296,7 +295,7 @@ impl<M: Machine> Host<M> {
         Err(DecodeError::Newer { what, level: level.0, supported: self.supported_level.0 })
     }
 
-    /// Reads the rows that the commands declare, and the kept replies of repeated requests.
+    /// Reads the rows that the commands declare, and the cached replies of repeated requests.
     fn read_declared_rows(
         &self,
         entries: &[DecodedEntry<M>],
@@ -321,7 +320,7 @@ impl<M: Machine> Host<M> {
         keys.extend(reply_keys.iter().cloned());
         let rows = Rows::read(keys, source)?;
         if reply_keys.iter().any(|key| rows.get(key).is_none()) {
-            return Err(StoreFailure("the kept reply of a session is missing".to_owned()));
+            return Err(StoreFailure("the cached reply of a session is missing".to_owned()));
         }
         Ok(rows)
     }

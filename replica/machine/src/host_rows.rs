@@ -8,7 +8,7 @@ use crate::ids::{Destination, LogIndex};
 use crate::key::{Key, prefix_end};
 use crate::rows::{RowSource, Rows};
 
-/// First bytes of the keys of scanned rows.
+/// Key prefixes of the rows that [`load_all`] scans.
 pub(crate) const SESSION: u8 = 0x01;
 pub(crate) const REPLIES: u8 = 0x02;
 pub(crate) const OUTBOX_STREAM: u8 = 0x04;
@@ -21,8 +21,7 @@ pub(crate) enum HostKey {
     /// -> `session::SessionRow`
     #[layout(tag = SESSION)]
     Session { id: u64 },
-    /// The replies to the commands that a session had in one entry -> list of
-    /// `session::CachedReply`
+    /// The replies to a session's commands in one entry -> list of `session::CachedReply`
     #[layout(tag = REPLIES)]
     Replies { session: u64, index: LogIndex },
     /// A record that its target has not acknowledged -> its bytes

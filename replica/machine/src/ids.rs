@@ -27,7 +27,7 @@ impl TimestampMs {
     }
 }
 
-/// A number for everything that a release can read: commands, rows, records and messages.
+/// The version of the formats that a release can read: commands, rows, records and messages.
 ///
 /// Each group has a level too, the lowest of its members. It rises when the last member is
 /// upgraded. New commands and row formats are used only from their level on.

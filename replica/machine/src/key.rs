@@ -1,4 +1,4 @@
-//! Keys of rows, and functions that need nothing but a key.
+//! Row keys: ordering, ranges and hashing.
 
 use std::borrow::Borrow;
 
@@ -9,7 +9,7 @@ pub type Key = Bytes;
 
 /// A key with its first 16 bytes as an integer, for fast comparison. The order is that of the keys.
 ///
-/// Most keys differ within these bytes, and are then compared without access to their memory.
+/// Most keys differ within these bytes, and are then compared without following a pointer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SortKey {
     head: u128,
@@ -44,7 +44,7 @@ pub struct DenseKeyRange {
     pub first_byte: u8,
     /// The length of each key.
     pub key_bytes: usize,
-    /// The rows are never changed or deleted. Otherwise they are small and short-lived.
+    /// True: the rows are never changed or deleted. False: they are small and short-lived.
     pub is_append_only: bool,
 }
 
@@ -71,7 +71,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// The first 16 bytes of a key as an integer; shorter keys are padded with zeros. If the integers
-/// of two keys differ, they have the order of the keys.
+/// of two keys differ, they sort like the keys.
 #[must_use]
 pub(crate) fn key_head(key: &[u8]) -> u128 {
     if let Some(head) = key.first_chunk() {
@@ -82,7 +82,7 @@ pub(crate) fn key_head(key: &[u8]) -> u128 {
     u128::from_be_bytes(head)
 }
 
-/// A 64-bit hash. Its upper half is distributed best.
+/// A 64-bit hash. Its upper 32 bits are the best mixed.
 ///
 /// It is the same on all nodes and in all releases, because sessions store digests made with it. It
 /// is not cryptographic: a caller that chooses the bytes can produce collisions.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Elements for which a list allocates memory before it has decoded any.
+/// The most elements that are preallocated when a list is decoded.
 const MAX_PREALLOCATED: usize = 4096;
 
 /// Why bytes do not decode.

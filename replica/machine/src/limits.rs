@@ -6,27 +6,27 @@ pub const MAX_COMMANDS_PER_ENTRY: usize = 4096;
 pub const MAX_COMMAND_BYTES: usize = 17 * 1024 * 1024;
 /// An entry takes no further command once it has this many bytes. A larger command gets an entry of
 /// its own.
-pub const ENTRY_BYTES_SOFT: usize = 1024 * 1024;
+pub const ENTRY_SOFT_LIMIT_BYTES: usize = 1024 * 1024;
 /// Rows that one command may declare.
 pub const MAX_ROWS_PER_COMMAND: usize = 65_536;
 
-/// Replies kept for each session. A client can have this many requests in flight.
+/// Replies cached for each session. A client can have this many requests in flight.
 pub const SESSION_WINDOW: usize = 1024;
 /// Sessions of one group. One caller can use at most half of them, see `session`.
 pub const MAX_SESSIONS: usize = 100_000;
 /// A session that was idle for this long can be replaced when the table is full.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
-/// Bytes of kept replies of all sessions of a group. Above it, the caller with the most bytes loses
-/// its least recently used session.
+/// Bytes of the cached replies of all sessions of a group. Above this limit, the least recently
+/// used session of the caller with the most bytes is evicted.
 pub const MAX_SESSION_REPLY_BYTES: usize = 64 * 1024 * 1024;
-/// Added to the size of each kept reply: its share of the row's key, and its entry in memory.
+/// Added to the size of each cached reply: its share of the row's key, and its entry in memory.
 pub const SESSION_REPLY_OVERHEAD_BYTES: usize = 64;
 
 /// Records in one delivery from an outbox.
-pub const MAX_OUTBOX_BATCH: usize = 256;
+pub const MAX_OUTBOX_BATCH_RECORDS: usize = 256;
 /// Bytes of one outbox record.
 pub const MAX_OUTBOX_RECORD_BYTES: usize = 2 * 1024 * 1024;
 
-const _: () = assert!(ENTRY_BYTES_SOFT < MAX_COMMAND_BYTES);
+const _: () = assert!(ENTRY_SOFT_LIMIT_BYTES < MAX_COMMAND_BYTES);
 const _: () = assert!(MAX_OUTBOX_RECORD_BYTES < MAX_COMMAND_BYTES);
 const _: () = assert!(MAX_COMMANDS_PER_ENTRY <= u16::MAX as usize);

@@ -33,7 +33,7 @@ impl MemoryStore {
     /// bug of the state machine.
     pub fn commit(&mut self, changes: &Rows) {
         for key in changes.added() {
-            assert!(!self.rows.contains_key(key), "a row is added that exists: {key:?}");
+            assert!(!self.rows.contains_key(key), "an added row already exists: {key:?}");
         }
         for (key, value) in changes.changes() {
             match value {
@@ -104,7 +104,7 @@ impl MemoryStore {
         from: &'a [u8],
         to: &'a [u8],
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Bytes)> {
-        // `BTreeMap::range` panics if the start is behind the end.
+        // `BTreeMap::range` panics if the start is after the end.
         let range = (Bound::Included(from), Bound::Excluded(to));
         (from < to).then(|| self.rows.range::<[u8], _>(range)).into_iter().flatten()
     }

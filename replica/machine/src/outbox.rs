@@ -17,7 +17,7 @@ use crate::Layout;
 use crate::contract::LoadError;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
 use crate::ids::{Destination, GroupId};
-use crate::limits::MAX_OUTBOX_BATCH;
+use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
 /// A target's reply to a delivery of records.
@@ -30,7 +30,7 @@ pub struct DeliveryReply {
     pub refused: Option<String>,
 }
 
-/// A record that waits in the outbox.
+/// A record in the outbox that its target has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingRecord {
     /// Its number in its stream.
@@ -39,7 +39,7 @@ pub struct PendingRecord {
     pub bytes: Bytes,
 }
 
-/// A stream with records that wait.
+/// The status of a stream with pending records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutboxStatus {
     /// The target group and the stream.
@@ -50,7 +50,7 @@ pub struct OutboxStatus {
     pub first: u64,
 }
 
-/// How far a stream is sent.
+/// The sender's position in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 struct SendPosition {
     next: u64,
@@ -67,7 +67,7 @@ impl SendPosition {
     }
 }
 
-/// How far a stream from another group is applied.
+/// The receiver's position in a stream from another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 struct ReceivePosition {
     epoch: u64,
@@ -117,7 +117,7 @@ impl Outbox {
         HostKey::OutboxStream { target }.put(position, rows);
     }
 
-    /// The streams with records that wait.
+    /// The streams with pending records.
     pub(crate) fn status(&self) -> Vec<OutboxStatus> {
         let status = |(target, position): (&Destination, &SendPosition)| OutboxStatus {
             target: *target,
@@ -131,7 +131,7 @@ impl Outbox {
         self.streams.values().any(|position| position.waiting() > 0)
     }
 
-    /// The first records that wait for `target`: at most [`MAX_OUTBOX_BATCH`] and `max_bytes`
+    /// The first pending records for `target`: at most [`MAX_OUTBOX_BATCH_RECORDS`] and `max_bytes`
     /// bytes, but at least one.
     pub(crate) fn records(
         &self,
@@ -147,7 +147,7 @@ impl Outbox {
         rows.scan(&from, &to, &mut |_, value| {
             total_bytes = total_bytes.saturating_add(value.len());
             let is_full = total_bytes > max_bytes && !records.is_empty();
-            if is_full || records.len() >= MAX_OUTBOX_BATCH {
+            if is_full || records.len() >= MAX_OUTBOX_BATCH_RECORDS {
                 return false;
             }
             records.push(PendingRecord { sequence, bytes: Bytes::copy_from_slice(value) });
@@ -204,8 +204,9 @@ impl Inbox {
     }
 }
 
-/// The row changes that begin a new epoch, for a group that was restored from a copy. The records
-/// that wait are numbered from 1. Their targets apply all of them, also those that arrived before.
+/// The row changes that begin a new epoch, for a group that was restored from a copy. Pending
+/// records are renumbered from 1. Their targets apply all of them, even those that they applied in
+/// the old epoch.
 pub fn restart_outbox(rows: &dyn RowSource) -> Result<Rows, LoadError> {
     let outbox = Outbox::load(rows)?;
     let mut changes = Rows::default();

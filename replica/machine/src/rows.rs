@@ -69,7 +69,7 @@ pub trait RowSource {
 /// A change to a message body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BodyChange {
-    /// Store these bytes. They are a slice of the log entry that brought them.
+    /// Store these bytes. They are a slice of the log entry that contained them.
     Keep(Bytes),
     /// The body is not needed any more.
     Drop,
@@ -133,8 +133,8 @@ pub struct Rows {
     declared_keys: DeclaredKeys,
     /// Few rows are written without being read.
     written: BTreeMap<SortKey, WrittenRow>,
-    /// Bodies are dropped before others are kept: one that was dropped can come back in the same
-    /// batch.
+    /// Deletions of bodies are committed before insertions, because a deleted body can be stored
+    /// again in the same batch.
     dropped_bodies: BTreeSet<BodyRef>,
     kept_bodies: BTreeMap<BodyRef, Bytes>,
     posts: Vec<(Destination, Bytes)>,
@@ -148,12 +148,12 @@ pub struct Rows {
 const VALUE_BUFFER_BYTES: usize = 64 * 1024;
 /// Estimated size of a value.
 const VALUE_BYTES: usize = 64;
-/// Size of a buffer for new rows. It is small, because one row that stays keeps the memory of all
-/// others in its buffer.
+/// Size of a buffer for new rows. It is small, because one long-lived row keeps its whole buffer
+/// allocated.
 const NEW_ROWS_BUFFER_BYTES: usize = 512;
 
 impl Rows {
-    /// Changes to rows that were read already.
+    /// An empty set of changes over rows that are already loaded.
     #[must_use]
     pub fn new(loaded: BTreeMap<Key, Option<Bytes>>) -> Self {
         let declared: Vec<_> =
@@ -339,7 +339,7 @@ impl Rows {
         }
     }
 
-    /// Stores a body. Its number is new, or that of a body that was dropped and comes back.
+    /// Stores a body. Its number is new, or that of a deleted body that is stored again.
     pub fn keep_body(&mut self, body: BodyRef, bytes: Bytes) {
         self.kept_bodies.insert(body, bytes);
     }
@@ -383,7 +383,7 @@ impl Rows {
         self.written.iter().filter(|(_, row)| row.is_new).map(|(key, _)| key.key())
     }
 
-    /// Changed bodies. One that was dropped and came back has two changes.
+    /// Changed bodies. A body that was deleted and stored again has two changes.
     pub fn bodies(&self) -> impl Iterator<Item = (BodyRef, BodyChange)> {
         let dropped = self.dropped_bodies.iter().map(|body| (*body, BodyChange::Drop));
         let kept = self.kept_bodies.iter();

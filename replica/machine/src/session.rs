@@ -4,9 +4,9 @@
 //! requests of unknown sessions, are rejected. A repeat must have the digest of the first request.
 //!
 //! A session belongs to the caller that opened it; other callers cannot use it. Callers share the
-//! table: each can have as many sessions as are free (the dynamic threshold of shared switch
-//! buffers, Choudhury and Hahne 1998). So one caller gets at most half of the table, and others
-//! find room.
+//! session table: a caller can open a session while it owns fewer sessions than the table has free
+//! slots (the dynamic threshold of shared switch buffers, Choudhury and Hahne 1998). So one caller
+//! gets at most half of the table, which leaves room for others.
 //!
 //! All replies to a session within one entry share a row, because a busy session has many commands
 //! in each entry. The row is deleted when its last reply leaves the window.
@@ -58,7 +58,7 @@ impl core::fmt::Display for SessionRefusal {
     }
 }
 
-/// What is stored of a session besides its replies.
+/// The stored fields of a session, without its replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 struct SessionRow {
     /// Requests below this number are too old.
@@ -70,7 +70,7 @@ struct SessionRow {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SessionState {
     row: SessionRow,
-    /// The kept replies, by request: the entry with the row of the reply.
+    /// For each cached reply, by sequence number: the log index in the key of its row.
     replies: BTreeMap<u64, LogIndex>,
     reply_rows: BTreeMap<LogIndex, ReplyRow>,
     /// Sum over `reply_rows`.
@@ -82,7 +82,7 @@ struct SessionState {
 struct ReplyRow {
     /// How many of its replies are in the window.
     live: usize,
-    /// Size for the limit of kept bytes, until the row is deleted.
+    /// Bytes that count towards [`MAX_SESSION_REPLY_BYTES`] until the row is deleted.
     bytes: usize,
 }
 
@@ -100,7 +100,7 @@ struct CachedReply {
     reply: Bytes,
 }
 
-/// What is known of a request before it is applied.
+/// The result of the duplicate check of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RequestStatus {
     New,
@@ -153,7 +153,8 @@ impl SessionTable {
         now: TimestampMs,
         rows: &mut Rows,
     ) -> Result<(), SessionRefusal> {
-        // The random id exists already. The session stays with its owner; the caller opens another.
+        // The random id is in use. The existing session keeps its owner, so requests of another
+        // caller are refused, and that caller opens a new session.
         if self.sessions.contains_key(&id) {
             return Ok(());
         }
@@ -193,7 +194,7 @@ impl SessionTable {
     }
 
     /// The reply to a repeated request. `row` reads the row with the key from [`Self::status`].
-    /// Within the entry of the first request the reply is not in that row yet.
+    /// If the first request is in the current entry, its reply is still in `unsaved`.
     pub(crate) fn cached_reply<'rows>(
         &self,
         request: RequestId,
@@ -212,7 +213,7 @@ impl SessionTable {
             .unwrap_or(Err(SessionRefusal::RequestTooOld))
     }
 
-    /// Keeps the reply to a request that was applied in entry `index`.
+    /// Caches the reply to a request that was applied in entry `index`.
     pub(crate) fn store_reply(
         &mut self,
         request: RequestId,
@@ -306,7 +307,7 @@ impl SessionState {
     }
 }
 
-/// The size of a row of replies for the limit of kept bytes.
+/// The bytes of a row of replies that count towards [`MAX_SESSION_REPLY_BYTES`].
 const fn reply_row_bytes(value_bytes: usize, replies: usize) -> usize {
     value_bytes.saturating_add(replies.saturating_mul(SESSION_REPLY_OVERHEAD_BYTES))
 }

@@ -20,7 +20,7 @@ impl Transaction<'_> {
     /// The number of the account's row in the batch. Invariant: the command declared it.
     fn row_of(&self, key: AccountKey) -> usize {
         let row = self.rows.index_of(rows::account(key).as_slice());
-        assert!(row.is_some(), "a command reads an account that it did not name");
+        assert!(row.is_some(), "a command reads an account that it did not declare");
         row.unwrap_or_default()
     }
 

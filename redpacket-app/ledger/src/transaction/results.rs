@@ -21,7 +21,7 @@ impl Transaction<'_> {
     pub(crate) fn result_slot(&mut self, key: IdempotencyKey) -> ResultSlot {
         let (bucket_key, last_byte) = rows::bucket(key);
         let row = self.rows.index_of(bucket_key.as_slice());
-        assert!(row.is_some(), "a command reads a result that it did not name");
+        assert!(row.is_some(), "a command reads a result that it did not declare");
         let row = row.unwrap_or_default();
         let bucket = self.cache.buckets.find(row, last_byte).unwrap_or_else(|| {
             let bucket = self.cache.buckets.load(row, last_byte, self.rows.get_at(row));
@@ -47,7 +47,8 @@ impl Transaction<'_> {
 
     /// The first result of `operation`, if its key was used before.
     ///
-    /// Refuses: `IdReused`, `AlreadyRefunded`, `OrderCancelled`, or as the first time.
+    /// Refuses: `IdReused`, `AlreadyRefunded`, `OrderCancelled`, or the stored refusal of the first
+    /// attempt.
     pub(crate) fn first_result(
         &self,
         slot: &ResultSlot,

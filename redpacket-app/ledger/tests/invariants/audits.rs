@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::limits::STATEMENT_ROW_LINES;
+use ledger::limits::STATEMENT_TAIL_LINES;
 use ledger::{
     Account, AccountKey, Currency, Discrepancy, Fen, HashedPage, IdempotencyKey, JournalEntry,
     JournalNumber, LedgerView, StoredTransfer, TransferId,
@@ -31,7 +31,7 @@ fn shard() -> Shard {
         shard.one(operation).expect("the operation succeeds");
     }
     // Enough lines for a row of the statement.
-    for id in 100..100 + u128::from(STATEMENT_ROW_LINES) {
+    for id in 100..100 + u128::from(STATEMENT_TAIL_LINES) {
         shard.one(transfer(id, ANN, SHOP, 1)).expect("Ann has enough");
     }
     shard
@@ -166,7 +166,10 @@ fn a_closed_account_with_money_is_found() {
 fn lost_rows_of_an_account_are_found() {
     let hold = TransferId(3);
     let deadline = |rows: &Rows| {
-        rows.keys().find(|key| key.first() == Some(&0x13)).cloned().expect("a hold waits")
+        rows.keys()
+            .find(|key| key.first() == Some(&0x13))
+            .cloned()
+            .expect("there is an active hold")
     };
     let statement = |rows: &Rows| {
         rows.keys().find(|key| key.first() == Some(&0x16)).cloned().expect("a statement has lines")

@@ -8,8 +8,8 @@ use machine::{Key, Layout, Reader, Writer};
 
 use crate::shard::{ANN, BEN, HERE, Shard, hex_of, hold, post, transfer};
 
-/// Changes a bucket of the idempotency keys of one caller. Each result is identified by the last
-/// byte of its key.
+/// Changes the bucket that contains the client's transfer `id`. Each result is identified by the
+/// last byte of its key.
 pub(crate) fn change(
     rows: &mut BTreeMap<Key, Bytes>,
     id: u128,
@@ -19,13 +19,13 @@ pub(crate) fn change(
     let row = rows.get_mut(&key).expect("the bucket is there");
     let (mut input, mut bucket) = (Reader::new(row.clone()), Vec::new());
     while input.left() > 0 {
-        let end = input.u8().expect("a name");
-        bucket.push((end, StoredTransfer::decode(&mut input).expect("the bucket decodes")));
+        let last_byte = input.u8().expect("the last byte of the key");
+        bucket.push((last_byte, StoredTransfer::decode(&mut input).expect("the bucket decodes")));
     }
     change(&mut bucket);
     let mut out = Writer::default();
-    for (end, stored) in bucket {
-        out.u8(end);
+    for (last_byte, stored) in bucket {
+        out.u8(last_byte);
         stored.encode(&mut out);
     }
     *row = out.finish();
@@ -54,7 +54,7 @@ fn results_of_neighbouring_ids_share_a_row() {
     assert_eq!(
         shard.one(hold(0x40, ANN, BEN, 30, 60_000)),
         Ok(Effect::Held),
-        "and it answers as before"
+        "a repeated hold gets its first result"
     );
     shard.check();
 }

@@ -64,7 +64,7 @@ impl ShardPair {
             first,
             records,
         });
-        DeliveryReply::from_bytes(&reply).expect("a delivery is answered in its layout")
+        DeliveryReply::from_bytes(&reply).expect("the delivery reply decodes")
     }
 
     fn acknowledge(&mut self, source: GroupId, upto: u64) {
@@ -111,7 +111,9 @@ fn other(group: GroupId) -> GroupId {
 #[test]
 fn a_credit_to_another_shard_is_applied_once() {
     let mut pair = ShardPair::new();
-    pair.at(THERE).one(add_pending(BEN, HERE, share(1, 1), 250)).expect("announced");
+    pair.at(THERE)
+        .one(add_pending(BEN, HERE, share(1, 1), 250))
+        .expect("the pending credit is added");
     for _ in 0..2 {
         assert_eq!(pair.send(HERE, 1, BEN, 250), Ok(Effect::Sent(JournalNumber(3))));
     }
@@ -175,7 +177,9 @@ fn a_credit_without_an_account_becomes_a_suspense_item_and_blocks_no_other() {
     assert_eq!(reasons, [Refusal::CreditUnknown, Refusal::CreditClosed, Refusal::CurrencyMismatch]);
     pair.check();
     let (number, _) = suspended[0];
-    pair.at(THERE).one(retry_credit(20, number.0, (SHOP, THERE))).expect("an operator lands it");
+    pair.at(THERE)
+        .one(retry_credit(20, number.0, (SHOP, THERE)))
+        .expect("the retry credits the account");
     assert_eq!(pair.at(THERE).balance(SHOP), 100);
     pair.check();
 }
@@ -318,7 +322,7 @@ fn a_cross_shard_transfer_is_applied_once_and_is_in_both_statements() {
 #[test]
 fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
     let mut pair = ShardPair::new();
-    pair.at(THERE).one(restrict(SHOP, 5, false)).expect("bounded");
+    pair.at(THERE).one(restrict(SHOP, 5, false)).expect("the maximum balance is set");
     let table = [
         (20, NOBODY, Refusal::CreditUnknown),
         (21, EVE, Refusal::CreditClosed),
@@ -330,7 +334,7 @@ fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
     }
     assert_eq!(pair.at(HERE).balance(ANN), 60);
     pair.deliver_all();
-    assert_eq!(pair.at(HERE).balance(ANN), 100, "all came back");
+    assert_eq!(pair.at(HERE).balance(ANN), 100, "all transfers were reversed");
     assert_eq!(
         (
             pair.at(HERE).host.machine().counts().suspense_items,
@@ -370,7 +374,7 @@ fn a_reversal_to_a_closed_account_becomes_a_suspense_item() {
     assert_eq!(found, [(PaymentId::Reversal(ledger::TransferId(20)), Refusal::CreditClosed)]);
     pair.check();
     let number = suspended[0].0.0;
-    pair.at(HERE).one(retry(31, number, BEN)).expect("an operator lands it");
+    pair.at(HERE).one(retry(31, number, BEN)).expect("the retry credits the account");
     pair.check();
 }
 
@@ -412,7 +416,7 @@ fn a_hold_pays_an_account_of_another_shard() {
     pair.check();
     pair.deliver_all();
     let (here, there) = (pair.at(HERE).available(ANN), pair.at(THERE).balance(BEN));
-    assert_eq!((here, there), (85, 15), "what was posted for nobody came back");
+    assert_eq!((here, there), (85, 15), "the posting to a missing account was reversed");
     pair.check();
 }
 
@@ -498,23 +502,23 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_fen_is_lost_or_made_between_shards(moves in prop::collection::vec(moves(), 1..40)) {
+    fn no_money_is_lost_or_created_between_shards(moves in prop::collection::vec(moves(), 1..40)) {
         let mut pair = ShardPair::new();
         let mut numbers = 0_u32..;
         for item in moves {
             match item {
                 Move::Send { source, account, fen } => {
-                    let number = numbers.next().expect("endless");
+                    let number = numbers.next().expect("the range is unbounded");
                     let answer = pair.send(source, number, account, fen);
                     prop_assert!(matches!(answer, Ok(Effect::Sent(_)) | Err(Refusal::InsufficientEscrow)));
                 }
                 Move::CrossShardTransfer { source, account, fen } => {
-                    let id = u128::from(numbers.next().expect("endless")) + 1_000;
+                    let id = u128::from(numbers.next().expect("the range is unbounded")) + 1_000;
                     let answer = pair.at(source).one(cross_shard_transfer(id, ANN, account, other(source), fen));
                     prop_assert!(matches!(answer, Ok(Effect::Sent(_)) | Err(Refusal::InsufficientFunds)));
                 }
                 Move::PostHold { source, account, fen } => {
-                    let id = u128::from(numbers.next().expect("endless")) + 1_000;
+                    let id = u128::from(numbers.next().expect("the range is unbounded")) + 1_000;
                     let hold = hold_for(id, ANN, (account, other(source)), fen, 1_000);
                     if pair.at(source).one(hold).is_ok() {
                         let credit = AccountKey::Clearing(other(source), Currency::CNY);

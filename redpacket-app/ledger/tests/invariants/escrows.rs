@@ -13,7 +13,7 @@ use crate::shard::{
 };
 
 #[test]
-fn a_packet_is_paid_and_announced_once() {
+fn a_packet_is_paid_once_and_sends_one_record() {
     let mut shard = Shard::with_accounts(HERE);
     for _ in 0..3 {
         assert_eq!(shard.one(pay(2, 1, ANN, 400)), booked(2));
@@ -34,17 +34,17 @@ fn a_packet_is_paid_and_announced_once() {
     };
     let found = |shard: &Shard| shard.view().paid_packet(PacketId(1)).expect("its rows decode");
     assert_eq!(found(&shard), Some(paid.clone()));
-    shard.one(credit(share(1, 1), ANN, BEN, HERE, 100)).expect("the credit lands");
+    shard.one(credit(share(1, 1), ANN, BEN, HERE, 100)).expect("the credit is booked");
     paid.left = Fen(300);
     assert_eq!(found(&shard), Some(paid));
     shard.check();
-    shard.one(refund(1, ANN, 300)).expect("the rest goes back");
-    assert_eq!(found(&shard), None, "nothing is kept of a packet that is over");
+    shard.one(refund(1, ANN, 300)).expect("the rest is refunded");
+    assert_eq!(found(&shard), None, "the row of an empty packet is deleted");
     shard.check();
 }
 
 #[test]
-fn an_unpaid_order_is_cancelled_for_ever() {
+fn an_unpaid_order_is_cancelled_permanently() {
     let mut shard = Shard::with_accounts(HERE);
     shard.one(pay(2, 1, ANN, 400)).expect("the packet is paid");
     assert_eq!(shard.one(settle(2)), booked(2));
@@ -65,7 +65,7 @@ fn shares_are_credited_and_the_rest_is_refunded_once() {
     assert_eq!(
         shard.one(credit(share(1, 2), ANN, ANN, HERE, 50)),
         booked(4),
-        "a sender may open his own packet"
+        "the payer can claim a share"
     );
     assert_eq!(shard.one(refund(1, ANN, 150)), booked(5));
     assert_eq!(shard.one(refund(1, ANN, 150)), booked(5));
@@ -92,8 +92,8 @@ fn old_paid_packets_are_read_in_pages() {
         shard.one(pay(packet + 100, packet, ANN, 50)).expect("the packet is paid");
     }
     let until = TimestampMs(shard.now - 10);
-    shard.one(refund(2, ANN, 50)).expect("all of it goes back");
-    shard.one(credit(share(3, 1), ANN, BEN, HERE, 20)).expect("the credit lands");
+    shard.one(refund(2, ANN, 50)).expect("the packet is refunded");
+    shard.one(credit(share(3, 1), ANN, BEN, HERE, 20)).expect("the credit is booked");
     let (mut after, mut found) = (None, Vec::new());
     for part in 1..=3 {
         let (old, last) = shard.view().paid_packets(after, until, 2).expect("its rows decode");
@@ -112,7 +112,7 @@ fn old_paid_packets_are_read_in_pages() {
 fn transfer_ids_and_packet_ids_do_not_collide() {
     let mut shard = Shard::with_accounts(HERE);
     let (order, packet) = (2, 2);
-    shard.one(transfer(2, ANN, BEN, 1)).expect("an id of its own space");
+    shard.one(transfer(2, ANN, BEN, 1)).expect("each kind of id has its own key space");
     assert_eq!(shard.one(pay(order, packet, ANN, 10)), booked(3));
     assert_eq!(shard.one(credit(share(packet, 2), ANN, BEN, HERE, 5)), booked(4));
     assert_eq!(shard.one(refund(packet, ANN, 5)), booked(5));
@@ -143,12 +143,12 @@ fn a_pending_credit_is_in_the_index_until_it_is_booked() {
         [pending_key(BEN, HERE, share(1, 2)), pending_key(BEN, HERE, share(1, 1))],
         "the oldest first"
     );
-    shard.one(credit(share(1, 2), ANN, BEN, HERE, 100)).expect("the credit lands");
+    shard.one(credit(share(1, 2), ANN, BEN, HERE, 100)).expect("the credit is booked");
     assert_eq!(keys(&shard), [pending_key(BEN, HERE, share(1, 1))]);
     assert_eq!(
         shard.one(add_pending(BEN, HERE, share(1, 2), 100)),
         booked(3),
-        "a late announcement enters nothing"
+        "a booked credit is not added to the index"
     );
     assert_eq!(keys(&shard).len(), 1);
     assert_eq!(shard.host.machine().counts().pending_credits, 1);
@@ -175,7 +175,7 @@ fn a_suspense_item_can_be_retried_once() {
     assert_eq!(shard.host.machine().counts().suspense_items, 2);
     shard.check();
     assert_eq!(shard.one(retry(20, 3, NOBODY)), refused(Refusal::CreditUnknown));
-    shard.one(open(NOBODY, ledger::Currency::CNY)).expect("the account is opened at last");
+    shard.one(open(NOBODY, ledger::Currency::CNY)).expect("the account is opened");
     assert_eq!(shard.one(retry(20, 3, NOBODY)), booked(5));
     assert_eq!(shard.one(retry(20, 3, NOBODY)), booked(5));
     assert_eq!(shard.one(retry(21, 3, NOBODY)), refused(Refusal::SuspenseItemUnknown));

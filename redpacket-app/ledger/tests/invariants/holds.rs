@@ -24,12 +24,12 @@ fn held_money_is_not_available_and_can_be_posted_in_part() {
         Ok(Effect::Held),
         "a repeat is answered as before"
     );
-    let made =
+    let stored =
         shard.view().transfer(IdempotencyKey::Client(TransferId(2))).expect("transfer rows decode");
     assert_eq!(
-        made.map(|made| made.effect),
+        stored.map(|stored| stored.effect),
         Some(Effect::Posted(JournalNumber(2))),
-        "and it is known what became of it"
+        "the stored effect refers to the posting"
     );
     assert_eq!(shard.one(post(5, 2, ANN, BEN, None)), refused(Refusal::HoldEnded));
     assert_eq!(shard.one(void(6, 2, ANN, BEN)), refused(Refusal::HoldEnded));
@@ -39,14 +39,14 @@ fn held_money_is_not_available_and_can_be_posted_in_part() {
 #[test]
 fn incoming_holds_count_towards_the_highest_balance() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(restrict(BEN, 100, false)).expect("bounded");
+    shard.one(restrict(BEN, 100, false)).expect("the maximum balance is set");
     assert_eq!(shard.one(hold(2, ANN, BEN, 60, 1_000)), Ok(Effect::Held));
     assert_eq!(shard.one(transfer(3, ANN, BEN, 41)), refused(Refusal::MaxBalanceExceeded));
     assert_eq!(shard.one(hold(7, ANN, BEN, 41, 1_000)), refused(Refusal::MaxBalanceExceeded));
     assert_eq!(shard.one(transfer(8, ANN, BEN, 40)), booked(2));
-    assert_eq!(shard.one(post(4, 2, ANN, BEN, None)), booked(3), "what is held has its place");
+    assert_eq!(shard.one(post(4, 2, ANN, BEN, None)), booked(3), "the hold reserved room");
     assert_eq!(shard.one(transfer(5, ANN, BEN, 1)), refused(Refusal::MaxBalanceExceeded));
-    shard.one(restrict(BEN, 0, false)).expect("unbounded");
+    shard.one(restrict(BEN, 0, false)).expect("the maximum balance is removed");
     assert_eq!(shard.one(transfer(6, ANN, BEN, 1)), booked(4));
     shard.check();
 }
@@ -100,7 +100,7 @@ fn a_frozen_account_pays_only_earlier_holds() {
     assert_eq!(shard.one(hold(6, ANN, BEN, 1, 1_000)), refused(Refusal::DebitFrozen));
     assert_eq!(shard.one(post(4, 2, ANN, BEN, Some(10))), booked(2));
     assert_eq!(shard.one(transfer(5, BEN, ANN, 10)), booked(3), "it may be credited");
-    shard.one(restrict(ANN, 0, false)).expect("freed");
+    shard.one(restrict(ANN, 0, false)).expect("unfrozen");
     assert_eq!(shard.one(transfer(7, ANN, BEN, 1)), booked(4));
     shard.check();
 }
@@ -124,7 +124,7 @@ fn a_hold_expires_by_the_entry_time_and_a_tick_releases_the_money() {
     assert_eq!(shard.tick(), 0);
     shard.now += 1;
     assert_eq!(shard.one(post(4, 2, ANN, BEN, None)), refused(Refusal::HoldEnded));
-    assert_eq!(shard.available(ANN), 150, "not free before the tick");
+    assert_eq!(shard.available(ANN), 150, "the money is held until the tick");
     shard.check();
     assert_eq!(shard.tick(), 1);
     assert_eq!(shard.available(ANN), 950);
@@ -146,7 +146,7 @@ fn a_tick_skips_holds_that_have_not_expired() {
         credit: AccountKey::Customer(AccountId(credit)),
     };
     let early = Command::Tick(vec![due(2, ANN, BEN)]);
-    assert_eq!(shard.run(&early), ReplyBody::Ticked(0), "not due by the entry's stamp");
+    assert_eq!(shard.run(&early), ReplyBody::Ticked(0), "the hold has not expired yet");
     shard.now += 1_000;
     let wrong = Command::Tick(vec![due(2, ANN, SHOP), due(9, ANN, BEN)]);
     assert_eq!(shard.run(&wrong), ReplyBody::Ticked(0));

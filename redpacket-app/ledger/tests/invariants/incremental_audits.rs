@@ -118,7 +118,7 @@ impl RowSource for Counting<'_> {
                 let page = HashedPage::from_bytes(&Bytes::copy_from_slice(value))
                     .expect("the page decodes");
                 self.postings
-                    .set(self.postings.get() + page.entries().expect("its entries do").len());
+                    .set(self.postings.get() + page.entries().expect("the entries decode").len());
             }
             visit(key, value)
         })
@@ -203,7 +203,7 @@ proptest! {
         let mut ids = 1_000_u128..;
         for (what, count) in items {
             for _ in 0..count {
-                let id = ids.next().expect("endless");
+                let id = ids.next().expect("the range is unbounded");
                 let answer = match what {
                     0 => shard.one(fund(id, ANN, 5)),
                     1 => shard.one(transfer(id, ANN, BEN, 1)),

@@ -166,7 +166,7 @@ impl Model {
         }
     }
 
-    /// Checks that the account can receive the amount, including its pending credits.
+    /// Checks that the account can receive the amount, including its incoming holds.
     fn fits(&self, account: u128, amount: Fen) -> Result<(), Refusal> {
         let max_balance = self
             .max_balances

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use ledger::limits::{
-    MAX_AMOUNT_FEN, MAX_CODE, MAX_ORDER_MS, MAX_ORDER_NUMBER_BYTES, MAX_PASSWORD_HASH_BYTES,
+    MAX_AMOUNT_FEN, MAX_CODE, MAX_ORDER_LIFETIME_MS, MAX_ORDER_NUMBER_BYTES,
+    MAX_PASSWORD_HASH_BYTES,
 };
 use ledger::{
     AccountId, Command, Currency, Effect, EntryKind, Fen, JournalNumber, LedgerRecord, Money,
@@ -22,7 +23,7 @@ use crate::shard::{
 const DONE: OperationResult = Ok(Effect::Opened);
 const CLOSED: OperationResult = Ok(Effect::Closed);
 /// The destination of order events.
-const OF_ORDERS: Destination = Destination { group: GroupId::OUTSIDE, stream: ORDER_EVENTS };
+const ORDER_STREAM: Destination = Destination { group: GroupId::OUTSIDE, stream: ORDER_EVENTS };
 const AT_SHOP: (u128, GroupId) = (SHOP, HERE);
 const BY_ANN: (u128, GroupId) = (ANN, HERE);
 
@@ -129,7 +130,7 @@ fn refused_order_operations_change_nothing() {
         (with_long_number(place(9, NOBODY, MAX_AMOUNT_FEN + 1)), R::AmountTooLarge),
         (with_lifetime(with_long_number(place(9, NOBODY, 1)), 0), R::DetailsTooLarge),
         (with_lifetime(place(9, NOBODY, 1), 0), R::HoldTimeInvalid),
-        (with_lifetime(place(9, NOBODY, 1), MAX_ORDER_MS + 1), R::HoldTimeInvalid),
+        (with_lifetime(place(9, NOBODY, 1), MAX_ORDER_LIFETIME_MS + 1), R::HoldTimeInvalid),
         (place(9, NOBODY, 1), R::AccountUnknown),
         (place(9, EVE, 1), R::AccountClosed),
         (place(9, DAN, 1), R::CurrencyMismatch),
@@ -199,8 +200,8 @@ fn frozen_accounts_neither_pay_nor_refund_orders() {
     assert_eq!(shard.one(pay_order(20, 2, ANN, AT_SHOP, 200)), refused(Refusal::DebitFrozen));
     shard.one(restrict(SHOP, 0, true)).expect("frozen");
     assert_eq!(shard.one(refund_order(21, 1, SHOP, BY_ANN, 1)), refused(Refusal::DebitFrozen));
-    shard.one(restrict(ANN, 0, false)).expect("freed");
-    shard.one(restrict(SHOP, 250, false)).expect("bounded");
+    shard.one(restrict(ANN, 0, false)).expect("unfrozen");
+    shard.one(restrict(SHOP, 250, false)).expect("the maximum balance is set");
     assert_eq!(
         shard.one(pay_order(20, 2, ANN, AT_SHOP, 200)),
         refused(Refusal::MaxBalanceExceeded)
@@ -237,7 +238,8 @@ fn an_order_is_placed_and_paid_once() {
         at: TimestampMs(1_020),
         number: Bytes::from_static(b"1"),
     };
-    let events = shard.host.outbox_records(OF_ORDERS, 1 << 20, &shard.store).expect("records read");
+    let events =
+        shard.host.outbox_records(ORDER_STREAM, 1 << 20, &shard.store).expect("records read");
     assert_eq!(
         events.iter().map(|record| record.bytes.clone()).collect::<Vec<_>>(),
         [event.to_bytes()]
@@ -328,7 +330,7 @@ fn a_refund_to_a_closed_account_becomes_a_suspense_item() {
     );
     assert_eq!(refunded(&shard, 1), Some(1_000));
     shard.check();
-    shard.one(retry(24, 5, BEN)).expect("an operator lands it");
+    shard.one(retry(24, 5, BEN)).expect("the retry credits the account");
     assert_eq!(shard.balance(BEN), 700);
     shard.check();
 }
@@ -360,7 +362,7 @@ fn an_order_is_paid_once_from_another_shard() {
     let OrderState::Paid(paid) = order(pair.at(THERE), 1).state else { panic!("it is paid") };
     assert_eq!((paid.payer, paid.from), (AccountId(ANN), HERE));
     // Then refund to an account at its maximum balance, and to a closed account.
-    pair.at(HERE).one(restrict(ANN, 1, false)).expect("bounded");
+    pair.at(HERE).one(restrict(ANN, 1, false)).expect("the maximum balance is set");
     let by_ann = (ANN, HERE);
     assert!(matches!(
         pair.at(THERE).one(refund_order(21, 1, SHOP, by_ann, 30)),
@@ -369,7 +371,7 @@ fn an_order_is_paid_once_from_another_shard() {
     pair.deliver_all();
     assert_eq!(pair.at(HERE).balance(ANN), 590);
     pair.check();
-    pair.at(HERE).one(crate::shard::refund(1, ANN, 900)).expect("the packet goes back");
+    pair.at(HERE).one(crate::shard::refund(1, ANN, 900)).expect("the packet is refunded");
     pair.at(HERE).one(withdraw(30, ANN, 1_490)).expect("all of it");
     pair.at(HERE).one(Operation::CloseAccount(AccountId(ANN))).expect("closed");
     assert!(matches!(
@@ -446,7 +448,8 @@ fn commands_records_and_rows_have_golden_bytes() {
         found.push(hex(&command));
     }
     let mut shard = shard();
-    for record in shard.host.outbox_records(OF_ORDERS, 1 << 20, &shard.store).expect("records read")
+    for record in
+        shard.host.outbox_records(ORDER_STREAM, 1 << 20, &shard.store).expect("records read")
     {
         assert!(LedgerRecord::from_bytes(&record.bytes).is_ok());
         found.push(crate::shard::hex_of(&record.bytes));
@@ -502,7 +505,7 @@ proptest! {
         }
         pair.check();
         let all = ledger::reconcile(&pair.shards.iter().map(|(group, shard)| (*group, shard.audit().summary)).collect());
-        prop_assert!(all.in_transit.is_empty(), "nothing sticks between the shards");
+        prop_assert!(all.in_transit.is_empty(), "no payment is left in transit");
     }
 }
 

@@ -19,7 +19,7 @@ fn begin(shard: &mut Shard, account: u128, scope: u128) -> OperationResult {
 fn delays_grow_until_a_password_matches() {
     let mut shard = Shard::with_accounts(HERE);
     let locked = refused(Refusal::PasswordLocked);
-    for round in ["first", "after a right one"] {
+    for round in ["first", "after a correct password"] {
         // Concurrent checks share one count.
         let at_once = vec![(false, Operation::BeginPasswordCheck(check(ANN, 0))); 7];
         let answers = shard.batch(at_once);
@@ -27,7 +27,7 @@ fn delays_grow_until_a_password_matches() {
         assert!(answers[..free].iter().all(|answer| *answer == COUNTED), "{round}: {answers:?}");
         assert!(answers[free..].iter().all(|answer| *answer == locked), "{round}: {answers:?}");
         assert_eq!(begin(&mut shard, ANN, 1), COUNTED, "another scope has its own count");
-        assert_eq!(begin(&mut shard, BEN, 0), COUNTED, "so has another account");
+        assert_eq!(begin(&mut shard, BEN, 0), COUNTED, "another account has its own count");
         let [.., longest] = PASSWORD_DELAYS_MS;
         for delay in PASSWORD_DELAYS_MS.into_iter().chain([longest, longest]) {
             shard.now += delay - 1;

@@ -188,7 +188,7 @@ proptest! {
     }
 
     #[test]
-    fn an_operation_names_no_more_rows_than_allowed(operation in operations()) {
+    fn an_operation_declares_no_more_rows_than_allowed(operation in operations()) {
         let mut keys = Vec::new();
         Shard::empty(HERE).host.machine().keys(&Command::Single(operation), &mut keys);
         prop_assert!(keys.len() <= MAX_KEYS_PER_OPERATION, "{:?}", keys);
@@ -202,7 +202,7 @@ proptest! {
         let bytes = command.to_bytes();
         prop_assert_eq!(Command::from_bytes(&bytes), Ok(command));
         for end in 0..bytes.len() {
-            prop_assert!(Command::from_bytes(&bytes.slice(..end)).is_err(), "a torn command is no command");
+            prop_assert!(Command::from_bytes(&bytes.slice(..end)).is_err(), "truncated command");
         }
     }
 

@@ -300,7 +300,7 @@ fn currencies_and_pending_credits_are_limited() {
     assert_eq!(shard.one(add_pending(BEN, THERE, share(7, 0), 2)), refused(Refusal::IdReused));
     shard
         .one(Operation::RemovePendingCredit(crate::shard::pending_key(BEN, THERE, share(7, 0))))
-        .expect("a claim can be forgotten");
+        .expect("the pending credit is removed");
     assert_eq!(shard.one(one_more), Ok(ledger::Effect::PendingCreditAdded));
     shard.check();
 }

@@ -68,7 +68,7 @@ impl Shard {
         let now = TimestampMs(self.now);
         self.store
             .run(&mut self.host, LogIndex(self.index), now, command)
-            .expect("a command survives its layout")
+            .expect("the command and its reply decode")
     }
 
     pub(crate) fn one(&mut self, operation: Operation) -> OperationResult {
@@ -246,7 +246,7 @@ pub(crate) fn cross_shard_transfer(
     fen: i64,
 ) -> Operation {
     let Operation::Transfer(transfer) = transfer(id, debit, credit, fen) else {
-        panic!("a transfer is one")
+        panic!("wrong operation type")
     };
     Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_group })
 }

@@ -52,7 +52,7 @@ fn repeats_and_refunds_do_not_change_the_spent_amount() {
         assert_eq!(shard.one(pay(11, 11, ANN, 50)), booked(2));
     }
     assert_eq!(spent(&shard, ANN), 50);
-    shard.one(refund(11, ANN, 50)).expect("it goes back");
+    shard.one(refund(11, ANN, 50)).expect("the refund succeeds");
     assert_eq!(shard.one(pay(12, 12, ANN, 11)), refused(Refusal::DayLimit));
     // A refused payment can succeed on another day, because its order was not used up.
     shard.now += 48 * HOUR;
@@ -64,7 +64,7 @@ fn repeats_and_refunds_do_not_change_the_spent_amount() {
 #[test]
 fn a_reversed_payment_does_not_count() {
     let mut pair = ShardPair::new();
-    pair.at(THERE).one(restrict(SHOP, 1, false)).expect("bounded");
+    pair.at(THERE).one(restrict(SHOP, 1, false)).expect("the maximum balance is set");
     for order in 1..=3 {
         pair.at(THERE).one(place(order, SHOP, 80)).expect("placed");
     }
@@ -72,13 +72,13 @@ fn a_reversed_payment_does_not_count() {
     let here = pair.at(HERE);
     here.now = MIDNIGHT + 23 * HOUR;
     here.one(fund(50, ANN, 1_000)).expect("funded");
-    here.one(order(11, 1)).expect("sent before there is a limit, which does not count it");
+    here.one(order(11, 1)).expect("sent before the limit is set, so it does not count");
     here.one(limit(ANN, 0, 100)).expect("the limit is set");
     here.one(order(12, 2)).expect("sent");
     here.one(pay(13, 13, ANN, 5)).expect("paid");
     assert_eq!((spent(here, ANN), here.one(order(14, 3))), (85, refused(Refusal::DayLimit)));
     pair.deliver_all();
-    assert_eq!(spent(pair.at(HERE), ANN), 5, "both came back, and one of them was counted");
+    assert_eq!(spent(pair.at(HERE), ANN), 5, "both were reversed; only one had counted");
     pair.at(HERE).one(order(14, 3)).expect("the limit has room again");
     // A payment reversed on the next day does not count for that day.
     pair.at(HERE).now += 2 * HOUR;
@@ -93,18 +93,18 @@ fn a_payment_whose_packet_was_never_created_does_not_count() {
     let mut shard = Shard::with_accounts(HERE);
     shard.one(limit(ANN, 0, 60)).expect("the limit is set");
     shard.one(pay(11, 11, ANN, 60)).expect("paid");
-    let Operation::RefundPacket(back) = refund(11, ANN, 60) else { panic!("it is one") };
+    let Operation::RefundPacket(back) = refund(11, ANN, 60) else { panic!("wrong operation type") };
     shard
         .one(Operation::RefundPacket(RefundPacket { is_undone: true, ..back }))
-        .expect("it goes back");
+        .expect("the refund succeeds");
     assert_eq!((spent(&shard, ANN), shard.balance(ANN)), (0, 1_000));
     shard.check();
 }
 
 #[test]
-fn a_limit_applies_to_packets_only_and_can_be_removed() {
+fn a_limit_ignores_transfers_holds_and_withdrawals_and_can_be_removed() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(11, 11, ANN, 100)).expect("without a limit anything goes");
+    shard.one(pay(11, 11, ANN, 100)).expect("there is no limit yet");
     assert_eq!(shard.one(limit(ANN, 10, 10)), Ok(Effect::Updated));
     for other in [
         transfer(20, ANN, BEN, 100),
@@ -112,18 +112,18 @@ fn a_limit_applies_to_packets_only_and_can_be_removed() {
         withdraw(22, ANN, 100),
         fund(23, ANN, 100),
     ] {
-        shard.one(other).expect("it is no packet");
+        shard.one(other).expect("the limit does not apply to this operation");
     }
     assert_eq!(shard.one(pay(12, 12, ANN, 11)), refused(Refusal::PaymentLimit));
-    shard.one(pay(12, 12, ANN, 10)).expect("just as much as it may");
+    shard.one(pay(12, 12, ANN, 10)).expect("exactly the limit is allowed");
     shard.one(limit(ANN, 0, 15)).expect("another limit");
     assert_eq!(
         shard.one(pay(13, 13, ANN, 6)),
         refused(Refusal::DayLimit),
-        "what was paid today stays paid"
+        "today's payments count towards the new limit"
     );
     shard.one(limit(ANN, 0, 0)).expect("no limit any more");
-    shard.one(pay(13, 13, ANN, 300)).expect("anything goes");
+    shard.one(pay(13, 13, ANN, 300)).expect("there is no limit");
     shard.check();
 }
 
@@ -142,7 +142,9 @@ fn a_failed_chain_does_not_count() {
 
 #[test]
 fn the_command_and_the_row_have_golden_bytes() {
-    let Operation::SetSpendingLimit(body) = limit(ANN, 5, 6) else { panic!("it is one") };
+    let Operation::SetSpendingLimit(body) = limit(ANN, 5, 6) else {
+        panic!("wrong operation type")
+    };
     let command = Command::Single(Operation::SetSpendingLimit(body));
     assert_eq!(hex(&command), format!("12{}010a010c00", "0".repeat(31) + "1"));
     assert_eq!(Command::from_bytes(&command.to_bytes()), Ok(command));

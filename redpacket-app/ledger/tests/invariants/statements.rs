@@ -1,6 +1,6 @@
 //! Account statements and reads of the journal.
 
-use ledger::limits::{MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_ROW_LINES};
+use ledger::limits::{MAX_JOURNAL_PAGE_ENTRIES, STATEMENT_TAIL_LINES};
 use ledger::{
     AccountId, Command, EntryKind, Fen, JournalNumber, ReplyBody, StatementOrder, StatementQuery,
 };
@@ -35,7 +35,7 @@ fn pages_of_a_statement_contain_each_entry_once() {
     let mut shard = Shard::with_accounts(HERE);
     for id in 2..7 {
         shard.one(transfer(id, ANN, BEN, 10)).expect("paid");
-        shard.one(transfer(id + 100, BEN, SHOP, 1)).expect("none of Ann's affair");
+        shard.one(transfer(id + 100, BEN, SHOP, 1)).expect("a transfer that does not involve Ann");
     }
     let all = [
         (1, 1_000, 1_000),
@@ -65,7 +65,7 @@ fn pages_of_a_statement_contain_each_entry_once() {
     let nobody = shard
         .view()
         .statement(AccountId(99), &StatementQuery { limit: 5, ..StatementQuery::default() })
-        .expect("no rows decode");
+        .expect("an empty read succeeds");
     assert_eq!((nobody.lines.len(), nobody.next), (0, None));
 }
 
@@ -78,7 +78,7 @@ fn the_journal_is_read_in_ranges_with_hashes() {
     let page = shard.view().journal(JournalNumber(3), 2).expect("journal rows decode");
     assert_eq!(page.entries.iter().map(|(number, _)| number.0).collect::<Vec<_>>(), [3, 4]);
     assert_eq!(page.hashes.iter().map(|(last, _)| last.0).collect::<Vec<_>>(), [3, 4]);
-    let none = shard.view().journal(JournalNumber(30), 2).expect("no rows decode");
+    let none = shard.view().journal(JournalNumber(30), 2).expect("an empty read succeeds");
     assert!(none.entries.is_empty() && none.hashes.is_empty());
 }
 
@@ -108,7 +108,7 @@ fn a_statement_is_filtered_by_time_and_kind() {
     let shard = busy(20);
     let all = pages(&shard, StatementOrder::OldestFirst, 1_000).concat();
     assert_eq!(all.len(), 121);
-    assert!(all.len() > 2 * usize::from(STATEMENT_ROW_LINES), "the statement has rows of its own");
+    assert!(all.len() > 2 * usize::from(STATEMENT_TAIL_LINES), "the statement has rows of its own");
     let of_kind = |kind| {
         let query = StatementQuery { kinds: vec![kind], limit: 7, ..StatementQuery::default() };
         query_pages(&shard, &query)
@@ -180,7 +180,7 @@ proptest! {
         for (count, pause, what) in batches {
             shard.now += pause;
             let items = (0..count).map(|_| {
-                let id = ids.next().expect("endless");
+                let id = ids.next().expect("the range is unbounded");
                 (false, match what { 0 => fund(id, ANN, 3), 1 => transfer(id, ANN, BEN, 1), _ => transfer(id, BEN, SHOP, 1) })
             });
             shard.batch(items.collect());

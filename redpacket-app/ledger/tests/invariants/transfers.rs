@@ -76,7 +76,7 @@ fn a_first_attempt_is_final_only_without_pending_credits() {
     let (short, pending) = (Refusal::InsufficientFunds, Refusal::CreditsPending);
     assert_eq!(shard.run(&first(transfer(2, BEN, ANN, 10))), one(refused(short)));
     shard.one(pay(3, 1, ANN, 30)).expect("paid");
-    shard.one(add_pending(BEN, HERE, share(1, 1), 30)).expect("announced");
+    shard.one(add_pending(BEN, HERE, share(1, 1), 30)).expect("the pending credit is added");
     assert_eq!(shard.run(&first(transfer(2, BEN, ANN, 10))), one(refused(short)), "a repeat");
     assert_eq!(shard.run(&first(transfer(4, BEN, ANN, 10))), one(refused(pending)));
     assert_eq!(shard.run(&first(transfer(5, BEN, ANN, 10))), one(refused(pending)));
@@ -228,8 +228,10 @@ fn counts_and_sums_follow_the_rows() {
     shard.one(pay(2, 1, ANN, 100)).expect("the packet is paid");
     let machine = shard.host.machine();
     assert_eq!((machine.counts().accounts, machine.counts().packets), (5, 1));
-    let (_, sums) =
-        machine.sums().find(|(currency, _)| *currency == Currency::CNY).expect("yuan are kept");
+    let (_, sums) = machine
+        .sums()
+        .find(|(currency, _)| *currency == Currency::CNY)
+        .expect("there are sums for yuan");
     assert_eq!((sums.issue, sums.customers, sums.escrow, sums.total()), (-1_000, 900, 100, 0));
     let credit = crate::shard::credit(share(1, 1), ANN, BEN, HERE, 100);
     assert_eq!(shard.one(credit), Ok(Effect::Booked(JournalNumber(3))));

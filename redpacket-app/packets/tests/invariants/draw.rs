@@ -10,8 +10,8 @@ fn draw_all(total: i64, shares: u16, seed: u64) -> Vec<i64> {
     let mut drawn = Vec::new();
     for rest in (1..=shares).rev() {
         let fen = draw_lucky(left, rest, seed.wrapping_mul(31).wrapping_add(u64::from(rest)));
-        let (least, most) = bounds(left, rest);
-        assert!(least <= fen && fen <= most, "{fen} of {left} for {rest}");
+        let (min, max) = bounds(left, rest);
+        assert!(min <= fen && fen <= max, "{fen} of {left} for {rest}");
         left = left.minus(fen);
         drawn.push(fen.0);
     }
@@ -26,8 +26,8 @@ proptest! {
         part in 0_i64..=1_000_000,
         seed: u64,
     ) {
-        let (least, most) = (i64::from(shares), i64::from(shares) * MAX_SHARE_FEN);
-        let total = least + (most - least) * part / 1_000_000;
+        let (min, max) = (i64::from(shares), i64::from(shares) * MAX_SHARE_FEN);
+        let total = min + (max - min) * part / 1_000_000;
         let drawn = draw_all(total, shares, seed);
         prop_assert_eq!(drawn.iter().sum::<i64>(), total);
         prop_assert!(drawn.iter().all(|fen| (1..=MAX_SHARE_FEN).contains(fen)));
@@ -49,10 +49,10 @@ fn bounds_leave_a_valid_rest_for_the_other_shares() {
         (2_000_000, 100, 20_000, 20_000),
         (1_990_000, 100, 10_000, 20_000),
     ];
-    for (left, shares, least, most) in table {
+    for (left, shares, min, max) in table {
         assert_eq!(
             bounds(Fen(left), shares),
-            (Fen(least), Fen(most)),
+            (Fen(min), Fen(max)),
             "{left} fen in {shares} shares"
         );
     }
@@ -61,15 +61,15 @@ fn bounds_leave_a_valid_rest_for_the_other_shares() {
 #[test]
 fn a_draw_is_uniform_within_its_bounds() {
     // 100 fen in 10 shares: 1..=20, so each amount is expected 10,000 times in 200,000 draws.
-    let mut seen = [0_u32; 21];
+    let mut histogram = [0_u32; 21];
     for seed in 0..200_000_u64 {
         let fen = draw_lucky(Fen(100), 10, seed);
-        seen[usize::try_from(fen.0).expect("a draw is positive")] += 1;
+        histogram[usize::try_from(fen.0).expect("a draw is positive")] += 1;
     }
-    assert_eq!(seen[0], 0);
+    assert_eq!(histogram[0], 0);
     let expected = 10_000.0;
     let chi_squared: f64 =
-        seen[1..].iter().map(|count| (f64::from(*count) - expected).powi(2) / expected).sum();
+        histogram[1..].iter().map(|count| (f64::from(*count) - expected).powi(2) / expected).sum();
     // 19 degrees of freedom: a fair generator exceeds 43.8 once in a thousand runs.
     assert!(chi_squared < 43.8, "chi squared {chi_squared}");
 }
@@ -85,10 +85,13 @@ fn every_share_has_the_same_mean() {
             }
         }
         let mean = total / i64::from(shares);
-        for (place, sum) in sums.iter().enumerate() {
+        for (position, sum) in sums.iter().enumerate() {
             let share_mean = sum / i64::try_from(ROUNDS).expect("few rounds");
-            let off = (share_mean - mean).abs();
-            assert!(off * 100 <= mean * 6, "share {place} of {shares}: {share_mean}, not {mean}");
+            let deviation = (share_mean - mean).abs();
+            assert!(
+                deviation * 100 <= mean * 6,
+                "share {position} of {shares}: {share_mean}, not {mean}"
+            );
         }
     }
 }

@@ -55,7 +55,7 @@ impl TestGroup {
         let (index, now) = (LogIndex(self.index), self.now);
         self.store
             .run(&mut self.host, index, now, command)
-            .expect("commands survive their own layout")
+            .expect("the command and its reply decode")
     }
 
     /// Applies a command that must be refused.

@@ -28,15 +28,15 @@ fn the_group_of_a_packet_never_changes() {
 fn packets_are_distributed_evenly_and_move_only_to_a_new_group() {
     let four: Vec<GroupId> = (1..=4).map(GroupId).collect();
     let five: Vec<GroupId> = (1..=5).map(GroupId).collect();
-    let mut groups_of_packets = [0_u32; 6];
+    let mut packets_per_group = [0_u32; 6];
     for number in 0..10_000 {
         let (before, after) = (group_for(packet(number), &four), group_for(packet(number), &five));
         assert!(after == before || after == GroupId(5), "packets move only to the new group");
-        groups_of_packets[usize::try_from(after.0).expect("a small number")] += 1;
+        packets_per_group[usize::try_from(after.0).expect("a small number")] += 1;
     }
     assert!(
-        groups_of_packets[1..].iter().all(|count| (1_850..=2_150).contains(count)),
-        "{groups_of_packets:?}"
+        packets_per_group[1..].iter().all(|count| (1_850..=2_150).contains(count)),
+        "{packets_per_group:?}"
     );
 }
 

@@ -166,7 +166,7 @@ fn changed_row_ids(before: &MemoryStore, after: &MemoryStore) -> BTreeSet<u128> 
 }
 
 #[test]
-fn every_change_of_a_users_lists_changes_a_row_with_an_id_from_them() {
+fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
     let mut group = TestGroup::with_users(3);
     let (one, other) = (PacketId::of_order(order(1)), PacketId::of_order(order(2)));
     let steps: [&dyn Fn(&mut TestGroup); 9] = [

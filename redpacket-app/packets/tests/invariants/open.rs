@@ -118,7 +118,7 @@ fn the_luckiest_user_has_the_first_of_the_largest_shares() {
 }
 
 #[test]
-fn a_grab_returns_the_result_of_an_open_without_changes() {
+fn a_grab_predicts_the_result_of_an_open_and_changes_nothing() {
     let mut group = TestGroup::with_users(3);
     let packet = group.send(lucky(1, 100, 1));
     let rows_before = group.store.clone();
@@ -192,7 +192,7 @@ fn a_credit_is_returned_until_it_is_booked() {
     );
     for _ in 0..2 {
         assert_eq!(group.run(&Command::MarkCredited { packet, share: 1 }), Reply::Done);
-        // A late mark of a retrying worker does not change the state.
+        // A late `MarkQueued` from a retrying worker does not change the state.
         assert_eq!(group.run(&Command::MarkQueued { packet, share: 1 }), Reply::Done);
         group.check();
     }

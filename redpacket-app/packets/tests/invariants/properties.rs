@@ -52,7 +52,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Commands with the time in milliseconds before each.
+/// Commands, each with the milliseconds that pass before it.
 fn commands() -> impl Strategy<Value = Vec<(u64, Command)>> {
     prop::collection::vec((prop_oneof![4 => Just(0_u64), 1 => 1_u64..80], command()), 1..80)
 }

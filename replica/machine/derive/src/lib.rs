@@ -7,13 +7,17 @@
 //! | attribute | on | meaning |
 //! |---|---|---|
 //! | `#[layout(tag = 3)]` | variant | its first byte |
-//! | `#[layout(flatten)]` | variant with one field, itself an enum with this derive | has no byte of its own; takes every tag that no other variant has |
+//! | `#[layout(flatten)]` | variant that wraps a derived enum | uses that enum's tags |
 //! | `#[layout(max = N)]` | field of type `Vec` | a longer list is a decoding error |
-//! | `#[layout(with = module)]` | field | uses `module::encode(&T, &mut Writer)` and `module::decode(&mut Reader)` |
+//! | `#[layout(with = module)]` | field | uses `module::encode` and `module::decode` |
 //! | `#[layout(skip)]` | field | is not encoded, and decoded as its default |
-//! | `#[layout(version = 1)]` | struct or enum | its first byte; another one is a decoding error |
-//! | `#[layout(check = function)]` | struct or enum | `fn(&Self) -> Result<(), DecodeError>`, called after decoding |
-//! | `#[layout(size_hint = function)]` | struct or enum | `fn(&Self) -> usize`, see `Layout::size_hint` |
+//! | `#[layout(version = 1)]` | struct or enum | its first byte; other values do not decode |
+//! | `#[layout(check = function)]` | struct or enum | validates the value after decoding |
+//! | `#[layout(size_hint = function)]` | struct or enum | implements `Layout::size_hint` |
+//!
+//! A flattened variant writes no tag of its own, and decodes every tag that no other variant has.
+//! The functions have these signatures: `encode(&T, &mut Writer)`, `decode(&mut Reader)`,
+//! `check(&Self) -> Result<(), DecodeError>` and `size_hint(&Self) -> usize`.
 
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
@@ -65,7 +69,7 @@ impl Options {
                     options.size_hint = Some(meta.value()?.parse()?);
                 } else {
                     return Err(meta.error(
-                        "unknown option; known are: tag, flatten, max, with, skip, version, check, size_hint",
+                        "unknown option; use tag, flatten, max, with, skip, version, check, size_hint",
                     ));
                 }
                 Ok(())

@@ -88,7 +88,7 @@ impl Machine for Counter {
     ) -> Result<(), String> {
         let record = read_number(Some(record));
         if record == 13 {
-            return Err("13 is full".to_owned());
+            return Err("record 13 is rejected".to_owned());
         }
         let sum = read_number(rows.get(RECEIVED)) + record;
         rows.put(Bytes::from_static(RECEIVED), number(sum));

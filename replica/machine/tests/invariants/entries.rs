@@ -96,7 +96,7 @@ fn group_halts_before_an_entry_that_does_not_decode() {
         assert_eq!(result.answers.len(), 1, "only the entry before is applied");
         host.reload();
         let answer = host.apply(2, RequestId::NONE, &command(CounterCommand::Add(1)));
-        assert_eq!(reply(&answer).0, 5, "so are its rows");
+        assert_eq!(reply(&answer).0, 5, "the rows of the first entry are committed");
     }
 }
 
@@ -185,7 +185,7 @@ fn each_command_gets_its_own_seed() {
 #[test]
 fn full_entry_takes_no_further_command_but_an_empty_one_takes_any() {
     let mut writer = EntryWriter::default();
-    let large = machine::limits::ENTRY_BYTES_SOFT * 3;
+    let large = machine::limits::ENTRY_SOFT_LIMIT_BYTES * 3;
     assert!(writer.has_room(large));
     writer.push(RequestId::NONE, &Command::Machine(Bytes::from(vec![0; large])));
     assert!(!writer.has_room(0));
@@ -242,10 +242,10 @@ proptest! {
         ),
         cuts in prop::collection::vec(any::<bool>(), 25),
     ) {
-        let opening = SystemCommand::OpenSession { id: 1, owner: 0 };
-        let opening = entry(1, &[(RequestId::NONE, Command::System(opening))]);
+        let open_session = SystemCommand::OpenSession { id: 1, owner: 0 };
+        let open_session = entry(1, &[(RequestId::NONE, Command::System(open_session))]);
         let later = entries.iter().map(|(now, commands)| entry(*now, commands));
-        let all: Vec<Bytes> = std::iter::once(opening).chain(later).collect();
+        let all: Vec<Bytes> = std::iter::once(open_session).chain(later).collect();
 
         let mut whole = TestHost::new();
         let expected = whole.apply_batch(&all).answers;

@@ -62,7 +62,7 @@ fn target_applies_each_record_once_and_in_order() {
         (1, 2, &[20, 30], 3, None, 60),
         (1, 5, &[50], 3, Some("record 4 is missing".to_owned()), 60),
         (1, 4, &[], 3, None, 60),
-        (1, 4, &[1, 13, 2], 4, Some("13 is full".to_owned()), 61),
+        (1, 4, &[1, 13, 2], 4, Some("record 13 is rejected".to_owned()), 61),
         (2, 1, &[100], 1, None, 161),
         (1, 5, &[7], 0, outdated(), 161),
         (2, 2, &[1000], 2, None, 1161),
@@ -113,12 +113,20 @@ fn delivery_is_limited_by_bytes_but_never_empty() {
 fn rejected_record_delays_only_its_own_stream() {
     let [first, second, third] = [1, 2, 3].map(OutboxStream);
     let mut host = TestHost::new();
-    let full = Some("13 is full".to_owned());
+    let full = Some("record 13 is rejected".to_owned());
     assert_eq!(deliver_on(&mut host, first, (1, 1), &[13]), (0, full.clone()));
     assert_eq!(deliver_on(&mut host, second, (1, 1), &[5, 6]), (2, None));
     host.reload();
-    assert_eq!(deliver_on(&mut host, first, (1, 1), &[13]), (0, full), "own numbers");
-    assert_eq!(deliver_on(&mut host, second, (1, 1), &[5, 6]), (2, None), "own repeats");
+    assert_eq!(
+        deliver_on(&mut host, first, (1, 1), &[13]),
+        (0, full),
+        "each stream has its own sequence numbers"
+    );
+    assert_eq!(
+        deliver_on(&mut host, second, (1, 1), &[5, 6]),
+        (2, None),
+        "duplicates are detected per stream"
+    );
     assert_eq!(host.received(), 11);
     assert_eq!(deliver_on(&mut host, third, (2, 1), &[1]), (1, None), "a newer epoch");
     assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (0, outdated()), "for all streams");

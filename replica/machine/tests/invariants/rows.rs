@@ -95,7 +95,7 @@ proptest! {
             prop_assert_eq!(changes.get(key), Some(&change.value), "both lists are equal");
             let is_old = !change.is_new;
             prop_assert!(is_old || !store.contains_key(key), "the store had no new row");
-            prop_assert!(is_old || change.value.is_some(), "added and deleted is no change");
+            prop_assert!(is_old || change.value.is_some(), "a new row has a value");
             after.insert(change.key.key().clone(), change.value);
         }
         now.retain(|_, row| row.is_some());

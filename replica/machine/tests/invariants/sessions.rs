@@ -12,14 +12,14 @@ use crate::counter::{CounterCommand, TestHost, command, entry, reply};
 /// The caller of most tests.
 const OWNER: u64 = 7;
 
-fn opening(id: u64, owner: u64) -> (RequestId, Command) {
+fn open_session(id: u64, owner: u64) -> (RequestId, Command) {
     (RequestId::NONE, Command::System(SystemCommand::OpenSession { id, owner }))
 }
 
 /// Opens a session of `OWNER`. Its id is the index of the entry.
 fn open(host: &mut TestHost, now: u64) -> u64 {
     let id = host.index + 1;
-    let opened = host.apply(now, RequestId::NONE, &opening(id, OWNER).1);
+    let opened = host.apply(now, RequestId::NONE, &open_session(id, OWNER).1);
     assert_eq!(opened, Answer::Reply(Bytes::copy_from_slice(&id.to_be_bytes())));
     id
 }
@@ -90,8 +90,9 @@ fn requests_older_than_the_window_are_refused() {
 
 /// An entry with one request for each sequence number.
 fn additions(session: u64, sequences: std::ops::RangeInclusive<u64>) -> Bytes {
-    let named = sequences.map(|sequence| (id(session, sequence), command(CounterCommand::Add(1))));
-    entry(1_000, &named.collect::<Vec<_>>())
+    let requests =
+        sequences.map(|sequence| (id(session, sequence), command(CounterCommand::Add(1))));
+    entry(1_000, &requests.collect::<Vec<_>>())
 }
 
 fn reply_rows(host: &TestHost) -> Vec<String> {
@@ -126,7 +127,7 @@ fn replies_of_one_entry_share_a_row_until_the_last_leaves_the_window() {
     assert_eq!(
         add(&mut host, session, 1),
         Answer::Refused(SessionRefusal::RequestTooOld),
-        "though its row still exists"
+        "request 1 is outside the window, although its row exists"
     );
     assert_eq!(reply(&add(&mut host, session, 2)).0, 2);
     host.apply_batch(&[additions(session, window + 2..=window + 2)]);
@@ -143,9 +144,9 @@ fn rows_kept_alive_by_single_replies_do_not_evict_other_sessions() {
     let (many, high) = (4_095_u64, 1_u64 << 40);
     for round in 0..200 {
         let low = round * many + 1..=(round + 1) * many;
-        let named = low.chain([high + round]).map(|sequence| id(greedy, sequence));
+        let requests = low.chain([high + round]).map(|sequence| id(greedy, sequence));
         let commands: Vec<_> =
-            named.map(|request| (request, command(CounterCommand::Add(1)))).collect();
+            requests.map(|request| (request, command(CounterCommand::Add(1)))).collect();
         host.apply_batch(&[entry(1_000, &commands)]);
     }
     assert_eq!(add(&mut host, quiet, 1), first, "the other session still exists");
@@ -183,7 +184,7 @@ fn unknown_session_is_refused() {
 
 /// Opens many sessions and returns the last answer.
 fn open_many(host: &mut TestHost, owner: u64, ids: std::ops::Range<u64>) -> Answer {
-    let openings: Vec<_> = ids.map(|id| opening(id, owner)).collect();
+    let openings: Vec<_> = ids.map(|id| open_session(id, owner)).collect();
     let entries: Vec<_> = openings.chunks(4_000).map(|some| entry(2, some)).collect();
     let answers = host.apply_batch(&entries).answers;
     answers.into_iter().flatten().next_back().expect("each command has an answer")
@@ -198,9 +199,13 @@ fn one_caller_gets_at_most_half_of_the_sessions() {
     assert_eq!(open_many(&mut host, 2, 2 * max..3 * max), refused, "half of the rest");
     assert_eq!(rows(&host, 0x01).len(), MAX_SESSIONS / 4 * 3);
     let first = open(&mut host, 3);
-    assert_eq!(reply(&add(&mut host, first, 1)).0, 1, "others find room");
+    assert_eq!(reply(&add(&mut host, first, 1)).0, 1, "another caller can open a session");
     host.reload();
-    assert_eq!(host.apply(3, RequestId::NONE, &opening(3 * max, 1).1), refused, "after a restart");
+    assert_eq!(
+        host.apply(3, RequestId::NONE, &open_session(3 * max, 1).1),
+        refused,
+        "after a restart"
+    );
 }
 
 #[test]
@@ -208,7 +213,8 @@ fn full_table_replaces_only_a_session_that_was_idle_for_an_hour() {
     let mut host = TestHost::new();
     let first = open(&mut host, 1);
     open_many(&mut host, OWNER, 10..MAX_SESSIONS as u64);
-    let next = |host: &mut TestHost, now| host.apply(now, RequestId::NONE, &opening(5, OWNER).1);
+    let next =
+        |host: &mut TestHost, now| host.apply(now, RequestId::NONE, &open_session(5, OWNER).1);
     let refused = next(&mut host, SESSION_IDLE_MS);
     assert_eq!(refused, Answer::Refused(SessionRefusal::TooManySessions));
     let opened = next(&mut host, 1 + SESSION_IDLE_MS);
@@ -235,7 +241,7 @@ fn other_callers_cannot_use_a_session() {
         assert_eq!(host.host.cached_reply(theirs, &host.store), Ok(None));
     }
     // Opening the session again does not change its owner.
-    host.apply(1_000, RequestId::NONE, &opening(session, OWNER + 1).1);
+    host.apply(1_000, RequestId::NONE, &open_session(session, OWNER + 1).1);
     assert_eq!(add(&mut host, session, 1), first);
     assert_eq!(reply(&add(&mut host, session, 2)).0, 2);
     host.reload();
@@ -275,10 +281,10 @@ fn replies_of_one_caller_evict_no_session_of_others() {
     let sessions = 10..11 + (MAX_SESSION_REPLY_BYTES / bytes) as u64;
     open_many(&mut host, OWNER + 1, sessions.clone());
     for greedy in sessions {
-        let named = (1..=SESSION_WINDOW as u64)
+        let requests = (1..=SESSION_WINDOW as u64)
             .map(|sequence| RequestId { owner: OWNER + 1, ..id(greedy, sequence) });
         let commands: Vec<_> =
-            named.map(|request| (request, command(CounterCommand::Add(1)))).collect();
+            requests.map(|request| (request, command(CounterCommand::Add(1)))).collect();
         host.apply_batch(&[entry(2_000 + greedy, &commands)]);
     }
     let evicted = RequestId { owner: OWNER + 1, ..id(10, 1) };
