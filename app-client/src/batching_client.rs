@@ -15,7 +15,9 @@ use tokio::time::{Instant, timeout};
 
 use crate::booking::{BatchResult, book, book_batch};
 use crate::endpoints::{CallError, Endpoints};
-use crate::limits::{MAX_ATTEMPT, MAX_SINGLE_CALLS, MAX_TRANSFERS_PER_CALL, MAX_TRANSFERS_WAITING};
+use crate::limits::{
+    FIRST_ATTEMPT_TIMEOUT, MAX_SINGLE_CALLS, MAX_TRANSFERS_PER_CALL, MAX_TRANSFERS_WAITING,
+};
 use crate::transfer::{Transfer, TransferReceipt};
 
 struct QueuedTransfer {
@@ -79,12 +81,13 @@ impl BatchSender {
     async fn send(self: &Arc<Self>, batch: Vec<QueuedTransfer>) {
         let transfers = batch.iter().map(|queued| &queued.transfer);
         let results =
-            book_batch(&self.endpoints, self.call_timeout.min(MAX_ATTEMPT), transfers).await;
+            book_batch(&self.endpoints, self.call_timeout.min(FIRST_ATTEMPT_TIMEOUT), transfers)
+                .await;
         let (receipts, may_have_happened): (Vec<Option<TransferReceipt>>, bool) = match results {
             Ok(BatchResult { transfers, may_have_happened }) => {
                 (transfers.into_iter().map(Result::ok).collect(), may_have_happened)
             }
-            // A single group without a leader fails the whole call.
+            // One leaderless group fails the whole call, so each transfer is retried alone.
             Err(_) => (vec![None; batch.len()], true),
         };
         for (queued, receipt) in batch.into_iter().zip(receipts) {

@@ -44,8 +44,8 @@ pub async fn book(
 pub struct BatchResult {
     /// For each transfer, in order: its receipt, or the number of the refusal.
     pub transfers: Vec<Result<TransferReceipt, u16>>,
-    /// The outcome of an earlier attempt is unknown. A refusal may then refer to the repeat only,
-    /// while the first attempt was booked.
+    /// The outcome of an earlier attempt is unknown. That attempt may have booked a transfer
+    /// although its retry was refused.
     pub may_have_happened: bool,
 }
 

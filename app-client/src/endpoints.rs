@@ -1,6 +1,5 @@
-//! The nodes of the payment server as one destination. A call goes to the node that answered last,
-//! follows the leader that the node names, and is repeated with the same ids until its outcome is
-//! known.
+//! Failover between the nodes of the payment server. A call goes to the current node, follows
+//! redirects to the leader, and is repeated with the same ids until its outcome is known.
 //!
 //! Invariant: a refused call is never repeated, and a missing reply never counts as "not applied".
 
@@ -13,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::limits::{MAX_ATTEMPT, MAX_CALL, MAX_PAUSE, PAUSE_FIRST};
+use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST, FIRST_ATTEMPT_TIMEOUT, MAX_CALL_TIMEOUT};
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +24,8 @@ pub enum CallError {
         number: u16,
         /// The text of the refusal.
         text: String,
-        /// The outcome of an earlier attempt is unknown. The refusal may refer to the repeat only.
+        /// The outcome of an earlier attempt is unknown. That attempt may have been applied
+        /// although the retry was refused.
         may_have_happened: bool,
     },
     /// The timeout passed before the outcome was known.
@@ -50,7 +50,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Addresses with their connections; the first call goes to number `first`.
+    /// Addresses with their connections; the first call goes to the endpoint at index `first`.
     pub fn new(endpoints: Vec<(String, Channel)>, first: usize) -> Result<Self, NoEndpoints> {
         if endpoints.is_empty() {
             Err(NoEndpoints)
@@ -85,11 +85,11 @@ impl Endpoints {
         A: Fn(Channel) -> F,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let deadline = Instant::now() + timeout.min(MAX_CALL);
-        let mut backoff = Backoff::new(PAUSE_FIRST, MAX_PAUSE);
+        let deadline = Instant::now() + timeout.min(MAX_CALL_TIMEOUT);
+        let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
         let mut leader: Option<Channel> = None;
         let mut may_have_happened = false;
-        let mut attempt_timeout = MAX_ATTEMPT;
+        let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT;
         loop {
             let channel = leader.take().unwrap_or_else(|| self.current());
             let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
@@ -111,7 +111,7 @@ impl Endpoints {
                 },
                 Err(_) => {
                     may_have_happened = true;
-                    attempt_timeout = attempt_timeout.saturating_mul(2).min(MAX_CALL);
+                    attempt_timeout = attempt_timeout.saturating_mul(2).min(MAX_CALL_TIMEOUT);
                     (Hint::default(), "no reply in time".to_owned())
                 }
             };
@@ -192,7 +192,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn call_that_is_slower_than_the_first_attempt_timeout_completes() {
         let slow = |_| async {
-            tokio::time::sleep(MAX_ATTEMPT * 3 / 2).await;
+            tokio::time::sleep(FIRST_ATTEMPT_TIMEOUT * 3 / 2).await;
             Ok(Response::new(1))
         };
         assert_eq!(endpoints().call(TIMEOUT, slow).await, Ok(1));

@@ -57,8 +57,9 @@ const fn block_and_counter(position: u64) -> (u64, u64) {
 /// The next counter of the block, or the first one of a new block if this one is full or old.
 fn successor(last: u64, now_ms: u64) -> u64 {
     let (start_ms, counter) = block_and_counter(last);
-    let is_over = counter + 1 == 1 << COUNTER_BITS || now_ms >= start_ms.saturating_add(BLOCK_MS);
-    if is_over { now_ms.max(start_ms + 1) << COUNTER_BITS } else { last + 1 }
+    let needs_new_block =
+        counter + 1 == 1 << COUNTER_BITS || now_ms >= start_ms.saturating_add(BLOCK_MS);
+    if needs_new_block { now_ms.max(start_ms + 1) << COUNTER_BITS } else { last + 1 }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Rust client of the payment server: calls that follow the leader and are repeated until their
-//! outcome is known, batching of single transfers, and ids that the ledger stores in little space.
+//! outcome is known, batching of single transfers, and ids that the ledger can store compactly.
 //!
 //! ```text
 //!  single transfers ──> BatchingClient ──one call for all that are waiting──> Endpoints ──> server
@@ -18,5 +18,5 @@ pub use batching_client::BatchingClient;
 pub use booking::{BatchResult, book, book_batch};
 pub use endpoints::{CallError, Endpoints, NoEndpoints};
 pub use ids::IdGenerator;
-pub use limits::MAX_ATTEMPT;
+pub use limits::FIRST_ATTEMPT_TIMEOUT;
 pub use transfer::{Id, Transfer, TransferReceipt};

@@ -71,4 +71,4 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = assert!(MIN_PORT < MAX_PORT);
 const _: () = assert!(MAX_KNOWN_CHUNKS * 40 < proto::limits::MAX_WIRE_BYTES);
-const _: () = assert!(app_client::MAX_ATTEMPT.as_millis() < CALL_TIMEOUT.as_millis());
+const _: () = assert!(app_client::FIRST_ATTEMPT_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The format in a manifest.
+/// The format version that is written to each manifest.
 const FORMAT: &str = "tercet-backup-1";
 const MANIFEST: &str = "manifest.json";
 const CHUNKS: &str = "chunks";
@@ -133,7 +133,7 @@ pub struct Chunk {
 
 /// The content of `manifest.json`.
 #[derive(Serialize, Deserialize)]
-struct SignedManifest {
+struct ManifestFile {
     format: String,
     /// SHA-256 of `backup` as compact JSON.
     sha256: String,
@@ -141,7 +141,7 @@ struct SignedManifest {
 }
 
 #[derive(Deserialize)]
-struct FormatOnly {
+struct ManifestHeader {
     format: String,
 }
 
@@ -160,18 +160,18 @@ impl Backup {
         let path = folder.join(MANIFEST);
         let text = fs::read(&path).map_err(BackupError::io(&path))?;
         let damaged = |reason: String| BackupError::Manifest { path: path.clone(), reason };
-        let head: FormatOnly =
+        let head: ManifestHeader =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         let folder = folder.to_owned();
         if head.format != FORMAT {
             return Err(BackupError::Format(head.format));
         }
-        let signed: SignedManifest =
+        let file: ManifestFile =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-        if checksum(&signed.backup).map_err(|error| damaged(error.to_string()))? != signed.sha256 {
+        if checksum(&file.backup).map_err(|error| damaged(error.to_string()))? != file.sha256 {
             return Err(damaged("checksum mismatch".to_owned()));
         }
-        let backup = Self { folder, manifest: signed.backup };
+        let backup = Self { folder, manifest: file.backup };
         let invalid = backup.all().find(|group| from_hex(&group.hash).is_none());
         invalid.map_or(Ok(()), |group| Err(damaged(format!("{:?} is not a hash", group.hash))))?;
         Ok(backup)
@@ -285,16 +285,16 @@ impl ChunkWriter {
 pub fn write_manifest(folder: &Path, manifest: Manifest) -> Result<(), BackupError> {
     let path = folder.join(MANIFEST);
     let failed = |error: serde_json::Error| BackupError::io(&path)(error.into());
-    let signed = SignedManifest {
+    let file = ManifestFile {
         format: FORMAT.to_owned(),
         sha256: checksum(&manifest).map_err(failed)?,
         backup: manifest,
     };
-    let text = serde_json::to_vec_pretty(&signed).map_err(failed)?;
+    let text = serde_json::to_vec_pretty(&file).map_err(failed)?;
     for part in [folder.join(CHUNKS), folder.to_owned()] {
         File::open(&part).and_then(|part| part.sync_all()).map_err(BackupError::io(&part))?;
     }
-    // Renaming makes the manifest appear at once.
+    // The rename publishes the manifest atomically.
     let temporary = folder.join("manifest.new");
     let written = File::create(&temporary).and_then(|mut file| {
         file.write_all(&text)?;
@@ -416,15 +416,15 @@ mod tests {
     fn every_changed_byte_is_detected() {
         let (folder, manifest) = sample();
         let path = folder.path().join(MANIFEST);
-        let whole = fs::read(&path).expect("read");
-        // All characters except white space.
-        for at in (0..whole.len()).filter(|at| whole[*at].is_ascii_alphanumeric()) {
-            let mut damaged = whole.clone();
+        let original = fs::read(&path).expect("read");
+        // Every letter and digit.
+        for at in (0..original.len()).filter(|at| original[*at].is_ascii_alphanumeric()) {
+            let mut damaged = original.clone();
             damaged[at] = if damaged[at] == b'7' { b'6' } else { b'7' };
             fs::write(&path, damaged).expect("written");
             assert!(Backup::open(folder.path()).is_err(), "byte {at}");
         }
-        fs::write(&path, &whole).expect("written");
+        fs::write(&path, &original).expect("written");
         let chunk = &manifest.queue[0].files[0].chunks[1];
         let target = tempfile::tempdir().expect("a temporary folder");
         for (bytes, what) in [(&b"twe"[..], "flipped"), (b"tw", "cut off"), (b"twoo", "longer")] {

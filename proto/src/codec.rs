@@ -16,7 +16,8 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 
 use crate::queue::v1::{ExchangeRequest, PublishRequest, SendRequest};
 
-/// Fields in a call with messages; 128 messages have about 3,000.
+/// Maximum number of protobuf fields in a request that carries messages. 128 messages have about
+/// 3,000.
 const MAX_FIELDS: usize = 16 * 1024;
 
 /// Encodes `T`, decodes `U`.
@@ -65,7 +66,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
         ];
         let depth =
             levels.into_iter().find(|(of, _)| *of == TypeId::of::<U>()).map(|(_, depth)| depth);
-        if depth.is_some_and(|depth| fields(buffer.chunk(), depth) > MAX_FIELDS) {
+        if depth.is_some_and(|depth| count_fields(buffer.chunk(), depth) > MAX_FIELDS) {
             return Err(Status::invalid_argument("the call holds too many messages"));
         }
         self.0.decode(buffer)
@@ -73,7 +74,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
 }
 
 /// Counts the fields of a message and of nested ones, up to `depth` levels.
-fn fields(mut bytes: &[u8], depth: u32) -> usize {
+fn count_fields(mut bytes: &[u8], depth: u32) -> usize {
     let mut count = 0;
     while let Ok((tag, kind)) = decode_key(&mut bytes) {
         count += 1;
@@ -87,7 +88,7 @@ fn fields(mut bytes: &[u8], depth: u32) -> usize {
         let Some((inner, rest)) = length.and_then(|length| bytes.split_at_checked(length)) else {
             break;
         };
-        count += fields(inner, depth - 1);
+        count += count_fields(inner, depth - 1);
         bytes = rest;
     }
     count
@@ -105,6 +106,6 @@ impl<T: Message> Encoder for ExactEncoder<T> {
         buffer.reserve(message.encoded_len());
         message
             .encode(buffer)
-            .map_err(|error| Status::internal(format!("the message was not encoded: {error}")))
+            .map_err(|error| Status::internal(format!("cannot encode the message: {error}")))
     }
 }

@@ -56,7 +56,7 @@ impl Credentials {
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o007 != 0 {
             let text =
-                format!("every user of this machine can read it (mode {mode:o}); chmod 600 it");
+                format!("other users can read this key file (mode {mode:o}); set its mode to 600");
             return Err(failed(text));
         }
         let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
@@ -105,7 +105,7 @@ pub struct CallCredentials {
     /// Marked as sensitive, so that it is not printed.
     header: Option<AsciiMetadataValue>,
     /// Whether the connection uses TLS or is local.
-    is_private: bool,
+    is_secure: bool,
 }
 
 impl CallCredentials {
@@ -118,7 +118,7 @@ impl CallCredentials {
             header.set_sensitive(true);
             Some(header)
         });
-        Self { header, is_private: is_encrypted || is_local(address) }
+        Self { header, is_secure: is_encrypted || is_local(address) }
     }
 }
 
@@ -128,8 +128,8 @@ impl Interceptor for CallCredentials {
             request.metadata_mut().insert(traces::TRACEPARENT, value);
         }
         let Some(header) = &self.header else { return Ok(request) };
-        if !self.is_private {
-            let text = "a key pair is sent to other machines over TLS only: give certificates";
+        if !self.is_secure {
+            let text = "sending a key pair to another machine requires TLS; configure certificates";
             return Err(outcome::not_applied(text, Hint::default()));
         }
         request.metadata_mut().insert(AUTHORIZATION, header.clone());
@@ -195,7 +195,7 @@ mod tests {
     fn a_key_file_holds_an_id_and_a_secret() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let file = folder.path().join("key");
-        for (text, is_good) in [
+        for (text, is_valid) in [
             ("AKIDx s\n", true),
             ("AKIDx\ns", true),
             ("AKIDx", false),
@@ -209,7 +209,7 @@ mod tests {
             set_mode(0o640).expect("the mode can be set");
             assert_eq!(
                 Credentials::read(&file).ok(),
-                is_good.then(|| Credentials::new("AKIDx", "s")),
+                is_valid.then(|| Credentials::new("AKIDx", "s")),
                 "{text:?}"
             );
         }

@@ -39,8 +39,8 @@ impl HealthReport {
         }
     }
 
-    /// Adds the nodes of one kind of server. `kind` precedes "group" and "node" in the problems:
-    /// `"queue "` or empty.
+    /// Adds the nodes of one kind of server. `kind` is the prefix of "group" and "node" in the
+    /// messages: `"queue "` or empty.
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
         for (node, status) in nodes {
             match status {
@@ -112,8 +112,8 @@ pub fn leader<'a, N>(
     leaders.min_by_key(|(_, replica)| Reverse(replica.term))
 }
 
-/// Whether a node is a member of the group, according to the leader; without a leader, if it has a
-/// replica.
+/// Whether a node is a member of the group, according to the leader. Without a leader, every node
+/// with a replica counts as a member.
 fn is_member((node, replica): &Member, leader: Option<&GroupStatus>) -> bool {
     match leader {
         Some(leader) => {

@@ -1,5 +1,4 @@
-//! The public gRPC contracts, their generated code, and what servers and clients must compute in
-//! the same way.
+//! The public gRPC contracts, their generated code, and the logic that servers and clients share.
 //!
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 

@@ -15,8 +15,8 @@ pub const MAX_WAIT_MS: u32 = 30_000;
 /// span.
 pub const SESSION_WINDOW: usize = 1024;
 
-/// Entries that a replica may lag behind its leader and still count as up to date, since statuses
-/// are not simultaneous.
+/// Entries that a replica may lag behind its leader and still count as up to date, because the
+/// nodes' statuses are read at slightly different times.
 pub const MAX_LAG_ENTRIES: u64 = 256;
 
 // Leaves room for headers, receipts and framing.

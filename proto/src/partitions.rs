@@ -4,7 +4,7 @@
 //! | | partition |
 //! |---|---|
 //! | message with a message group or deduplication id | by hash |
-//! | other message | in turn |
+//! | other message | round-robin |
 //! | receipt | encoded in the receipt |
 //!
 //! Invariant: the hash never changes. Otherwise a message group would exist in two partitions, and
@@ -27,7 +27,7 @@ fn queue_of(name: &str) -> &str {
     partition.map_or(name, |(queue, _)| queue)
 }
 
-/// The partition that issued a receipt; the first one if the receipt names none that exists.
+/// The partition that issued a receipt; 0 if the receipt names no existing partition.
 #[must_use]
 pub fn partition_of_receipt(receipt: u64, partitions: u32) -> u32 {
     let partition = if receipt >> 63 == 1 { (receipt >> 57 & 0x3f) as u32 } else { 0 };
@@ -51,35 +51,35 @@ pub fn partition_of_key(key: &str, partitions: u32) -> Option<u32> {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
     let hash = key.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, step);
     (0..partitions).max_by_key(|partition| {
-        mixed(hash.wrapping_add(u64::from(*partition).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+        mix_bits(hash.wrapping_add(u64::from(*partition).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     })
 }
 
 /// Mixes all bits. Source: the final steps of SplitMix64.
-const fn mixed(bits: u64) -> u64 {
+const fn mix_bits(bits: u64) -> u64 {
     let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ bits >> 31
 }
 
-/// Indexes of messages by partition. Messages without a required partition go to partition `next`,
-/// or to the only required one, so that a send is split as rarely as possible.
+/// Indexes of messages by partition. Messages without a key join the first message that has one, so
+/// that a send is split as rarely as possible. If no message has a key, all go to partition `next`.
 #[must_use]
 pub fn messages_by_partition(
     messages: &[NewMessage],
     partitions: u32,
     next: u32,
 ) -> BTreeMap<u32, Vec<usize>> {
-    let bound: Vec<Option<u32>> =
+    let keyed: Vec<Option<u32>> =
         messages.iter().map(|message| partition_of_message(message, partitions)).collect();
-    let free = bound.iter().flatten().next().copied().unwrap_or(next % partitions.max(1));
+    let fallback = keyed.iter().flatten().next().copied().unwrap_or(next % partitions.max(1));
     if messages.is_empty() {
         // The server refuses an empty send.
-        return BTreeMap::from([(free, Vec::new())]);
+        return BTreeMap::from([(fallback, Vec::new())]);
     }
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    for (index, partition) in bound.into_iter().enumerate() {
-        indexes.entry(partition.unwrap_or(free)).or_default().push(index);
+    for (index, partition) in keyed.into_iter().enumerate() {
+        indexes.entry(partition.unwrap_or(fallback)).or_default().push(index);
     }
     indexes
 }
@@ -182,11 +182,11 @@ mod tests {
 
     #[test]
     fn a_send_stays_whole_unless_its_messages_belong_to_several_partitions() {
-        let (free, bound, other) = (message("", ""), message("a", ""), message("order-1", ""));
+        let (unkeyed, keyed, other) = (message("", ""), message("a", ""), message("order-1", ""));
         let table = [
-            (vec![free.clone(), free.clone()], BTreeMap::from([(1, vec![0, 1])])),
-            (vec![free.clone(), bound.clone()], BTreeMap::from([(2, vec![0, 1])])),
-            (vec![other, free, bound], BTreeMap::from([(0, vec![0, 1]), (2, vec![2])])),
+            (vec![unkeyed.clone(), unkeyed.clone()], BTreeMap::from([(1, vec![0, 1])])),
+            (vec![unkeyed.clone(), keyed.clone()], BTreeMap::from([(2, vec![0, 1])])),
+            (vec![other, unkeyed, keyed], BTreeMap::from([(0, vec![0, 1]), (2, vec![2])])),
             (vec![], BTreeMap::from([(1, vec![])])),
         ];
         for (messages, expected) in table {

@@ -170,8 +170,9 @@ impl Placement {
         plan.push(step);
     }
 
-    /// The moves that balance the replicas over `nodes` and set their number to `replicas`, by
-    /// default as many as it has. Voters on other nodes are not moved.
+    /// The moves that balance the replicas over `nodes` and give each group `replicas` replicas.
+    /// `None` keeps each group's number, rounded down to an odd one and at least [`REPLICAS`].
+    /// Voters on other nodes are not moved.
     #[must_use]
     pub fn rebalance(
         mut self,
@@ -207,8 +208,8 @@ impl Placement {
         plan
     }
 
-    /// A move to the node with the lowest load from one with at least two replicas more. If such a
-    /// node exists, it has a group that the other one lacks.
+    /// A move to the least loaded node from a node with at least two more replicas. Such a source
+    /// always has a group that the target lacks.
     fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
         let candidates = self
@@ -241,8 +242,8 @@ impl Placement {
         for group in groups {
             let Some(members) = self.0.get(&group) else { continue };
             let remaining = members.voters.iter().filter(|voter| *voter != node).count();
-            let is_short = remaining < members.target_replicas();
-            let add = if is_short { self.node_to_add(members, &targets) } else { None };
+            let is_under_replicated = remaining < members.target_replicas();
+            let add = if is_under_replicated { self.node_to_add(members, &targets) } else { None };
             self.apply(&mut plan, ReplicaMove { group, add, remove: Some(node.to_owned()) });
         }
         plan

@@ -30,16 +30,16 @@ use crate::credentials::Authorized;
 use crate::health;
 
 /// Longest write pause of each attempt. Later attempts allow more for slow members.
-const MAX_PAUSES: [Duration; 4] = [
+const WRITE_PAUSE_TIMEOUTS: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),
     Duration::from_secs(1),
     Duration::from_secs(2),
 ];
 /// Time between attempts, in which clients are served.
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Timeout of a status call.
-const MAX_STATUS: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connections to all nodes, by name.
 pub type Nodes = BTreeMap<String, Authorized>;
@@ -110,21 +110,23 @@ pub async fn compare(
     within: Duration,
 ) -> Result<BTreeMap<u32, GroupHashes>, String> {
     let until = Instant::now() + within;
-    // A found difference is final: a later attempt could miss the replica.
+    // A mismatch is final: a later attempt might not reach the diverged replica.
     let is_done = |result: &GroupHashes| result.is_complete() || result.difference().is_some();
     let mut found: BTreeMap<u32, GroupHashes> = BTreeMap::new();
-    for max_pause in MAX_PAUSES {
+    for pause_timeout in WRITE_PAUSE_TIMEOUTS {
         let states = read_states(nodes).await;
         for group in groups(&states)? {
             if !found.get(&group).is_some_and(is_done) {
-                found
-                    .insert(group, compare_group(nodes, &states, group, (max_pause, until)).await?);
+                found.insert(
+                    group,
+                    compare_group(nodes, &states, group, (pause_timeout, until)).await?,
+                );
             }
         }
-        if found.values().all(is_done) || Instant::now() + RETRY_PAUSE > until {
+        if found.values().all(is_done) || Instant::now() + RETRY_INTERVAL > until {
             break;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(found)
 }
@@ -149,10 +151,10 @@ where
 /// The status of all nodes. This also connects to them, so that no write pause waits for a
 /// connection.
 async fn read_states(nodes: &Nodes) -> NodeStates {
-    let timed_out = || Err(format!("no response within {} s", MAX_STATUS.as_secs()));
+    let timed_out = || Err(format!("no response within {} s", STATUS_TIMEOUT.as_secs()));
     for_each_node(nodes.clone(), |node| async move {
         let request = async { AdminClient::new(node).status(StatusRequest {}).await };
-        let outcome = timeout(MAX_STATUS, request).await;
+        let outcome = timeout(STATUS_TIMEOUT, request).await;
         outcome.map_or_else(
             |_| timed_out(),
             |outcome| {
@@ -193,7 +195,7 @@ async fn compare_group(
     nodes: &Nodes,
     states: &NodeStates,
     group: u32,
-    (max_pause, until): (Duration, Instant),
+    (pause_timeout, until): (Duration, Instant),
 ) -> Result<GroupHashes, String> {
     let leader = health::leader(replicas(states, group));
     // Without a leader, any replica has the list of members.
@@ -217,7 +219,7 @@ async fn compare_group(
         Some(leader) => {
             match timeout_at(
                 until,
-                hashes(BackupsClient::new(leader.clone()), up, group, max_pause),
+                hashes(BackupsClient::new(leader.clone()), up, group, pause_timeout),
             )
             .await
             {
@@ -247,14 +249,14 @@ async fn hashes(
     mut leader: BackupsClient<Authorized>,
     members: Nodes,
     group: u32,
-    max_pause: Duration,
+    pause_timeout: Duration,
 ) -> Result<(u64, BTreeMap<String, ReplicaHash>), Status> {
-    let timeout_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
+    let timeout_ms = u64::try_from(pause_timeout.as_millis()).unwrap_or(u64::MAX);
     let index =
         leader.pause_writes(PauseWritesRequest { group, timeout_ms }).await?.into_inner().index;
     let streams = for_each_node(members, |member| async move {
         let streams =
-            timeout(max_pause, start_hash(BackupsClient::new(member), group, index)).await;
+            timeout(pause_timeout, start_hash(BackupsClient::new(member), group, index)).await;
         streams.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
     });
     let streams = streams.await;

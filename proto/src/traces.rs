@@ -1,8 +1,9 @@
 //! Spans, and the propagation of their context in the W3C header `traceparent`.
 //!
 //! The spans are those of the `tracing` crate, with the target [`TARGET`]. They are exported if the
-//! process has installed a layer of `tracing-opentelemetry`: the servers do with `--otlp`, and so
-//! can any program that uses a client. Otherwise a span costs a comparison and no allocation.
+//! process has installed a layer of `tracing-opentelemetry`: the servers install one with `--otlp`,
+//! and any program that uses a client can install its own. Without that layer a span costs a
+//! comparison and no allocation.
 //!
 //! Spans contain names and numbers, never message bodies, amounts or credentials.
 
@@ -98,7 +99,7 @@ pub fn sampled_parent(traceparent: Option<&str>) -> Option<Context> {
 /// Makes a new span a child of the span in `traceparent`, if that is valid.
 pub fn set_remote_parent(span: &Span, traceparent: Option<&str>) {
     if let Some(parent) = parse(traceparent) {
-        // Fails if the process only logs its spans, which needs no parent.
+        // Fails if the process exports no spans; then no parent is needed.
         let _ = span.set_parent(parent);
     }
 }

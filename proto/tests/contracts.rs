@@ -36,7 +36,7 @@ fn descriptor_set_holds_every_service() {
     assert_eq!(services, expected);
 }
 
-/// The comment above a declaration, if there is one.
+/// Whether the declaration at `path` has a comment above it.
 fn has_comment(file: &FileDescriptorProto, path: &[i32]) -> bool {
     let locations = file.source_code_info.iter().flat_map(|info| &info.location);
     let commented = |location: &Location| !location.leading_comments().trim().is_empty();
@@ -62,8 +62,8 @@ fn declarations(file: &FileDescriptorProto) -> Vec<Vec<i32>> {
 #[test]
 fn every_declaration_has_a_comment() {
     for file in files() {
-        let bare: Vec<_> =
+        let undocumented: Vec<_> =
             declarations(&file).into_iter().filter(|path| !has_comment(&file, path)).collect();
-        assert!(bare.is_empty(), "{}: no comment at {bare:?}", file.name());
+        assert!(undocumented.is_empty(), "{}: no comment at {undocumented:?}", file.name());
     }
 }

@@ -32,18 +32,18 @@ fn outcomes() -> Vec<Outcome> {
 
 #[test]
 fn trailers_round_trip() {
-    for meant in outcomes() {
-        let status = outcome::with_outcome(Code::FailedPrecondition, "no", &meant);
-        assert_eq!(outcome::outcome_of(&status), meant);
+    for expected in outcomes() {
+        let status = outcome::with_outcome(Code::FailedPrecondition, "no", &expected);
+        assert_eq!(outcome::outcome_of(&status), expected);
     }
 }
 
 #[test]
 fn stream_failures_round_trip() {
-    for meant in outcomes() {
-        let status = outcome::with_outcome(Code::NotFound, "no such queue", &meant);
+    for expected in outcomes() {
+        let status = outcome::with_outcome(Code::NotFound, "no such queue", &expected);
         let back = outcome::status_of(&outcome::failure_of(&status));
-        assert_eq!(outcome::outcome_of(&back), meant);
+        assert_eq!(outcome::outcome_of(&back), expected);
         assert_eq!((back.code(), back.message()), (Code::NotFound, "no such queue"));
     }
 }
@@ -89,8 +89,8 @@ fn trailers_are_pinned() {
 fn status_without_trailers_is_unknown() {
     let mut refusal_without_number = MetadataMap::new();
     refusal_without_number.insert(outcome::OUTCOME, MetadataValue::from_static("refused"));
-    let mut new_word = MetadataMap::new();
-    new_word.insert(outcome::OUTCOME, MetadataValue::from_static("postponed"));
+    let mut future_outcome = MetadataMap::new();
+    future_outcome.insert(outcome::OUTCOME, MetadataValue::from_static("postponed"));
     let cases = [
         (Status::unavailable("connection reset"), Outcome::Unknown(Hint::default())),
         (Status::deadline_exceeded("too late"), Outcome::Unknown(Hint::default())),
@@ -100,7 +100,7 @@ fn status_without_trailers_is_unknown() {
             Outcome::Unknown(Hint::default()),
         ),
         (
-            Status::with_metadata(Code::Unimplemented, "", new_word),
+            Status::with_metadata(Code::Unimplemented, "", future_outcome),
             Outcome::Unknown(Hint::default()),
         ),
         (Status::unimplemented("no such call"), Outcome::NotApplied(Hint::default())),
@@ -109,8 +109,8 @@ fn status_without_trailers_is_unknown() {
             Outcome::NotApplied(Hint::default()),
         ),
     ];
-    for (status, meaning) in cases {
-        assert_eq!(outcome::outcome_of(&status), meaning, "{status:?}");
+    for (status, expected) in cases {
+        assert_eq!(outcome::outcome_of(&status), expected, "{status:?}");
     }
 }
 
@@ -128,8 +128,8 @@ fn failure_without_outcome_is_unknown() {
             Outcome::Unknown(Hint::default()),
         ),
     ];
-    for (failure, meaning) in cases {
-        assert_eq!(outcome::outcome_of(&outcome::status_of(&failure)), meaning, "{failure:?}");
+    for (failure, expected) in cases {
+        assert_eq!(outcome::outcome_of(&outcome::status_of(&failure)), expected, "{failure:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Invariant: the pause after `n` tries is between half of `first * 2^n`, capped, and all of it.
+/// The pause after `n` tries is random, between 50 and 100 % of `min(first * 2^n, cap)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     first: Duration,
@@ -39,7 +39,7 @@ impl Backoff {
     }
 }
 
-/// At most half of the largest number, so that doubling cannot overflow.
+/// Microseconds, clamped to `u64::MAX / 2` so that the jitter arithmetic cannot overflow.
 fn micros(pause: Duration) -> u64 {
     u64::try_from(pause.as_micros()).map_or(u64::MAX / 2, |micros| micros.min(u64::MAX / 2))
 }

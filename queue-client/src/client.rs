@@ -36,7 +36,7 @@ pub struct Client {
 /// Options of [`Client::receive`].
 #[derive(Clone, Debug)]
 pub struct Receive {
-    /// Most messages to receive, 1 to 128.
+    /// Maximum number of messages to receive, 1 to 128.
     pub max_messages: usize,
     /// Time to wait for the first message, at most 30 seconds.
     pub wait: Duration,
@@ -70,8 +70,8 @@ impl Client {
         Ok(Self { state: Arc::new(ClientState::new(config)?), timeout, repeats: None })
     }
 
-    /// A client of a cluster that responds. Errors: `NotApplied`, no node answered within the call
-    /// timeout; `Refused`, the credentials are invalid.
+    /// Creates a client and checks that the cluster responds. Errors: `NotApplied`, no node
+    /// answered within the call timeout; `Refused`, the credentials are invalid.
     pub async fn connect(config: ClientConfig) -> Result<Self, Error> {
         let client = Self::new(config)?;
         match client
@@ -81,7 +81,7 @@ impl Client {
             )
             .await
         {
-            // Without permission to list, the credentials are valid all the same.
+            // The credentials are valid even if they may not list queues.
             Ok(_) | Err(Error::Refused { number: PERMISSION_DENIED, .. }) => Ok(client),
             Err(error) => Err(error),
         }
@@ -154,8 +154,8 @@ impl Client {
     }
 
     /// Makes a call that waits. An empty reply before the wait is over means that another client
-    /// received the message. The call is then repeated under a new request id, since every reply
-    /// uses one up.
+    /// received the message. The call is then repeated under a new request id, because the empty
+    /// reply is stored under the old one.
     pub(crate) async fn poll<V: RetryableRequest>(
         &self,
         call: V,
@@ -227,8 +227,8 @@ impl Client {
         &self.state
     }
 
-    /// The number of partitions. Errors: the queue cannot be located; a repeated call handles that
-    /// itself.
+    /// The number of partitions. Errors: the queue cannot be located. A repeated call assumes one
+    /// partition instead, because it goes to the group of its request id.
     pub(crate) async fn partitions(&self, queue: &str) -> Result<u32, Error> {
         let partitions =
             ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;
@@ -240,7 +240,7 @@ impl Client {
         self.repeats
     }
 
-    /// The same client for new calls.
+    /// The same client without a request id to repeat.
     pub(crate) fn repeating_none(&self) -> Self {
         Self { repeats: None, ..self.clone() }
     }

@@ -27,7 +27,7 @@ use crate::node::Node;
 #[derive(Debug)]
 pub(crate) struct Cluster {
     config: ClientConfig,
-    known: Mutex<Topology>,
+    topology: Mutex<Topology>,
     /// Notified when a leader is found.
     found: Notify,
 }
@@ -40,8 +40,8 @@ struct Topology {
     leaders: BTreeMap<u32, Arc<Node>>,
     /// Failed nodes by address, and until when they are skipped.
     suspects: BTreeMap<String, Instant>,
-    /// For each group, the lock of the call that searches for the leader, with the time of the next
-    /// try.
+    /// For each group, a lock that serializes the search for its leader. It holds the time of the
+    /// next try.
     searches: BTreeMap<u32, Arc<tokio::sync::Mutex<Instant>>>,
     turn: usize,
 }
@@ -56,26 +56,26 @@ impl Cluster {
             return Err(Error::NotApplied { reason: "no node is configured".to_owned() });
         }
         let (leaders, suspects, searches) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let known =
+        let topology =
             Topology { configured: nodes.len(), nodes, leaders, suspects, searches, turn: 0 };
-        Ok(Self { config: config.clone(), known: Mutex::new(known), found: Notify::new() })
+        Ok(Self { config: config.clone(), topology: Mutex::new(topology), found: Notify::new() })
     }
 
     /// Number of known nodes.
     pub(crate) fn size(&self) -> usize {
-        self.known.lock().nodes.len()
+        self.topology.lock().nodes.len()
     }
 
     /// The leader of `group` if known; otherwise, when this call's turn to search has come, the
     /// next node that has not failed.
     pub(crate) async fn pick(&self, group: Option<u32>) -> Arc<Node> {
-        let Some(group) = group else { return self.known.lock().next() };
+        let Some(group) = group else { return self.topology.lock().next() };
         let search = {
-            let mut known = self.known.lock();
-            if let Some(leader) = known.leader(group) {
+            let mut topology = self.topology.lock();
+            if let Some(leader) = topology.leader(group) {
                 return leader;
             }
-            known.search_lock(group)
+            topology.search_lock(group)
         };
         let turn = async {
             let mut next = search.lock().await;
@@ -86,13 +86,13 @@ impl Cluster {
             () = turn => {}
             () = self.wait_for_leader(group) => {}
         }
-        let mut known = self.known.lock();
-        known.leader(group).unwrap_or_else(|| known.next())
+        let mut topology = self.topology.lock();
+        topology.leader(group).unwrap_or_else(|| topology.next())
     }
 
     /// Whether the leader of `group` is known.
     pub(crate) fn has_leader(&self, group: u32) -> bool {
-        self.known.lock().leader(group).is_some()
+        self.topology.lock().leader(group).is_some()
     }
 
     /// Waits until the leader of `group` is known.
@@ -110,37 +110,42 @@ impl Cluster {
 
     /// `node` answered for `group`, so it is the leader.
     pub(crate) fn set_leader(&self, group: u32, node: &Arc<Node>) {
-        let mut known = self.known.lock();
-        known.suspects.remove(node.address());
-        if !known.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
-            known.leaders.insert(group, Arc::clone(node));
-            known.searches.remove(&group);
-            drop(known);
+        let mut topology = self.topology.lock();
+        topology.suspects.remove(node.address());
+        if !topology.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
+            topology.leaders.insert(group, Arc::clone(node));
+            topology.searches.remove(&group);
+            drop(topology);
             self.found.notify_waiters();
         }
     }
 
-    /// `node` did not answer for `group` and redirected to `leader`. Returns false if that node has
-    /// failed recently.
-    pub(crate) fn failed(&self, group: u32, node: &Arc<Node>, leader: Option<&str>) -> bool {
-        let mut known = self.known.lock();
-        let is_suspected = leader.is_some_and(|leader| known.is_suspected(leader));
+    /// Records that a call for `group` failed at `node`, which may have named a `leader`. Returns
+    /// false if that leader has failed recently.
+    pub(crate) fn record_failure(
+        &self,
+        group: u32,
+        node: &Arc<Node>,
+        leader: Option<&str>,
+    ) -> bool {
+        let mut topology = self.topology.lock();
+        let is_suspected = leader.is_some_and(|leader| topology.is_suspected(leader));
         if let Some(leader) = leader.filter(|_| !is_suspected)
-            && let Some(leader) = known.find(leader, &self.config)
+            && let Some(leader) = topology.find(leader, &self.config)
         {
-            known.leaders.insert(group, leader);
-            known.searches.remove(&group);
-            drop(known);
+            topology.leaders.insert(group, leader);
+            topology.searches.remove(&group);
+            drop(topology);
             self.found.notify_waiters();
-        } else if known.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
-            known.leaders.remove(&group);
+        } else if topology.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
+            topology.leaders.remove(&group);
         }
         !is_suspected
     }
 
     /// `node` did not respond: it is skipped for a while, even if others name it as the leader.
     pub(crate) fn suspect(&self, node: &Node) {
-        self.known
+        self.topology
             .lock()
             .suspects
             .insert(node.address().to_owned(), Instant::now() + SUSPECT_DURATION);
@@ -200,14 +205,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_is_found_after_many_other_nodes() {
-        let cluster = Cluster::new(&ClientConfig::new(["first:1"])).expect("the address is good");
+        let cluster = Cluster::new(&ClientConfig::new(["first:1"])).expect("a valid address");
         let first = cluster.pick(None).await;
         for number in 0..2 * MAX_NODES {
             let leader = format!("node-{number}:1");
-            assert!(cluster.failed(1, &first, Some(&leader)));
+            assert!(cluster.record_failure(1, &first, Some(&leader)));
             assert_eq!(cluster.pick(Some(1)).await.address(), leader);
         }
-        let known = cluster.known.lock();
-        assert_eq!((known.nodes.len(), known.nodes[0].address()), (MAX_NODES, "first:1"));
+        let topology = cluster.topology.lock();
+        assert_eq!((topology.nodes.len(), topology.nodes[0].address()), (MAX_NODES, "first:1"));
     }
 }

@@ -32,8 +32,8 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Half messages with an overdue confirmation, each once in an interval; none if the wait
-    /// ended.
+    /// Takes half messages that were not confirmed in time; none if the wait ended. Each is
+    /// returned once per check interval.
     pub async fn take_transaction_checks(
         &self,
         queue: &str,
@@ -70,8 +70,8 @@ impl Client {
         self.run(request, CallTarget::Queue(&queue)).await
     }
 
-    /// Makes messages visible again that were acknowledged since `to_ms` (Unix time in
-    /// milliseconds). Returns their number.
+    /// Makes acknowledged messages visible again if they entered the queue at or after `to_ms`
+    /// (Unix time in milliseconds). Returns their number.
     pub async fn rewind(&self, queue: &str, to_ms: u64) -> Result<u64, Error> {
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.messages)
@@ -95,7 +95,7 @@ impl Client {
         }
     }
 
-    /// Starts moving messages out of a queue. The server continues by itself.
+    /// Starts moving messages out of a queue. The redrive runs in the background.
     pub async fn start_redrive(&self, request: StartRedriveRequest) -> Result<(), Error> {
         let queue = request.queue.clone();
         self.run(request, CallTarget::Queue(&queue)).await.map(drop)

@@ -8,7 +8,7 @@ use proto::limits as wire;
 /// all unanswered ones within this span.
 pub const SESSION_SPAN: u64 = wire::SESSION_WINDOW as u64;
 /// Idle sessions for long polls that are kept for each group.
-pub const MAX_POLL_SESSIONS_IDLE: usize = 64;
+pub const MAX_IDLE_POLL_SESSIONS: usize = 64;
 /// Nodes that a client remembers, configured ones included. Beyond it, new nodes replace old ones.
 pub const MAX_NODES: usize = 64;
 /// Calls that wait to be sent on one stream.
@@ -16,16 +16,16 @@ pub const STREAM_BACKLOG: usize = 256;
 /// Size of an encoded call on a stream, without its framing.
 pub const MAX_CALL_BYTES: usize = wire::MAX_WIRE_BYTES - 64;
 
-/// Most messages of one send call.
+/// Maximum number of messages in one send call.
 pub const MAX_SEND_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
-/// A producer ends a batch before it exceeds this; larger messages are sent alone. Log entries end
-/// at the same size.
+/// A producer ends a batch before it exceeds this; larger messages are sent alone. The server
+/// limits its log entries to the same size.
 pub const SEND_BYTES_SOFT: usize = 1024 * 1024;
 /// Messages that may wait in a producer before `submit` waits.
 pub const MAX_PRODUCER_MESSAGES: usize = 8192;
 /// Bytes of message bodies that may wait or be in flight in a producer before `submit` waits.
 pub const MAX_PRODUCER_BYTES: u32 = 64 * 1024 * 1024;
-/// Most messages of one receive call.
+/// Maximum number of messages in one receive call.
 pub const MAX_RECEIVE_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
 
 /// Longest call timeout; larger values are reduced to it.
@@ -44,7 +44,8 @@ pub const BACKOFF_CAP: Duration = Duration::from_secs(2);
 pub const PARTITION_COUNT_TTL: Duration = Duration::from_secs(3);
 /// A partition that does not answer a receive within this time is skipped.
 pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest pause of a consumer after other consumers received the messages first.
+/// Longest pause of a partitioned receive before it retries, for example after another consumer
+/// took the messages.
 pub const PARTITION_BACKOFF_CAP: Duration = Duration::from_millis(200);
 
 /// Time for which a failed node is skipped: followers may still name it as the leader.

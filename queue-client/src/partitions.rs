@@ -2,9 +2,9 @@
 //!
 //! | call | partition |
 //! |---|---|
-//! | send | by message group or deduplication id; otherwise in turn |
+//! | send | by message group or deduplication id; otherwise round-robin |
 //! | ack, extend, release | the one that issued the receipt |
-//! | receive | in turn; if it is empty, any node reports a partition with messages |
+//! | receive | round-robin; if it is empty, any node reports a partition with messages |
 //!
 //! The client calls the leaders directly, so a partitioned queue needs no additional hop.
 
@@ -47,7 +47,8 @@ impl Client {
         (queue, partitions): (&str, u32),
         messages: Vec<NewMessage>,
     ) -> Result<SendReply, Error> {
-        let by_partition = messages_by_partition(&messages, partitions, self.state().turn());
+        let by_partition =
+            messages_by_partition(&messages, partitions, self.state().next_round_robin());
         let is_unkeyed = messages
             .iter()
             .all(|message| proto::partitions::partition_of_message(message, partitions).is_none());
@@ -58,7 +59,7 @@ impl Client {
                         .to_owned();
                 return Err(Error::Unknown { request, reason });
             }
-            // Only the group of the request id has stored the chosen partition.
+            // The original partition is unknown here; the group of the request id identifies it.
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             return self.run(call, CallTarget::Queue(queue)).await;
         }
@@ -144,7 +145,7 @@ impl Client {
                 .messages);
         }
         let mut pause = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
-        let mut partition = self.state().turn() % partitions;
+        let mut partition = self.state().next_round_robin() % partitions;
         while Instant::now() < until {
             match self.receive_from_partition((queue, partition), &receive).await {
                 Ok(messages) if !messages.is_empty() => return Ok(messages),
@@ -198,8 +199,8 @@ impl Client {
         }
     }
 
-    /// Receives from one partition without waiting. If the outcome is unknown, received messages
-    /// are released.
+    /// Receives from one partition without waiting. If the outcome is unknown, a background task
+    /// repeats the call and releases the messages that it returns.
     async fn receive_from_partition(
         &self,
         (queue, partition): (&str, u32),
@@ -254,11 +255,11 @@ impl Client {
 /// Combines the results of several calls. Errors: the first one, if no call was applied; otherwise
 /// `Unknown`, without a request id.
 fn combine<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
-    let is_one = results.len() == 1;
+    let is_single_call = results.len() == 1;
     let may_be_applied =
         results.iter().any(|result| matches!(result, Ok(_) | Err(Error::Unknown { .. })));
     results.into_iter().collect::<Result<Vec<T>, Error>>().map_err(|error| match error {
-        error if is_one || !may_be_applied => error,
+        error if is_single_call || !may_be_applied => error,
         error => Error::Unknown {
             request: RequestId::default(),
             reason: format!(

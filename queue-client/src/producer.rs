@@ -65,7 +65,7 @@ impl SendResult {
 struct PendingMessage {
     message: NewMessage,
     reply: oneshot::Sender<Result<Sent, Error>>,
-    /// Buffer space of the body, returned with the reply.
+    /// The body's space in the buffer, released when the reply arrives.
     buffer_space: OwnedSemaphorePermit,
 }
 
@@ -105,7 +105,7 @@ impl Producer {
     /// the producer has ended.
     pub async fn submit(&self, mut message: NewMessage) -> Result<SendResult, Error> {
         traces::inject(&mut message.headers);
-        // The queue refuses bodies that are larger than the buffer.
+        // A body larger than the buffer takes all of it, and is then refused by the queue.
         let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(MAX_PRODUCER_BYTES);
         let buffer_space =
             Arc::clone(&self.buffer_space).acquire_many_owned(bytes).await.map_err(|_| ended())?;
@@ -138,17 +138,17 @@ async fn send_batches(
     sends: Arc<Semaphore>,
 ) {
     let ordered_sends = Arc::new(Semaphore::new(1));
-    let mut next_first = None;
+    let mut carried_over = None;
     let is_ordered = |pending: &PendingMessage| !pending.message.group.is_empty();
     loop {
-        let first = match next_first.take() {
+        let first = match carried_over.take() {
             Some(first) => first,
             None => match messages.recv().await {
                 Some(first) => first,
                 None => return,
             },
         };
-        // The permit first: messages that arrive while all calls are in flight join this batch.
+        // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
         let Ok(permit) = Arc::clone(&sends).acquire_owned().await else { return };
         // Only one call with message groups is in flight at a time, since a retry could overtake
         // the next one.
@@ -163,7 +163,7 @@ async fn send_batches(
             let Ok(next) = messages.try_recv() else { break };
             bytes += next.message.body.len();
             if bytes > SEND_BYTES_SOFT || ordered_permit.is_none() && is_ordered(&next) {
-                next_first = Some(next);
+                carried_over = Some(next);
                 break;
             }
             batch.push(next);

@@ -77,7 +77,7 @@ impl Client {
         Ok(())
     }
 
-    /// Starts migrating a queue to another group. The cluster continues by itself.
+    /// Starts migrating a queue to another group. The migration runs in the background.
     pub async fn migrate_queue(&self, queue: &str, group: u32) -> Result<(), Error> {
         let call = MigrateQueueRequest { request: None, queue: queue.to_owned(), group };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)

@@ -31,7 +31,7 @@ pub(crate) trait RetryableRequest: Clone + Send + Sync {
     /// Sets the request id.
     fn set_request_id(&mut self, request: RequestId);
 
-    /// Sets the rest of the wait.
+    /// Sets the remaining long-poll time.
     fn set_wait(&mut self, left: Duration) {
         let _ = left;
     }
@@ -91,7 +91,10 @@ macro_rules! multiplexed {
             async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
                 match node.exchange(Call::$variant(self.clone()), until).await? {
                     Reply::$variant(reply) => Ok(reply),
-                    _ => Err(outcome::unknown("the node answered another call", Hint::default())),
+                    _ => Err(outcome::unknown(
+                        "the reply does not match the type of the call",
+                        Hint::default(),
+                    )),
                 }
             }
         }

@@ -82,16 +82,17 @@ pub(crate) struct RetryLoop<'a, V> {
     call: V,
     target: CallTarget<'a>,
     options: CallOptions,
-    /// The request id, and the permit for it unless the caller passed it.
+    /// The request id. It has no `permit` if the caller passed it in.
     request: Option<RequestId>,
     permit: Option<Permit>,
+    /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
     reason: String,
-    /// Whether the last failure was something other than a redirect to the leader.
-    has_reason: bool,
+    /// Whether `reason` comes from a failure other than a redirect to the leader.
+    has_non_redirect_reason: bool,
     backoff: Backoff,
-    /// Tries before the next pause: one for each node.
-    tries: usize,
+    /// Attempts before the next pause. Each round has one for each node.
+    tries_left: usize,
 }
 
 impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
@@ -101,7 +102,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         target: CallTarget<'a>,
         options: CallOptions,
     ) -> Self {
-        // A call without an id is simply made again.
+        // A call that needs no request id is repeated without one.
         let request = options.repeats.filter(|_| V::SESSION.is_some());
         if let Some(request) = request {
             call.set_request_id(request);
@@ -115,9 +116,9 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             permit: None,
             in_doubt: request.is_some(),
             reason: "the deadline passed before the first attempt".to_owned(),
-            has_reason: false,
+            has_non_redirect_reason: false,
             backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_CAP),
-            tries: state.cluster.size(),
+            tries_left: state.cluster.size(),
         }
     }
 
@@ -130,7 +131,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 if !V::IS_WRITE {
                     break;
                 }
-                // The wait was cancelled; the node may have answered all the same.
+                // The wait was cancelled; the node may still have applied the call.
                 self.in_doubt = true;
                 continue;
             };
@@ -195,8 +196,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         picked.map_err(|_| self.give_up_error())
     }
 
-    /// Pauses as long as the node requested; otherwise, while no leader is known, at most until one
-    /// is found.
+    /// Sleeps for `pause`. If no leader is known and the hint has no retry-after time, it wakes as
+    /// soon as a leader is found.
     async fn sleep(&self, group: Option<u32>, hint: &Hint, pause: Duration) {
         let cluster = &self.state.cluster;
         let found = async {
@@ -206,7 +207,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
         };
         if !pause.is_zero() {
-            // The pause ends when a leader is found or on the timeout.
+            // The timeout is the normal end of the pause.
             let _ = timeout(pause, found).await;
         }
     }
@@ -243,20 +244,20 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         node: &Arc<Node>,
         status: &Status,
     ) -> Result<Hint, Error> {
-        // Prefers the leader's reason over a mere redirect.
+        // A redirect does not overwrite a more informative error.
         let is_redirect =
             matches!(outcome_of(status), Outcome::NotApplied(hint) if hint.leader.is_some());
-        if !is_redirect || !self.has_reason {
+        if !is_redirect || !self.has_non_redirect_reason {
             self.reason = format!("{}: {}", node.address(), status.message());
-            self.has_reason = !is_redirect;
+            self.has_non_redirect_reason = !is_redirect;
         }
         let mut hint = match outcome_of(status) {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
-                // The former group confirms that no attempt under this id was applied. The next
-                // group gets a new one.
+                // The former group confirms that no attempt under this id was applied. The call
+                // gets a new id in the new group.
                 (self.in_doubt, self.request, self.permit) = (false, None, None);
                 if let Some((kind, name)) = self.target.name() {
-                    self.state.forget(kind, name);
+                    self.state.invalidate_route(kind, name);
                 }
                 return Ok(Hint { retry_after: Some(BACKOFF_FIRST), ..Hint::default() });
             }
@@ -292,22 +293,22 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             // A failure without hints comes from the connection, not from a response.
             self.state.cluster.suspect(node);
         }
-        // If the outcome is in doubt, only the first group can report it.
+        // If the outcome is in doubt, only the group of the request id can resolve it.
         if hint.group.is_some() && hint.group != group && !self.in_doubt {
             self.change_group(hint.group);
         } else if let Some(group) = group
-            && !self.state.cluster.failed(group, node, hint.leader.as_deref())
+            && !self.state.cluster.record_failure(group, node, hint.leader.as_deref())
         {
             hint.retry_after = Some(BACKOFF_FIRST);
         }
         Ok(hint)
     }
 
-    /// Another group is responsible. Names are located again; calls without a name go to the group
-    /// in the hint.
+    /// Handles a redirect to another group. A queue or topic is located again; other calls go to
+    /// the group in the hint.
     fn change_group(&mut self, group: Option<u32>) {
         match (self.target.name(), group) {
-            (Some((kind, name)), _) => self.state.forget(kind, name),
+            (Some((kind, name)), _) => self.state.invalidate_route(kind, name),
             (None, Some(group)) => self.target = CallTarget::Group(group),
             (None, None) => {}
         }
@@ -316,14 +317,14 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     /// Time until the next try: none while there are nodes that have not been tried since the last
     /// pause.
     fn pause(&mut self, hint: &Hint) -> Duration {
-        self.tries = self.tries.saturating_sub(1);
+        self.tries_left = self.tries_left.saturating_sub(1);
         if let Some(pause) = hint.retry_after {
             return pause;
         }
-        if self.tries > 0 {
+        if self.tries_left > 0 {
             return Duration::ZERO;
         }
-        self.tries = self.state.cluster.size();
+        self.tries_left = self.state.cluster.size();
         self.backoff.pause(rand::random())
     }
 
@@ -362,20 +363,21 @@ impl ClientState {
         deadline: Instant,
     ) -> Result<Route, Error> {
         let route = self.locate(kind, name, deadline).await?;
-        self.remember(kind, name, route);
+        self.cache_route(kind, name, route);
         Ok(route)
     }
 
-    /// The number of partitions. An old value is returned and refreshed in the background.
+    /// The number of partitions. A stale value is still returned, and is refreshed in the
+    /// background.
     pub(crate) async fn partition_count(
         state: &Arc<Self>,
         queue: &str,
         deadline: Instant,
     ) -> Result<u32, Error> {
-        let Some((partitions, is_old)) = state.partitions(queue) else {
+        let Some((partitions, is_stale)) = state.partitions(queue) else {
             return Ok(state.locate_and_cache(NameKind::Queue, queue, deadline).await?.partitions);
         };
-        if is_old {
+        if is_stale {
             let (state, queue) = (Arc::clone(state), queue.to_owned());
             tokio::spawn(async move {
                 if let Ok(route) = state.locate(NameKind::Queue, &queue, deadline).await {

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use proto::queue::v1::RequestId;
 use tokio::sync::Notify;
 
-use crate::limits::MAX_POLL_SESSIONS_IDLE;
+use crate::limits::MAX_IDLE_POLL_SESSIONS;
 use crate::window::Window;
 
 /// Which session a request uses.
@@ -44,7 +44,7 @@ impl Session {
 
     /// Takes the next sequence number; waits while the window is full. Each freed number wakes one
     /// waiter, which wakes the next if there is room for two.
-    async fn number(&self) -> u64 {
+    async fn next_sequence(&self) -> u64 {
         loop {
             {
                 let mut window = self.window.lock();
@@ -86,7 +86,7 @@ impl Permit {
     /// The group has evicted the session: it is not used again.
     pub(crate) fn forget_session(mut self) {
         if std::mem::take(&mut self.is_poll) {
-            // Idle sessions were used earlier, and a group forgets the least recently used first.
+            // A group evicts the least recently used sessions first, so the idle ones are gone too.
             self.group.idle_polls.lock().clear();
         }
         let mut shared = self.group.shared.lock();
@@ -101,7 +101,7 @@ impl Drop for Permit {
         self.session.close(self.sequence);
         if self.is_poll {
             let mut idle = self.group.idle_polls.lock();
-            if idle.len() < MAX_POLL_SESSIONS_IDLE {
+            if idle.len() < MAX_IDLE_POLL_SESSIONS {
                 idle.push(Arc::clone(&self.session));
             }
         }
@@ -137,7 +137,7 @@ impl GroupSessions {
         kind: SessionKind,
         session: Arc<Session>,
     ) -> Permit {
-        let sequence = session.number().await;
+        let sequence = session.next_sequence().await;
         Permit { session, sequence, group: Arc::clone(self), is_poll: kind == SessionKind::Poll }
     }
 }
@@ -200,7 +200,7 @@ mod tests {
         drop([poll(1).await, poll(2).await]);
         let last = group.take(SessionKind::Poll).expect("two sessions are idle");
         group.permit(SessionKind::Poll, last).await.forget_session();
-        assert!(group.take(SessionKind::Poll).is_none(), "it would cost a call to find out");
+        assert!(group.take(SessionKind::Poll).is_none(), "older idle sessions must be dropped");
     }
 
     #[tokio::test]
@@ -210,16 +210,16 @@ mod tests {
         for _ in 0..SESSION_SPAN {
             permits.push(permit(&group, &session).await);
         }
-        let mut leaves = Box::pin(permit(&group, &session));
-        let mut stays = Box::pin(permit(&group, &session));
-        for waiter in [&mut leaves, &mut stays] {
+        let mut cancelled = Box::pin(permit(&group, &session));
+        let mut remaining = Box::pin(permit(&group, &session));
+        for waiter in [&mut cancelled, &mut remaining] {
             assert!(futures::poll!(waiter.as_mut()).is_pending(), "the window is full");
         }
         permits.clear();
-        drop(leaves);
-        let sequence = timeout(Duration::from_secs(20), stays)
+        drop(cancelled);
+        let sequence = timeout(Duration::from_secs(20), remaining)
             .await
-            .expect("the place is passed on")
+            .expect("the next waiter gets the free number")
             .request()
             .sequence;
         assert_eq!(sequence, SESSION_SPAN + 1);

@@ -21,7 +21,7 @@ pub(crate) struct ClientState {
     pub(crate) sessions: Sessions,
     routes: Mutex<BTreeMap<(NameKind, String), Route>>,
     /// Round-robin counter for partitions.
-    turns: AtomicU32,
+    round_robin: AtomicU32,
 }
 
 /// The cached location of a queue or topic.
@@ -30,11 +30,11 @@ pub(crate) struct Route {
     pub(crate) group: u32,
     /// Partitions of a queue; 1: not partitioned.
     pub(crate) partitions: u32,
-    /// When this was learned.
+    /// When the route was fetched, or its last refresh started.
     pub(crate) learned_at: Instant,
 }
 
-/// Queues and topics have separate names.
+/// Queues and topics have separate namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NameKind {
     /// A queue.
@@ -47,8 +47,14 @@ impl ClientState {
     pub(crate) fn new(config: ClientConfig) -> Result<Self, Error> {
         let cluster = Cluster::new(&config)?;
         // Random, so that clients that start together use different partitions.
-        let turns = AtomicU32::new(rand::random());
-        Ok(Self { config, cluster, sessions: Sessions::default(), routes: Mutex::default(), turns })
+        let round_robin = AtomicU32::new(rand::random());
+        Ok(Self {
+            config,
+            cluster,
+            sessions: Sessions::default(),
+            routes: Mutex::default(),
+            round_robin,
+        })
     }
 
     /// The cached location.
@@ -57,7 +63,7 @@ impl ClientState {
     }
 
     /// Caches a location.
-    pub(crate) fn remember(&self, kind: NameKind, name: &str, route: Route) {
+    pub(crate) fn cache_route(&self, kind: NameKind, name: &str, route: Route) {
         self.routes.lock().insert((kind, name.to_owned()), route);
     }
 
@@ -65,12 +71,12 @@ impl ClientState {
     pub(crate) fn partitions(&self, queue: &str) -> Option<(u32, bool)> {
         let mut routes = self.routes.lock();
         let route = routes.get_mut(&(NameKind::Queue, queue.to_owned()))?;
-        let is_old = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
-        if is_old {
+        let is_stale = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
+        if is_stale {
             // Only one caller refreshes it.
             route.learned_at = Instant::now();
         }
-        Some((route.partitions, is_old))
+        Some((route.partitions, is_stale))
     }
 
     /// Updates the number of partitions.
@@ -81,17 +87,17 @@ impl ClientState {
     }
 
     /// The next round-robin number.
-    pub(crate) fn turn(&self) -> u32 {
-        self.turns.fetch_add(1, Ordering::Relaxed)
+    pub(crate) fn next_round_robin(&self) -> u32 {
+        self.round_robin.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Removes a queue from the cache, after it was created, changed or deleted.
     pub(crate) fn forget_queue(&self, queue: &str) {
-        self.forget(NameKind::Queue, queue);
+        self.invalidate_route(NameKind::Queue, queue);
     }
 
     /// Removes a name from the cache.
-    pub(crate) fn forget(&self, kind: NameKind, name: &str) {
+    pub(crate) fn invalidate_route(&self, kind: NameKind, name: &str) {
         self.routes.lock().remove(&(kind, name.to_owned()));
     }
 }

@@ -140,8 +140,8 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await.map(drop)
     }
 
-    /// Creates and returns a new signing secret for pushes. They are signed with the previous one
-    /// too, for a day.
+    /// Creates and returns a new signing secret for webhooks. For one day they are also signed with
+    /// the previous secret.
     pub async fn renew_secret(&self, topic: &str, name: &str) -> Result<String, Error> {
         let call = SetSubscriptionRequest {
             topic: topic.to_owned(),

@@ -251,7 +251,7 @@ pub(crate) const STATE_ITEMS: usize = 20;
 pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 32_768,
     max_per_address: 1_024,
-    is_own_counted: false,
+    is_loopback_counted: false,
     reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (3, 4),
 };
@@ -259,7 +259,7 @@ pub(crate) const HTTP_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 4_096,
     max_per_address: 1_024,
-    is_own_counted: false,
+    is_loopback_counted: false,
     reserved_descriptors: RESERVED_DESCRIPTORS,
     share: (1, 4),
 };

@@ -1,4 +1,4 @@
-//! The export of spans by OTLP, and counters of what becomes of them.
+//! Exports spans over OTLP, and counts the exported and dropped ones.
 //!
 //! A thread of the OpenTelemetry SDK exports in batches. Requests never wait for it: spans that do
 //! not fit into its queue, or that the collector does not accept, are dropped.
@@ -27,7 +27,7 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Names are cut to this length, because some are the path of a request.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Set when traces start. It is global because the subscriber is.
+/// Set when trace export starts. It is global because the subscriber is.
 static COUNTERS: OnceLock<SpanCounters> = OnceLock::new();
 
 #[derive(Debug, Default)]
@@ -64,7 +64,8 @@ pub fn span_counts() -> Option<SpanCounts> {
     })
 }
 
-/// Requests with a `traceparent` keep its sampling decision; of the others, `share` are sampled.
+/// Requests with a `traceparent` keep its sampling decision; the others are sampled with
+/// probability `share`.
 pub(crate) fn tracer_provider(
     endpoint: &str,
     share: f64,

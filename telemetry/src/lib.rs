@@ -1,5 +1,4 @@
-//! What both servers share for observability: the log, the export of traces, and the metrics of a
-//! node.
+//! Logging, trace export and node metrics, shared by both servers.
 //!
 //! ```text
 //!  events ──> RUST_LOG filter ──> stderr, as text or JSON

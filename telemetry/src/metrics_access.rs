@@ -46,7 +46,7 @@ impl MetricsAccess {
     pub fn check(&self, authorization: Option<&str>) -> Result<(), &'static str> {
         let given = authorization.and_then(|header| header.strip_prefix("Bearer "));
         match &self.token {
-            Some(token) if given.is_some_and(|given| is_equal(given, token)) => Ok(()),
+            Some(token) if given.is_some_and(|given| constant_time_eq(given, token)) => Ok(()),
             Some(_) => Err("send the metrics token as: Authorization: Bearer TOKEN\n"),
             None if self.is_local_cluster => Ok(()),
             None => Err("metrics are disabled; start the node with TERCET_METRICS_TOKEN\n"),
@@ -54,8 +54,8 @@ impl MetricsAccess {
     }
 }
 
-/// Its time does not depend on the position of the first difference.
-fn is_equal(given: &str, token: &str) -> bool {
+/// Compares in constant time, to prevent timing attacks.
+fn constant_time_eq(given: &str, token: &str) -> bool {
     let pairs = given.bytes().zip(token.bytes());
     let difference = pairs.fold(0, |bits: u8, (left, right)| black_box(bits | (left ^ right)));
     given.len() == token.len() && difference == 0

@@ -86,7 +86,7 @@ impl MetricsPage {
     }
 }
 
-/// The histogram that the log keeps itself.
+/// Encodes the Raft log's own histogram of fsync durations.
 #[derive(Debug)]
 struct FsyncMetric(FsyncDurations);
 

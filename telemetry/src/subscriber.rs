@@ -88,7 +88,7 @@ pub fn start_log(format: LogFormat) {
     tracing_subscriber::registry().with(log_layer(format)).with(log_filter()).init();
 }
 
-/// The spans for export are never logged. Without a collector this disables their call sites.
+/// Excludes the spans for export from the log. Without a collector they are then disabled entirely.
 fn log_filter() -> EnvFilter {
     let with = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
     let configured = std::env::var(EnvFilter::DEFAULT_ENV).ok().and_then(|filter| with(&filter));

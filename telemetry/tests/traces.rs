@@ -113,7 +113,7 @@ async fn sampling_follows_the_caller_or_else_the_share() {
             assert_eq!(!remote_span!(traceparent, "remote").is_none(), is_continued);
         }
     }
-    // More than nine standard deviations.
+    // The bounds are more than nine standard deviations from the mean.
     assert!((350..=650).contains(&new_traces), "{new_traces}");
 }
 

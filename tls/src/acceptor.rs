@@ -31,23 +31,23 @@ struct ServerTls {
     certificates: Arc<CertReloader>,
     protocol: Protocol,
     /// Whether clients without a certificate are accepted.
-    is_open: bool,
+    allows_anonymous: bool,
 }
 
 impl Acceptor {
     /// `name` is the listener's name in logs. Without a reloader, connections are not encrypted.
-    /// `is_open`: clients without a certificate are accepted.
+    /// `allows_anonymous`: clients without a certificate are accepted.
     #[must_use]
     pub fn new(
         name: &'static str,
         certificates: Option<&Arc<CertReloader>>,
         protocol: Protocol,
-        is_open: bool,
+        allows_anonymous: bool,
     ) -> Self {
         let tls = certificates.map(|certificates| ServerTls {
             certificates: Arc::clone(certificates),
             protocol,
-            is_open,
+            allows_anonymous,
         });
         Self { name, tls, refused: Arc::default(), logged_at: Arc::default() }
     }
@@ -73,7 +73,7 @@ impl Acceptor {
     /// Performs the handshake. `None`: the connection was rejected.
     pub async fn open(&self, stream: TcpStream) -> Option<PeerStream> {
         let Some(tls) = &self.tls else { return Some(PeerStream::plain(stream)) };
-        let config = tls.certificates.server(tls.protocol, tls.is_open)?;
+        let config = tls.certificates.server(tls.protocol, tls.allows_anonymous)?;
         let address = stream.peer_addr().ok();
         let handshake = TlsAcceptor::from(config).accept(stream).into_fallible();
         let (error, stream) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
@@ -118,7 +118,7 @@ async fn drain(mut stream: TcpStream) {
         }
         Ok::<_, IoError>(())
     };
-    // A client that reads nothing is dropped.
+    // After the timeout the connection is closed anyway.
     let _ = timeout(DRAIN_TIMEOUT, read).await;
 }
 

@@ -16,7 +16,7 @@ use tonic::codegen::{Bytes, StdError};
 use crate::budget::{Budget, BudgetPermit};
 
 /// A gRPC message starts with a flag byte and a u32 length.
-const HEAD_BYTES: u8 = 5;
+const HEADER_BYTES: u8 = 5;
 
 /// Reason for rejecting a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct BodyLimits {
 pub struct LimitedBody<B> {
     body: B,
     limits: BodyLimits,
-    held: BudgetPermit,
+    permit: BudgetPermit,
     arriving: PartialMessage,
     end: Option<Pin<Box<Sleep>>>,
 }
@@ -57,7 +57,7 @@ struct PartialMessage {
     bytes: usize,
     /// The message's length, as far as the header has arrived.
     length: u32,
-    head_bytes: u8,
+    header_bytes: u8,
 }
 
 impl PartialMessage {
@@ -65,10 +65,10 @@ impl PartialMessage {
     fn advance(&mut self, mut data: &[u8]) -> bool {
         let mut is_completed = false;
         while let Some((first, rest)) = data.split_first() {
-            if self.head_bytes < HEAD_BYTES {
+            if self.header_bytes < HEADER_BYTES {
                 // The flag byte comes first and is shifted out by the four length bytes.
                 self.length = self.length << 8 | u32::from(*first);
-                self.head_bytes += 1;
+                self.header_bytes += 1;
                 self.bytes += 1;
                 data = rest;
             } else {
@@ -76,7 +76,7 @@ impl PartialMessage {
                 self.bytes += part;
                 data = data.get(part..).unwrap_or_default();
             }
-            if self.head_bytes == HEAD_BYTES && self.missing() == 0 {
+            if self.header_bytes == HEADER_BYTES && self.missing() == 0 {
                 *self = Self::default();
                 is_completed = true;
             }
@@ -86,15 +86,15 @@ impl PartialMessage {
 
     /// Bytes of the message that have not arrived.
     fn missing(&self) -> usize {
-        (self.length as usize + usize::from(HEAD_BYTES)).saturating_sub(self.bytes)
+        (self.length as usize + usize::from(HEADER_BYTES)).saturating_sub(self.bytes)
     }
 }
 
 impl<B> LimitedBody<B> {
     /// Limits `body`.
     pub fn new(body: B, limits: BodyLimits) -> Self {
-        let held = BudgetPermit::none(&limits.budget);
-        Self { body, limits, held, arriving: PartialMessage::default(), end: None }
+        let permit = BudgetPermit::none(&limits.budget);
+        Self { body, limits, permit, arriving: PartialMessage::default(), end: None }
     }
 
     /// Whether the deadline has passed.
@@ -118,7 +118,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         // All complete messages have been decoded since the last poll.
         let arriving = self.arriving.bytes;
-        self.held.shrink_to(arriving);
+        self.permit.shrink_to(arriving);
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Pending if self.is_late(context) => {
                 return Poll::Ready(Some(Err((self.limits.answer)(BodyError::Late))));
@@ -131,7 +131,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
             Poll::Ready(None) => return Poll::Ready(None),
         };
         if let Some(data) = frame.data_ref() {
-            if !self.held.grow(data.len()) {
+            if !self.permit.grow(data.len()) {
                 return Poll::Ready(Some(Err((self.limits.answer)(BodyError::NoRoom))));
             }
             if self.arriving.advance(data) && self.limits.is_stream {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::per_ip_limiter::owner;
+use crate::per_ip_limiter::client_key;
 
 /// A limited number of bytes. Clones share it.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct BudgetPermit {
     bytes: usize,
 }
 
-/// A budget of which each caller can take a limited share.
+/// A budget with a quota for each caller.
 #[derive(Debug)]
 pub struct SharedBudget {
     whole: Arc<Budget>,
@@ -65,10 +65,10 @@ impl Budget {
         is_taken
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.held.fetch_sub(bytes, Ordering::Relaxed);
         if let Some(whole) = &self.whole {
-            whole.give_back(bytes);
+            whole.release(bytes);
         }
     }
 }
@@ -87,12 +87,12 @@ impl BudgetPermit {
         is_taken
     }
 
-    /// Returns all but `bytes`.
+    /// Releases everything above `bytes`.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        let less = self.bytes.saturating_sub(bytes);
-        if less > 0 {
-            self.budget.give_back(less);
-            self.bytes -= less;
+        let excess = self.bytes.saturating_sub(bytes);
+        if excess > 0 {
+            self.budget.release(excess);
+            self.bytes -= excess;
         }
     }
 }
@@ -134,7 +134,7 @@ impl SharedBudget {
     /// The share of an IP address, for callers that have not authenticated.
     #[must_use]
     pub fn of_address(&self, address: Option<IpAddr>) -> Budget {
-        self.of(&address.map_or_else(String::new, |address| owner(address).to_string()))
+        self.of(&address.map_or_else(String::new, |address| client_key(address).to_string()))
     }
 }
 

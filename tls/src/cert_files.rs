@@ -39,9 +39,9 @@ pub(crate) struct CertFiles {
     /// `None`: a client without a certificate.
     pub(crate) own: Option<OwnCert>,
     /// When the certificate expires; without one, when the authority does. Unix time in seconds.
-    pub(crate) own_ends_s: u64,
+    pub(crate) own_expiry_s: u64,
     /// When the last authority expires. Unix time in seconds.
-    pub(crate) authority_ends_s: u64,
+    pub(crate) authority_expiry_s: u64,
 }
 
 /// A certificate chain and its key.
@@ -78,21 +78,21 @@ impl CertFiles {
         }
         let (file, key_file) = (folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE));
         let has_own = owner.is_some() || file.exists() || key_file.exists();
-        let authority_ends_s = authorities
+        let authority_expiry_s = authorities
             .iter()
             .filter_map(|one| not_after::not_after_s(one))
             .max()
             .unwrap_or(u64::MAX);
-        let (mut own, mut own_ends_s) = (None, authority_ends_s);
+        let (mut own, mut own_expiry_s) = (None, authority_expiry_s);
         if has_own {
             let chain = certificates(&file)?;
             let key = key(&key_file)?;
             check(&file, &chain, &roots, owner)?;
-            own_ends_s =
+            own_expiry_s =
                 chain.first().and_then(|leaf| not_after::not_after_s(leaf)).unwrap_or(u64::MAX);
             own = Some(OwnCert { chain, key });
         }
-        Ok(Self { roots: Arc::new(roots), own, own_ends_s, authority_ends_s })
+        Ok(Self { roots: Arc::new(roots), own, own_expiry_s, authority_expiry_s })
     }
 }
 
@@ -103,23 +103,23 @@ fn check(
     roots: &RootCertStore,
     owner: Option<&CertName>,
 ) -> Result<(), TlsError> {
-    let bad = |error: webpki::Error| TlsError::certificate(file, &describe(&error));
-    let (leaf, between) = chain
+    let invalid = |error: webpki::Error| TlsError::certificate(file, &describe(&error));
+    let (leaf, intermediates) = chain
         .split_first()
         .ok_or_else(|| TlsError::certificate(file, "it contains no certificate"))?;
-    let leaf_read = EndEntityCert::try_from(leaf).map_err(bad)?;
+    let end_entity = EndEntityCert::try_from(leaf).map_err(invalid)?;
     let algorithms = ring::default_provider().signature_verification_algorithms.all;
     let verify = |usage: KeyUsage| {
-        let checked = leaf_read.verify_for_usage(
+        let checked = end_entity.verify_for_usage(
             algorithms,
             &roots.roots,
-            between,
+            intermediates,
             UnixTime::now(),
             usage,
             None,
             None,
         );
-        checked.map(drop).map_err(bad)
+        checked.map(drop).map_err(invalid)
     };
     verify(KeyUsage::client_auth())?;
     let Some(owner) = owner else { return Ok(()) };
@@ -132,7 +132,11 @@ fn check(
     let found: Vec<String> = names.iter().map(ToString::to_string).collect();
     let found =
         if found.is_empty() { "no name of this cluster".to_owned() } else { found.join(", ") };
-    Err(TlsError::OtherName { file: file.display().to_string(), wanted: owner.to_string(), found })
+    Err(TlsError::NameMismatch {
+        file: file.display().to_string(),
+        wanted: owner.to_string(),
+        found,
+    })
 }
 
 /// Describes a certificate error for operators.
@@ -158,7 +162,7 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<CertName> {
 fn bytes(file: &Path) -> Result<Vec<u8>, TlsError> {
     let length = fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.len();
     if length > MAX_FILE_BYTES {
-        return Err(TlsError::file(file, &format!("{length} bytes are too large for a PEM file")));
+        return Err(TlsError::file(file, &format!("too large for a PEM file: {length} bytes")));
     }
     fs::read(file).map_err(|error| TlsError::file(file, &error))
 }
@@ -179,7 +183,7 @@ fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
             & 0o777;
     // Group access is allowed: Kubernetes mounts secrets that way for users other than root.
     if mode & 0o007 != 0 {
-        return Err(TlsError::KeyIsOpen { file: file.display().to_string(), mode });
+        return Err(TlsError::KeyWorldReadable { file: file.display().to_string(), mode });
     }
     // The parser's error is not logged: it could contain a part of the key.
     PrivateKeyDer::from_pem_slice(&bytes(file)?)

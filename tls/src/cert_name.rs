@@ -66,12 +66,12 @@ impl CertName {
             _ => return None,
         };
         // Rejects other spellings, such as 02 for 2.
-        (name.is_sound() && name.dns() == dns).then_some(name)
+        (name.is_valid() && name.dns() == dns).then_some(name)
     }
 
     /// Whether the name is a valid DNS name.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let is_word = |text: &str| {
             let is_char = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
             !text.is_empty()

@@ -26,7 +26,7 @@ pub struct CertReloader {
     folder: PathBuf,
     owner: Option<CertName>,
     configs: RwLock<Arc<TlsConfigs>>,
-    watch: Mutex<ReloadState>,
+    state: Mutex<ReloadState>,
 }
 
 /// Result of the last check of the files.
@@ -42,8 +42,8 @@ pub(crate) struct TlsConfigs {
     client: Arc<ClientConfig>,
     /// By protocol, and by whether clients without a certificate are accepted.
     servers: Vec<(Protocol, bool, Arc<ServerConfig>)>,
-    own_ends_s: u64,
-    authority_ends_s: u64,
+    own_expiry_s: u64,
+    authority_expiry_s: u64,
 }
 
 /// Expiry and reload state of certificates.
@@ -67,26 +67,26 @@ impl CertReloader {
     pub fn open(folder: &Path, owner: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::read(folder);
         let configs = TlsConfigs::read(folder, owner.as_ref())?;
-        let watch =
+        let state =
             ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
         let configs = RwLock::new(Arc::new(configs));
-        Ok(Arc::new(Self { folder: folder.to_owned(), owner, configs, watch: Mutex::new(watch) }))
+        Ok(Arc::new(Self { folder: folder.to_owned(), owner, configs, state: Mutex::new(state) }))
     }
 
     /// The current state.
     pub fn status(&self) -> CertStatus {
         let configs = self.configs();
-        let watch = self.watch.lock();
-        let left = |ends_s: u64| ends_s.saturating_sub(UnixTime::now().as_secs());
+        let state = self.state.lock();
+        let left = |expiry_s: u64| expiry_s.saturating_sub(UnixTime::now().as_secs());
         let (own_seconds_left, authority_seconds_left) =
-            (left(configs.own_ends_s), left(configs.authority_ends_s));
+            (left(configs.own_expiry_s), left(configs.authority_expiry_s));
         let seconds_left = own_seconds_left.min(authority_seconds_left);
         CertStatus {
             seconds_left,
             own_seconds_left,
             authority_seconds_left,
-            renewed: watch.renewed,
-            reload_error: watch.reload_error.clone(),
+            renewed: state.renewed,
+            reload_error: state.reload_error.clone(),
         }
     }
 
@@ -104,10 +104,16 @@ impl CertReloader {
     }
 
     /// The configuration for a listener. `None`: the directory has no certificate.
-    pub(crate) fn server(&self, protocol: Protocol, is_open: bool) -> Option<Arc<ServerConfig>> {
+    pub(crate) fn server(
+        &self,
+        protocol: Protocol,
+        allows_anonymous: bool,
+    ) -> Option<Arc<ServerConfig>> {
         let configs = self.configs();
-        let found =
-            configs.servers.iter().find(|(of, open, _)| *of == protocol && *open == is_open);
+        let found = configs
+            .servers
+            .iter()
+            .find(|(of, open, _)| *of == protocol && *open == allows_anonymous);
         found.map(|(_, _, config)| Arc::clone(config))
     }
 
@@ -118,36 +124,36 @@ impl CertReloader {
     }
 
     fn reload_if_changed(&self) {
-        let mut watch = self.watch.lock();
-        if watch.checked_at.elapsed() < CERT_CHECK_INTERVAL {
+        let mut state = self.state.lock();
+        if state.checked_at.elapsed() < CERT_CHECK_INTERVAL {
             return;
         }
-        watch.checked_at = Instant::now();
+        state.checked_at = Instant::now();
         // Read before the files: a change in between is detected by the next check.
         let stamps = FileStamps::read(&self.folder);
-        if stamps == watch.stamps {
+        if stamps == state.stamps {
             return;
         }
-        watch.stamps = stamps;
+        state.stamps = stamps;
         match TlsConfigs::read(&self.folder, self.owner.as_ref()) {
             Ok(configs) => {
-                let days = configs.own_ends_s.saturating_sub(UnixTime::now().as_secs()) / 86_400;
+                let days = configs.own_expiry_s.saturating_sub(UnixTime::now().as_secs()) / 86_400;
                 tracing::info!(folder = %self.folder.display(), days, "certificates reloaded");
                 *self.configs.write() = Arc::new(configs);
-                watch.renewed += 1;
-                watch.reload_error = None;
+                state.renewed += 1;
+                state.reload_error = None;
             }
             Err(error) => {
                 let error = error.to_string();
-                if watch.reload_error.as_ref() != Some(&error) {
+                if state.reload_error.as_ref() != Some(&error) {
                     tracing::error!(
                         error,
                         "the new certificates are invalid; the previous ones stay in use"
                     );
                 }
-                watch.reload_error = Some(error);
+                state.reload_error = Some(error);
                 // The same files may be valid later, for example after the clock was corrected.
-                watch.stamps = FileStamps::default();
+                state.stamps = FileStamps::default();
             }
         }
     }
@@ -166,30 +172,30 @@ impl TlsConfigs {
     fn read(folder: &Path, owner: Option<&CertName>) -> Result<Self, TlsError> {
         let files = CertFiles::read(folder, owner)?;
         let file = folder.join(CERTIFICATE_FILE);
-        let bad = |error: Error| TlsError::certificate(&file, &error);
-        let client = client(&files).map_err(bad)?;
+        let invalid = |error: Error| TlsError::certificate(&file, &error);
+        let client = client_config(&files).map_err(invalid)?;
         let mut servers = Vec::new();
         if files.own.is_some() {
-            for is_open in [false, true] {
-                let config =
-                    server(&files, is_open).map_err(|what| TlsError::certificate(&file, &what))?;
+            for allows_anonymous in [false, true] {
+                let config = server_config(&files, allows_anonymous)
+                    .map_err(|what| TlsError::certificate(&file, &what))?;
                 for protocol in Protocol::ALL {
                     let mut config = config.clone();
                     config.alpn_protocols = protocol.alpn();
-                    servers.push((protocol, is_open, Arc::new(config)));
+                    servers.push((protocol, allows_anonymous, Arc::new(config)));
                 }
             }
         }
         Ok(Self {
             client: Arc::new(client),
             servers,
-            own_ends_s: files.own_ends_s,
-            authority_ends_s: files.authority_ends_s,
+            own_expiry_s: files.own_expiry_s,
+            authority_expiry_s: files.authority_expiry_s,
         })
     }
 }
 
-fn client(files: &CertFiles) -> Result<ClientConfig, Error> {
+fn client_config(files: &CertFiles) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder
         .with_safe_default_protocol_versions()?
@@ -203,14 +209,14 @@ fn client(files: &CertFiles) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-fn server(files: &CertFiles, is_open: bool) -> Result<ServerConfig, String> {
-    let own = files.own.as_ref().ok_or("the folder has no tls.crt")?;
+fn server_config(files: &CertFiles, allows_anonymous: bool) -> Result<ServerConfig, String> {
+    let own = files.own.as_ref().ok_or("the directory has no tls.crt")?;
     let provider = Arc::new(ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&files.roots),
         Arc::clone(&provider),
     );
-    let verifier = if is_open { verifier.allow_unauthenticated() } else { verifier };
+    let verifier = if allows_anonymous { verifier.allow_unauthenticated() } else { verifier };
     let verifier = verifier.build().map_err(|error| error.to_string())?;
     let builder = ServerConfig::builder_with_provider(provider);
     let builder =

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::limits::ACCEPT_PAUSE;
-use crate::per_ip_limiter::{PerIpLimiter, PerIpPermit, owner};
+use crate::per_ip_limiter::{PerIpLimiter, PerIpPermit, client_key};
 
 /// Limits of a listener.
 #[derive(Clone, Copy, Debug)]
@@ -19,9 +19,9 @@ pub struct ConnectionLimits {
     pub max_connections: usize,
     /// Open connections of one IP address. Further ones are closed at once.
     pub max_per_address: usize,
-    /// Whether connections from this machine count as one address. Otherwise they are unlimited,
-    /// since a local proxy may forward many clients.
-    pub is_own_counted: bool,
+    /// Whether `max_per_address` also applies to loopback connections. Otherwise they are
+    /// unlimited, since a local proxy may forward many clients.
+    pub is_loopback_counted: bool,
     /// File descriptors that stay free for everything else. A node stops if it cannot open the next
     /// file of its log.
     pub reserved_descriptors: usize,
@@ -60,7 +60,7 @@ struct Connections {
 
 #[derive(Debug)]
 struct OpenConnection {
-    owner: IpAddr,
+    client: IpAddr,
     is_authenticated: Arc<AtomicBool>,
     _permit: OwnedSemaphorePermit,
     _ip_permit: PerIpPermit,
@@ -69,14 +69,14 @@ struct OpenConnection {
 }
 
 impl Connections {
-    /// Closes the oldest unauthenticated connection, of `address` if given. Its permit is free at
-    /// once. Returns false if there is none.
+    /// Closes the oldest unauthenticated connection; with `address`, the oldest from that address.
+    /// Its permit is free at once. Returns false if there is none.
     fn evict(&mut self, address: Option<IpAddr>) -> bool {
-        let gives_way = |open: &OpenConnection| {
+        let is_evictable = |open: &OpenConnection| {
             !open.is_authenticated.load(Ordering::Relaxed)
-                && address.is_none_or(|address| open.owner == owner(address))
+                && address.is_none_or(|address| open.client == client_key(address))
         };
-        let oldest = self.open.iter().find(|(_, open)| gives_way(open)).map(|(id, _)| *id);
+        let oldest = self.open.iter().find(|(_, open)| is_evictable(open)).map(|(id, _)| *id);
         oldest.is_some_and(|id| self.open.remove(&id).is_some())
     }
 }
@@ -92,7 +92,7 @@ impl ConnectionLimiter {
     #[must_use]
     pub fn new(name: &'static str, limits: &ConnectionLimits) -> Self {
         let permits = Arc::new(Semaphore::new(max_connections(limits, descriptors())));
-        let per_ip = PerIpLimiter::new(limits.max_per_address, limits.is_own_counted);
+        let per_ip = PerIpLimiter::new(limits.max_per_address, limits.is_loopback_counted);
         Self { name, permits, per_ip, connections: Arc::default(), evicts: false }
     }
 
@@ -102,7 +102,7 @@ impl ConnectionLimiter {
         Self { evicts: true, ..self }
     }
 
-    /// Accepts the next connection. `None`: the process ends.
+    /// Accepts the next connection. `None`: the server is shutting down.
     pub async fn next(&self, listener: &TcpListener) -> Option<(TcpStream, ConnectionPermit)> {
         loop {
             let (stream, peer) = match listener.accept().await {
@@ -117,7 +117,7 @@ impl ConnectionLimiter {
             let permit = match Arc::clone(&self.permits).try_acquire_owned() {
                 Ok(permit) => permit,
                 Err(_) => {
-                    // Without a connection to close, this one waits for a permit.
+                    // If no connection can be evicted, the new one waits for a permit.
                     let _ = self.evict(None);
                     Arc::clone(&self.permits).acquire_owned().await.ok()?
                 }
@@ -144,7 +144,7 @@ impl ConnectionLimiter {
         connections.last += 1;
         let id = connections.last;
         let open = OpenConnection {
-            owner: owner(address),
+            client: client_key(address),
             is_authenticated: Arc::clone(&is_authenticated),
             _permit: permit,
             _ip_permit: ip_permit,
@@ -204,7 +204,7 @@ mod tests {
         let limits = ConnectionLimits {
             max_connections: 4_096,
             max_per_address: 1_024,
-            is_own_counted: true,
+            is_loopback_counted: true,
             reserved_descriptors: 1_024,
             share: (1, 3),
         };
@@ -221,7 +221,7 @@ mod tests {
             let limits = ConnectionLimits {
                 max_connections,
                 max_per_address,
-                is_own_counted: true,
+                is_loopback_counted: true,
                 reserved_descriptors: 0,
                 share: (1, 1),
             };
@@ -230,17 +230,17 @@ mod tests {
             let address = listener.local_addr().expect("an address");
             let mut callers = Vec::new();
             let mut next = async || {
-                callers.push(TcpStream::connect(address).await.expect("it is listened to"));
+                callers.push(TcpStream::connect(address).await.expect("connect"));
                 limiter.next(&listener).await.expect("a connection").1
             };
-            let (mut known, mut idle) = (next().await, next().await);
-            known.is_authenticated.store(true, Ordering::Relaxed);
+            let (mut authenticated, mut idle) = (next().await, next().await);
+            authenticated.is_authenticated.store(true, Ordering::Relaxed);
             let mut new = next().await;
             assert!(
                 idle.evicted.try_recv().is_err_and(|error| is_closed(&error)),
                 "the unauthenticated connection is closed"
             );
-            assert!(known.evicted.try_recv().is_err_and(|error| !is_closed(&error)));
+            assert!(authenticated.evicted.try_recv().is_err_and(|error| !is_closed(&error)));
             // Its permit is already in use by the new connection and is not returned twice.
             drop(idle);
             assert!(new.evicted.try_recv().is_err_and(|error| !is_closed(&error)));
@@ -257,7 +257,7 @@ mod tests {
         let limits = ConnectionLimits {
             max_connections: 8,
             max_per_address: 2,
-            is_own_counted: true,
+            is_loopback_counted: true,
             reserved_descriptors: 0,
             share: (1, 1),
         };
@@ -268,17 +268,17 @@ mod tests {
         let address = listener.local_addr().expect("an address");
         let mut callers = Vec::new();
         for _ in 0..3 {
-            callers.push(TcpStream::connect(address).await.expect("it is listened to"));
+            callers.push(TcpStream::connect(address).await.expect("connect"));
         }
-        let mut inside = vec![limiter.next(&listener).await, limiter.next(&listener).await];
+        let mut admitted = vec![limiter.next(&listener).await, limiter.next(&listener).await];
         let other = tokio::net::TcpSocket::new_v4().expect("a socket");
-        other.bind("127.0.0.2:0".parse().expect("an address")).expect("this machine's own");
-        let _other = other.connect(address).await.expect("it is listened to");
+        other.bind("127.0.0.2:0".parse().expect("an address")).expect("bind to loopback");
+        let _other = other.connect(address).await.expect("connect");
         // The third connection of the first address was closed.
         let (stream, _permit) = limiter.next(&listener).await.expect("a connection");
         assert_eq!(stream.peer_addr().expect("a peer").ip().to_string(), "127.0.0.2");
-        inside.pop();
-        let _again = TcpStream::connect(address).await.expect("it is listened to");
+        admitted.pop();
+        let _again = TcpStream::connect(address).await.expect("connect");
         let (stream, _permit) = limiter.next(&listener).await.expect("a connection");
         assert_eq!(
             stream.peer_addr().expect("a peer").ip().to_string(),

@@ -56,7 +56,7 @@ impl Connector {
         self.certificates.is_none()
     }
 
-    /// A channel that connects on first use. The endpoint's scheme is `http` with TLS, too.
+    /// A channel that connects on first use. The endpoint's scheme must be `http`, even with TLS.
     #[must_use]
     pub fn channel(&self, endpoint: &Endpoint) -> Channel {
         if self.is_plain() {
@@ -104,13 +104,15 @@ impl Connector {
             }
             Ok(PeerStream::encrypted(stream.into(), head))
         };
-        let late = || {
+        let timed_out = || {
             Err(Error::new(ErrorKind::TimedOut, "handshake timed out; does the server use TLS?"))
         };
-        timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| late()).map_err(|error| {
-            let kind = error.kind();
-            Error::new(kind, format!("TLS with {address}: {}", describe(&error)))
-        })
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| timed_out()).map_err(
+            |error| {
+                let kind = error.kind();
+                Error::new(kind, format!("TLS with {address}: {}", describe(&error)))
+            },
+        )
     }
 
     fn connector(&self) -> ChannelConnector {

@@ -1,4 +1,4 @@
-//! Protects listeners on loopback from requests that a web page makes in its visitor's browser.
+//! Protects loopback listeners from cross-site request forgery (CSRF) and DNS rebinding.
 //!
 //! | header | checked for |
 //! |---|---|

@@ -13,7 +13,7 @@ pub enum TlsError {
     },
     /// Other users can read the private key.
     #[error("{file}: other users can read this private key (mode {mode:o}); run: chmod 600 {file}")]
-    KeyIsOpen {
+    KeyWorldReadable {
         /// Path of the file.
         file: String,
         /// Its permissions.
@@ -29,7 +29,7 @@ pub enum TlsError {
     },
     /// The certificate is for another node.
     #[error("{file}: the certificate is for {found}, expected {wanted}")]
-    OtherName {
+    NameMismatch {
         /// Path of the file.
         file: String,
         /// The expected name.

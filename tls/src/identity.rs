@@ -43,10 +43,16 @@ impl TlsIdentity {
         self.certificates.clone()
     }
 
-    /// An acceptor for the listener `name`. `is_open`: clients without a certificate are accepted.
+    /// An acceptor for the listener `name`. `allows_anonymous`: clients without a certificate are
+    /// accepted.
     #[must_use]
-    pub fn acceptor(&self, name: &'static str, protocol: Protocol, is_open: bool) -> Acceptor {
-        Acceptor::new(name, self.certificates.as_ref(), protocol, is_open)
+    pub fn acceptor(
+        &self,
+        name: &'static str,
+        protocol: Protocol,
+        allows_anonymous: bool,
+    ) -> Acceptor {
+        Acceptor::new(name, self.certificates.as_ref(), protocol, allows_anonymous)
     }
 
     /// Connects to other nodes.
@@ -61,7 +67,7 @@ impl TlsIdentity {
         self.certificates.as_ref().map(|certificates| certificates.status())
     }
 
-    /// Reloads changed certificates. Never returns if there are any.
+    /// Reloads certificates whenever they change. Returns only if the node has none.
     pub async fn watch(self) {
         if let Some(certificates) = self.certificates {
             certificates.watch().await;

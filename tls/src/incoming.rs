@@ -30,7 +30,7 @@ impl Incoming {
         Self(ready)
     }
 
-    /// The next connection. `None`: the process ends.
+    /// The next connection. `None`: the server is shutting down.
     pub async fn next(&mut self) -> Option<ServerConnection> {
         self.0.recv().await
     }
@@ -54,9 +54,9 @@ async fn accept(
             () = accepted.closed() => None,
         };
         let Some(((stream, permit), handshake)) = next else { return };
-        // The client has already disconnected.
+        // Fails if the client has already disconnected.
         let Ok(peer) = stream.peer_addr() else { continue };
-        // Over its limit of handshakes, the connection is closed.
+        // The connection is closed if its address has too many handshakes in progress.
         let Some(ip_permit) = per_ip.enter(peer.ip()) else { continue };
         let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
         tokio::spawn(async move {

@@ -3,7 +3,7 @@
 //! ```text
 //!  ca.crt, tls.crt, tls.key ─> CertReloader ─┬─> Acceptor   incoming connections ─┐
 //!                                            └─> Connector  outgoing connections ─┴─> PeerStream
-//!  ConnectionLimiter, PerIpLimiter, Budget: limits for what clients can use
+//!  ConnectionLimiter, PerIpLimiter, Budget: limits on connections and memory
 //! ```
 
 mod acceptor;

@@ -1,4 +1,4 @@
-//! The rule for the listeners of both servers.
+//! Decides which listeners of a server may bind to an address other than loopback.
 //!
 //! | listener | beyond loopback |
 //! |---|---|

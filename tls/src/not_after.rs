@@ -47,8 +47,8 @@ fn element(input: &[u8]) -> Option<(u8, &[u8], &[u8])> {
         length = number.iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
         rest = after;
     }
-    let (held, after) = rest.split_at_checked(length)?;
-    Some((tag, held, after))
+    let (content, after) = rest.split_at_checked(length)?;
+    Some((tag, content, after))
 }
 
 /// Parses `YYMMDDhhmmssZ` (years from 50 are 19YY) or `YYYYMMDDhhmmssZ`.
@@ -68,7 +68,7 @@ fn time(tag: u8, text: &str) -> Option<u64> {
     Some(((days * 24 + hour?) * 60 + minute?) * 60 + second?)
 }
 
-/// Days since 1970-01-01, by the usual civil-from-days formula with years that start in March.
+/// Days since 1970-01-01, by the usual days-from-civil formula with years that start in March.
 fn days(year: u64, month: u64, day: u64) -> Option<u64> {
     if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_truncated_certificate_has_no_expiry() {
-        let key = rcgen::KeyPair::generate().expect("a key is drawn");
+        let key = rcgen::KeyPair::generate().expect("generate a key");
         let mut params = rcgen::CertificateParams::default();
         params.not_after = rcgen::date_time_ymd(2031, 5, 17);
         let certificate = params.self_signed(&key).expect("it is signed");

@@ -27,7 +27,7 @@ pub struct PeerStream {
 #[derive(Debug)]
 enum Transport {
     Plain(TcpStream),
-    Sealed(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<TcpStream>>),
 }
 
 /// The other end of a connection.
@@ -38,7 +38,7 @@ pub struct PeerInfo {
     /// The names in its certificate; empty without one.
     pub names: Arc<[CertName]>,
     /// Whether a caller has authenticated on this connection. Unauthenticated connections can be
-    /// closed in favour of new ones.
+    /// closed to make room for new ones.
     pub is_authenticated: Arc<AtomicBool>,
 }
 
@@ -65,7 +65,7 @@ impl PeerStream {
             names: leaf.map(names).unwrap_or_default().into(),
             ..PeerInfo::default()
         };
-        Self { transport: Transport::Sealed(Box::new(stream)), head, peer }
+        Self { transport: Transport::Tls(Box::new(stream)), head, peer }
     }
 
     /// The other end of the connection.
@@ -77,7 +77,7 @@ impl PeerStream {
     fn transport(self: Pin<&mut Self>) -> Pin<&mut (dyn ReadWrite + 'static)> {
         match &mut self.get_mut().transport {
             Transport::Plain(stream) => Pin::new(stream),
-            Transport::Sealed(stream) => Pin::new(&mut **stream),
+            Transport::Tls(stream) => Pin::new(&mut **stream),
         }
     }
 }
@@ -123,7 +123,7 @@ impl AsyncWrite for PeerStream {
     fn is_write_vectored(&self) -> bool {
         match &self.transport {
             Transport::Plain(stream) => stream.is_write_vectored(),
-            Transport::Sealed(stream) => stream.is_write_vectored(),
+            Transport::Tls(stream) => stream.is_write_vectored(),
         }
     }
 

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 #[derive(Clone, Debug)]
 pub struct PerIpLimiter {
     counts: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    max_each: usize,
-    /// Whether this machine's own connections are counted. Otherwise they are unlimited, since a
-    /// local proxy may forward many clients.
-    is_own_counted: bool,
+    max_per_address: usize,
+    /// Whether loopback connections are counted. Otherwise they are unlimited, since a local proxy
+    /// may forward many clients.
+    is_loopback_counted: bool,
 }
 
 /// The units that a client holds; returned on drop.
@@ -21,18 +21,18 @@ pub struct PerIpLimiter {
 pub struct PerIpPermit(Option<(PerIpLimiter, IpAddr, usize)>);
 
 impl PerIpLimiter {
-    /// Allows `max_each` units for each IP address.
+    /// Allows `max_per_address` units for each IP address.
     #[must_use]
-    pub fn new(max_each: usize, is_own_counted: bool) -> Self {
-        Self { counts: Arc::default(), max_each, is_own_counted }
+    pub fn new(max_per_address: usize, is_loopback_counted: bool) -> Self {
+        Self { counts: Arc::default(), max_per_address, is_loopback_counted }
     }
 
     /// Takes one unit. `None`: the address has reached its limit.
     #[must_use]
     pub fn enter(&self, address: IpAddr) -> Option<PerIpPermit> {
-        let whose = owner(address);
-        let is_counted = !whose.is_loopback() || self.is_own_counted;
-        let mut permit = PerIpPermit(is_counted.then(|| (self.clone(), whose, 0)));
+        let client = client_key(address);
+        let is_counted = !client.is_loopback() || self.is_loopback_counted;
+        let mut permit = PerIpPermit(is_counted.then(|| (self.clone(), client, 0)));
         permit.grow(1).then_some(permit)
     }
 }
@@ -41,13 +41,13 @@ impl PerIpPermit {
     /// Takes `more` units. Returns false, and takes none, if the limit would be exceeded.
     #[must_use]
     pub fn grow(&mut self, more: usize) -> bool {
-        let Some((per_ip, whose, held)) = &mut self.0 else { return true };
+        let Some((per_ip, client, held)) = &mut self.0 else { return true };
         let mut counts = per_ip.counts.lock();
-        let count = counts.get(whose).copied().unwrap_or(0).saturating_add(more);
-        if count > per_ip.max_each {
+        let count = counts.get(client).copied().unwrap_or(0).saturating_add(more);
+        if count > per_ip.max_per_address {
             return false;
         }
-        counts.insert(*whose, count);
+        counts.insert(*client, count);
         *held += more;
         true
     }
@@ -55,17 +55,18 @@ impl PerIpPermit {
 
 impl Drop for PerIpPermit {
     fn drop(&mut self) {
-        let Some((per_ip, whose, held)) = self.0.take() else { return };
+        let Some((per_ip, client, held)) = self.0.take() else { return };
         let mut counts = per_ip.counts.lock();
-        match counts.get_mut(&whose) {
+        match counts.get_mut(&client) {
             Some(count) if *count > held => *count -= held,
-            _ => drop(counts.remove(&whose)),
+            _ => drop(counts.remove(&client)),
         }
     }
 }
 
-/// The address by which a client is counted. For IPv6 the /64 network, which one customer owns.
-pub(crate) fn owner(address: IpAddr) -> IpAddr {
+/// The address by which a client is counted. For IPv6 it is the /64 network, because one customer
+/// usually owns all of it.
+pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {
             IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64))
@@ -88,10 +89,10 @@ mod tests {
             ("10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2"),
             ("2606:2800:220:1::1", "2606:2800:220:1:ffff::9", "2606:2800:220:2::1"),
         ] {
-            let mut parts: Vec<PerIpPermit> = (0..LIMIT).filter_map(|_| enter(one)).collect();
-            assert_eq!(parts.len(), LIMIT);
+            let mut permits: Vec<PerIpPermit> = (0..LIMIT).filter_map(|_| enter(one)).collect();
+            assert_eq!(permits.len(), LIMIT);
             assert!(enter(same).is_none() && enter(other).is_some(), "{one}");
-            parts.pop();
+            permits.pop();
             assert!(enter(same).is_some(), "{one}");
         }
         assert!(per_ip.counts.lock().is_empty(), "no counter is left");
@@ -99,12 +100,12 @@ mod tests {
 
     #[test]
     fn loopback_is_limited_only_if_configured() {
-        let entered = |is_own_counted, address: &str| {
-            let per_ip = PerIpLimiter::new(LIMIT, is_own_counted);
-            let parts: Vec<PerIpPermit> = (0..=LIMIT)
+        let entered = |is_loopback_counted, address: &str| {
+            let per_ip = PerIpLimiter::new(LIMIT, is_loopback_counted);
+            let permits: Vec<PerIpPermit> = (0..=LIMIT)
                 .filter_map(|_| per_ip.enter(address.parse().expect("an address")))
                 .collect();
-            parts.len()
+            permits.len()
         };
         for address in ["127.0.0.1", "::1"] {
             assert_eq!(entered(false, address), LIMIT + 1, "{address}");

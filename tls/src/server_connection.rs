@@ -22,8 +22,8 @@ use crate::write_timeout::WriteTimeout;
 /// Timeouts of a server's connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionTimeouts {
-    /// The first bytes that must arrive, and the time for them. `None`: the protocol has a timeout
-    /// of its own.
+    /// How many bytes a new connection must send, and within what time. `None`: the protocol has a
+    /// timeout of its own.
     pub first: Option<(usize, Duration)>,
     /// Time after which a blocked write fails.
     pub stall: Duration,
@@ -33,7 +33,7 @@ pub struct ConnectionTimeouts {
 #[derive(Debug)]
 pub struct ServerConnection {
     stream: PeerStream,
-    /// Bytes still missing at the start, and their deadline.
+    /// How many of the first bytes have not arrived yet, and their deadline.
     first: Option<(usize, Pin<Box<Sleep>>)>,
     stall: WriteTimeout,
     permit: ConnectionPermit,
@@ -67,7 +67,7 @@ impl AsyncRead for ServerConnection {
     ) -> Poll<Result<(), Error>> {
         if self.is_evicted || Pin::new(&mut self.permit.evicted).poll(context).is_ready() {
             self.is_evicted = true;
-            let text = "connection closed in favour of a new one: no caller had authenticated";
+            let text = "unauthenticated connection closed to make room for a new one";
             return Poll::Ready(Err(Error::new(ErrorKind::ConnectionAborted, text)));
         }
         let before = buffer.filled().len();

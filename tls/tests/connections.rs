@@ -28,20 +28,20 @@ struct Authority {
 
 impl Authority {
     fn new(name: &str) -> Self {
-        let key = KeyPair::generate().expect("a key is drawn");
+        let key = KeyPair::generate().expect("generate a key");
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        let pem = params.self_signed(&key).expect("it signs itself").pem();
+        let pem = params.self_signed(&key).expect("self-sign").pem();
         Self { issuer: Issuer::new(params, key), pem }
     }
 
     /// Writes a directory: the `trusted` authorities, and a certificate for `names` that is valid
     /// for `lifetime`.
     fn issue(&self, folder: &Path, trusted: &[&Self], names: &[&str], lifetime: Duration) {
-        let key = KeyPair::generate().expect("a key is drawn");
+        let key = KeyPair::generate().expect("generate a key");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(names).expect("the names are good");
+        let mut params = CertificateParams::new(names).expect("valid names");
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         params.not_before = epoch + now - DAY;
@@ -66,10 +66,11 @@ fn write_authorities(folder: &Path, authorities: &[&Authority]) {
 /// Replaces a file by renaming, as certificate managers do.
 fn put(folder: &Path, name: &str, text: &str) {
     fs::create_dir_all(folder).expect("the folder can be made");
-    let beside = folder.join("new");
-    fs::write(&beside, text).expect("the file can be written");
-    fs::set_permissions(&beside, fs::Permissions::from_mode(0o600)).expect("its mode can be set");
-    fs::rename(&beside, folder.join(name)).expect("it takes its place");
+    let temporary = folder.join("new");
+    fs::write(&temporary, text).expect("the file can be written");
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600))
+        .expect("its mode can be set");
+    fs::rename(&temporary, folder.join(name)).expect("rename the file");
 }
 
 struct Fixture {
@@ -154,7 +155,12 @@ async fn peers_need_a_certificate_of_a_trusted_authority_and_the_expected_name()
         ("bare", connector("bare"), "requires a client certificate", "hello \n"),
         ("stranger", connector("stranger"), "rejected the certificate", "rejected the certificate"),
         ("elsewhere", connector("elsewhere"), "unknown authority", "unknown authority"),
-        ("meant", connector("second").to(owner), "hello queue node 2\n", "hello queue node 2\n"),
+        (
+            "expected name",
+            connector("second").to(owner),
+            "hello queue node 2\n",
+            "hello queue node 2\n",
+        ),
         (
             "another",
             connector("second").to(CertName::node("queue", 3)),
@@ -223,7 +229,7 @@ fn invalid_certificate_files_are_errors() {
     let mode = fs::Permissions::from_mode(0o644);
     fs::set_permissions(folder("open").join(KEY_FILE), mode).expect("its mode can be set");
     ours.issue(&folder("mixed"), &[ours], &["1.queue.node.tercet"], DAY);
-    let key = fs::read_to_string(folder("other").join(KEY_FILE)).expect("it is there");
+    let key = fs::read_to_string(folder("other").join(KEY_FILE)).expect("read the key");
     put(&folder("mixed"), KEY_FILE, &key);
     ours.issue(&folder("empty"), &[ours], &["1.queue.node.tercet"], DAY);
     put(&folder("empty"), AUTHORITY_FILE, "");
@@ -264,7 +270,7 @@ async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     let address =
         start_server(Acceptor::new("strict", Some(&certificates), Protocol::Grpc, false)).await;
     let connector = Connector::new(Some(Arc::clone(&certificates)));
-    let mut kept = connector.stream(&address, Protocol::Grpc).await.expect("it is let in");
+    let mut kept = connector.stream(&address, Protocol::Grpc).await.expect("connect");
 
     // The certificate of another node is not used.
     old.issue(&node, &[old], &["2.queue.node.tercet", "127.0.0.1"], DAY);
@@ -276,9 +282,9 @@ async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     assert_eq!(certificates.status().renewed, 0);
 
     // Replacing the authority: trust the new one, sign with it, then remove the old one.
-    for (trusted, signs) in [(vec![old, new], old), (vec![old, new], new), (vec![new], new)] {
+    for (trusted, signer) in [(vec![old, new], old), (vec![old, new], new), (vec![new], new)] {
         let before = certificates.status().renewed;
-        signs.issue(&node, &trusted, &names, DAY);
+        signer.issue(&node, &trusted, &names, DAY);
         wait_until(&certificates, |status| {
             status.renewed > before && status.reload_error.is_none()
         })

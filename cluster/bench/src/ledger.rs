@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use app_client::{BatchingClient, Id, IdGenerator, MAX_ATTEMPT, Transfer, book, book_batch};
+use app_client::{
+    BatchingClient, FIRST_ATTEMPT_TIMEOUT, Id, IdGenerator, Transfer, book, book_batch,
+};
 use futures::{StreamExt as _, TryStreamExt as _};
 use proto::admin::v1::OutboxStatusRequest;
 use proto::ledger::v1::ledger_client::LedgerClient;
@@ -98,7 +100,7 @@ impl LedgerBenchmark {
         let accounts = Arc::new(accounts.map_err(Error::call("open accounts"))?);
         let is_shared = self.load.batch() == 1 && !self.own_calls;
         let client = |endpoints| match is_shared {
-            true => TransferClient::Batching(BatchingClient::new(endpoints, MAX_ATTEMPT)),
+            true => TransferClient::Batching(BatchingClient::new(endpoints, FIRST_ATTEMPT_TIMEOUT)),
             false => TransferClient::Calls(endpoints),
         };
         let clients: Arc<[TransferClient]> = endpoints.into_iter().map(client).collect();
@@ -257,10 +259,11 @@ impl TransferClient {
                 Ok(u64::try_from(booked.len()).unwrap_or(u64::MAX))
             }
             (Self::Calls(endpoints), [transfer]) => {
-                book(endpoints, MAX_ATTEMPT, transfer).await.map(|_| 1)
+                book(endpoints, FIRST_ATTEMPT_TIMEOUT, transfer).await.map(|_| 1)
             }
             (Self::Calls(endpoints), transfers) => {
-                let results = book_batch(endpoints, MAX_ATTEMPT, transfers.iter()).await?;
+                let results =
+                    book_batch(endpoints, FIRST_ATTEMPT_TIMEOUT, transfers.iter()).await?;
                 let booked = results.transfers.iter().flatten().count();
                 Ok(u64::try_from(booked).unwrap_or(u64::MAX))
             }

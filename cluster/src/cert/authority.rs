@@ -88,7 +88,7 @@ impl Authority {
         request: &CertificateRequest<'_>,
     ) -> Result<(), Error> {
         let CertificateRequest { subject, hosts, days } = request;
-        if !subject.is_sound() {
+        if !subject.is_valid() {
             let what = "the name of a client can have lower-case letters, digits and hyphens";
             return Err(Error::Other(what.to_owned()));
         }

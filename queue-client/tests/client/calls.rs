@@ -19,7 +19,7 @@ use crate::fake::{
 /// Long enough for a call on loopback, short enough to wait out.
 const SHORT: Duration = Duration::from_millis(300);
 
-fn led_by(leader: &str) -> Status {
+fn redirect_to(leader: &str) -> Status {
     outcome::not_applied(
         "not the leader",
         Hint { leader: Some(leader.to_owned()), ..Hint::default() },
@@ -76,7 +76,7 @@ async fn redirects_are_followed() {
     let (follower, leader) = (Node::start(), Node::start());
     // The client is configured with the follower only.
     for call in ["OpenSession", "Send"] {
-        follower.script(call, Scripted::Fail(led_by(&leader.name())));
+        follower.script(call, Scripted::Fail(redirect_to(&leader.name())));
     }
     let client = client(&[&follower]);
     for _ in 0..3 {
@@ -90,7 +90,7 @@ async fn redirects_are_followed() {
 async fn an_unresponsive_leader_is_replaced_by_the_next_node() {
     let (mut leader, next) = (Node::start(), Node::start());
     let client = client(&[&leader, &next]);
-    next.script("OpenSession", Scripted::Fail(led_by(&leader.name())));
+    next.script("OpenSession", Scripted::Fail(redirect_to(&leader.name())));
     in_time(client.send("q", vec![message(1)])).await.expect("send");
     leader.kill();
     in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
@@ -118,10 +118,10 @@ async fn a_refused_connection_means_not_applied() {
 async fn a_leader_that_refuses_connections_means_not_applied() {
     let (node, mut dead) = (Node::start(), Node::start());
     dead.kill();
-    // More nodes than a client can try before the deadline.
+    // More redirects than a client can follow before the deadline.
     for call in ["PurgeQueue", "Send"] {
         for _ in 0..10_000 {
-            node.script(call, Scripted::Fail(led_by(&dead.name())));
+            node.script(call, Scripted::Fail(redirect_to(&dead.name())));
         }
     }
     let client = client(&[&node]).with_timeout(SHORT);
@@ -202,14 +202,14 @@ async fn a_repeat_without_a_reachable_node_stays_unknown() {
 }
 
 #[tokio::test]
-async fn a_silent_node_is_left_after_the_attempt_timeout() {
+async fn a_call_fails_over_after_the_attempt_timeout() {
     let (silent, next) = (Node::start(), Node::start());
     let mut config = ClientConfig::new([silent.name(), next.name()]);
     config.attempt_timeout = SHORT;
     let client = Client::new(config).expect("create the client");
     silent.script("Send", Scripted::Hang);
     silent.script("Send", Scripted::Hang);
-    next.script("OpenSession", Scripted::Fail(led_by(&silent.name())));
+    next.script("OpenSession", Scripted::Fail(redirect_to(&silent.name())));
     in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
     assert_eq!(silent.calls("Send")[0].request, next.calls("Send")[0].request);
 }
@@ -221,9 +221,9 @@ async fn a_silent_node_is_skipped_despite_redirects_to_it() {
     config.attempt_timeout = SHORT;
     let client = Client::new(config).expect("create the client");
     silent.script("Send", Scripted::Hang);
-    next.script("OpenSession", Scripted::Fail(led_by(&silent.name())));
+    next.script("OpenSession", Scripted::Fail(redirect_to(&silent.name())));
     for _ in 0..3 {
-        next.script("Send", Scripted::Fail(led_by(&silent.name())));
+        next.script("Send", Scripted::Fail(redirect_to(&silent.name())));
     }
     in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
     assert_eq!((silent.calls("Send").len(), next.calls("Send").len()), (1, 4));
@@ -439,7 +439,7 @@ async fn a_short_deadline_does_not_mark_the_leader_as_failed() {
     for call in ["OpenSession", "Send"] {
         // More than a client can try while it skips a failed node.
         for _ in 0..1000 {
-            follower.script(call, Scripted::Fail(led_by(&leader.name())));
+            follower.script(call, Scripted::Fail(redirect_to(&leader.name())));
         }
     }
     let client = client(&[&leader, &follower]);
@@ -524,7 +524,7 @@ async fn long_polls_do_not_block_the_window() {
 async fn an_empty_early_reply_continues_the_wait() {
     let node = Node::start();
     let client = client(&[&node]);
-    *node.state.slow_polls.lock() = 2;
+    *node.state.empty_polls.lock() = 2;
     let poll = tokio::spawn({
         let client = client.clone();
         async move { client.receive("q", Receive { wait: TIMEOUT, ..Receive::default() }).await }
@@ -534,14 +534,14 @@ async fn an_empty_early_reply_continues_the_wait() {
     node.put(5, 0);
     assert_eq!(in_time(poll).await.expect("join the task").expect("receive").len(), 1);
 
-    *node.state.slow_polls.lock() = 1;
+    *node.state.empty_polls.lock() = 1;
     node.put(6, 0);
     assert_eq!(
         in_time(client.take_transaction_checks("q", 1, TIMEOUT)).await.expect("receive").len(),
         1
     );
 
-    *node.state.slow_polls.lock() = 1;
+    *node.state.empty_polls.lock() = 1;
     let none = in_time(client.receive("q", Receive::default())).await.expect("the call succeeds");
     assert_eq!(
         (none.len(), node.calls("Receive").len()),

@@ -73,7 +73,7 @@ pub(crate) struct NodeState {
     pub(crate) partitions: Mutex<u32>,
     pub(crate) lost: Mutex<Vec<u64>>,
     /// This many polls end at once without messages, as if another client had received them.
-    pub(crate) slow_polls: Mutex<u32>,
+    pub(crate) empty_polls: Mutex<u32>,
 }
 
 /// A running node.
@@ -97,7 +97,7 @@ impl Node {
             group: Mutex::new(GROUP),
             partitions: Mutex::new(1),
             lost: Mutex::default(),
-            slow_polls: Mutex::default(),
+            empty_polls: Mutex::default(),
         };
         let mut node =
             Self { address: ([127, 0, 0, 1], 0).into(), state: Arc::new(state), runtime: None };

@@ -183,11 +183,11 @@ async fn new_partitions_are_discovered() {
 async fn scaling_without_a_reply_is_unknown() {
     let node = Node::start();
     node.script("ScaleQueue", Scripted::Hang);
-    let spread = in_time(
+    let scaled = in_time(
         client(&[&node]).with_timeout(Duration::from_millis(300)).scale_queue("q", PARTITIONS),
     )
     .await;
-    assert!(matches!(spread, Err(Error::Unknown { .. })), "{spread:?}");
+    assert!(matches!(scaled, Err(Error::Unknown { .. })), "{scaled:?}");
 }
 
 #[tokio::test]

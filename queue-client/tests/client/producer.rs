@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::fake::{Node, Scripted, client, in_time, message, unknown};
 
-const ONE: ProducerConfig = ProducerConfig { max_sends: 1 };
+const SEQUENTIAL: ProducerConfig = ProducerConfig { max_sends: 1 };
 /// Long enough for a call on loopback, short enough to wait out.
 const SHORT: Duration = Duration::from_millis(500);
 
@@ -21,7 +21,7 @@ const SHORT: Duration = Duration::from_millis(500);
 async fn blocked_producer(node: &Node) -> (Producer, Arc<Notify>, SendResult) {
     let go = Arc::new(Notify::new());
     node.script("Send", Scripted::After(Arc::clone(&go)));
-    let producer = Producer::new(&client(&[node]), "q", ONE);
+    let producer = Producer::new(&client(&[node]), "q", SEQUENTIAL);
     let first = producer.submit(message(1)).await.expect("submit");
     node.wait_for_calls("Send", 1).await;
     (producer, go, first)
@@ -111,7 +111,7 @@ async fn messages_of_a_refused_batch_share_one_timeout() {
     for behaviour in [Scripted::After(Arc::clone(&go)), Scripted::After(released), Scripted::Hang] {
         node.script("Send", behaviour);
     }
-    let producer = Producer::new(&client(&[&node]).with_timeout(SHORT), "q", ONE);
+    let producer = Producer::new(&client(&[&node]).with_timeout(SHORT), "q", SEQUENTIAL);
     let mut tickets = Vec::new();
     for bytes in [1, 1, 0, 1] {
         tickets.push(producer.submit(message(bytes)).await.expect("submit"));
@@ -145,13 +145,13 @@ async fn messages_of_a_group_are_not_reordered() {
 }
 
 #[tokio::test]
-async fn a_batch_reveals_no_outcome_of_other_messages() {
+async fn repeating_a_batched_message_never_returns_the_result_of_another() {
     let node = Node::start();
     let go = Arc::new(Notify::new());
     node.script("Send", Scripted::After(Arc::clone(&go)));
     node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
-    let producer = Producer::new(&client.with_timeout(SHORT), "q", ONE);
+    let producer = Producer::new(&client.with_timeout(SHORT), "q", SEQUENTIAL);
     let mut tickets = Vec::new();
     for _ in 0..3 {
         tickets.push(producer.submit(message(1)).await.expect("submit"));
@@ -199,7 +199,7 @@ async fn an_unanswered_batch_is_unknown_for_each_sender() {
     let node = Node::start();
     node.script("Send", Scripted::Hang);
     let client = client(&[&node]).with_timeout(Duration::from_millis(300));
-    let producer = Producer::new(&client, "q", ONE);
+    let producer = Producer::new(&client, "q", SEQUENTIAL);
     let error = in_time(producer.send(message(1))).await;
     assert!(matches!(error, Err(Error::Unknown { .. })), "{error:?}");
 }

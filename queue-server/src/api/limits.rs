@@ -10,7 +10,7 @@ use tls::{ConnectionLimits, ConnectionTimeouts};
 pub(crate) const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 4_096,
     max_per_address: 1_024,
-    is_own_counted: true,
+    is_loopback_counted: true,
     reserved_descriptors: 1_024,
     share: (1, 3),
 };

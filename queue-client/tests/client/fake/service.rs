@@ -117,9 +117,9 @@ impl NodeState {
     }
 
     fn loses_race(&self) -> bool {
-        let mut slow_polls = self.slow_polls.lock();
-        let loses_race = *slow_polls > 0;
-        *slow_polls = slow_polls.saturating_sub(1);
+        let mut empty_polls = self.empty_polls.lock();
+        let loses_race = *empty_polls > 0;
+        *empty_polls = empty_polls.saturating_sub(1);
         loses_race
     }
 
@@ -207,8 +207,8 @@ impl Fake {
     }
 }
 
-/// A separate call cannot be interrupted without its connection. For a client, a status without an
-/// outcome is equivalent.
+/// A unary call cannot be broken without closing its connection. A status without an outcome looks
+/// the same to the client.
 fn to_status(fault: Fault) -> Status {
     match fault {
         Fault::Failed(status) => status,
