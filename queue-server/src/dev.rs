@@ -137,7 +137,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
         async move {
             let start = async {
                 create_queues(&service, &queues).await?;
-                // The server is useful without a reader of its output.
+                // The server keeps running if stdout is closed.
                 let _ = writeln!(std::io::stdout(), "{banner}");
                 std::future::pending().await
             };
@@ -245,7 +245,8 @@ impl TemporaryDir {
     fn create(parent: &Path) -> Result<Self, RunError> {
         Self::delete_abandoned(parent);
         let name = format!("{TEMPORARY_PREFIX}{:016x}", rand::random::<u64>());
-        // It gets its name when it is locked: until then it would look abandoned.
+        // It is created under a hidden name and renamed once locked; otherwise it would look
+        // abandoned.
         let (new, path) = (parent.join(format!(".{name}")), parent.join(name));
         let create = || -> std::io::Result<File> {
             fs::create_dir(&new)?;

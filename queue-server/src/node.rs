@@ -98,7 +98,7 @@ impl Node {
     }
 
     /// Errors: the disk is too full for new messages.
-    pub(crate) fn room_to_send(&self) -> Result<(), String> {
+    pub(crate) fn check_disk_space(&self) -> Result<(), String> {
         self.disk.check(|| self.replica.disk().0)
     }
 

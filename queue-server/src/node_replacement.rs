@@ -114,7 +114,7 @@ fn current_members(responses: &PollResponses) -> BTreeMap<u32, GroupMembers> {
     reports.into_iter().map(|report| (report.group, members(report))).collect()
 }
 
-/// The moves that take the votes of the failed node to nodes that are up.
+/// Plans how to move the failed node's replicas to nodes that are up.
 fn plan(
     groups: &BTreeMap<u32, GroupMembers>,
     failed: &str,

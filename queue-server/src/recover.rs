@@ -37,9 +37,10 @@ impl Recover {
 /// Exit code: the data could not be read, or the recovery failed.
 const EXIT_FAILED: u8 = 3;
 
-/// Checks the data or recovers it, and prints the result. Returns the exit code, as `tercet` does:
-/// 0 it is possible, or done; 1 there is nothing to recover, or it is not possible with this node;
-/// 3 it failed, and nothing was changed unless it had begun.
+/// Checks the data or recovers it, and prints the result. Returns an exit code, as `tercet` does: 0
+/// if recovery is possible or has succeeded; 1 if there is nothing to recover, or this node cannot
+/// be recovered; 3 on a failure, which leaves the data unchanged unless the recovery had already
+/// begun.
 ///
 /// Boxed for the same reason as [`crate::run`].
 pub fn recover(command: &Recover) -> LocalBoxFuture<'_, u8> {

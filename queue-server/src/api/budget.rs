@@ -1,4 +1,4 @@
-//! Errors for calls that would need more memory than their budget has left. The calls were not
+//! Errors for calls that would need more memory than their budget has left. Such calls are not
 //! applied.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn retry_later(text: &str) -> Status {
 }
 
 /// The error for a request body that exceeded its budget or its deadline.
-pub(super) fn cut_off(fault: BodyError) -> Status {
+pub(super) fn body_error_status(fault: BodyError) -> Status {
     retry_later(match fault {
         BodyError::NoRoom => "too many request bytes are in progress; retry later",
         BodyError::Late => "the request did not arrive in time",
@@ -24,8 +24,8 @@ pub(super) fn cut_off(fault: BodyError) -> Status {
 
 /// Reserves memory for a response before the call begins. Errors: not applied, the budget is
 /// exhausted.
-pub(super) fn room(answers: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
-    answers.hold(bytes).ok_or_else(|| retry_later("too many responses are unread; retry later"))
+pub(super) fn reserve_response(responses: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
+    responses.hold(bytes).ok_or_else(|| retry_later("too many responses are unread; retry later"))
 }
 
 #[cfg(test)]
@@ -38,9 +38,11 @@ mod tests {
     fn a_call_is_refused_without_memory_for_its_response() {
         let budget = Budget::new(100);
         let held = budget.hold(60);
-        assert!(room(&budget, 40).is_ok());
-        let Err(refused) = room(&budget, 41) else { panic!("there is no room") };
-        for refused in [refused, cut_off(BodyError::NoRoom), cut_off(BodyError::Late)] {
+        assert!(reserve_response(&budget, 40).is_ok());
+        let Err(refused) = reserve_response(&budget, 41) else { panic!("there is no room") };
+        for refused in
+            [refused, body_error_status(BodyError::NoRoom), body_error_status(BodyError::Late)]
+        {
             let outcome = outcome_of(&refused);
             assert!(
                 matches!(outcome, Outcome::NotApplied(Hint { retry_after: Some(_), .. })),
@@ -48,6 +50,6 @@ mod tests {
             );
         }
         drop(held);
-        assert!(room(&budget, 100).is_ok());
+        assert!(reserve_response(&budget, 100).is_ok());
     }
 }

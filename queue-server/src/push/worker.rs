@@ -179,7 +179,7 @@ fn permits_per_push(max_message_bytes: u32) -> u32 {
     max_message_bytes.div_ceil(BYTES_PER_PERMIT).max(1)
 }
 
-/// A subscription as its worker needs it.
+/// The settings of a subscription that its worker needs.
 struct Subscriber {
     queue: QueueId,
     topic_id: TopicId,

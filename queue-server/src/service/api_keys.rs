@@ -18,13 +18,14 @@ use super::router::unexpected;
 
 /// Characters of an id after `AKID`, and of a secret: as many as Tencent's have.
 const RANDOM_CHARS: usize = 32;
-const MAX_READ: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl QueueService {
     pub(super) async fn create_key(&self, call: CreateKeyRequest) -> ServiceResult<CreateKeyReply> {
         let (id, secret) = (format!("AKID{}", random_text()), random_text());
-        let (grants, kept) = (grants(call.grants), Secret::new(secret.clone()));
-        self.change_key(KeyCommand::Create { id: id.clone(), secret: kept, grants }).await?;
+        let (grants, stored_secret) = (grants(call.grants), Secret::new(secret.clone()));
+        self.change_key(KeyCommand::Create { id: id.clone(), secret: stored_secret, grants })
+            .await?;
         Ok(CreateKeyReply { id, secret })
     }
 
@@ -32,16 +33,17 @@ impl QueueService {
         let limit = page_limit(call.limit)?;
         let directory = self.router().directory()?;
         let read = |pairs: Vec<Key>| key_page(pairs, &call.after, limit);
-        let pairs = directory
-            .read_via_leader(MAX_READ, |view| view.machine.key_pairs().map(to_wire_key).collect());
+        let pairs = directory.read_via_leader(READ_TIMEOUT, |view| {
+            view.machine.key_pairs().map(to_wire_key).collect()
+        });
         pairs.await.map(read).map_err(ServiceError::not_applied)
     }
 
     pub(super) async fn rotate_key(&self, call: RotateKeyRequest) -> ServiceResult<RotateKeyReply> {
         let RotateKeyRequest { id, overlap_ms } = call;
         let secret = random_text();
-        let kept = Secret::new(secret.clone());
-        self.change_key(KeyCommand::Rotate { id, secret: kept, overlap_ms }).await?;
+        let stored_secret = Secret::new(secret.clone());
+        self.change_key(KeyCommand::Rotate { id, secret: stored_secret, overlap_ms }).await?;
         Ok(RotateKeyReply { secret })
     }
 

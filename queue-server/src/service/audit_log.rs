@@ -13,7 +13,7 @@
 
 use super::error::ServiceResult;
 
-/// Bytes of a text that are written. No valid name is longer.
+/// Logged fields are truncated to this length. No valid name is longer.
 const MAX_TEXT_BYTES: usize = 256;
 
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
@@ -36,8 +36,8 @@ impl AuditEntry {
         }
     }
 
-    /// Writes the result of the call. `subject`: replaces the earlier one, if only the reply has
-    /// it.
+    /// Writes the result of the call. A given `subject` replaces the original one, for calls where
+    /// only the reply names it.
     pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>, subject: Option<String>) {
         self.subject = subject.unwrap_or(std::mem::take(&mut self.subject));
         let failure = result.as_ref().err();
@@ -52,16 +52,16 @@ impl Drop for AuditEntry {
         // Written as quoted strings: a caller may choose a name with line breaks.
         tracing::info!(
             target: "audit",
-            caller = cut(caller),
+            caller = truncate(caller),
             operation,
-            subject = cut(subject),
+            subject = truncate(subject),
             outcome,
-            error = error.as_deref().map(cut),
+            error = error.as_deref().map(truncate),
         );
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     text.get(..text.floor_char_boundary(MAX_TEXT_BYTES)).unwrap_or_default()
 }
 
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_between_characters() {
-        assert_eq!(cut("orders"), "orders");
-        assert_eq!(cut(&"包".repeat(100)), "包".repeat(MAX_TEXT_BYTES / "包".len()));
+        assert_eq!(truncate("orders"), "orders");
+        assert_eq!(truncate(&"包".repeat(100)), "包".repeat(MAX_TEXT_BYTES / "包".len()));
     }
 }

@@ -68,9 +68,9 @@ impl QueueService {
     pub(crate) async fn groups_led_by(
         &self,
         node: &Leader,
-        within: Duration,
+        time_limit: Duration,
     ) -> Option<Vec<LedGroup>> {
-        let status = self.status_of(node, within).await.ok()?;
+        let status = self.status_of(node, time_limit).await.ok()?;
         let led = status.groups.iter().filter(|status| status.role() == Role::Leader);
         let nodes = |status: &GroupStatus, is_voter| {
             let members = status.members.iter().filter(|member| member.is_voter == is_voter);
@@ -102,7 +102,7 @@ impl QueueService {
     }
 
     pub(super) async fn audit_money(&self, _: AuditRequest) -> ServiceResult<AuditReply> {
-        Err(ServiceRefusal::NoMoneyHere.into())
+        Err(ServiceRefusal::NoLedger.into())
     }
 
     pub(super) async fn state_hash(&self, call: StateHashRequest) -> ServiceResult<StateHashReply> {
@@ -162,14 +162,14 @@ impl QueueService {
     /// in time, this node's replica is used.
     pub(crate) async fn overview(
         &self,
-        within: Duration,
+        time_limit: Duration,
     ) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
         let groups = self.node().groups();
         let reads = groups.iter().map(|group| async move {
-            let queues = timeout(within, self.at_leader_of(group, &QueuesRequest {})).await;
+            let queues = timeout(time_limit, self.at_leader_of(group, &QueuesRequest {})).await;
             let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
             let outbox_call = OutboxStatusRequest {};
-            let waiting = timeout(within, self.at_leader_of(group, &outbox_call)).await;
+            let waiting = timeout(time_limit, self.at_leader_of(group, &outbox_call)).await;
             let waiting = waiting.ok().and_then(Result::ok).map(|reply| reply.pairs);
             let queues = queues.unwrap_or_else(|| overview::queues(group));
             (queues, waiting.unwrap_or_else(|| outbox(group)))

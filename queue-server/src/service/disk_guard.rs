@@ -10,28 +10,28 @@ use parking_lot::Mutex;
 /// Interval at which the free space is read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The minimum of free space, and the last value.
+/// The required free space, and the cached last reading.
 #[derive(Debug)]
 pub(crate) struct DiskGuard {
     min_free: u64,
-    seen: Mutex<Option<(Instant, u64)>>,
+    last_reading: Mutex<Option<(Instant, u64)>>,
 }
 
 impl DiskGuard {
     /// `min_free`: bytes; 0 = no limit.
     pub(crate) const fn new(min_free: u64) -> Self {
-        Self { min_free, seen: Mutex::new(None) }
+        Self { min_free, last_reading: Mutex::new(None) }
     }
 
     /// Errors: `read_free_bytes` returned less than the minimum.
     pub(crate) fn check(&self, read_free_bytes: impl FnOnce() -> u64) -> Result<(), String> {
         let free = {
-            let mut seen = self.seen.lock();
-            match *seen {
+            let mut last_reading = self.last_reading.lock();
+            match *last_reading {
                 Some((at, free)) if at.elapsed() < CHECK_INTERVAL => free,
                 _ => {
                     let free = read_free_bytes();
-                    *seen = Some((Instant::now(), free));
+                    *last_reading = Some((Instant::now(), free));
                     free
                 }
             }

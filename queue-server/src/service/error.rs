@@ -58,7 +58,7 @@ pub(crate) enum ServiceRefusal {
     #[error("the page size is too large or the cursor is invalid")]
     BadPage = 5,
     #[error("queue nodes have no ledger; call a node of the app")]
-    NoMoneyHere = 6,
+    NoLedger = 6,
     #[error("there is no such group of queues")]
     GroupNotFound = 8,
     #[error("the cluster has too many queues and topics; delete unused ones")]
@@ -86,15 +86,15 @@ pub(crate) enum ServiceRefusal {
     MembershipChangeRefused = 32,
     #[error(
         "message groups and deduplication ids of these messages belong to several partitions of \
-         the queue: send those of each partition by themselves"
+         the queue: send each partition's messages in a separate call"
     )]
     SeveralPartitions = 33,
     #[error("a queue has 1 to {} partitions", MAX_PARTITIONS)]
     PartitionsOutOfRange = 34,
     /// Receipts hold the id of the queue; half of the ids are set aside for receipts of partitions.
     #[error(
-        "the queue's group has numbered so many queues that its receipts cannot be distinguished from those \
-         of other partitions: migrate the queue to another group first"
+        "the queue's group has assigned so many queue ids that its receipts cannot be \
+         distinguished from those of other partitions: migrate the queue to another group first"
     )]
     PartitionsUnusable = 35,
     #[error("several names differ from this one only in the case of letters: use the exact name")]

@@ -35,16 +35,16 @@ use super::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use super::{QueueService, ServiceState};
 
 /// How long a call waits for a leader.
-pub(super) const MAX_LEADER: Duration = Duration::from_millis(2_500);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The first and the longest pause between attempts.
-const PAUSE: Duration = Duration::from_millis(10);
+const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A rewind of a queue with very many lanes takes several commands.
-pub(super) const MAX_REWIND: Duration = Duration::from_secs(10);
+pub(super) const REWIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A change of a group's members takes two entries, and the new member must be reached.
-const MAX_MEMBER_CHANGE: Duration = Duration::from_secs(9);
+const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A request that runs at the leader of a group.
 pub(crate) trait LeaderCall: Message + Default + Clone {
@@ -148,7 +148,7 @@ leader_calls! {
     SearchRequest -> SearchReply: search_in on Queue queue;
     ExplainRequest -> ExplainReply: explain_in on Queue queue;
     ListEventsRequest -> ListEventsReply: list_events_in on Queue queue;
-    RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| MAX_REWIND;
+    RewindRequest -> RewindReply: rewind_in on Queue queue, id request, wait |_| REWIND_TIMEOUT;
     StartRedriveRequest -> StartRedriveReply: start_redrive_in on Queue queue, id request;
     StopRedriveRequest -> StopRedriveReply: stop_redrive_in on Queue queue, id request;
     GetRedriveRequest -> GetRedriveReply: get_redrive_in on Queue queue;
@@ -171,17 +171,17 @@ leader_calls! {
 
     QueuesRequest -> QueuesReply: queue_overview_in;
     OutboxStatusRequest -> OutboxStatusReply: outbox_status_in;
-    AddMemberRequest -> AddMemberReply: add_member_in, wait |_| MAX_MEMBER_CHANGE;
-    PromoteMemberRequest -> PromoteMemberReply: promote_member_in, wait |_| MAX_MEMBER_CHANGE;
-    RemoveMemberRequest -> RemoveMemberReply: remove_member_in, wait |_| MAX_MEMBER_CHANGE;
+    AddMemberRequest -> AddMemberReply: add_member_in, wait |_| MEMBER_CHANGE_TIMEOUT;
+    PromoteMemberRequest -> PromoteMemberReply: promote_member_in, wait |_| MEMBER_CHANGE_TIMEOUT;
+    RemoveMemberRequest -> RemoveMemberReply: remove_member_in, wait |_| MEMBER_CHANGE_TIMEOUT;
 }
 
 impl QueueService {
     /// Runs a call at the leader of the group that its queue or topic is in.
     pub(super) async fn at_leader<C: NamedCall>(&self, call: C) -> ServiceResult<C::Reply> {
         let mut moved = None;
-        let until = Instant::now() + MAX_LEADER;
-        let mut pause = PAUSE;
+        let until = Instant::now() + LEADER_TIMEOUT;
+        let mut pause = MIN_PAUSE;
         loop {
             let group = match moved.take() {
                 Some(group) => self.router().group(GroupId(group))?,
@@ -205,8 +205,8 @@ impl QueueService {
         call: &C,
     ) -> ServiceResult<C::Reply> {
         let group = self.router().group(group)?;
-        let until = Instant::now() + MAX_LEADER;
-        let mut pause = PAUSE;
+        let until = Instant::now() + LEADER_TIMEOUT;
+        let mut pause = MIN_PAUSE;
         loop {
             match self.at_leader_of(&group, call).await {
                 Err(error @ ServiceError::NotLeader { .. }) => {
@@ -252,9 +252,9 @@ impl QueueService {
         }
     }
 
-    /// For clients that connect to leaders by themselves. `None`: any node may take the call.
-    /// Errors: `NotLeader`.
-    pub(super) fn led_here<C: NamedCall>(
+    /// The group of a call, if this node leads it; for clients that connect to leaders directly.
+    /// `None`: the call is routed as usual and may be forwarded. Errors: `NotLeader`.
+    pub(super) fn locally_led_group<C: NamedCall>(
         &self,
         call: &C,
     ) -> ServiceResult<Option<Group<QueueMachine>>> {
@@ -280,10 +280,10 @@ impl QueueService {
         &self,
         to: &Leader,
         call: &ForwardedCall,
-        within: Duration,
+        time_limit: Duration,
     ) -> ServiceResult<R> {
         let call = call.encode_to_vec().into();
-        let answer = self.node().replica().forward_call(to, call, within).await;
+        let answer = self.node().replica().forward_call(to, call, time_limit).await;
         let answer = answer.map_err(|error| match error {
             TransportError::Unreachable { .. } => ServiceError::NotLeader { leader: None },
             TransportError::Broken { .. } => ServiceError::unknown(error),
@@ -299,10 +299,10 @@ impl QueueService {
     pub(crate) async fn status_of(
         &self,
         node: &Leader,
-        within: Duration,
+        time_limit: Duration,
     ) -> ServiceResult<StatusReply> {
         let call = ForwardedCall { name: NODE_STATUS.to_owned(), ..ForwardedCall::default() };
-        self.forward(node, &call, within).await
+        self.forward(node, &call, time_limit).await
     }
 }
 

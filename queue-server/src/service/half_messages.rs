@@ -17,11 +17,11 @@ use super::convert::peeked_message;
 use super::error::{ServiceRefusal, ServiceResult};
 use super::forwarding::propose;
 use super::partitions::merge_half_results;
-use super::receive::{ReplyRoom, after_change, fitting};
+use super::receive::{ReplyBudget, after_change, messages_per_reply};
 
 /// Checks become due by time alone, so a wait polls for them at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The same for a partitioned queue, where a poll calls the leader of each partition.
+/// The poll interval for a partitioned queue, where a poll calls the leader of each partition.
 const PARTITIONED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl QueueService {
@@ -70,13 +70,13 @@ impl QueueService {
         loop {
             for partition in 0..partitions {
                 let queue = partition_address(&call.queue, partition);
-                let share = TakeTransactionChecksRequest {
+                let partition_call = TakeTransactionChecksRequest {
                     request: None,
                     queue,
                     wait_ms: 0,
                     ..call.clone()
                 };
-                let reply = self.at_leader(share).await?;
+                let reply = self.at_leader(partition_call).await?;
                 if !reply.messages.is_empty() {
                     return Ok(reply);
                 }
@@ -101,11 +101,15 @@ impl QueueService {
         let status = group.with_machine(|machine| machine.status(queue))?;
         // Each check is counted when it is taken, so no more are taken than fit into the
         // reply.
-        let fitting = status.map_or(u32::MAX, |status| fitting(&status.attributes));
-        let command =
-            Command::TakeTransactionChecks { queue, count: call.max_messages.min(fitting) };
+        let messages_per_reply =
+            status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));
+        let command = Command::TakeTransactionChecks {
+            queue,
+            count: call.max_messages.min(messages_per_reply),
+        };
         loop {
-            // At every poll: an earlier attempt may be applied while this one waits.
+            // Checked at every poll, because an earlier attempt may be applied while this one
+            // waits.
             if request != RequestId::NONE
                 && let Some(Reply::TransactionChecks { checks }) = group.cached_reply(request)
             {
@@ -150,11 +154,11 @@ fn read(
     checks: &[TransactionCheck],
 ) -> ServiceResult<TakeTransactionChecksReply> {
     let read = |view: &View<'_, QueueMachine>| -> Result<Vec<Message>, StoreFailure> {
-        let (mut messages, mut room) = (Vec::with_capacity(checks.len()), ReplyRoom::default());
+        let (mut messages, mut budget) = (Vec::with_capacity(checks.len()), ReplyBudget::default());
         for half in view.machine.half_messages(view.rows, queue, checks)? {
             if let Some(body) = view.rows.body(half.message.id.body())? {
                 let message = peeked_message(half, MessageState::Half, body).message;
-                messages.extend(message.filter(|message| room.takes(message)));
+                messages.extend(message.filter(|message| budget.try_reserve(message)));
             }
         }
         Ok(messages)

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::QueueService;
 use super::convert;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::{MAX_REWIND, propose, propose_change};
+use super::forwarding::{REWIND_TIMEOUT, propose, propose_change};
 use super::partitions::{QueueCall as _, merge_redrive};
 
 const MESSAGES_DEFAULT: u32 = 20;
@@ -26,10 +26,10 @@ const MAX_REWIND_ROUNDS: usize = 1_024;
 
 const _: () = assert!((MAX_REWIND_ROUNDS * MAX_REWIND_POSITIONS) as u64 >= 2 * MAX_LANES);
 
-/// The limit of a page; 0 selects the default. Refuses: `BadPage`.
-fn limited(limit: u32, default: u32, most: u32) -> ServiceResult<usize> {
+/// Validates a page size; 0 selects the default. Refuses: `BadPage`.
+fn checked_limit(limit: u32, default: u32, max_limit: u32) -> ServiceResult<usize> {
     let limit = if limit == 0 { default } else { limit };
-    if limit <= most { Ok(limit as usize) } else { Err(ServiceRefusal::BadPage.into()) }
+    if limit <= max_limit { Ok(limit as usize) } else { Err(ServiceRefusal::BadPage.into()) }
 }
 
 impl QueueService {
@@ -56,7 +56,7 @@ impl QueueService {
     ) -> ServiceResult<SearchReply> {
         let state = call.state();
         let wanted = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
-        let limit = limited(call.limit, MESSAGES_DEFAULT, MAX_MESSAGES)?;
+        let limit = checked_limit(call.limit, MESSAGES_DEFAULT, MAX_MESSAGES)?;
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
         let (queue, _) = self.queue_in(group, &call.queue, None).await?;
@@ -137,7 +137,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ListEventsRequest,
     ) -> ServiceResult<ListEventsReply> {
-        let limit = limited(call.limit, EVENTS_DEFAULT, MAX_EVENTS)?;
+        let limit = checked_limit(call.limit, EVENTS_DEFAULT, MAX_EVENTS)?;
         let after = match call.after.as_ref() {
             [] => None,
             number => {
@@ -176,19 +176,20 @@ impl QueueService {
         {
             return Ok(RewindReply { messages });
         }
-        let (to, until) = (TimestampMs(call.to_ms), Instant::now() + MAX_REWIND);
+        let (to, until) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
         let (mut messages, mut after) = (0_u64, None);
         for round in 0..MAX_REWIND_ROUNDS {
-            let places = group
+            let rewind_points = group
                 .read(|view| view.machine.rewind_positions(view.rows, queue, to, after))
                 .await??;
-            if places.is_empty() && round > 0 {
+            if rewind_points.is_empty() && round > 0 {
                 break;
             }
-            let (last, has_more) = (places.last().copied(), places.len() == MAX_REWIND_POSITIONS);
+            let (last, has_more) =
+                (rewind_points.last().copied(), rewind_points.len() == MAX_REWIND_POSITIONS);
             // The first round has the request id; a repeat gets its reply.
             let request = if round == 0 { request } else { RequestId::NONE };
-            let command = Command::Rewind { queue, to, positions: places };
+            let command = Command::Rewind { queue, to, positions: rewind_points };
             let rewound = timeout_at(until, propose(group, request, &command)).await;
             match rewound.map_err(|_| ServiceError::unknown("the rewind did not end in time"))? {
                 Ok(applied) => match applied.reply {
@@ -223,7 +224,7 @@ impl QueueService {
     ) -> ServiceResult<StartRedriveReply> {
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
         let target = self.address_of(Some(call.target.clone())).await?;
-        let options = convert::redrive_order(&call, target)?;
+        let options = convert::redrive_options(&call, target)?;
         let command = Command::Topic(TopicCommand::Redrive { queue, options });
         propose_change(group, request, &command).await?;
         Ok(StartRedriveReply {})

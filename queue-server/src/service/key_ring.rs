@@ -18,7 +18,7 @@ use crate::node::Node;
 /// The key pair that the examples of CMQ's SDKs use against a local server.
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 
-/// Characters of the operator's secret.
+/// Minimum length of the operator's secret.
 const MIN_SECRET_CHARS: usize = 16;
 
 pub(crate) struct KeyRing {
@@ -30,7 +30,7 @@ pub(crate) struct KeyRing {
 
 impl KeyRing {
     /// The pairs of the directory, the operator's, and the local one if this is a local cluster.
-    /// `calls_per_s`: of each pair at this node; 0 = unlimited.
+    /// `calls_per_s` is the rate limit of each pair at this node; 0 = unlimited.
     pub(crate) fn new(
         node: Arc<Node>,
         operator: Option<KeyPair>,
@@ -117,7 +117,7 @@ pub(crate) fn read_operator(file: &Path) -> Result<KeyPair, String> {
         std::fs::metadata(file).map_err(|error| failed(error.to_string()))?.permissions().mode();
     if mode & 0o077 != 0 {
         return Err(failed(format!(
-            "others than its owner may read it (mode {:o}); chmod 600 it",
+            "other users have access to it (mode {:o}); run chmod 600 on it",
             mode & 0o777
         )));
     }

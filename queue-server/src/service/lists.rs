@@ -15,14 +15,14 @@ use super::error::{ServiceRefusal, ServiceResult};
 use super::forwarding::LeaderCall;
 use super::pages::all;
 
-const PAGE_DEFAULT: usize = 20;
-const MAX_PAGE: u32 = 1_000;
+const DEFAULT_PAGE_SIZE: usize = 20;
+const MAX_PAGE_SIZE: u32 = 1_000;
 
 /// Refuses: `BadPage`.
 pub(super) fn page_limit(limit: u32) -> ServiceResult<usize> {
     match limit {
-        0 => Ok(PAGE_DEFAULT),
-        limit @ 1..=MAX_PAGE => Ok(limit as usize),
+        0 => Ok(DEFAULT_PAGE_SIZE),
+        limit @ 1..=MAX_PAGE_SIZE => Ok(limit as usize),
         _ => Err(ServiceRefusal::BadPage.because("a page holds at most 1000 names")),
     }
 }

@@ -108,7 +108,7 @@ impl QueueService {
         call: SendRequest,
     ) -> ServiceResult<SendReply> {
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
-        self.node().room_to_send().map_err(ServiceError::not_applied)?;
+        self.node().check_disk_space().map_err(ServiceError::not_applied)?;
         self.node().request_counters().count(
             group.id(),
             queue.0,
@@ -164,8 +164,9 @@ impl QueueService {
         let mut results = vec![ReceiptResult::default(); receipts.len()];
         let mut is_first = true;
         for (partition, positions) in receipts_by_partition(&receipts, partitions) {
-            let share = call.for_partition(partition_address(queue, partition), &positions);
-            let settled = self.at_leader(share).await;
+            let partition_call =
+                call.for_partition(partition_address(queue, partition), &positions);
+            let settled = self.at_leader(partition_call).await;
             let settled =
                 settled.map_err(|error| if is_first { error } else { error.after_change() })?;
             is_first = false;

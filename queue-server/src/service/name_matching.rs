@@ -4,7 +4,7 @@ use queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
 
 use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::router::MAX_DIRECTORY;
+use super::router::DIRECTORY_TIMEOUT;
 
 impl QueueService {
     /// Resolves the name of a queue or topic, ignoring case: the one with exactly this name, else
@@ -24,7 +24,8 @@ impl QueueService {
         if known == [name] || self.exists_locally(kind, name)? {
             return Ok(name.to_owned());
         }
-        let known = directory.read_via_leader(MAX_DIRECTORY, |view| spellings(view.machine)).await;
+        let known =
+            directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
         // The directory keeps the names of deleted queues and topics.
         let mut existing = Vec::new();
         for spelling in known.map_err(ServiceError::not_applied)? {

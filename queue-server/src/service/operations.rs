@@ -21,7 +21,7 @@ pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
     fn run(self, service: &QueueService)
     -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
 
-    /// The subject of the audit entry, where only the reply holds it.
+    /// The subject of the audit entry, for calls where only the reply names it.
     fn audit_reply(reply: &Self::Reply) -> Option<String> {
         let _ = reply;
         None
@@ -123,9 +123,9 @@ impl ServiceOperation for CreateKeyRequest {
 }
 
 impl QueueService {
-    /// As [`Self::call`], for clients that connect to the leaders of queues by themselves: a call
-    /// to another node fails with `NotLeader` and the address of the leader. Calls about
-    /// partitioned queues are forwarded.
+    /// As [`Self::call`], for clients that connect to the leaders of queues directly: a call to
+    /// another node fails with `NotLeader` and the address of the leader. Calls about partitioned
+    /// queues are forwarded.
     pub(crate) async fn call_leader<O>(
         &self,
         caller: &Caller,
@@ -136,7 +136,7 @@ impl QueueService {
     {
         let began = Instant::now();
         let admitted = Self::admit(caller, &mut operation);
-        let result = match admitted.and_then(|()| self.led_here(&operation)) {
+        let result = match admitted.and_then(|()| self.locally_led_group(&operation)) {
             Ok(Some(group)) => operation.run_at_leader(self, &group).boxed().await,
             Ok(None) => operation.run(self).boxed().await,
             Err(error) => Err(error),
@@ -150,13 +150,13 @@ impl QueueService {
         self.queue_attributes(queue).await.map(drop)
     }
 
-    /// As [`Self::check_queue_exists`], of a topic.
+    /// Like [`Self::check_queue_exists`], for a topic.
     pub(crate) async fn check_topic_exists(&self, topic: &str) -> ServiceResult<()> {
         self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
     }
 
     /// Errors: `NotLeader`, another node leads the group of a queue that is not partitioned.
-    pub(crate) async fn check_led_here(&self, queue: &str) -> ServiceResult<()> {
+    pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
         let route = self.router().resolve(NameKind::Queue, queue).await?;
         let is_led = route.partitions > 1 || route.group.is_leader();
         if is_led { Ok(()) } else { Err(route.group.leader().into()) }

@@ -9,7 +9,7 @@ use super::pages::all;
 use crate::node::Node;
 
 /// The limit of lines in one reply.
-const MAX_BLOCKED: usize = 100;
+const MAX_BLOCKED_LINES: usize = 100;
 
 /// The blocked messages in the groups that this node leads, one line per blockage.
 pub(crate) fn blocked(node: &Node) -> Vec<String> {
@@ -22,7 +22,7 @@ pub(crate) fn blocked(node: &Node) -> Vec<String> {
         .flat_map(|(now, found)| found.into_iter().map(move |it| (now.since(it.since), it)))
         .collect();
     found.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));
-    found.iter().take(MAX_BLOCKED).map(|(age_ms, blocked)| line(*age_ms, blocked)).collect()
+    found.iter().take(MAX_BLOCKED_LINES).map(|(age_ms, blocked)| line(*age_ms, blocked)).collect()
 }
 
 fn line(age_ms: u64, blocked: &BlockedMessages) -> String {

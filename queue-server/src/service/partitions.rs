@@ -6,7 +6,7 @@
 //!                     └──> orders.2 ───────────────────────────────────┘
 //! ```
 //!
-//! The partitions are called in order, so a refusal by the first one has changed nothing. The
+//! The partitions are called in order, so nothing has changed if the first one refuses. The
 //! directory registers a partition after it is created, and the queue itself is deleted last. A
 //! retry therefore completes an interrupted change.
 
@@ -35,8 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A call that concerns all partitions of a queue.
 pub(super) trait QueueCall: NamedCall {
-    /// Whether it changes something.
-    const CHANGES: bool;
+    /// Whether the call changes the queue.
+    const IS_WRITE: bool;
 
     /// The call for one partition. The request id belongs to the group of the first partition.
     fn for_partition(&self, partition: u32) -> Self;
@@ -45,7 +45,7 @@ pub(super) trait QueueCall: NamedCall {
 macro_rules! queue_calls {
     ($($request:ident $(changes under $id:ident)?;)*) => {$(
         impl QueueCall for $request {
-            const CHANGES: bool = false $(| !stringify!($id).is_empty())?;
+            const IS_WRITE: bool = false $(| !stringify!($id).is_empty())?;
 
             fn for_partition(&self, partition: u32) -> Self {
                 let mut call = self.clone();
@@ -106,8 +106,9 @@ impl QueueService {
         for partition in 0..partitions {
             match self.at_leader(call.for_partition(partition)).await {
                 Ok(reply) => replies.push(reply),
-                Err(error) if C::CHANGES && partition > 0 => {
-                    let text = format!("partition {partition}: {error}; those before it are done");
+                Err(error) if C::IS_WRITE && partition > 0 => {
+                    let text =
+                        format!("partition {partition}: {error}; earlier partitions were changed");
                     return Err(ServiceError::unknown(text));
                 }
                 Err(error) => return Err(error),
@@ -116,9 +117,9 @@ impl QueueService {
         Ok(replies)
     }
 
-    /// Reads one page of a list that spans all partitions, in their order. Its cursor is the number
-    /// of a partition, followed by that partition's cursor. `page_request`: sets the cursor and the
-    /// limit of a call.
+    /// Reads one page of a list that spans all partitions, in order. The cursor is one byte with
+    /// the partition number, followed by that partition's cursor. `page_request` sets the cursor
+    /// and the limit of a call; `read` extracts the items and the next cursor from a reply.
     ///
     /// Refuses: `BadPage`.
     pub(super) async fn pages<C: QueueCall, T>(
@@ -143,16 +144,16 @@ impl QueueService {
             return Err(ServiceRefusal::BadPage.into());
         }
         let mut items = Vec::new();
-        let mut left = limit;
+        let mut remaining = limit;
         while u32::from(partition) < partitions {
-            let call = page_request(call.for_partition(partition.into()), after, left);
+            let call = page_request(call.for_partition(partition.into()), after, remaining);
             let (mut page, next) = read(self.at_leader(call).await?);
-            left = left.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));
+            remaining = remaining.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));
             items.append(&mut page);
             if next.is_empty() {
                 partition += 1;
             }
-            if !next.is_empty() || (left == 0 && u32::from(partition) < partitions) {
+            if !next.is_empty() || (remaining == 0 && u32::from(partition) < partitions) {
                 return Ok((items, [[partition].as_slice(), &next].concat().into()));
             }
             after = next;
@@ -169,8 +170,8 @@ impl QueueService {
         Ok(ScaleQueueReply { groups: self.partition(&call.queue, call.partitions).await? })
     }
 
-    /// Grows a queue to the given number of partitions; it never shrinks. Returns the group of
-    /// each.
+    /// Grows a queue to the given number of partitions; it never shrinks. Returns the Raft group of
+    /// each partition.
     ///
     /// Refuses: `NameInvalid`, `QueueNotFound`, `PartitionsUnusable`, and what creating a queue
     /// refuses.
@@ -185,17 +186,17 @@ impl QueueService {
         if partitions > 1 && first.queue_id > MAX_QUEUE_ID / 2 {
             return Err(ServiceRefusal::PartitionsUnusable.into());
         }
-        let attributes = complete(first.attributes);
+        let attributes = with_explicit_defaults(first.attributes);
         let mut groups = vec![GroupId(first.group)];
         for partition in 1..partitions {
             groups.push(self.create_partition(queue, partition, &groups, &attributes).await?);
         }
         self.router().set_partitions(queue, partitions).await?;
         // The attributes may have changed while partitions were created.
-        let changed = complete(get().await?.attributes);
+        let changed = with_explicit_defaults(get().await?.attributes);
         if changed != attributes {
             for partition in 1..partitions {
-                self.set_partition(queue, partition, &changed).await?;
+                self.set_partition_attributes(queue, partition, &changed).await?;
             }
         }
         Ok(groups.into_iter().map(|group| group.0).collect())
@@ -218,14 +219,14 @@ impl QueueService {
         match self.in_group(group, &create).await {
             Ok(_) => {}
             Err(error) if error == Refusal::QueueExists.into() => {
-                self.set_partition(queue, partition, attributes).await?;
+                self.set_partition_attributes(queue, partition, attributes).await?;
             }
             Err(error) => return Err(error),
         }
         Ok(group)
     }
 
-    async fn set_partition(
+    async fn set_partition_attributes(
         &self,
         queue: &str,
         partition: u32,
@@ -254,8 +255,8 @@ impl QueueService {
         Ok(())
     }
 
-    /// Removes from the directory the partitions that an interrupted deletion of this name has
-    /// left.
+    /// Resets the partition count in the directory if it is left over from an interrupted deletion
+    /// of a queue with this name.
     pub(super) async fn forget_leftover_partitions(&self, queue: &str) -> ServiceResult<()> {
         if self.partitions(queue)? == 1 {
             return Ok(());
@@ -278,8 +279,8 @@ impl QueueService {
         })
     }
 
-    /// A partition that may have messages, according to the local replicas, starting at `first`.
-    /// Waits for one; `None`: the wait has ended.
+    /// Waits for a partition that may have messages, judging by the local replicas. The search
+    /// starts at `first`. Returns `None` at the deadline.
     pub(super) async fn ready_partition(
         &self,
         queue: &str,
@@ -288,8 +289,8 @@ impl QueueService {
     ) -> ServiceResult<Option<u32>> {
         loop {
             let (mut local, remote) = self.local_partitions(queue, first).await?;
-            let slice = until.min(Instant::now() + POLL_INTERVAL);
-            if let Some(partition) = wait_for_messages(&mut local, slice).await {
+            let poll_deadline = until.min(Instant::now() + POLL_INTERVAL);
+            if let Some(partition) = wait_for_messages(&mut local, poll_deadline).await {
                 return Ok(Some(partition));
             }
             if remote.is_some() || Instant::now() >= until {
@@ -306,7 +307,7 @@ impl QueueService {
     ) -> ServiceResult<(Vec<LocalPartition>, Option<u32>)> {
         let partitions = self.partitions(queue)?;
         let (mut local, mut remote) = (Vec::new(), None);
-        for partition in in_turn(partitions, first) {
+        for partition in round_robin(partitions, first) {
             let address = if partitions == 1 {
                 queue.to_owned()
             } else {
@@ -335,33 +336,35 @@ fn is_missing(error: &ServiceError) -> bool {
     error.is(ServiceRefusal::QueueNotFound) || *error == Refusal::QueueMissing.into()
 }
 
-/// A complete set of attributes: applying it also removes those that the queue does not have.
-fn complete(attributes: Option<QueueAttributes>) -> QueueAttributes {
+/// Fills in empty dead-letter and transaction policies, so that applying the attributes to a
+/// partition removes any policy that the queue does not have.
+fn with_explicit_defaults(attributes: Option<QueueAttributes>) -> QueueAttributes {
     let mut attributes = attributes.unwrap_or_default();
     attributes.dead_letter.get_or_insert_default();
     attributes.transaction.get_or_insert_default();
     attributes
 }
 
-/// All partitions, from `first` on.
-pub(super) fn in_turn(partitions: u32, first: u32) -> impl Iterator<Item = u32> {
+/// All partitions, starting at `first` and wrapping around.
+pub(super) fn round_robin(partitions: u32, first: u32) -> impl Iterator<Item = u32> {
     let first = first % partitions.max(1);
     (first..partitions).chain(0..first)
 }
 
-/// The first partition that has messages.
+/// Waits until a partition has messages, and returns the first such partition.
 async fn wait_for_messages(local: &mut [LocalPartition], until: Instant) -> Option<u32> {
     loop {
         // Any entry that is applied from now on ends the wait below.
-        local.iter_mut().for_each(|copy| copy.applied.mark_unchanged());
-        if let Some(ready) = local.iter().find(|copy| copy.has_messages()) {
+        local.iter_mut().for_each(|candidate| candidate.applied.mark_unchanged());
+        if let Some(ready) = local.iter().find(|candidate| candidate.has_messages()) {
             return Some(ready.partition);
         }
         if local.is_empty() {
             sleep_until(until).await;
             return None;
         }
-        let changes = select_all(local.iter_mut().map(|copy| Box::pin(copy.applied.changed())));
+        let changes =
+            select_all(local.iter_mut().map(|candidate| Box::pin(candidate.applied.changed())));
         match timeout_at(until, changes).await {
             Ok((Ok(()), ..)) => {}
             // A replica has stopped.
@@ -440,7 +443,7 @@ fn add_redrives(one: GetRedriveReply, other: GetRedriveReply) -> GetRedriveReply
     if one.none || other.none {
         return if one.none { other } else { one };
     }
-    // A partition that was added later lacks the oldest ones.
+    // A partition that was added later has no record of the oldest redrives.
     let mut others = other.earlier.into_iter();
     let earlier =
         one.earlier.into_iter().map(|job| others.next().into_iter().fold(job, add_redrives));
@@ -481,8 +484,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_partition_is_first_in_its_turn() {
-        let order = |partitions, first| in_turn(partitions, first).collect::<Vec<_>>();
+    fn round_robin_starts_at_the_given_partition_and_wraps() {
+        let order = |partitions, first| round_robin(partitions, first).collect::<Vec<_>>();
         assert_eq!([order(3, 0), order(3, 1), order(3, 5)], [[0, 1, 2], [1, 2, 0], [2, 0, 1]]);
         assert_eq!(order(1, 9), [0]);
     }

@@ -1,9 +1,9 @@
 //! How many calls one key pair may make in a second at this node, over all protocols.
 //!
 //! This is the generic cell rate algorithm (GCRA). Each call advances the key pair's theoretical
-//! arrival time, its mark, by a second divided by the rate. A call that would move it more than a
-//! second ahead of the clock is refused. A call on a stream costs one clock read and one atomic
-//! operation; the lock is taken once for each stream or single call.
+//! arrival time by a second divided by the rate. A call that would move it more than a second ahead
+//! of the clock is refused. A call on a stream costs one clock read and one atomic operation; the
+//! lock is taken once for each stream or single call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use queue_core::limits::MAX_KEY_PAIRS;
 
-/// The burst: after a pause, the calls of one second may come at once.
-const MAX_AHEAD_NS: u64 = 1_000_000_000;
+/// The allowed burst: after an idle period, one second's worth of calls may arrive at once.
+const BURST_WINDOW_NS: u64 = 1_000_000_000;
 
 /// The theoretical arrival times of all key pairs.
 #[derive(Debug, Default)]
 pub(super) struct RateLimits {
     /// 0 = unlimited.
     per_s: u32,
-    marks: Mutex<BTreeMap<String, Arc<Mark>>>,
+    arrival_times: Mutex<BTreeMap<String, Arc<ArrivalTime>>>,
 }
 
 /// The limit of one key pair; the default is none.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RateLimit(Option<Arc<Mark>>);
+pub(super) struct RateLimit(Option<Arc<ArrivalTime>>);
 
 /// The theoretical arrival time of a key pair's next call. Unit: nanoseconds since `began`.
 #[derive(Debug)]
-struct Mark {
+struct ArrivalTime {
     began: Instant,
     step_ns: u64,
     at_ns: AtomicU64,
@@ -39,7 +39,7 @@ struct Mark {
 impl RateLimits {
     /// 0 = unlimited.
     pub(super) fn new(per_s: u32) -> Self {
-        Self { per_s, marks: Mutex::default() }
+        Self { per_s, arrival_times: Mutex::default() }
     }
 
     /// The limit of an existing key pair.
@@ -47,31 +47,33 @@ impl RateLimits {
         if self.per_s == 0 {
             return RateLimit::default();
         }
-        let mut marks = self.marks.lock();
-        if let Some(mark) = marks.get(id) {
-            return RateLimit(Some(Arc::clone(mark)));
+        let mut arrival_times = self.arrival_times.lock();
+        if let Some(arrival) = arrival_times.get(id) {
+            return RateLimit(Some(Arc::clone(arrival)));
         }
         let now = Instant::now();
-        if marks.len() >= MAX_KEY_PAIRS {
+        if arrival_times.len() >= MAX_KEY_PAIRS {
             // Keep the entries of key pairs with open streams or recent calls.
-            marks.retain(|_, mark| Arc::strong_count(mark) > 1 || mark.is_ahead(now));
+            arrival_times
+                .retain(|_, arrival| Arc::strong_count(arrival) > 1 || arrival.is_ahead(now));
         }
-        let mark = Arc::new(Mark::new(self.per_s, now));
-        marks.insert(id.to_owned(), Arc::clone(&mark));
-        RateLimit(Some(mark))
+        let arrival = Arc::new(ArrivalTime::new(self.per_s, now));
+        arrival_times.insert(id.to_owned(), Arc::clone(&arrival));
+        RateLimit(Some(arrival))
     }
 }
 
 impl RateLimit {
-    /// Counts a call. Errors: the rate is exceeded; the time until the next call is allowed.
+    /// Counts a call. If the rate is exceeded, the error is the time until the next call is
+    /// allowed.
     pub(super) fn take(&self) -> Result<(), Duration> {
-        self.0.as_ref().map_or(Ok(()), |mark| mark.take(Instant::now()))
+        self.0.as_ref().map_or(Ok(()), |arrival| arrival.take(Instant::now()))
     }
 }
 
-impl Mark {
+impl ArrivalTime {
     fn new(per_s: u32, now: Instant) -> Self {
-        let step_ns = MAX_AHEAD_NS.checked_div(per_s.into()).unwrap_or_default();
+        let step_ns = BURST_WINDOW_NS.checked_div(per_s.into()).unwrap_or_default();
         Self { began: now, step_ns, at_ns: AtomicU64::new(0) }
     }
 
@@ -81,12 +83,13 @@ impl Mark {
 
     fn take(&self, now: Instant) -> Result<(), Duration> {
         let now = self.ns(now);
-        let most = now.saturating_add(MAX_AHEAD_NS);
-        let moved =
-            |at: u64| Some(at.max(now).saturating_add(self.step_ns)).filter(|at| *at <= most);
+        let latest_allowed = now.saturating_add(BURST_WINDOW_NS);
+        let moved = |at: u64| {
+            Some(at.max(now).saturating_add(self.step_ns)).filter(|at| *at <= latest_allowed)
+        };
         let taken = self.at_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
         taken.map(|_| ()).map_err(|at| {
-            Duration::from_nanos(at.saturating_add(self.step_ns).saturating_sub(most))
+            Duration::from_nanos(at.saturating_add(self.step_ns).saturating_sub(latest_allowed))
         })
     }
 
@@ -100,16 +103,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_pause_the_calls_of_a_second_may_come_at_once() {
+    fn an_idle_key_pair_may_burst_for_one_second() {
         let start = Instant::now();
         let ms = |ms| start + Duration::from_millis(ms);
-        let mark = Mark::new(10, start);
-        assert!((0..10).all(|_| mark.take(ms(0)).is_ok()));
-        assert_eq!(mark.take(ms(0)), Err(Duration::from_millis(100)));
-        assert_eq!(mark.take(ms(60)), Err(Duration::from_millis(40)));
-        assert_eq!((mark.take(ms(100)), mark.take(ms(100)).is_err()), (Ok(()), true));
+        let arrival = ArrivalTime::new(10, start);
+        assert!((0..10).all(|_| arrival.take(ms(0)).is_ok()));
+        assert_eq!(arrival.take(ms(0)), Err(Duration::from_millis(100)));
+        assert_eq!(arrival.take(ms(60)), Err(Duration::from_millis(40)));
+        assert_eq!((arrival.take(ms(100)), arrival.take(ms(100)).is_err()), (Ok(()), true));
         assert_eq!(
-            (0..100).filter(|_| mark.take(ms(600_000)).is_ok()).count(),
+            (0..100).filter(|_| arrival.take(ms(600_000)).is_ok()).count(),
             10,
             "a longer pause allows no more"
         );
@@ -127,8 +130,8 @@ mod tests {
         for number in 0..3 * MAX_KEY_PAIRS {
             drop(rates.of(&number.to_string()));
         }
-        assert!(rates.marks.lock().len() <= MAX_KEY_PAIRS);
-        assert!(rates.marks.lock().contains_key("AKIDx"), "its stream is open");
+        assert!(rates.arrival_times.lock().len() <= MAX_KEY_PAIRS);
+        assert!(rates.arrival_times.lock().contains_key("AKIDx"), "its stream is open");
         let open = RateLimits::new(0).of("AKIDx");
         assert!((0..1_000).all(|_| open.take().is_ok()), "no limit");
     }

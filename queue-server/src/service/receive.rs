@@ -23,23 +23,23 @@ use tokio::time::{Instant, sleep};
 use super::QueueService;
 use super::convert::delivered_message;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
-use super::forwarding::{MAX_LEADER, propose, request_id};
+use super::forwarding::{LEADER_TIMEOUT, propose, request_id};
 use super::message_spans::record_receives;
-use super::partitions::in_turn;
+use super::partitions::round_robin;
 use super::request_counters::CountedRequest;
 use super::waiters::{MessageSource, ReadyMessages};
 
-/// Messages that are read together: neighbours share rows, and the reply may have no room for the
-/// rest.
-const READ_AT_ONCE: usize = 32;
+/// Messages that are read in one batch. Adjacent messages share rows, and reading stops early when
+/// the reply is full.
+const READ_BATCH_SIZE: usize = 32;
 /// Pause before retrying a partition that turned out to be empty because the local replica lags.
-const COPY_LAG: Duration = Duration::from_millis(2);
+const REPLICA_LAG_PAUSE: Duration = Duration::from_millis(2);
 
 /// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
-pub(super) struct ReplyRoom(usize);
+pub(super) struct ReplyBudget(usize);
 
-impl Default for ReplyRoom {
+impl Default for ReplyBudget {
     fn default() -> Self {
         // Reserved for the other fields of the reply.
         const FRAME_BYTES: usize = 1_024;
@@ -47,10 +47,10 @@ impl Default for ReplyRoom {
     }
 }
 
-impl ReplyRoom {
+impl ReplyBudget {
     /// Reserves room for a message and returns whether it fits. After the first failure, nothing
     /// fits.
-    pub(super) fn takes(&mut self, message: &impl proto::Message) -> bool {
+    pub(super) fn try_reserve(&mut self, message: &impl proto::Message) -> bool {
         // The protobuf tag and length prefix.
         const HEAD_BYTES: usize = 8;
         let left = self.0.checked_sub(message.encoded_len() + HEAD_BYTES);
@@ -63,8 +63,8 @@ impl ReplyRoom {
 /// to the queue.
 pub(crate) struct Undelivered {
     service: QueueService,
-    /// `None`: they stay leased, for a repeat of the call under its request id or its
-    /// idempotency key.
+    /// The queue to return the messages to. `None`: they stay leased, so that a retry with the same
+    /// request id or idempotency key gets them.
     queue: Option<String>,
     messages: Vec<Message>,
 }
@@ -156,7 +156,7 @@ impl QueueService {
         let began = Instant::now();
         match self.at_leader(call).await {
             // The leader has changed during a long poll.
-            Err(ServiceError::NotLeader { .. }) if began.elapsed() > MAX_LEADER => {
+            Err(ServiceError::NotLeader { .. }) if began.elapsed() > LEADER_TIMEOUT => {
                 Ok(ReceiveReply::default())
             }
             answer => answer,
@@ -203,10 +203,10 @@ impl QueueService {
                 break;
             }
             turn = partition + 1;
-            sleep(COPY_LAG).await;
+            sleep(REPLICA_LAG_PAUSE).await;
         }
         // The local replicas may lack messages that were committed before this call.
-        for partition in in_turn(partitions, turn) {
+        for partition in round_robin(partitions, turn) {
             let reply = self.at_leader(now(partition)).await?;
             if !reply.messages.is_empty() {
                 return Ok(reply);
@@ -266,7 +266,7 @@ impl QueueService {
         first: u32,
         predicate: impl Fn(&Group<QueueMachine>) -> bool + Send + Sync,
     ) -> Option<u32> {
-        for partition in in_turn(self.partitions(queue).ok()?, first) {
+        for partition in round_robin(self.partitions(queue).ok()?, first) {
             let address = partition_address(queue, partition);
             let route = self.router().resolve(NameKind::Queue, &address).await.ok();
             if route.is_some_and(|route| predicate(&route.group)) {
@@ -311,10 +311,10 @@ impl QueueService {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
-        let most = call.max_messages as usize;
+        let max_count = call.max_messages as usize;
         let count_request =
             |request| self.node().request_counters().count(group.id(), queue.0, request);
-        count_request(CountedRequest::receive(most));
+        count_request(CountedRequest::receive(max_count));
         if request != RequestId::NONE
             && let Some(Reply::Received { deliveries }) = group.cached_reply(request)
         {
@@ -326,7 +326,7 @@ impl QueueService {
         let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
         let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
         let is_valid =
-            (1..=MAX_MESSAGES_PER_CALL).contains(&most) && key.len() <= MAX_DEDUP_ID_BYTES;
+            (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
         let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
         let until = Instant::now() + wait;
         let count = messages_to_lease(group, queue, &attributes, call.max_messages)?;
@@ -368,7 +368,7 @@ impl QueueService {
                 other => return Err(other.into()),
             }
         }
-        count_request(CountedRequest::empty_receive(most));
+        count_request(CountedRequest::empty_receive(max_count));
         Ok(Vec::new())
     }
 
@@ -400,9 +400,10 @@ async fn return_messages(
 }
 
 /// How many messages fit into a reply if all have the queue's maximum message size.
-pub(super) fn fitting(attributes: &Attributes) -> u32 {
-    let fitting = MAX_BODY_BYTES_PER_CALL / (attributes.max_message_bytes as usize).max(1);
-    u32::try_from(fitting.max(1)).unwrap_or(u32::MAX)
+pub(super) fn messages_per_reply(attributes: &Attributes) -> u32 {
+    let messages_per_reply =
+        MAX_BODY_BYTES_PER_CALL / (attributes.max_message_bytes as usize).max(1);
+    u32::try_from(messages_per_reply.max(1)).unwrap_or(u32::MAX)
 }
 
 /// How many messages a receive leases. If the requested number could exceed a reply, the mean size
@@ -413,15 +414,15 @@ fn messages_to_lease(
     attributes: &Attributes,
     requested: u32,
 ) -> ServiceResult<u32> {
-    let always_fitting = fitting(attributes);
-    if requested <= always_fitting {
+    let guaranteed_count = messages_per_reply(attributes);
+    if requested <= guaranteed_count {
         return Ok(requested);
     }
     let totals = group.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
     let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));
     let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
-    Ok(requested.min(estimate.unwrap_or(always_fitting)).max(1))
+    Ok(requested.min(estimate.unwrap_or(guaranteed_count)).max(1))
 }
 
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
@@ -449,21 +450,21 @@ pub(super) fn after_change<T>(
     read.map_err(ServiceError::unknown)
 }
 
-/// Messages that were acknowledged or have expired since are left out. Returns how many deliveries
-/// were read, too.
+/// Returns the messages and the number of deliveries that were read. Messages that were
+/// acknowledged or have expired meanwhile are omitted.
 fn read_rows(
     view: &View<'_, QueueMachine>,
     queue: QueueId,
     deliveries: &[LeasedMessage],
 ) -> Result<(Vec<Message>, usize), StoreFailure> {
-    let (mut messages, mut room) = (Vec::with_capacity(deliveries.len()), ReplyRoom::default());
+    let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
     let mut read: usize = 0;
-    for deliveries in deliveries.chunks(READ_AT_ONCE) {
+    for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
         let stored = view.machine.delivered(view.rows, queue, deliveries)?;
         for (delivery, stored) in deliveries.iter().zip(stored) {
             if let Some((stored, body)) = stored {
                 let message = delivered_message(delivery, stored, body);
-                if !room.takes(&message) {
+                if !budget.try_reserve(&message) {
                     return Ok((messages, read));
                 }
                 messages.push(message);
@@ -474,7 +475,6 @@ fn read_rows(
     Ok((messages, read))
 }
 
-/// The trace context that a message carries.
 #[cfg(test)]
 mod tests {
     use proto::outcome::{Hint, Outcome};
@@ -488,9 +488,10 @@ mod tests {
     fn a_reply_takes_as_many_messages_as_the_wire_carries() {
         for (body_bytes, fits) in [(1024 * 1024, 19), (160 * 1024, 127), (100 * 1024, 128)] {
             let message = Message { body: vec![7; body_bytes].into(), ..Message::default() };
-            let mut room = ReplyRoom::default();
-            let messages: Vec<_> =
-                (0..128).map_while(|_| room.takes(&message).then(|| message.clone())).collect();
+            let mut budget = ReplyBudget::default();
+            let messages: Vec<_> = (0..128)
+                .map_while(|_| budget.try_reserve(&message).then(|| message.clone()))
+                .collect();
             assert_eq!(messages.len(), fits, "{body_bytes}");
             assert!(proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_WIRE_BYTES);
         }

@@ -69,7 +69,7 @@ pub(crate) type RequestCounts = [u64; CountedRequest::ALL.len()];
 /// A group, and the id of a queue or a topic in it.
 type CounterKey = (GroupId, u32);
 
-/// Most entries, above the number of queues and topics that can exist. At the limit the oldest
+/// Capacity, chosen above the number of queues and topics that can exist. At the limit the oldest
 /// entries are evicted.
 const MAX_ENTRIES: usize = 65_536;
 

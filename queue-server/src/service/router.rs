@@ -17,7 +17,7 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::node::Node;
 
 /// Timeout of a linearizable read of the directory, or of a write to it.
-pub(super) const MAX_DIRECTORY: Duration = Duration::from_secs(3);
+pub(super) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Redirects that one lookup follows.
 const MAX_REDIRECTS: usize = 8;
 
@@ -64,8 +64,9 @@ impl Router {
     /// As [`Self::resolve`], with a linearizable read.
     pub(super) async fn resolve_fresh(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         let directory = self.directory()?;
-        let found =
-            directory.read_via_leader(MAX_DIRECTORY, |view| find(view.machine, kind, name)).await;
+        let found = directory
+            .read_via_leader(DIRECTORY_TIMEOUT, |view| find(view.machine, kind, name))
+            .await;
         match found.map_err(ServiceError::not_applied)? {
             Some(found) => self.route(kind, name, found),
             None if kind == NameKind::Topic => Err(ServiceError::topic_not_found()),
@@ -128,10 +129,10 @@ impl Router {
         partition: u32,
         others: &[GroupId],
     ) -> ServiceResult<Route> {
-        let held = |group: &GroupId| others.iter().filter(|other| *other == group).count();
+        let partitions_in = |group: &GroupId| others.iter().filter(|other| *other == group).count();
         let mut groups = self.0.group_ids();
-        let fewest = groups.iter().map(held).min().unwrap_or(0);
-        groups.retain(|group| held(group) == fewest);
+        let fewest = groups.iter().map(partitions_in).min().unwrap_or(0);
+        groups.retain(|group| partitions_in(group) == fewest);
         let name = partition_name(queue, partition);
         let colocate_with = String::new();
         self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
@@ -155,10 +156,11 @@ impl Router {
         }
     }
 
-    /// Changes of the directory have no request ids: a repeat does nothing, or is refused.
+    /// Proposes a change to the directory. It needs no request id: a repeat does nothing, or is
+    /// refused.
     pub(super) async fn change(&self, command: DirectoryCommand) -> ServiceResult<DirectoryReply> {
         let directory = self.directory()?;
-        Ok(directory.propose_via_leader(RequestId::NONE, &command, MAX_DIRECTORY).await?.reply)
+        Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?.reply)
     }
 }
 

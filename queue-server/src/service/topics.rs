@@ -186,7 +186,7 @@ impl QueueService {
                 .await?
                 .ok_or_else(ServiceError::topic_not_found)?,
         };
-        self.node().room_to_send().map_err(ServiceError::not_applied)?;
+        self.node().check_disk_space().map_err(ServiceError::not_applied)?;
         let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
         let counters = self.node().request_counters();
         counters.count(group.id(), topic.0, CountedRequest::publish(call.messages.len()));

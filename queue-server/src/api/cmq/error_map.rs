@@ -1,4 +1,4 @@
-//! Errors of the service as CMQ's errors.
+//! Maps the service's errors to CMQ's error codes.
 
 use queue_core::{NameKind, Refusal};
 
@@ -36,7 +36,7 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
     }
 }
 
-/// The error of one item of a batch; 0: it was done.
+/// The error for one item of a batch. The refusal number 0 means success.
 pub(super) fn item_error(number: u32) -> Option<CmqError> {
     (number != 0).then(|| refusal_error(number))
 }
@@ -69,7 +69,7 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::BodyEmpty => codes::BODY_EMPTY.into(),
         Refusal::BodyTooLarge => codes::MESSAGE_SIZE.into(),
         Refusal::SendTooLarge | Refusal::PublishTooLarge => codes::BATCH_BYTES.into(),
-        Refusal::QueueFull | Refusal::NumbersExhausted => codes::HEAP.into(),
+        Refusal::QueueFull | Refusal::NumbersExhausted => codes::QUEUE_FULL.into(),
         Refusal::TooManyDelayed | Refusal::TooManyLeased | Refusal::TooManyHalves => {
             codes::TOO_MANY_UNACKED.into()
         }
@@ -105,7 +105,7 @@ mod tests {
     fn only_an_unknown_outcome_has_the_code_6000() {
         let moved = ServiceError::Migrated { group: None };
         for (error, kind, expected) in [
-            (Refusal::QueueFull.into(), NameKind::Queue, codes::HEAP.into()),
+            (Refusal::QueueFull.into(), NameKind::Queue, codes::QUEUE_FULL.into()),
             (ServiceRefusal::QueueNotFound.into(), NameKind::Queue, codes::QUEUE_MISSING.into()),
             (ServiceRefusal::QueueNotFound.into(), NameKind::Topic, codes::TOPIC_MISSING.into()),
             (ServiceRefusal::DirectoryFull.into(), NameKind::Topic, codes::TOO_MANY_TOPICS.into()),

@@ -12,7 +12,7 @@ use super::limits::MAX_PARAM_NAME_BYTES;
 
 pub(crate) type CmqResult<T> = Result<T, CmqError>;
 
-/// An entry of the table.
+/// An entry in CMQ's table of errors; see [`codes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CmqCode {
     pub(crate) code: u32,
@@ -20,7 +20,7 @@ pub(crate) struct CmqCode {
     text: &'static str,
 }
 
-/// An error that a client gets.
+/// An error that is returned to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CmqError {
     pub(crate) code: u32,
@@ -29,8 +29,8 @@ pub(crate) struct CmqError {
 }
 
 impl CmqCode {
-    /// The error, with `%s` replaced. A long text is cut, because clients choose it and it waits in
-    /// memory until its connection takes it.
+    /// The error, with `%s` replaced by `what`. A long value is truncated, because it comes from
+    /// the client and stays in memory until the response is sent.
     pub(crate) fn about(self, what: &str) -> CmqError {
         let what = what.get(..what.floor_char_boundary(MAX_PARAM_NAME_BYTES)).unwrap_or_default();
         CmqError {
@@ -67,7 +67,7 @@ impl CmqError {
     }
 }
 
-/// The errors that this server gives, in the order of Tencent's page.
+/// The errors that this server returns, in the order of Tencent's documentation.
 pub(crate) mod codes {
     use super::CmqCode;
 
@@ -87,8 +87,9 @@ pub(crate) mod codes {
     pub(crate) const WRONG_TYPE: CmqCode = row(4000, 10360, "parameter %s error type");
     pub(crate) const BATCH_SIZE: CmqCode =
         row(4000, 10370, "%s parameter batch size is out of range");
-    pub(crate) const NOT_CONSEQUENT: CmqCode = row(4000, 10380, "%s parameter is not consequent");
-    pub(crate) const LACKS: CmqCode = row(4000, 10390, "lacked of required parameter %s");
+    pub(crate) const NOT_CONSECUTIVE: CmqCode = row(4000, 10380, "%s parameter is not consequent");
+    pub(crate) const MISSING_PARAMETER: CmqCode =
+        row(4000, 10390, "lacked of required parameter %s");
     pub(crate) const METHOD: CmqCode =
         row(4000, 10410, "unexpected http %s only GET or POST is supported");
     pub(crate) const UNREADABLE: CmqCode =
@@ -111,14 +112,15 @@ pub(crate) mod codes {
         row(4000, 10580, "subscription name format error");
     pub(crate) const TOPIC_NAME: CmqCode = row(4000, 10620, "topic name format error");
     pub(crate) const BINDING_KEYS: CmqCode = row(4000, 10680, "too many bindingKey");
-    pub(crate) const DOTS: CmqCode = row(4000, 10691, "too many delimeters");
+    pub(crate) const TOO_MANY_DOTS: CmqCode = row(4000, 10691, "too many delimeters");
     pub(crate) const DELAY: CmqCode = row(4000, 10692, "delay seconds is out of range");
     pub(crate) const MESSAGE_TAGS: CmqCode = row(4000, 10720, "too many msgTag");
     pub(crate) const SIGNATURE: CmqCode = row(4100, 10030, "authentication failed");
     pub(crate) const NOT_LOGGED_IN: CmqCode = row(4100, 10031, "connection is not authenticated");
     pub(crate) const NO_SECRET_ID: CmqCode = row(4100, 10270, "secret id is not existed");
     pub(crate) const MESSAGE_SIZE: CmqCode = row(4400, 10230, "exceed maximum message size");
-    pub(crate) const HEAP: CmqCode = row(4410, 10240, "reach maximum retention number of message");
+    pub(crate) const QUEUE_FULL: CmqCode =
+        row(4410, 10240, "reach maximum retention number of message");
     pub(crate) const THROTTLED: CmqCode = row(4420, 10250, "qps throttling");
     pub(crate) const STALE_HANDLE: CmqCode = row(4430, 10260, "receipt handle is invalid");
     pub(crate) const QUEUE_MISSING: CmqCode = row(4440, 10100, "queue is not existed, or deleted");
@@ -173,7 +175,7 @@ mod tests {
             (CmqError::from(codes::NO_MESSAGE), 7000, "(10200)no message"),
             (CmqError::from(codes::QUEUE_MISSING), 4440, "(10100)queue is not existed, or deleted"),
             (
-                codes::LACKS.about("queueName"),
+                codes::MISSING_PARAMETER.about("queueName"),
                 4000,
                 "(10390)lacked of required parameter queueName",
             ),

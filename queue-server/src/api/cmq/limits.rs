@@ -1,7 +1,7 @@
 //! The limits of CMQ's protocols.
 //!
 //! Source: CMQ documentation 406/5832 to 5841, 7405, 7411, 7414, 8128, 5903;
-//! `docs/decisions/cmq-protocol.md` for those of our own.
+//! `docs/decisions/cmq-protocol.md` for the limits that are specific to this server.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(crate) const QUERY_INTERVAL_S: RangeInclusive<u64> = 1..=43_200;
 pub(crate) const QUERY_COUNT: RangeInclusive<u64> = 1..=1_000;
 /// `msgRetentionSeconds` of a topic.
 pub(crate) const TOPIC_RETENTION_S: RangeInclusive<u64> = 60..=86_400;
-/// Longest poll, seconds. A longer or a negative time is limited to the range.
+/// Longest poll, seconds. Longer and negative times are clamped.
 pub(crate) const MAX_POLL_S: u64 = 30;
 /// Longest delay, seconds: the limit in Tencent's Go SDK (the documentation has 3,600).
 pub(crate) const MAX_DELAY_S: u64 = 6_048_000;
@@ -64,7 +64,7 @@ pub(crate) const MAX_ROUTING_KEY_DOTS: usize = 15;
 /// Bytes of an endpoint.
 pub(crate) const MAX_ENDPOINT_BYTES: usize = 500;
 
-/// Time for an action without its poll: clients wait for the poll and 3 s.
+/// Timeout of an action, excluding its long poll. Clients wait 3 s longer than the poll.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_900);
 
 const _: () = assert!(MAX_PARAMS * MAX_PARAM_NAME_BYTES <= MAX_REQUEST_BYTES);

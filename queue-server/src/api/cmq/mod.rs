@@ -18,15 +18,15 @@ pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
 use crate::service::{Caller, QueueService, ServiceError, ServiceOperation};
 
-/// Half messages in one check.
+/// Maximum transaction checks that one poll takes from a queue.
 const MAX_CHECKS: u32 = 128;
-/// A check waits this long for half messages, then the connection starts another one with the
+/// How long one poll for transaction checks waits. A TCP connection then polls again, including any
 /// queues that were added meanwhile.
 const CHECKS_WAIT: Duration = Duration::from_secs(5);
-const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Time in which a receive may end although its client has disconnected: the client may repeat the
+const CHECK_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a receive keeps running after its client has disconnected: the client may repeat the
 /// request on another connection.
-const MAX_FINISH: Duration = Duration::from_millis(250);
+const DISCONNECT_GRACE: Duration = Duration::from_millis(250);
 
 /// CMQ's view of the queue service.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ pub(crate) struct TopicMessages {
     pub(crate) routing_key: String,
 }
 
-/// A receive. `None`: the queue's attribute.
+/// The parameters of a receive. `None` selects the queue's default.
 pub(crate) struct Poll {
     pub(crate) queue: String,
     pub(crate) count: usize,
@@ -84,7 +84,7 @@ impl Connected {
 }
 
 impl Cmq {
-    /// Calls the service. Errors: also 6000, on a timeout.
+    /// Calls the service. A timeout is reported as code 6000 (outcome unknown).
     pub(crate) async fn call<O: ServiceOperation>(
         &self,
         caller: &Caller,
@@ -124,7 +124,7 @@ impl Cmq {
         found.map_err(|error| error_of(&error, NameKind::Topic))
     }
 
-    /// Returns the ids of the messages, in their order. An empty `idempotency_key` is none.
+    /// Returns the ids of the messages, in their order. An empty `idempotency_key` means no key.
     pub(crate) async fn send(
         &self,
         caller: &Caller,
@@ -162,18 +162,18 @@ impl Cmq {
             lease_ms: lease_s.map(|seconds| u64::from(seconds) * 1_000),
             ..ReceiveRequest::default()
         };
-        let within = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
-        let gone = async {
+        let time_limit = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
+        let disconnected = async {
             client.ended().await;
-            sleep(MAX_FINISH).await;
+            sleep(DISCONNECT_GRACE).await;
         };
         tokio::select! {
             received = self.service.call(caller, call) => match received {
                 Ok(reply) => Ok(reply.messages),
                 Err(error) => Err(error_of(&error, NameKind::Queue)),
             },
-            () = gone => Ok(Vec::new()),
-            () = sleep(within) => Err(codes::UNKNOWN.into()),
+            () = disconnected => Ok(Vec::new()),
+            () = sleep(time_limit) => Err(codes::UNKNOWN.into()),
         }
     }
 
@@ -287,7 +287,7 @@ impl Cmq {
             if !found.is_empty() || Instant::now() >= until {
                 return Ok(found);
             }
-            sleep(CHECK_EVERY).await;
+            sleep(CHECK_POLL_INTERVAL).await;
         }
     }
 }

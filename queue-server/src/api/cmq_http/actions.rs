@@ -6,9 +6,9 @@ use proto::queue::v1::ListSubscriptionsRequest;
 use queue_core::limits::MAX_SUBSCRIPTIONS_PER_TOPIC;
 use queue_core::{NameKind, Permission};
 
-use super::answers::Fields;
 use super::form::Parameter;
 use super::params::Params;
+use super::responses::Fields;
 use crate::api::cmq::{Cmq, CmqResult, Connected, codes, error_of};
 use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation, choose_spelling};
 
@@ -36,8 +36,8 @@ pub(super) struct ActionCall<'a> {
 
 macro_rules! actions {
     ($($name:ident $kind:ident: $permission:ident on $on:literal, $method:ident;)*) => {
-        /// API 2.0, then the routes of the TCP SDK, then what API 3.0 has and 2.0 lacks, then
-        /// actions of our own.
+        /// In order: API 2.0, the route queries of the TCP SDK, the additions of API 3.0, and this
+        /// server's extensions.
         pub(super) const ACTIONS: &[Action] = &[$(Action {
             name: stringify!($name),
             is_change: is_change!($kind),
@@ -129,8 +129,8 @@ impl Action {
         matches!(self.name, "ReceiveMessage" | "BatchReceiveMessage" | "QueryTransaction")
     }
 
-    /// Replaces the names in the parameters by the exact ones, checks the permission on these, and
-    /// runs the action.
+    /// Resolves the case-insensitive names in the parameters, checks the permission on the resolved
+    /// names, and runs the action.
     pub(super) async fn execute(
         self,
         cmq: &Cmq,
@@ -198,7 +198,7 @@ fn value_mut<'a>(pairs: &'a mut [Parameter], name: &str) -> Option<&'a mut Strin
     pair.map(|(_, value)| value)
 }
 
-/// Replaces the name of a subscription by the exact one.
+/// Resolves the case-insensitive name of a subscription.
 async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter]) -> CmqResult<()> {
     let topic = Params::new(pairs).required("topicName")?.to_owned();
     let Some(name) = value_mut(pairs, "subscriptionName") else { return Ok(()) };

@@ -14,7 +14,7 @@ use crate::api::cmq::{
 /// Name and value, decoded.
 pub(super) type Parameter = (String, String);
 
-/// Errors: not UTF-8, too large or too long; a name that is there twice.
+/// Errors: the parameters are not UTF-8, are too large or too many, or a name is repeated.
 pub(super) fn parse(query: &[u8], body: &[u8]) -> CmqResult<Vec<Parameter>> {
     let mut pairs = Vec::new();
     let mut bytes = 0_usize;

@@ -8,7 +8,7 @@ use proto::queue::v1::ExplainRequest;
 use queue_core::NameKind;
 
 use super::actions::ActionCall;
-use super::answers::{self, Fields};
+use super::responses::{self, Fields};
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
     OutgoingMessages, Poll, QUERY_INTERVAL_S, check_whole_queue, codes,
@@ -17,14 +17,15 @@ use crate::api::cmq::{
 impl ActionCall<'_> {
     pub(super) async fn send_message(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
-        let body = self.params.raw("msgBody").ok_or_else(|| codes::LACKS.about("msgBody"))?;
-        Ok(answers::sent(&self.send(queue, &[body]).await?))
+        let body =
+            self.params.raw("msgBody").ok_or_else(|| codes::MISSING_PARAMETER.about("msgBody"))?;
+        Ok(responses::sent(&self.send(queue, &[body]).await?))
     }
 
     pub(super) async fn batch_send_message(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         let bodies = self.params.required_list("msgBody")?;
-        Ok(answers::batch_sent(&self.send(queue, &bodies).await?))
+        Ok(responses::batch_sent(&self.send(queue, &bodies).await?))
     }
 
     async fn send(&self, queue: &str, bodies: &[&str]) -> CmqResult<Vec<u64>> {
@@ -41,16 +42,16 @@ impl ActionCall<'_> {
 
     pub(super) async fn receive_message(&self) -> CmqResult<Fields> {
         let received = self.cmq.receive(self.caller, self.poll(1)?, self.client.clone()).await?;
-        received.first().map(answers::message).ok_or(codes::NO_MESSAGE.into())
+        received.first().map(responses::message).ok_or(codes::NO_MESSAGE.into())
     }
 
     pub(super) async fn batch_receive_message(&self) -> CmqResult<Fields> {
         let count = self.params.number("numOfMsg", &(1..=MAX_BATCH as u64))?;
-        let count = count.ok_or_else(|| codes::LACKS.about("numOfMsg"))?;
+        let count = count.ok_or_else(|| codes::MISSING_PARAMETER.about("numOfMsg"))?;
         let poll = self.poll(usize::try_from(count).unwrap_or(1))?;
         let received = self.cmq.receive(self.caller, poll, self.client.clone()).await?;
         CmqError::unless(!received.is_empty(), codes::NO_MESSAGE)?;
-        Ok(answers::messages(&received))
+        Ok(responses::messages(&received))
     }
 
     /// A wait out of range is clamped: a Java SDK sends 30,000 for "for ever".
@@ -63,7 +64,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn delete_message(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
-        let handle = number_of(self.params.required("receiptHandle")?)?;
+        let handle = parse_handle(self.params.required("receiptHandle")?)?;
         let results = self.cmq.delete(self.caller, queue, &[handle]).await?;
         results.into_iter().flatten().next().map_or_else(|| Ok(Fields::new()), Err)
     }
@@ -71,7 +72,7 @@ impl ActionCall<'_> {
     pub(super) async fn batch_delete_message(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         let handles = self.params.required_list("receiptHandle")?;
-        let handles = handles.into_iter().map(number_of).collect::<CmqResult<Vec<u64>>>()?;
+        let handles = handles.into_iter().map(parse_handle).collect::<CmqResult<Vec<u64>>>()?;
         let results = self.cmq.delete(self.caller, queue, &handles).await?;
         let codes = (codes::SOME_NOT_DELETED, codes::NONE_DELETED);
         Ok(batch_outcome("receiptHandle", &handles, results, codes))
@@ -81,7 +82,7 @@ impl ActionCall<'_> {
     pub(super) async fn confirm_transaction(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         let state = self.params.number("state", &(1..=2))?;
-        let is_commit = state.ok_or_else(|| codes::LACKS.about("state"))? == 1;
+        let is_commit = state.ok_or_else(|| codes::MISSING_PARAMETER.about("state"))? == 1;
         let ids = self.params.required_list("msgId")?;
         let ids = ids.into_iter().map(message_id).collect::<CmqResult<Vec<u64>>>()?;
         let decisions: Vec<(u64, bool)> = ids.iter().map(|id| (*id, is_commit)).collect();
@@ -94,7 +95,7 @@ impl ActionCall<'_> {
         let queue = self.params.required("queueName")?.to_owned();
         let checks = self.cmq.transaction_checks(self.caller, &[queue]).await?;
         CmqError::unless(!checks.is_empty(), codes::NO_MESSAGE)?;
-        Ok(answers::transaction_checks(&checks))
+        Ok(responses::transaction_checks(&checks))
     }
 
     pub(super) async fn describe_message_trace(&self) -> CmqResult<Fields> {
@@ -102,7 +103,7 @@ impl ActionCall<'_> {
         check_whole_queue(queue)?;
         let id = message_id(self.params.required("msgId")?)?;
         let explain = ExplainRequest { queue: queue.to_owned(), id };
-        Ok(answers::trace(&self.call(NameKind::Queue, explain).await?.events))
+        Ok(responses::trace(&self.call(NameKind::Queue, explain).await?.events))
     }
 }
 
@@ -127,17 +128,17 @@ fn batch_outcome(
         results.filter_map(|(id, error)| error.map(|error| (*id, error))).collect();
     match errors.len() {
         0 => Fields::new(),
-        count if count == ids.len() => answers::partly(&all.into(), key, &errors),
-        _ => answers::partly(&some.into(), key, &errors),
+        count if count == ids.len() => responses::batch_failure(&all.into(), key, &errors),
+        _ => responses::batch_failure(&some.into(), key, &errors),
     }
 }
 
 /// The receipt handles of this server are numbers.
-fn number_of(handle: &str) -> CmqResult<u64> {
+fn parse_handle(handle: &str) -> CmqResult<u64> {
     let is_number = !handle.is_empty() && handle.bytes().all(|byte| byte.is_ascii_digit());
     handle.parse().ok().filter(|_| is_number).ok_or(codes::HANDLE.into())
 }
 
 fn message_id(text: &str) -> CmqResult<u64> {
-    number_of(text).map_err(|_| codes::MESSAGE_ID.into())
+    parse_handle(text).map_err(|_| codes::MESSAGE_ID.into())
 }

@@ -8,12 +8,12 @@
 //! ```
 
 mod actions;
-mod answers;
 mod form;
 mod message_actions;
 mod params;
 mod queue_actions;
 mod replay_cache;
+mod responses;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -37,15 +37,17 @@ use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
 use self::actions::Action;
-use self::answers::Fields;
 use self::form::Parameter;
 use self::params::Params;
-use self::replay_cache::{MAX_CLOCKS_APART_S, Replay, ReplayCache, RequestKey};
+use self::replay_cache::{MAX_CLOCK_SKEW_S, Replay, ReplayCache, RequestKey};
+use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_mac;
 use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
-use super::limits::{MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, RESPONSE_BYTES_COUNTED};
+use super::limits::{
+    MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, MIN_COUNTED_RESPONSE_BYTES,
+};
 use crate::service::{Caller, KeyRing};
 
 /// The state of the API.
@@ -63,7 +65,7 @@ struct SignedCall {
     pairs: Vec<Parameter>,
     caller: Caller,
     /// Identifies a repeat, if the action changes something.
-    name: Option<RequestKey>,
+    request_key: Option<RequestKey>,
 }
 
 impl CmqHttp {
@@ -100,7 +102,7 @@ impl CmqHttp {
         }
         if self.keys.accepts_any_key() {
             let caller = Caller::keyless("dev").with_protocol("cmq-http");
-            return Ok(SignedCall { action, pairs, caller, name: None });
+            return Ok(SignedCall { action, pairs, caller, request_key: None });
         }
         let id = params.required("SecretId")?;
         params.required("Signature")?;
@@ -119,22 +121,22 @@ impl CmqHttp {
         check_time(timestamp)?;
         let caller = Caller::with_key(&self.keys, credentials).map_err(|_| codes::SIGNATURE)?;
         let caller = caller.with_protocol("cmq-http");
-        let name = action.is_change.then(|| RequestKey::new(id, &signature, timestamp));
-        Ok(SignedCall { action, pairs, caller, name })
+        let request_key = action.is_change.then(|| RequestKey::new(id, &signature, timestamp));
+        Ok(SignedCall { action, pairs, caller, request_key })
     }
 
-    /// Runs a call to its end although its connection may end: the client may repeat the request to
-    /// get the response.
+    /// Runs a call to completion even if its connection closes, because the client may repeat the
+    /// request to get the response.
     async fn run(&self, call: SignedCall, request_id: String) -> Bytes {
         let refused = |error: CmqError| text(Err(error), &request_id);
-        let key = call.name.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
-        let run = match self.replay_cache.begin(call.name, now_s()) {
+        let key = call.request_key.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
+        let run = match self.replay_cache.begin(call.request_key, now_s()) {
             Replay::First(run) => run,
-            Replay::Again(answer) => {
+            Replay::InProgress(answer) => {
                 return wait(answer).await.unwrap_or_else(|| refused(codes::UNKNOWN.into()));
             }
             Replay::Answered(Some(answer)) => return answer,
-            Replay::Answered(None) => return refused(codes::SIGNATURE.because(USED)),
+            Replay::Answered(None) => return refused(codes::SIGNATURE.because(ALREADY_ANSWERED)),
             Replay::TooMany => {
                 return refused(codes::THROTTLED.because("too many signed requests"));
             }
@@ -160,7 +162,7 @@ impl CmqHttp {
     /// A response with its permit from the response budget. If the budget is exhausted, the client
     /// gets an error, and the replay cache keeps the response.
     fn response_body(&self, answer: Bytes, request_id: &str, slot: ResponseSlot) -> ResponseBody {
-        let counted = if answer.len() < RESPONSE_BYTES_COUNTED { 0 } else { answer.len() };
+        let counted = if answer.len() < MIN_COUNTED_RESPONSE_BYTES { 0 } else { answer.len() };
         match self.unread.hold(counted) {
             Some(permit) => ResponseBody::new(answer, Some(permit), slot),
             None => ResponseBody::new(text(Err(codes::UNKNOWN.into()), request_id), None, slot),
@@ -168,17 +170,18 @@ impl CmqHttp {
     }
 }
 
-/// Why a repeat has no response.
-const USED: &str = "the request was answered before, or its outcome is unknown; sign it again";
+/// The error text for a repeated request if its response is not in the cache.
+const ALREADY_ANSWERED: &str =
+    "the request was answered before, or its outcome is unknown; sign it again";
 
 /// Refuses a request that was signed too long ago, or by a clock that differs too much.
 fn check_time(timestamp_s: u64) -> CmqResult<()> {
     let now_s = now_s();
     let cause = format!(
-        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCKS_APART_S} s"
+        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCK_SKEW_S} s"
     );
     CmqError::unless(
-        now_s.abs_diff(timestamp_s) <= MAX_CLOCKS_APART_S,
+        now_s.abs_diff(timestamp_s) <= MAX_CLOCK_SKEW_S,
         codes::SIGNATURE.because(&cause),
     )
 }
@@ -194,20 +197,20 @@ async fn wait(mut answer: watch::Receiver<Option<Bytes>>) -> Option<Bytes> {
 }
 
 fn text(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
-    Bytes::from(answers::body(outcome, request_id))
+    Bytes::from(responses::body(outcome, request_id))
 }
 
 async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let request_id = rand::random::<u64>().to_string();
     let (parts, body) = request.into_parts();
     let slot = parts.extensions.get::<ResponseSlot>().cloned().unwrap_or_default();
-    let whole = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
+    let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
         BodyReadError::AddressLimit => codes::THROTTLED.because(&error.to_string()),
         BodyReadError::TooLarge | BodyReadError::Incomplete => codes::UNREADABLE.about("request"),
     });
-    let is_cut = whole.is_err();
+    let is_body_unread = request_body.is_err();
     // The body no longer counts against the address once the signature was checked.
-    let authenticated = whole
+    let authenticated = request_body
         .and_then(|RequestBody { bytes, held, .. }| Ok((api.authenticate(&parts, &bytes)?, held)));
     let answer = match authenticated {
         Ok((call, held)) => {
@@ -223,7 +226,7 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
-    if is_cut {
+    if is_body_unread {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response

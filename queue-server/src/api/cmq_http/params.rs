@@ -35,10 +35,10 @@ impl<'a> Params<'a> {
 
     /// Errors: there is no value.
     pub(super) fn required(&self, name: &str) -> CmqResult<&'a str> {
-        self.text(name).ok_or_else(|| codes::LACKS.about(name))
+        self.text(name).ok_or_else(|| codes::MISSING_PARAMETER.about(name))
     }
 
-    /// A whole number in its range. Errors: not a number; out of range.
+    /// An integer within `range`. Errors: not a number; out of range.
     pub(super) fn number(&self, name: &str, range: &RangeInclusive<u64>) -> CmqResult<Option<u64>> {
         let Some(number) = self.signed(name)? else { return Ok(None) };
         let fitting = u64::try_from(number).ok().filter(|number| range.contains(number));
@@ -53,8 +53,7 @@ impl<'a> Params<'a> {
             .transpose()
     }
 
-    /// An integer of any size: one that does not fit becomes the largest or the smallest. Errors:
-    /// not a number.
+    /// An integer, saturated to the range of `i64`. Errors: not a number.
     pub(super) fn signed(&self, name: &str) -> CmqResult<Option<i64>> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let text = text.trim();
@@ -76,7 +75,8 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// `name.N` in the order of N, which begins at 0 or 1. Errors: N is no number; too many; gaps.
+    /// `name.N` in the order of N, which begins at 0 or 1. Errors: N is not a number, the list is
+    /// too long, or it has gaps.
     pub(super) fn list(&self, name: &str) -> CmqResult<Vec<&'a str>> {
         let mut elements = BTreeMap::new();
         let after = format!("{name}.");
@@ -93,14 +93,14 @@ impl<'a> Params<'a> {
         let first = elements.keys().next().copied().unwrap_or(0);
         let is_consecutive =
             first <= 1 && (first..).zip(elements.keys()).all(|(wanted, found)| wanted == *found);
-        CmqError::unless(is_consecutive, codes::NOT_CONSEQUENT.about(name))?;
+        CmqError::unless(is_consecutive, codes::NOT_CONSECUTIVE.about(name))?;
         Ok(elements.into_values().collect())
     }
 
     /// As [`Self::list`], at least one. Errors: none is given.
     pub(super) fn required_list(&self, name: &str) -> CmqResult<Vec<&'a str>> {
         let list = self.list(name)?;
-        CmqError::unless(!list.is_empty(), codes::LACKS.about(name))?;
+        CmqError::unless(!list.is_empty(), codes::MISSING_PARAMETER.about(name))?;
         Ok(list)
     }
 
@@ -108,13 +108,13 @@ impl<'a> Params<'a> {
         let offset = self.number("offset", &(0..=MAX_OFFSET))?.unwrap_or(0);
         let limit = self.number("limit", &PAGE)?.unwrap_or(PAGE_DEFAULT);
         let search = self.text("searchWord").unwrap_or_default().to_owned();
-        let whole = |number: u64, name| {
+        let to_usize = |number: u64, name| {
             usize::try_from(number).map_err(|_| codes::OUT_OF_RANGE.about(name))
         };
         Ok(PageParameters {
             search,
-            offset: whole(offset, "offset")?,
-            limit: whole(limit, "limit")?,
+            offset: to_usize(offset, "offset")?,
+            limit: to_usize(limit, "limit")?,
         })
     }
 }
@@ -140,8 +140,8 @@ mod tests {
             ("m.2=b&m.1=a&mm.1=c&m=d", Ok(vec!["a", "b"])),
             (&eleven, Ok(in_order.iter().map(String::as_str).collect())),
             ("m.1=", Ok(vec![""])),
-            ("m.1=a&m.3=c", Err(codes::NOT_CONSEQUENT.about("m"))),
-            ("m.2=a", Err(codes::NOT_CONSEQUENT.about("m"))),
+            ("m.1=a&m.3=c", Err(codes::NOT_CONSECUTIVE.about("m"))),
+            ("m.2=a", Err(codes::NOT_CONSECUTIVE.about("m"))),
             ("m.x=a", Err(codes::KEY_FORMAT.about("m.x"))),
             ("m.=a", Err(codes::KEY_FORMAT.about("m."))),
             ("m.01=a", Err(codes::KEY_FORMAT.about("m.01"))),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_whole_and_in_its_range() {
+    fn a_number_must_be_an_integer_within_its_range() {
         let table = [
             ("", Ok(None)),
             ("n=", Ok(None)),

@@ -8,22 +8,22 @@ use proto::queue::v1::*;
 use queue_core::NameKind;
 
 use super::actions::ActionCall;
-use super::answers::{self, Fields, ListItem};
 use super::params::PageParameters;
+use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
     CmqError, CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, QUERY_COUNT, QUERY_INTERVAL_S,
     RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S, check_whole_queue, codes,
     is_new_name,
 };
 
-/// Seconds of Unix time to which a queue can be rewound.
-const MAX_INSTANT_S: u64 = u32::MAX as u64;
-/// The interval of a transaction queue by default: the documentation has none, and the demo of the
-/// Java SDK uses 5 seconds.
+/// The latest Unix time to which a queue can be rewound.
+const MAX_REWIND_TIMESTAMP_S: u64 = u32::MAX as u64;
+/// The default `firstQueryInterval` of a transaction queue: the documentation has none, and the
+/// demo of the Java SDK uses 5 seconds.
 const DEFAULT_FIRST_CHECK_S: u32 = 5;
 const DEFAULT_MAX_CHECKS: u32 = 10;
 /// Names in one page from the service: CMQ pages by offset, the service by name.
-const NAMES_AT_ONCE: u32 = 1_000;
+const SERVICE_PAGE_SIZE: u32 = 1_000;
 
 impl ActionCall<'_> {
     fn queue(&self) -> CmqResult<String> {
@@ -41,7 +41,7 @@ impl ActionCall<'_> {
             ..CreateQueueRequest::default()
         };
         let created = self.call(NameKind::Queue, call).await?;
-        let id = answers::id("queue", created.group, created.queue_id);
+        let id = responses::id("queue", created.group, created.queue_id);
         Ok(Fields::from_iter([("queueId".to_owned(), id.into())]))
     }
 
@@ -51,20 +51,20 @@ impl ActionCall<'_> {
         loop {
             let search = page.search.clone();
             let call =
-                ListQueuesRequest { search, after, limit: NAMES_AT_ONCE, ..Default::default() };
+                ListQueuesRequest { search, after, limit: SERVICE_PAGE_SIZE, ..Default::default() };
             let reply = self.call(NameKind::Queue, call).await?;
             items.extend(reply.queues.into_iter().map(queue_item));
             total = reply.total.max(total);
             after = reply.next;
             if after.is_empty() || items.len() >= page.offset + page.limit {
-                return Ok(answers::list("queue", total, part(items, &page)));
+                return Ok(responses::list("queue", total, select_page(items, &page)));
             }
         }
     }
 
     pub(super) async fn get_queue_attributes(&self) -> CmqResult<Fields> {
         let call = GetQueueRequest { queue: self.queue()? };
-        Ok(answers::queue(&self.call(NameKind::Queue, call).await?))
+        Ok(responses::queue(&self.call(NameKind::Queue, call).await?))
     }
 
     /// Responds with the new attributes.
@@ -73,9 +73,9 @@ impl ActionCall<'_> {
         check_whole_queue(queue)?;
         self.set_attributes(queue, attributes).await?;
         let call = GetQueueRequest { queue: queue.to_owned() };
-        // The attributes are changed although this may fail.
+        // The change is already applied, so a failure here is reported as an unknown outcome.
         let queue = self.call(NameKind::Queue, call).await.map_err(|_| codes::UNKNOWN)?;
-        Ok(answers::queue(&queue))
+        Ok(responses::queue(&queue))
     }
 
     async fn set_attributes(&self, queue: &str, attributes: QueueAttributes) -> CmqResult<()> {
@@ -96,8 +96,9 @@ impl ActionCall<'_> {
 
     pub(super) async fn rewind_queue(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
-        let from_s = self.params.number("startConsumeTime", &(0..=MAX_INSTANT_S))?;
-        let to_ms = from_s.ok_or_else(|| codes::LACKS.about("startConsumeTime"))? * 1_000;
+        let from_s = self.params.number("startConsumeTime", &(0..=MAX_REWIND_TIMESTAMP_S))?;
+        let to_ms =
+            from_s.ok_or_else(|| codes::MISSING_PARAMETER.about("startConsumeTime"))? * 1_000;
         check_whole_queue(queue)?;
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
         self.call(NameKind::Queue, call).await.map(|_| Fields::new())
@@ -111,14 +112,14 @@ impl ActionCall<'_> {
         let (mut items, mut after) = (Vec::new(), String::new());
         loop {
             let queue = queue.to_owned();
-            let call = ListDeadLetterSourcesRequest { queue, after, limit: NAMES_AT_ONCE };
+            let call = ListDeadLetterSourcesRequest { queue, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Queue, call).await?;
             let is_found = |source: &QueueName| source.queue.to_ascii_lowercase().contains(&search);
             items.extend(reply.queues.into_iter().filter(is_found).map(queue_item));
             after = reply.next;
             if after.is_empty() {
                 let total = u32::try_from(items.len()).unwrap_or(u32::MAX);
-                return Ok(answers::list("queue", total, part(items, &page)));
+                return Ok(responses::list("queue", total, select_page(items, &page)));
             }
         }
     }
@@ -159,17 +160,21 @@ impl ActionCall<'_> {
     fn dead_letter(&self) -> CmqResult<Option<DeadLetterPolicy>> {
         let params = &self.params;
         let Some(queue) = params.text("deadLetterQueueName") else {
-            let is_alone = ["policy", "maxReceiveCount", "maxTimeToLive"]
+            let has_no_policy_parameters = ["policy", "maxReceiveCount", "maxTimeToLive"]
                 .iter()
                 .all(|name| params.text(name).is_none());
-            CmqError::unless(is_alone, codes::LACKS.about("deadLetterQueueName"))?;
+            CmqError::unless(
+                has_no_policy_parameters,
+                codes::MISSING_PARAMETER.about("deadLetterQueueName"),
+            )?;
             return Ok(None);
         };
         let (count, name, range) = match params.number("policy", &(0..=1))?.unwrap_or(0) {
             0 => (DeadLetterCount::Received, "maxReceiveCount", RECEIVE_COUNT),
             _ => (DeadLetterCount::Age, "maxTimeToLive", TIME_TO_LIVE_S),
         };
-        let max_times = params.small(name, &range)?.ok_or_else(|| codes::LACKS.about(name))?;
+        let max_times =
+            params.small(name, &range)?.ok_or_else(|| codes::MISSING_PARAMETER.about(name))?;
         let (queue, count) = (queue.to_owned(), count.into());
         Ok(Some(DeadLetterPolicy { queue, count, max_times }))
     }
@@ -187,9 +192,9 @@ impl ActionCall<'_> {
 }
 
 fn queue_item(queue: QueueName) -> ListItem {
-    (answers::id("queue", queue.group, queue.queue_id), queue.queue, Fields::new())
+    (responses::id("queue", queue.group, queue.queue_id), queue.queue, Fields::new())
 }
 
-pub(super) fn part(items: Vec<ListItem>, page: &PageParameters) -> Vec<ListItem> {
+pub(super) fn select_page(items: Vec<ListItem>, page: &PageParameters) -> Vec<ListItem> {
     items.into_iter().skip(page.offset).take(page.limit).collect()
 }

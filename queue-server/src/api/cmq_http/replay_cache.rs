@@ -17,14 +17,14 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 /// How much a request's `Timestamp` may differ from the node's clock. Unit: seconds.
-pub(super) const MAX_CLOCKS_APART_S: u64 = 120;
-/// Signatures in the cache. Callers have equal shares, of at most half.
+pub(super) const MAX_CLOCK_SKEW_S: u64 = 120;
+/// Capacity in signatures. It is divided equally among callers, and one caller gets at most half.
 const MAX_SIGNATURES: usize = 1 << 20;
 /// Bytes of the responses in the cache.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 // An idempotency key outlives the signature from which it was derived.
-const _: () = assert!(2 * MAX_CLOCKS_APART_S < IDEMPOTENCY_WINDOW_S as u64);
+const _: () = assert!(2 * MAX_CLOCK_SKEW_S < IDEMPOTENCY_WINDOW_S as u64);
 
 /// Identifies a request.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl RequestKey {
         let digest = Sha256::new().chain_update(caller).chain_update([0]).chain_update(signature);
         let mut hash = [0; 16];
         hash.iter_mut().zip(digest.finalize()).for_each(|(to, from)| *to = from);
-        let until_s = timestamp_s.saturating_add(MAX_CLOCKS_APART_S);
+        let until_s = timestamp_s.saturating_add(MAX_CLOCK_SKEW_S);
         Self { caller: caller.into(), hash, until_s }
     }
 
@@ -59,11 +59,11 @@ pub(super) struct ReplayCache(Mutex<CachedRequests>);
 #[derive(Default)]
 struct CachedRequests {
     requests: HashMap<[u8; 16], CachedRequest>,
-    /// By the last second at which their signatures are valid.
-    by_end: BTreeMap<u64, Vec<[u8; 16]>>,
+    /// Request hashes, by the last second at which their signatures are valid.
+    by_expiry: BTreeMap<u64, Vec<[u8; 16]>>,
     /// Signatures of each caller.
     callers: BTreeMap<Arc<str>, usize>,
-    /// Those with a response, the oldest first; some may have been removed.
+    /// Requests with a cached response, oldest first; some may have been removed.
     answered: VecDeque<[u8; 16]>,
     bytes: usize,
 }
@@ -75,8 +75,8 @@ struct CachedRequest {
 
 #[derive(Clone)]
 enum CachedResponse {
-    UnderWay(watch::Receiver<Option<Bytes>>),
-    Given(Bytes),
+    Running(watch::Receiver<Option<Bytes>>),
+    Completed(Bytes),
     Dropped,
 }
 
@@ -85,7 +85,7 @@ pub(super) enum Replay {
     /// It is new.
     First(PendingRequest),
     /// It is still running; its response arrives on this channel.
-    Again(watch::Receiver<Option<Bytes>>),
+    InProgress(watch::Receiver<Option<Bytes>>),
     /// It has ended; `None`: the response was dropped.
     Answered(Option<Bytes>),
     /// The caller has too many signatures in the cache.
@@ -101,17 +101,17 @@ pub(super) struct PendingRequest {
 
 impl ReplayCache {
     /// Begins a request at the second `now_s`; one without a key is not cached.
-    pub(super) fn begin(self: &Arc<Self>, name: Option<RequestKey>, now_s: u64) -> Replay {
+    pub(super) fn begin(self: &Arc<Self>, request_key: Option<RequestKey>, now_s: u64) -> Replay {
         let (answer, receiver) = watch::channel(None);
         let run =
             |hash| Replay::First(PendingRequest { replay_cache: Arc::clone(self), hash, answer });
-        let Some(RequestKey { caller, hash, until_s }) = name else { return run(None) };
+        let Some(RequestKey { caller, hash, until_s }) = request_key else { return run(None) };
         let mut inner = self.0.lock();
-        inner.forget_before(now_s);
+        inner.remove_expired(now_s);
         if let Some(known) = inner.requests.get(&hash) {
             return match known.answer.clone() {
-                CachedResponse::UnderWay(answer) => Replay::Again(answer),
-                CachedResponse::Given(answer) => Replay::Answered(Some(answer)),
+                CachedResponse::Running(answer) => Replay::InProgress(answer),
+                CachedResponse::Completed(answer) => Replay::Answered(Some(answer)),
                 CachedResponse::Dropped => Replay::Answered(None),
             };
         }
@@ -123,21 +123,21 @@ impl ReplayCache {
         *count += 1;
         inner
             .requests
-            .insert(hash, CachedRequest { caller, answer: CachedResponse::UnderWay(receiver) });
-        inner.by_end.entry(until_s).or_default().push(hash);
+            .insert(hash, CachedRequest { caller, answer: CachedResponse::Running(receiver) });
+        inner.by_expiry.entry(until_s).or_default().push(hash);
         run(Some(hash))
     }
 }
 
 impl CachedRequests {
     /// Removes signatures that are not valid any more at the second `now_s`.
-    fn forget_before(&mut self, now_s: u64) {
-        while let Some(ended) = self.by_end.first_entry().filter(|entry| *entry.key() < now_s) {
+    fn remove_expired(&mut self, now_s: u64) {
+        while let Some(ended) = self.by_expiry.first_entry().filter(|entry| *entry.key() < now_s) {
             for hash in ended.remove() {
                 let Some(CachedRequest { caller, answer }) = self.requests.remove(&hash) else {
                     continue;
                 };
-                if let CachedResponse::Given(answer) = answer {
+                if let CachedResponse::Completed(answer) = answer {
                     self.bytes = self.bytes.saturating_sub(answer.len());
                 }
                 if let Some(count) = self.callers.get_mut(&caller) {
@@ -150,22 +150,22 @@ impl CachedRequests {
         }
     }
 
-    fn keep(&mut self, hash: [u8; 16], answer: Bytes) {
+    fn store_response(&mut self, hash: [u8; 16], answer: Bytes) {
         let Some(known) = self.requests.get_mut(&hash) else { return };
         self.bytes += answer.len();
-        known.answer = CachedResponse::Given(answer);
+        known.answer = CachedResponse::Completed(answer);
         self.answered.push_back(hash);
         while let Some(oldest) = self.answered.front().copied() {
             let answer = self.requests.get_mut(&oldest).map(|known| &mut known.answer);
             match answer {
-                Some(answer @ CachedResponse::Given(_)) if self.bytes > MAX_RESPONSE_BYTES => {
-                    if let CachedResponse::Given(dropped) =
+                Some(answer @ CachedResponse::Completed(_)) if self.bytes > MAX_RESPONSE_BYTES => {
+                    if let CachedResponse::Completed(dropped) =
                         std::mem::replace(answer, CachedResponse::Dropped)
                     {
                         self.bytes = self.bytes.saturating_sub(dropped.len());
                     }
                 }
-                Some(CachedResponse::Given(_)) => return,
+                Some(CachedResponse::Completed(_)) => return,
                 _ => {}
             }
             self.answered.pop_front();
@@ -178,7 +178,7 @@ impl PendingRequest {
     pub(super) fn end(mut self, answer: &Bytes) {
         self.answer.send_replace(Some(answer.clone()));
         if let Some(hash) = self.hash.take() {
-            self.replay_cache.0.lock().keep(hash, answer.clone());
+            self.replay_cache.0.lock().store_response(hash, answer.clone());
         }
     }
 
@@ -219,15 +219,15 @@ mod tests {
     async fn a_repeat_gets_the_first_response_while_the_signature_is_valid() {
         let replay_cache = Arc::new(ReplayCache::default());
         let run = first(&replay_cache, "a", 1);
-        assert!(matches!(begin(&replay_cache, "a", 1, NOW), Replay::Again(_)));
+        assert!(matches!(begin(&replay_cache, "a", 1, NOW), Replay::InProgress(_)));
         run.end(&Bytes::from_static(b"yes"));
         let is_yes = |begun| matches!(begun, Replay::Answered(Some(answer)) if answer == "yes");
         assert!(is_yes(begin(&replay_cache, "a", 1, NOW)));
-        assert!(is_yes(begin(&replay_cache, "a", 1, NOW + MAX_CLOCKS_APART_S)));
+        assert!(is_yes(begin(&replay_cache, "a", 1, NOW + MAX_CLOCK_SKEW_S)));
         drop(first(&replay_cache, "b", 1));
         assert!(matches!(begin(&replay_cache, "b", 1, NOW), Replay::Answered(None)));
         assert!(matches!(
-            begin(&replay_cache, "a", 1, NOW + MAX_CLOCKS_APART_S + 1),
+            begin(&replay_cache, "a", 1, NOW + MAX_CLOCK_SKEW_S + 1),
             Replay::First(_)
         ));
     }
@@ -252,7 +252,7 @@ mod tests {
         assert!(matches!(begin(&replay_cache, "a", 0, NOW), Replay::Answered(None)));
         assert!(matches!(begin(&replay_cache, "a", 2, NOW), Replay::Answered(Some(_))));
         assert_eq!(replay_cache.0.lock().bytes, MAX_RESPONSE_BYTES / 2 * 2);
-        replay_cache.0.lock().forget_before(u64::MAX);
+        replay_cache.0.lock().remove_expired(u64::MAX);
         let inner = replay_cache.0.lock();
         assert_eq!((inner.requests.len(), inner.callers.len(), inner.bytes), (0, 0, 0));
     }

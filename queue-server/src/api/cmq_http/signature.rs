@@ -27,7 +27,8 @@ pub(super) struct Signed<'a> {
 }
 
 impl Signed<'_> {
-    /// The signature of the request and the secret that made it, if it is one of these.
+    /// Returns the request's signature and the secret that produced it, or `None` if no secret
+    /// matches.
     pub(super) fn verify<'s>(
         &self,
         secrets: impl Iterator<Item = &'s Secret>,
@@ -38,7 +39,7 @@ impl Signed<'_> {
         // A plus sign that a client did not encode arrives as a space.
         let signature = STANDARD.decode(value(SIGNATURE)?.replace(' ', "+")).ok()?;
         let is_sha256 = value("SignatureMethod") == Some("HmacSHA256");
-        // Old rules of file uploads: the Python and PHP SDKs leave out values that begin with '@'
+        // A legacy of file uploads: the Python and PHP SDKs leave out values that begin with '@'
         // when they post.
         let has_at =
             self.method == "POST" && self.pairs.iter().any(|(_, value)| value.starts_with('@'));
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vectors_of_the_sdks_hold_and_any_change_breaks_them() {
+    fn sdk_test_vectors_verify_and_modified_requests_do_not() {
         let sha1 = format!("{SENT}&SignatureMethod=HmacSHA1");
         let sha256 = format!("{SENT}&SignatureMethod=HmacSHA256");
         let (short, long) =

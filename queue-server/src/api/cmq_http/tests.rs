@@ -121,8 +121,7 @@ fn fresh() -> String {
     format!("Nonce={}&Timestamp={}", NONCE.fetch_add(1, Ordering::Relaxed), now_s())
 }
 
-/// The pairs and their signature by the secret `key`. Their values hold nothing that is decoded
-/// differently.
+/// Appends the signature made with the secret `key`. The values must not need percent-decoding.
 fn signed(method: &str, path: &str, pairs: &str) -> String {
     let mut sorted: Vec<&str> = pairs.split('&').collect();
     sorted.sort_by_key(|pair| pair.split('=').next());
@@ -566,7 +565,7 @@ async fn both_methods_and_both_paths_are_served_to_signed_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_is_applied_once_under_one_signature_and_only_in_its_time() {
+async fn a_signed_request_is_applied_once_and_only_within_the_clock_skew() {
     let mut api = Api::start().await;
     api.check(&[("Action=CreateQueue&queueName=q", json!({}))]).await;
     let send = |pairs: &str| {
@@ -594,7 +593,7 @@ async fn a_request_is_applied_once_under_one_signature_and_only_in_its_time() {
 }
 
 /// Passes a complete response to the HTTP layer.
-async fn handed(answer: ResponseBody) -> Bytes {
+async fn read_frame(answer: ResponseBody) -> Bytes {
     let mut frames = Body::new(answer).into_data_stream();
     frames.next().await.expect("it is one frame").expect("nothing breaks it")
 }
@@ -607,12 +606,16 @@ async fn answers_that_are_not_read_hold_a_limited_number_of_bytes() {
     let api = CmqHttp { unread: Budget::new(10_000), ..api };
     let (large, slot) = (|| Bytes::from(vec![b'x'; 6_000]), ResponseSlot::default());
     let first = api.response_body(large(), "1", slot.clone());
-    let late = handed(api.response_body(large(), "2", ResponseSlot::default())).await;
+    let late = read_frame(api.response_body(large(), "2", ResponseSlot::default())).await;
     let late: Value = serde_json::from_slice(&late).expect("it is JSON");
     let unknown =
         json!({ "code": 6000, "message": "(10050)server internal error", "requestId": "2" });
     assert_eq!(late, unknown);
-    assert_eq!((handed(first).await.len(), api.unread.held()), (6_000, 6_000), "it is being sent");
+    assert_eq!(
+        (read_frame(first).await.len(), api.unread.held()),
+        (6_000, 6_000),
+        "it is being sent"
+    );
     slot.flushed();
     assert_eq!(api.unread.held(), 0);
 }
@@ -625,7 +628,7 @@ enum Reads {
     Whole,
 }
 
-/// Posts a body on a connection of its own that buffers little.
+/// Posts a body on a new connection with a small buffer.
 async fn post(router: &axum::Router, body: &str, reads: Reads) -> String {
     let (mut client, server) = tokio::io::duplex(64);
     let served = tokio::spawn(serve_connection(

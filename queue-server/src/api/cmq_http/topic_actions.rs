@@ -8,19 +8,19 @@ use proto::queue::v1::*;
 use queue_core::{NameKind, is_queue_name};
 
 use super::actions::ActionCall;
-use super::answers::{self, Fields, ListItem};
 use super::message_actions::checked_bodies;
 use super::params::Params;
-use super::queue_actions::part;
+use super::queue_actions::select_page;
+use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS,
     MAX_TAG_CHARS, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S, TopicMessages, codes, is_new_name,
 };
 
 /// Names of one page that is read from the service.
-const NAMES_AT_ONCE: u32 = 1_000;
+const SERVICE_PAGE_SIZE: u32 = 1_000;
 
-/// The filters of a subscription, as far as they are given. The topic's filter type decides which
+/// The filters that a request gives for a subscription. The topic's filter type decides which
 /// apply.
 struct Filters {
     tags: Vec<String>,
@@ -64,7 +64,7 @@ impl ActionCall<'_> {
         let attributes = Some(self.topic_attributes()?);
         let call = CreateTopicRequest { request: None, topic, attributes, filter: filter.into() };
         let created = self.call(NameKind::Topic, call).await?;
-        let id = answers::id("topic", created.group, created.topic_id);
+        let id = responses::id("topic", created.group, created.topic_id);
         Ok(Fields::from_iter([("topicId".to_owned(), id.into())]))
     }
 
@@ -79,22 +79,22 @@ impl ActionCall<'_> {
         let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
         loop {
             let search = page.search.clone();
-            let call = ListTopicsRequest { search, after, limit: NAMES_AT_ONCE };
+            let call = ListTopicsRequest { search, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Topic, call).await?;
             items.extend(reply.topics.into_iter().map(|topic| -> ListItem {
-                let id = answers::id("topic", topic.group, topic.topic_id);
+                let id = responses::id("topic", topic.group, topic.topic_id);
                 (id, topic.topic, Fields::new())
             }));
             total = reply.total.max(total);
             after = reply.next;
             if after.is_empty() || items.len() >= page.offset + page.limit {
-                return Ok(answers::list("topic", total, part(items, &page)));
+                return Ok(responses::list("topic", total, select_page(items, &page)));
             }
         }
     }
 
     pub(super) async fn get_topic_attributes(&self) -> CmqResult<Fields> {
-        Ok(answers::topic(&self.get_topic(self.topic()?).await?))
+        Ok(responses::topic(&self.get_topic(self.topic()?).await?))
     }
 
     pub(super) async fn delete_topic(&self) -> CmqResult<Fields> {
@@ -108,13 +108,14 @@ impl ActionCall<'_> {
     }
 
     pub(super) async fn publish_message(&self) -> CmqResult<Fields> {
-        let body = self.params.raw("msgBody").ok_or_else(|| codes::LACKS.about("msgBody"))?;
-        Ok(answers::sent(&self.publish(&[body]).await?))
+        let body =
+            self.params.raw("msgBody").ok_or_else(|| codes::MISSING_PARAMETER.about("msgBody"))?;
+        Ok(responses::sent(&self.publish(&[body]).await?))
     }
 
     pub(super) async fn batch_publish_message(&self) -> CmqResult<Fields> {
         let bodies = self.params.required_list("msgBody")?;
-        Ok(answers::batch_sent(&self.publish(&bodies).await?))
+        Ok(responses::batch_sent(&self.publish(&bodies).await?))
     }
 
     async fn publish(&self, bodies: &[&str]) -> CmqResult<Vec<u64>> {
@@ -142,7 +143,7 @@ impl ActionCall<'_> {
         let subscription = Some(subscription);
         let call = SubscribeRequest { request: None, topic, name, subscription };
         let created = self.call(NameKind::Topic, call).await?;
-        let id = answers::id("subsc", found.group, created.subscription_id);
+        let id = responses::id("subsc", found.group, created.subscription_id);
         Ok(Fields::from_iter([("subscriptionId".to_owned(), id.into())]))
     }
 
@@ -183,7 +184,7 @@ impl ActionCall<'_> {
         let found_topic = self.get_topic(topic.clone()).await?;
         let call = GetSubscriptionRequest { topic, name: name.clone() };
         let found = self.call(NameKind::Topic, call).await?;
-        Ok(answers::subscription(&found_topic, &name, &found))
+        Ok(responses::subscription(&found_topic, &name, &found))
     }
 
     pub(super) async fn list_subscription_by_topic(&self) -> CmqResult<Fields> {
@@ -192,20 +193,20 @@ impl ActionCall<'_> {
         let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
         loop {
             let (topic, search) = (topic.clone(), page.search.clone());
-            let call = ListSubscriptionsRequest { topic, search, after, limit: NAMES_AT_ONCE };
+            let call = ListSubscriptionsRequest { topic, search, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Topic, call).await?;
             items.extend(reply.subscriptions.into_iter().map(|found| -> ListItem {
                 let subscription = found.subscription.unwrap_or_default();
-                let (protocol, endpoint) = answers::endpoint(&subscription);
+                let (protocol, endpoint) = responses::endpoint(&subscription);
                 let fields = [("protocol", protocol), ("endpoint", endpoint)];
                 let fields = fields.map(|(name, value)| (name.to_owned(), value.into()));
-                let id = answers::id("subsc", group, found.subscription_id);
+                let id = responses::id("subsc", group, found.subscription_id);
                 (id, found.name, Fields::from_iter(fields))
             }));
             total = reply.total.max(total);
             after = reply.next;
             if after.is_empty() || items.len() >= page.offset + page.limit {
-                return Ok(answers::list("subscription", total, part(items, &page)));
+                return Ok(responses::list("subscription", total, select_page(items, &page)));
             }
         }
     }
@@ -266,8 +267,8 @@ fn filters(params: &Params<'_>) -> CmqResult<Filters> {
 fn endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
     let (protocol, endpoint) = match (params.text("protocol"), params.text("endpoint")) {
         (None, None) => return Ok(None),
-        (None, Some(_)) => return Err(codes::LACKS.about("protocol")),
-        (Some(_), None) => return Err(codes::LACKS.about("endpoint")),
+        (None, Some(_)) => return Err(codes::MISSING_PARAMETER.about("protocol")),
+        (Some(_), None) => return Err(codes::MISSING_PARAMETER.about("endpoint")),
         (Some(protocol), Some(endpoint)) => (protocol.to_ascii_lowercase(), endpoint),
     };
     match protocol.as_str() {
@@ -300,6 +301,6 @@ fn check_tags(tags: &[String], too_many: CmqCode, name: &str) -> CmqResult<()> {
 
 fn checked_key(key: &str, name: &str) -> CmqResult<String> {
     CmqError::unless(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(name))?;
-    CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::DOTS)?;
+    CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
     Ok(key.to_owned())
 }

@@ -22,7 +22,7 @@ pub(super) struct ClientCalls {
     pub(super) client: Connected,
 }
 
-/// The answer to `request`, without its outcome.
+/// A successful response to `request`, without a payload.
 pub(super) fn reply_to(request: &Envelope) -> Envelope {
     let request_id = Some(request.request_id.unwrap_or(0));
     Envelope {
@@ -71,7 +71,7 @@ impl ClientCalls {
     }
 
     /// Counts a call, and checks its permission on the queue or topic `on`. Returns its exact name.
-    /// Errors: the connection has to log in again, if the key pair was revoked.
+    /// If the key pair was revoked, the error makes the client log in again.
     async fn authorize(
         &self,
         permission: Permission,
@@ -161,12 +161,12 @@ impl ClientCalls {
             .filter_map(|(handle, error)| error.map(|error| (*handle, error)));
         let del_result: Vec<wire::DeleteResult> =
             errors.map(|(handle, error)| delete_result(handle, &error)).collect();
-        let whole = match del_result.len() {
+        let batch_error = match del_result.len() {
             0 => return Ok(reply_to(request)),
             count if count == handles.len() => codes::NONE_DELETED,
             _ => codes::SOME_NOT_DELETED,
         };
-        Ok(Envelope { del_result, ..failed(request, &whole.into()) })
+        Ok(Envelope { del_result, ..failed(request, &batch_error.into()) })
     }
 
     async fn publish(&self, request: &Envelope) -> CmqResult<Envelope> {
@@ -199,7 +199,7 @@ impl ClientCalls {
         CmqError::unless(are_short, codes::OUT_OF_RANGE.about("msgTag"))?;
         let is_short = key.len() <= MAX_ROUTING_KEY_BYTES;
         CmqError::unless(is_short, codes::OUT_OF_RANGE.about("routingKey"))?;
-        CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::DOTS)?;
+        CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
         Ok(Envelope {
             msgids: self.cmq.publish(&self.caller, messages).await?,
             ..reply_to(request)

@@ -26,21 +26,21 @@ use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
 use crate::api::cmq::{Cmq, Connected, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
-use crate::api::limits::MAX_STALL;
+use crate::api::limits::WRITE_STALL_TIMEOUT;
 use crate::service::KeyRing;
 
 /// Concurrent calls on one connection.
 const MAX_CALLS: usize = 256;
-/// Bytes of the requests of these calls.
+/// Total size of the requests of the concurrent calls on one connection.
 const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
 /// Responses that wait for a client that does not read.
 const MAX_WAITING_RESPONSES: usize = 8;
 /// Queues for which one connection receives transaction checks.
 const MAX_HALF_QUEUES: usize = 64;
-/// Time for a login.
-const MAX_LOGIN: Duration = Duration::from_secs(10);
+/// A connection that has not logged in within this time is closed.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a request for this long is closed: idle clients send a heartbeat every 3 s.
-const MAX_IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before the next check for half messages if there were none.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -61,10 +61,10 @@ struct Connection {
     /// `None`: the client has not logged in.
     calls: Option<ClientCalls>,
     limit: Arc<AtomicUsize>,
-    answers: mpsc::Sender<QueuedResponse>,
+    responses: mpsc::Sender<QueuedResponse>,
     unread: Budget,
     in_flight: InFlight,
-    bytes_under_way: usize,
+    in_flight_bytes: usize,
     half_queues: BTreeSet<String>,
 }
 
@@ -74,7 +74,7 @@ where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let (reader, writer) = tokio::io::split(stream);
-    let (answers, waiting) = mpsc::channel(MAX_WAITING_RESPONSES);
+    let (responses, waiting) = mpsc::channel(MAX_WAITING_RESPONSES);
     let (requests, mut incoming) = mpsc::channel(1);
     let limit = Arc::new(AtomicUsize::new(MAX_LOGIN_BYTES));
     let reading = tokio::spawn(read(reader, Arc::clone(&limit), requests));
@@ -86,10 +86,10 @@ where
         client,
         calls: None,
         limit,
-        answers,
+        responses,
         unread,
         in_flight: FuturesUnordered::new(),
-        bytes_under_way: 0,
+        in_flight_bytes: 0,
         half_queues: BTreeSet::new(),
     };
     let ended = connection.run(&mut incoming, connected).await;
@@ -105,7 +105,7 @@ where
 /// An unsent response, with its permit from the response budget.
 type QueuedResponse = (Bytes, BudgetPermit);
 
-/// The client reads no more responses, or there is no room for them.
+/// The client reads no more responses, or the response budget is exhausted.
 struct Disconnected;
 
 impl Connection {
@@ -114,21 +114,21 @@ impl Connection {
         incoming: &mut mpsc::Receiver<Envelope>,
         connected: watch::Sender<()>,
     ) -> Result<(), Disconnected> {
-        let login_by = Instant::now() + MAX_LOGIN;
+        let login_deadline = Instant::now() + LOGIN_TIMEOUT;
         let mut checks = self.transaction_checks();
         loop {
             let has_room =
-                self.in_flight.len() < MAX_CALLS && self.bytes_under_way < MAX_CALL_BYTES;
-            let far = Instant::now() + MAX_IDLE;
-            let until = if self.calls.is_some() { far } else { login_by };
+                self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
+            let idle_deadline = Instant::now() + IDLE_TIMEOUT;
+            let until = if self.calls.is_some() { idle_deadline } else { login_deadline };
             // Requests before the login do not extend the login timeout.
             if until <= Instant::now() {
                 return Ok(());
             }
             tokio::select! {
                 biased;
-                Some(answered) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                    if self.settle(answered).await? {
+                Some(finished) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    if self.finish_call(finished).await? {
                         checks = self.transaction_checks();
                     }
                 }
@@ -149,8 +149,8 @@ impl Connection {
         // This ends the polls. Other calls run to their end.
         drop(connected);
         let drained = timeout(RESPONSE_TIMEOUT, async {
-            while let Some(answered) = self.in_flight.next().await {
-                self.settle(answered).await?;
+            while let Some(finished) = self.in_flight.next().await {
+                self.finish_call(finished).await?;
             }
             Ok(())
         });
@@ -159,28 +159,29 @@ impl Connection {
 
     async fn respond(&mut self, envelope: &Envelope) -> Result<(), Disconnected> {
         let Some(frame) = frame::write(envelope) else { return Err(Disconnected) };
-        let Some(holding) = self.unread.hold(frame.len()) else {
+        let Some(permit) = self.unread.hold(frame.len()) else {
             tracing::debug!("closing a CMQ TCP connection: too many responses are unread");
             return Err(Disconnected);
         };
-        self.answers.send((frame, holding)).await.map_err(|_| Disconnected)
+        self.responses.send((frame, permit)).await.map_err(|_| Disconnected)
     }
 
-    /// Returns `true` for the first queue with half messages. A running poll for transaction checks
-    /// continues when queues are added, because cancelling it would lose checks that were already
-    /// counted. The next poll includes the new queues.
-    async fn settle(&mut self, answered: FinishedCall) -> Result<bool, Disconnected> {
-        self.bytes_under_way = self.bytes_under_way.saturating_sub(answered.bytes);
-        if let Some(envelope) = &answered.envelope {
+    /// Sends the response of a finished call. Returns `true` if it added the connection's first
+    /// queue with half messages. A running poll for transaction checks continues when queues are
+    /// added, because cancelling it would lose checks that were already counted. The next poll
+    /// includes the new queues.
+    async fn finish_call(&mut self, finished: FinishedCall) -> Result<bool, Disconnected> {
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(finished.bytes);
+        if let Some(envelope) = &finished.envelope {
             self.respond(envelope).await?;
         }
-        let half_queue = answered.half_queue.filter(|_| self.half_queues.len() < MAX_HALF_QUEUES);
+        let half_queue = finished.half_queue.filter(|_| self.half_queues.len() < MAX_HALF_QUEUES);
         let is_first = self.half_queues.is_empty() && half_queue.is_some();
         self.half_queues.extend(half_queue);
         Ok(is_first)
     }
 
-    /// As [`Self::settle`], for calls that end at once.
+    /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
     async fn begin(&mut self, request: Envelope) -> Result<bool, Disconnected> {
         match (request.cmd, self.calls.clone()) {
             (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request)).await,
@@ -195,11 +196,11 @@ impl Connection {
             (_, None) => self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into())).await,
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
-                self.bytes_under_way += bytes;
+                self.in_flight_bytes += bytes;
                 let mut call = call(request, calls, bytes);
                 // The first poll proposes the command, in the order of the connection.
                 match (&mut call).now_or_never() {
-                    Some(answered) => return self.settle(answered).await,
+                    Some(finished) => return self.finish_call(finished).await,
                     None => self.in_flight.push(call),
                 }
                 Ok(())
@@ -283,7 +284,7 @@ async fn read(
     requests: mpsc::Sender<Envelope>,
 ) {
     loop {
-        match frame::read(&mut stream, &limit, MAX_IDLE).await {
+        match frame::read(&mut stream, &limit, IDLE_TIMEOUT).await {
             Ok(Some(request)) => {
                 if requests.send(request).await.is_err() {
                     return;
@@ -291,7 +292,7 @@ async fn read(
             }
             Ok(None) => return,
             Err(error) => {
-                tracing::trace!(%error, "a connection to the TCP address ends");
+                tracing::trace!(%error, "closing a CMQ TCP connection");
                 return;
             }
         }
@@ -299,8 +300,8 @@ async fn read(
 }
 
 async fn write(mut stream: impl AsyncWrite + Unpin, mut waiting: mpsc::Receiver<QueuedResponse>) {
-    while let Some((frame, _holding)) = waiting.recv().await {
-        let written = timeout(MAX_STALL, async {
+    while let Some((frame, _permit)) = waiting.recv().await {
+        let written = timeout(WRITE_STALL_TIMEOUT, async {
             stream.write_all(&frame).await?;
             stream.flush().await?;
             Ok::<(), Error>(())

@@ -1,4 +1,4 @@
-//! Frames, in which the messages are sent.
+//! The framing of the TCP protocol.
 //!
 //! ```text
 //!  00 00 | length of the frame with these six bytes: u32, little-endian | Envelope (protobuf)
@@ -22,10 +22,10 @@ pub(super) const HEAD_BYTES: usize = 6;
 pub(super) const MAX_ENVELOPE_BYTES: usize = MAX_REQUEST_BYTES;
 /// Bytes of an envelope before the login.
 pub(super) const MAX_LOGIN_BYTES: usize = 4_096;
-/// Time for a frame from its first byte on.
-const MAX_FRAME: Duration = Duration::from_secs(10);
+/// Timeout for reading a frame, counted from its first byte.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn broken(what: &'static str) -> Error {
+fn invalid_data(what: &'static str) -> Error {
     Error::new(ErrorKind::InvalidData, what)
 }
 
@@ -38,21 +38,21 @@ pub(super) async fn read(
     idle: Duration,
 ) -> Result<Option<Envelope>, Error> {
     let mut head = [0; HEAD_BYTES];
-    let begun = timeout(idle, stream.read(&mut head))
+    let bytes_read = timeout(idle, stream.read(&mut head))
         .await
         .map_err(|_| Error::from(ErrorKind::TimedOut))??;
-    if begun == 0 {
+    if bytes_read == 0 {
         return Ok(None);
     }
     let rest = async {
-        let (_, missing) = head.split_at_mut(begun);
+        let (_, missing) = head.split_at_mut(bytes_read);
         stream.read_exact(missing).await?;
         // Read after the head: a login may have raised the limit while the reader was waiting.
         let mut body = BytesMut::zeroed(body_bytes(head, limit.load(Ordering::Relaxed))?);
         stream.read_exact(&mut body).await?;
         envelope(body.freeze())
     };
-    timeout(MAX_FRAME, rest).await.map_err(|_| Error::from(ErrorKind::TimedOut))?.map(Some)
+    timeout(FRAME_TIMEOUT, rest).await.map_err(|_| Error::from(ErrorKind::TimedOut))?.map(Some)
 }
 
 /// Bytes of the envelope after `head`. Errors: the head is invalid, or the frame too large.
@@ -60,13 +60,13 @@ pub(super) fn body_bytes(head: [u8; HEAD_BYTES], limit: usize) -> Result<usize, 
     let [zero, one, length @ ..] = head;
     let length = u32::from_le_bytes(length) as usize;
     let length = length.checked_sub(HEAD_BYTES).filter(|_| (zero, one) == (0, 0));
-    let length = length.ok_or_else(|| broken("not a frame"))?;
-    if length > limit { Err(broken("the frame is too large")) } else { Ok(length) }
+    let length = length.ok_or_else(|| invalid_data("not a frame"))?;
+    if length > limit { Err(invalid_data("the frame is too large")) } else { Ok(length) }
 }
 
 /// Errors: not an envelope.
 pub(super) fn envelope(body: Bytes) -> Result<Envelope, Error> {
-    Envelope::decode(body).map_err(|_| broken("not an envelope"))
+    Envelope::decode(body).map_err(|_| invalid_data("not an envelope"))
 }
 
 /// `None`: too large for a frame.

@@ -17,16 +17,16 @@ pub(crate) async fn serve_tcp(
     cmq: Cmq,
     keys: Arc<KeyRing>,
 ) {
-    let (gate, unread) =
+    let (limiter, unread) =
         (ConnectionLimiter::new("tcp", &CONNECTION_LIMITS), Budget::new(MAX_TCP_RESPONSE_BYTES));
-    while let Some((stream, place)) = gate.next(&listener).await {
+    while let Some((stream, permit)) = limiter.next(&listener).await {
         let (acceptor, cmq, keys, unread) =
             (acceptor.clone(), cmq.clone(), Arc::clone(&keys), unread.clone());
         tokio::spawn(async move {
             if let Some(stream) = acceptor.open(stream).await {
                 serve(stream, cmq, keys, unread).await;
             }
-            drop(place);
+            drop(permit);
         });
     }
 }

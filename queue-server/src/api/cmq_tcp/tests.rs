@@ -93,8 +93,8 @@ impl Client {
             pair("AKIDtake", "key", receive),
         ]);
         let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
-        let (stream, theirs) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(serve(theirs, cmq, Arc::new(keys), unread.clone()));
+        let (stream, server_stream) = tokio::io::duplex(64 * 1024);
+        tokio::spawn(serve(server_stream, cmq, Arc::new(keys), unread.clone()));
         Self { stream, unread }
     }
 
@@ -319,23 +319,23 @@ async fn a_producer_receives_transaction_checks_and_confirms_one_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_responses_are_bounded_and_reading_frees_their_memory() {
-    const ROOM: usize = 60;
+    const BUDGET_BYTES: usize = 60;
     let node = node().await;
-    let mut deaf = Client::with(&node, Budget::new(ROOM)).log_in().await;
+    let mut stalled = Client::with(&node, Budget::new(BUDGET_BYTES)).log_in().await;
     // The connection's buffer takes the first responses; the others wait.
-    let question = frame::write(&request(7, cmd::HEARTBEAT)).expect("it is small").repeat(1_000);
-    let incoming = async { while deaf.stream.write_all(&question).await.is_ok() {} };
+    let heartbeats = frame::write(&request(7, cmd::HEARTBEAT)).expect("it is small").repeat(1_000);
+    let incoming = async { while stalled.stream.write_all(&heartbeats).await.is_ok() {} };
     // Less than the timeout of a write.
     tokio::time::timeout(Duration::from_secs(20), incoming)
         .await
-        .expect("who never reads is closed");
+        .expect("a client that never reads is disconnected");
     let until = tokio::time::Instant::now() + Duration::from_secs(30);
-    while deaf.unread.held() > 0 {
-        assert!(tokio::time::Instant::now() < until, "{} bytes have leaked", deaf.unread.held());
+    while stalled.unread.held() > 0 {
+        assert!(tokio::time::Instant::now() < until, "{} bytes have leaked", stalled.unread.held());
         tokio::task::yield_now().await;
     }
-    let mut reader = Client::with(&node, Budget::new(ROOM)).log_in().await;
-    for _ in 0..10 * ROOM {
+    let mut reader = Client::with(&node, Budget::new(BUDGET_BYTES)).log_in().await;
+    for _ in 0..10 * BUDGET_BYTES {
         assert_eq!(reader.call(&request(7, cmd::HEARTBEAT)).await.result, Some(0));
     }
 }

@@ -7,7 +7,8 @@
 //! | loopback, with keys | a key pair that may manage everything |
 //! | any other | the same, over TLS of the node or of a proxy |
 //!
-//! A POST must also have the page's origin, and be JSON, which no form of another site can send.
+//! Against CSRF, a POST must also come from the page's origin and have a JSON body, which a
+//! cross-site form cannot send.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -31,9 +32,9 @@ pub(super) struct AccessControl {
 /// Why a caller is refused, in the order of the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Denied {
-    /// Another host's name, at a loopback address.
+    /// The listener is on loopback, but `Host` names another machine.
     ForeignHost,
-    /// No TLS, at an address that others can reach.
+    /// The listener is reachable from other machines and has no TLS.
     Unencrypted,
     /// No key pair, or an invalid one.
     Key,
@@ -94,9 +95,9 @@ fn check_loopback_host(headers: &HeaderMap) -> Result<(), Denied> {
         .parse::<axum::http::uri::Authority>()
         .map_err(|_| Denied::ForeignHost)?;
     let host = authority.host().trim_matches(['[', ']']);
-    let is_own = host.eq_ignore_ascii_case("localhost")
+    let is_local_host = host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback());
-    if is_own { Ok(()) } else { Err(Denied::ForeignHost) }
+    if is_local_host { Ok(()) } else { Err(Denied::ForeignHost) }
 }
 
 /// Browsers send the origin of every POST. A request without one, or with another, does not come
@@ -104,8 +105,9 @@ fn check_loopback_host(headers: &HeaderMap) -> Result<(), Denied> {
 fn check_origin(headers: &HeaderMap) -> Result<(), Denied> {
     let site = text(headers, "sec-fetch-site");
     let origin = text(headers, "origin").parse::<Uri>().map_err(|_| Denied::Origin)?;
-    let is_same = origin.authority().is_some_and(|origin| origin.as_str() == text(headers, "host"));
-    if !is_same || !matches!(site, "" | "same-origin") {
+    let is_same_origin =
+        origin.authority().is_some_and(|origin| origin.as_str() == text(headers, "host"));
+    if !is_same_origin || !matches!(site, "" | "same-origin") {
         return Err(Denied::Origin);
     }
     let content = text(headers, "content-type").split(';').next().unwrap_or_default().trim();

@@ -36,7 +36,7 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
     Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "groups": groups, "money": money})))
 }
 
-/// The replicas of every group, compared; empty if this node may not read them.
+/// Compares the replicas of every group; empty if this node may not read them.
 async fn replicas(console: &ConsoleRequest) -> Vec<Value> {
     let members = console.connections.members(console.service.node()).into_iter();
     // A node without a valid address is missing in the comparison.
@@ -62,7 +62,7 @@ fn group_json(group: u32, hashes: &GroupHashes) -> Value {
     json!({"group": group, "result": comparison_result(hashes), "replicas": replicas})
 }
 
-/// The audit of the first app node that responds; null where no app node is known.
+/// The ledger audit from the first app node that responds; null if no app node is configured.
 async fn money(console: &ConsoleRequest) -> Value {
     let mut last = Value::Null;
     for address in &console.apps {

@@ -19,7 +19,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     Json(Value::clone(&*snapshot(&console).await))
 }
 
-/// A recent snapshot, or a new one. Requests wait for one that is being made.
+/// A recent snapshot, or a new one. Concurrent requests wait for the same new snapshot.
 async fn snapshot(console: &ConsoleRequest) -> Arc<Value> {
     let mut last = console.snapshot.lock().await;
     if let Some((at, snapshot)) = &*last

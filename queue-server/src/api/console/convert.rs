@@ -284,7 +284,7 @@ mod tests {
     use proto::queue::v1::Message;
 
     #[test]
-    fn hex_reads_back_and_refuses_the_rest() {
+    fn hex_round_trips_and_invalid_input_is_refused() {
         for bytes in [&b""[..], b"\x00\xff", b"abc"] {
             assert_eq!(from_hex(&hex(bytes)).as_deref(), Some(bytes));
         }

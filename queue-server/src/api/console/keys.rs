@@ -52,7 +52,7 @@ pub(super) async fn list(
     Ok(Json(json!({"keys": keys.collect::<Vec<_>>(), "next": page.next})))
 }
 
-/// The fields of all changes. Each reads those that it needs.
+/// The form for all changes of a key pair. Each handler reads only the fields that it needs.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct KeyForm {

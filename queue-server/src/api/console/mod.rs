@@ -76,7 +76,7 @@ impl Console {
     }
 }
 
-/// The page may load and run files of this address, and nothing else.
+/// The content security policy: the page may load resources from its own origin only.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
@@ -102,12 +102,13 @@ async fn authenticate(
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    // The state changes all the time, and another release has another page.
+    // Nothing is cacheable: the data changes constantly, and the page changes with each release.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-/// The extractors of the handlers have neither a deadline nor a memory budget.
+/// Buffers the body before the handler runs, because axum's extractors have neither a deadline nor
+/// a memory budget.
 async fn read_body_and_run(console: &Console, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     match console.buffers.read(peer_ip(&parts), body).await {

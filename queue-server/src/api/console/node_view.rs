@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_leaders_the_one_of_the_later_term_leads() {
+    fn the_leader_with_the_later_term_wins() {
         let old = view(1, Ok(replica(Role::Leader, 3, "1", 10)));
         let new = view(2, Ok(replica(Role::Leader, 4, "2", 11)));
         let views = [old, new];

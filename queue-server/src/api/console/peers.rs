@@ -1,5 +1,5 @@
-//! Connections to nodes for calls that the service does not forward: the comparison of replicas,
-//! and the audit of the money by nodes of the app.
+//! Connections to nodes for calls that the service does not forward: comparing replicas, and the
+//! ledger audit, which runs on the payment app's nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::node::Node;
 
 /// Connections to nodes, which all callers share.
 pub(super) struct NodeConnections {
-    /// The members at the start of this node.
+    /// The members that were configured when this node started.
     initial_members: BTreeMap<u64, String>,
     connector: Connector,
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
-/// The nodes, called with the credentials of one caller.
+/// Clients that call nodes with the credentials of one caller.
 pub(super) struct NodeClients {
     connections: Arc<NodeConnections>,
     credentials: Option<Credentials>,

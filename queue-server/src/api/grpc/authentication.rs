@@ -17,22 +17,22 @@ use tonic::{Request, Status};
 use tracing::Instrument as _;
 
 use super::response_buffer;
-use crate::api::budget::{cut_off, room};
+use crate::api::budget::{body_error_status, reserve_response};
 use crate::api::limits::{
-    MAX_GRPC_BODY, MAX_GRPC_CALL, MAX_GRPC_HELD_BYTES, MAX_GRPC_KEY_HELD_BYTES,
-    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES, MAX_GRPC_RESPONSE_BYTES,
+    GRPC_BODY_TIMEOUT, GRPC_CALL_TIMEOUT, MAX_GRPC_BUFFERED_BYTES, MAX_GRPC_BUFFERED_BYTES_PER_KEY,
+    MAX_GRPC_PUBLIC_BUFFERED_BYTES, MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP, MAX_GRPC_RESPONSE_BYTES,
 };
 use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResult};
 
-/// Services that need no key pair. They show nothing of queues, keys or nodes.
+/// Services that need no key pair. They reveal nothing about queues, keys or nodes.
 const PUBLIC_SERVICES: [&str; 2] =
     ["/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/"];
 /// Calls without a time limit.
 const STREAMS: [&str; 2] = ["/tercet.queue.v1.Queue/Consume", "/tercet.queue.v1.Queue/Exchange"];
-/// A peek reads many bodies and changes nothing: it is refused before it starts if there is no room
-/// for its response.
+/// A peek reads many bodies and changes nothing: it is refused before it starts if the response
+/// budget is exhausted.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
-/// The memory for a peek: its bodies once as read and once encoded.
+/// The memory that a peek reserves. It holds the bodies twice: as read, and encoded.
 const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;
 
 pub(crate) struct CallAuthentication {
@@ -41,7 +41,7 @@ pub(crate) struct CallAuthentication {
     /// Bodies of calls with a key pair.
     bodies: SharedBudget,
     /// Bodies of calls to [`PUBLIC_SERVICES`].
-    open_bodies: SharedBudget,
+    public_bodies: SharedBudget,
     responses: Budget,
 }
 
@@ -51,10 +51,10 @@ impl CallAuthentication {
         Self {
             keys,
             is_keyless,
-            bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_KEY_HELD_BYTES),
-            open_bodies: SharedBudget::new(
-                MAX_GRPC_OPEN_HELD_BYTES,
-                MAX_GRPC_OPEN_ADDRESS_HELD_BYTES,
+            bodies: SharedBudget::new(MAX_GRPC_BUFFERED_BYTES, MAX_GRPC_BUFFERED_BYTES_PER_KEY),
+            public_bodies: SharedBudget::new(
+                MAX_GRPC_PUBLIC_BUFFERED_BYTES,
+                MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP,
             ),
             responses: Budget::new(MAX_GRPC_RESPONSE_BYTES),
         }
@@ -80,10 +80,11 @@ impl CallAuthentication {
     /// Runs a call that is not a stream.
     async fn respond(&self, request: HttpRequest, next: Next) -> Response {
         let is_peek = request.uri().path() == PEEK;
-        let room = match is_peek.then(|| room(&self.responses, PEEK_BYTES)).transpose() {
-            Ok(room) => room,
-            Err(status) => return status.into_http(),
-        };
+        let reservation =
+            match is_peek.then(|| reserve_response(&self.responses, PEEK_BYTES)).transpose() {
+                Ok(permit) => permit,
+                Err(status) => return status.into_http(),
+            };
         let span = proto::remote_span!(
             traces::header(request.headers()),
             "queue.call",
@@ -91,9 +92,9 @@ impl CallAuthentication {
             otel.kind = "server",
         );
         let response =
-            tokio::time::timeout(MAX_GRPC_CALL, next.run(request).instrument(span)).await;
+            tokio::time::timeout(GRPC_CALL_TIMEOUT, next.run(request).instrument(span)).await;
         // From here on the actual size of the response counts.
-        drop(room);
+        drop(reservation);
         match response {
             Ok(response) => response_buffer::limit(response, &self.responses).await,
             Err(_) => {
@@ -117,9 +118,10 @@ pub(super) fn response_budget<T>(request: &Request<T>) -> Result<Budget, Status>
 }
 
 /// Limits the bytes and the time of a request's body.
-fn limited(request: HttpRequest, budget: Budget) -> HttpRequest {
+fn limit_body(request: HttpRequest, budget: Budget) -> HttpRequest {
     let is_stream = STREAMS.contains(&request.uri().path());
-    let limits = BodyLimits { budget, within: MAX_GRPC_BODY, is_stream, answer: cut_off };
+    let limits =
+        BodyLimits { budget, within: GRPC_BODY_TIMEOUT, is_stream, answer: body_error_status };
     request.map(|body| axum::body::Body::new(LimitedBody::new(body, limits)))
 }
 
@@ -132,8 +134,8 @@ pub(super) async fn authenticate(
     let connection = request.extensions().get::<PeerInfo>();
     if PUBLIC_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
         let address = connection.and_then(|connection| connection.address);
-        let budget = authentication.open_bodies.of_address(address.map(|address| address.ip()));
-        return next.run(limited(request, budget)).await;
+        let budget = authentication.public_bodies.of_address(address.map(|address| address.ip()));
+        return next.run(limit_body(request, budget)).await;
     }
     let caller = match authentication.caller(request.headers(), connection) {
         Ok(caller) => caller,
@@ -144,7 +146,7 @@ pub(super) async fn authenticate(
     }
     let bodies = &authentication.bodies;
     let budget = if caller.has_key() { bodies.of(caller.name()) } else { bodies.whole() };
-    let mut request = limited(request, budget);
+    let mut request = limit_body(request, budget);
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(authentication.responses.clone());
     if STREAMS.contains(&request.uri().path()) {

@@ -24,14 +24,14 @@ use crate::service::{
 
 /// Unused credits on one stream.
 const MAX_CREDITS: u32 = 10_000;
-/// How long one receive waits: the key pair is checked this often.
-const RECEIVE_MS: u32 = 1_000;
+/// How long one receive waits. The key pair is checked again after each receive.
+const RECEIVE_WAIT_MS: u32 = 1_000;
 /// Replies that wait for a client that does not read.
-const MAX_REPLIES_WAITING: usize = 2;
+const MAX_BUFFERED_REPLIES: usize = 2;
 /// The first and the longest pause while the budget for responses is exhausted. It doubles each
 /// time.
-const ROOM_PAUSE: Duration = Duration::from_millis(100);
-const MAX_ROOM_PAUSE: Duration = Duration::from_secs(2);
+const MIN_BUDGET_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BUDGET_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The settings from the first request, and the unused credits.
 struct ConsumeStream {
@@ -54,9 +54,9 @@ pub(super) async fn consume(
     let ConsumeRequest { queue, credits, lease_ms } = first;
     let mut consumer = ConsumeStream { service, caller, queue, lease_ms, credits: 0 };
     consumer.authorize()?;
-    consumer.service.check_led_here(&consumer.queue).await?;
+    consumer.service.check_local_leader(&consumer.queue).await?;
     consumer.grant(credits)?;
-    let (mut replies, stream) = reply_stream(budget, MAX_REPLIES_WAITING);
+    let (mut replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
     tokio::spawn(async move {
         if let Err(status) = consumer.serve(requests, &mut replies).await {
             replies.end(status).await;
@@ -86,7 +86,7 @@ impl ConsumeStream {
         mut requests: Streaming<ConsumeRequest>,
         replies: &mut ReplySender<Undelivered>,
     ) -> Result<(), Status> {
-        let mut pause = ROOM_PAUSE;
+        let mut pause = MIN_BUDGET_BACKOFF;
         loop {
             while self.credits == 0 {
                 match requests.message().await? {
@@ -98,7 +98,7 @@ impl ConsumeStream {
             let receive = ReceiveRequest {
                 queue: self.queue.clone(),
                 max_messages: self.credits.min(batch),
-                wait_ms: Some(RECEIVE_MS),
+                wait_ms: Some(RECEIVE_WAIT_MS),
                 lease_ms: self.lease_ms,
                 ..ReceiveRequest::default()
             };
@@ -128,14 +128,14 @@ impl ConsumeStream {
             match replies.send(messages, bytes).await {
                 Ok(()) => {
                     self.credits = self.credits.saturating_sub(count);
-                    pause = ROOM_PAUSE;
+                    pause = MIN_BUDGET_BACKOFF;
                 }
                 Err(SendFailure::Disconnected) => return Ok(()),
                 Err(SendFailure::NoRoom(messages)) => {
                     // The messages return to the queue, for other consumers.
                     drop(messages);
                     tokio::time::sleep(pause).await;
-                    pause = MAX_ROOM_PAUSE.min(pause * 2);
+                    pause = MAX_BUDGET_BACKOFF.min(pause * 2);
                 }
             }
         }

@@ -25,7 +25,7 @@ use crate::service::{Caller, QueueService, ServiceError};
 /// Concurrent calls on one stream. At this limit the stream is not read until a call completes.
 const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
 /// Replies that wait for a client that does not read.
-const MAX_REPLIES_WAITING: usize = 64;
+const MAX_BUFFERED_REPLIES: usize = 64;
 
 /// The client of a stream.
 pub(super) struct StreamClient {
@@ -40,7 +40,7 @@ pub(super) fn exchange(
     budget: &Budget,
     requests: Streaming<ExchangeRequest>,
 ) -> BoxStream<'static, Result<ExchangeReply, Status>> {
-    let (replies, stream) = reply_stream(budget, MAX_REPLIES_WAITING);
+    let (replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
     tokio::spawn(serve(Arc::new(client), requests, replies));
     stream
 }

@@ -28,8 +28,9 @@ use tonic::transport::Server;
 use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
 use crate::api::limits::{
-    CONNECTION_LIMITS, GRPC_KEEPALIVE_EVERY, GRPC_TIMEOUTS, MAX_GRPC_HEADER_BYTES,
-    MAX_GRPC_KEEPALIVE, MAX_GRPC_OPEN_BYTES, MAX_GRPC_RESETS_WAITING, MAX_GRPC_STREAMS,
+    CONNECTION_LIMITS, GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_TIMEOUTS,
+    MAX_GRPC_HEADER_BYTES, MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES,
+    MAX_GRPC_STREAMS,
 };
 use crate::service::QueueService;
 
@@ -49,8 +50,8 @@ pub(crate) async fn serve_grpc(
         .build_v1()
         .map_err(|error| error.to_string())?;
     let services = services(GrpcServices::new(service.clone()))
-        .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
-        .add_service(reflection.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
+        .add_service(health_service.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
+        .add_service(reflection.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
         .into_axum_router()
         .layer(from_fn_with_state(Arc::new(authentication), authenticate));
     let routes = Routes::from(services).add_service(service.node().replica().service());
@@ -68,11 +69,11 @@ pub(crate) async fn serve_grpc(
         .initial_stream_window_size(4 * 1024 * 1024)
         .initial_connection_window_size(16 * 1024 * 1024)
         .max_frame_size(MAX_FRAME_BYTES)
-        .http2_keepalive_interval(Some(GRPC_KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(MAX_GRPC_KEEPALIVE))
+        .http2_keepalive_interval(Some(GRPC_KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
         .max_concurrent_streams(MAX_GRPC_STREAMS)
-        .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_RESETS_WAITING))
+        .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_PENDING_RESETS))
         .add_routes(routes)
         .serve_with_incoming_shutdown(connections, async move {
             // A closed channel stops the server, too.

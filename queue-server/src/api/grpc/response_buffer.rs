@@ -22,7 +22,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::api::limits::{MAX_STALL, RESPONSE_BYTES_COUNTED};
+use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
 
 /// A buffered response with its permit. It is taken once: by its client, or by its timeout.
 struct Buffered<T>(Arc<Slot<T>>);
@@ -30,8 +30,8 @@ struct Buffered<T>(Arc<Slot<T>>);
 type Slot<T> = Mutex<Option<(T, BudgetPermit)>>;
 
 impl<T> Buffered<T> {
-    fn new(value: T, holding: BudgetPermit) -> Self {
-        Self(Arc::new(Mutex::new(Some((value, holding)))))
+    fn new(value: T, permit: BudgetPermit) -> Self {
+        Self(Arc::new(Mutex::new(Some((value, permit)))))
     }
 
     fn take(&self) -> Option<(T, BudgetPermit)> {
@@ -45,7 +45,7 @@ impl<T> Clone for Buffered<T> {
     }
 }
 
-fn too_late() -> Status {
+fn read_timeout_error() -> Status {
     unknown("the response was not read in time", Hint::default())
 }
 
@@ -61,22 +61,22 @@ pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
         None => return Response::from_parts(parts, Body::empty()),
     };
     let bytes = first.data_ref().map_or(0, Bytes::len);
-    let counted = if bytes < RESPONSE_BYTES_COUNTED { 0 } else { bytes };
-    let Some(holding) = budget.hold(counted) else {
+    let counted = if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes };
+    let Some(permit) = budget.hold(counted) else {
         return unknown("too many responses wait for their clients", Hint::default()).into_http();
     };
-    let kept = Buffered::new(first, holding);
+    let buffered = Buffered::new(first, permit);
     let end = (counted > 0).then(|| {
-        let kept = kept.clone();
+        let buffered = buffered.clone();
         let end = tokio::spawn(async move {
-            sleep(MAX_STALL).await;
-            drop(kept.take());
+            sleep(WRITE_STALL_TIMEOUT).await;
+            drop(buffered.take());
         });
         end.abort_handle()
     });
     Response::from_parts(
         parts,
-        Body::new(BufferedBody { first: Some(kept), held: None, rest, end }),
+        Body::new(BufferedBody { first: Some(buffered), held: None, rest, end }),
     )
 }
 
@@ -100,11 +100,11 @@ impl hyper::body::Body for BufferedBody {
         if let Some(first) = self.first.take() {
             let taken = first.take();
             return Poll::Ready(Some(match taken {
-                Some((frame, holding)) => {
-                    self.held = Some(holding);
+                Some((frame, permit)) => {
+                    self.held = Some(permit);
                     Ok(frame)
                 }
-                None => Err(axum::Error::new(too_late())),
+                None => Err(axum::Error::new(read_timeout_error())),
             }));
         }
         // The next poll means that the previous item was sent.
@@ -151,9 +151,9 @@ pub(super) fn reply_stream<T: Send + 'static>(
             // The next poll means that the previous item was sent.
             drop(held);
             let slot: Result<Buffered<T>, Status> = receiver.recv().await?;
-            Some(match slot.map(|kept| kept.take()) {
-                Ok(Some((reply, holding))) => (Ok(reply), (receiver, Some(holding))),
-                Ok(None) => (Err(too_late()), (receiver, None)),
+            Some(match slot.map(|buffered| buffered.take()) {
+                Ok(Some((reply, permit))) => (Ok(reply), (receiver, Some(permit))),
+                Ok(None) => (Err(read_timeout_error()), (receiver, None)),
                 Err(status) => (Err(status), (receiver, None)),
             })
         },
@@ -165,10 +165,10 @@ pub(super) fn reply_stream<T: Send + 'static>(
 }
 
 impl<T> ReplySender<T> {
-    /// Sends a reply of about `bytes`. What the client has not read in time is dropped.
+    /// Sends a reply of about `bytes`. Replies that the client does not read in time are dropped.
     pub(super) async fn send(&mut self, reply: T, bytes: usize) -> Result<(), SendFailure<T>> {
-        let Some(holding) = self.budget.hold(bytes) else { return Err(SendFailure::NoRoom(reply)) };
-        let slot = match timeout(MAX_STALL, self.slots.reserve()).await {
+        let Some(permit) = self.budget.hold(bytes) else { return Err(SendFailure::NoRoom(reply)) };
+        let slot = match timeout(WRITE_STALL_TIMEOUT, self.slots.reserve()).await {
             Ok(Ok(slot)) => slot,
             Ok(Err(_)) => return Err(SendFailure::Disconnected),
             Err(_) => {
@@ -177,9 +177,9 @@ impl<T> ReplySender<T> {
                 return Err(SendFailure::Disconnected);
             }
         };
-        let kept = Buffered::new(reply, holding);
-        self.newest.push_back(Arc::downgrade(&kept.0));
-        slot.send(Ok(kept));
+        let buffered = Buffered::new(reply, permit);
+        self.newest.push_back(Arc::downgrade(&buffered.0));
+        slot.send(Ok(buffered));
         if self.newest.len() > self.capacity {
             self.newest.pop_front();
         }
@@ -188,7 +188,7 @@ impl<T> ReplySender<T> {
 
     /// Ends the stream with an error, if its client is still there.
     pub(super) async fn end(&self, status: Status) {
-        let _ = timeout(MAX_STALL, self.slots.send(Err(status))).await;
+        let _ = timeout(WRITE_STALL_TIMEOUT, self.slots.send(Err(status))).await;
     }
 
     /// Whether the client is gone.
@@ -232,7 +232,7 @@ mod tests {
     async fn a_response_that_is_not_read_is_dropped_in_time() {
         let budget = Budget::new(10_000);
         let mut body = limit(answer(6_000), &budget).await.into_body().into_data_stream();
-        sleep(MAX_STALL * 2).await;
+        sleep(WRITE_STALL_TIMEOUT * 2).await;
         assert_eq!(budget.held(), 0);
         assert!(body.next().await.is_some_and(|taken| taken.is_err()), "the client gets an error");
     }

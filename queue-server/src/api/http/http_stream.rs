@@ -13,7 +13,7 @@ use tls::WriteTimeout;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ResponseSlot;
-use crate::api::limits::MAX_STALL;
+use crate::api::limits::WRITE_STALL_TIMEOUT;
 
 /// The stream.
 pub(super) struct HttpStream<S> {
@@ -24,7 +24,7 @@ pub(super) struct HttpStream<S> {
 
 impl<S> HttpStream<S> {
     pub(super) fn new(stream: S, slot: ResponseSlot) -> Self {
-        Self { stream: TokioIo::new(stream), slot, stall: WriteTimeout::new(MAX_STALL) }
+        Self { stream: TokioIo::new(stream), slot, stall: WriteTimeout::new(WRITE_STALL_TIMEOUT) }
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 
 use super::ResponseSlot;
 use super::http_stream::HttpStream;
-use crate::api::limits::{CONNECTION_LIMITS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS};
+use crate::api::limits::{CONNECTION_LIMITS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 
 /// The address of the client, as an extension of each request.
 #[derive(Clone, Copy, Debug)]
@@ -32,8 +32,8 @@ pub(crate) fn peer_ip(parts: &Parts) -> IpAddr {
 
 /// Runs until the process ends.
 pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router: Router) {
-    let gate = ConnectionLimiter::new("http", &CONNECTION_LIMITS);
-    while let Some((stream, place)) = gate.next(&listener).await {
+    let limiter = ConnectionLimiter::new("http", &CONNECTION_LIMITS);
+    while let Some((stream, permit)) = limiter.next(&listener).await {
         let (acceptor, router) = (acceptor.clone(), router.clone());
         tokio::spawn(async move {
             // A closed connection has no address, and will have no request.
@@ -41,7 +41,7 @@ pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router
             if let Some(stream) = acceptor.open(stream).await {
                 serve(stream, PeerAddress(peer), router).await;
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -54,15 +54,15 @@ pub(crate) async fn serve(
 ) {
     let slot = ResponseSlot::default();
     let service = TowerToHyperService::new(router);
-    let of_connection = slot.clone();
+    let connection_slot = slot.clone();
     let with_slot = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(of_connection.clone());
+        request.extensions_mut().insert(connection_slot.clone());
         request.extensions_mut().insert(peer);
         service.call(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(MAX_HTTP_HEADERS)
+        .header_read_timeout(HTTP_HEADER_TIMEOUT)
         .max_buf_size(MAX_HTTP_HEADER_BYTES)
         .serve_connection(HttpStream::new(stream, slot), with_slot);
     if let Err(error) = connection.await {

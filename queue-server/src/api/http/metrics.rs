@@ -29,7 +29,7 @@ pub(super) fn render(service: &QueueService) -> String {
     let mut page = MetricsPage::new("tercet");
     page.add_node(node.replica(), &tls.identity, &[&tls.grpc, &tls.http, &tls.tcp]);
     let help = "1 while sends are refused because the disk is nearly full";
-    page.gauge("disk_sends_refused", help, u64::from(node.room_to_send().is_err()));
+    page.gauge("disk_sends_refused", help, u64::from(node.check_disk_space().is_err()));
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
     let groups = node.groups();

@@ -31,7 +31,7 @@ pub(crate) fn http_router(service: QueueService, access: MetricsAccess) -> Route
         .with_state(service)
 }
 
-/// Refuses requests of web pages of other sites at a loopback address, for all protocols.
+/// Refuses cross-site browser requests to a loopback address, for all protocols.
 pub(crate) fn refuse_cross_site(router: Router) -> Router {
     router.layer(from_fn(async |request: Request, next: Next| match tls::cross_site(&request) {
         Some(reason) => (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response(),

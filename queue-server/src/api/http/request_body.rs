@@ -12,18 +12,18 @@ use tls::{PerIpLimiter, PerIpPermit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// Time for a body to arrive.
-const MAX_READ: Duration = Duration::from_secs(10);
-/// Time for the body of a refused request.
-const MAX_DISCARD: Duration = Duration::from_secs(1);
+/// Timeout for reading a whole body.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the body of a refused request is read and discarded.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of all bodies in memory.
-const MAX_HELD_BYTES: usize = 256 * 1024 * 1024;
+const MAX_BUFFERED_BYTES: usize = 256 * 1024 * 1024;
 /// Bytes of unauthenticated bodies from one address.
-const MAX_UNCHECKED_BYTES: usize = MAX_HELD_BYTES / 8;
+const MAX_UNAUTHENTICATED_BYTES_PER_IP: usize = MAX_BUFFERED_BYTES / 8;
 /// A body that is too large is read up to this multiple of the limit before its connection closes.
 const DRAIN_FACTOR: usize = 4;
 
-const _: () = assert!(MAX_HELD_BYTES < u32::MAX as usize);
+const _: () = assert!(MAX_BUFFERED_BYTES < u32::MAX as usize);
 
 /// Why a body was not read. The connection cannot be used after that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +32,7 @@ pub(crate) enum BodyReadError {
     TooLarge,
     #[error("the request was cut off, or did not arrive in time")]
     Incomplete,
-    #[error("too many requests of this address are incomplete")]
+    #[error("too many requests from this address are incomplete")]
     AddressLimit,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum BodyReadError {
 pub(crate) struct BodyBuffers {
     budget: Arc<Semaphore>,
     unchecked: PerIpLimiter,
-    within: Duration,
+    read_timeout: Duration,
     max_bytes: usize,
 }
 
@@ -53,18 +53,19 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    /// Ends the count against the address. The permit for the memory remains.
+    /// Releases the per-address permit once the request is authenticated. The memory permit
+    /// remains.
     pub(crate) fn into_checked(self) -> (Bytes, Option<OwnedSemaphorePermit>) {
         (self.bytes, self.held)
     }
 }
 
 impl BodyBuffers {
-    /// `max_bytes`: of one body.
+    /// `max_bytes` is the size limit of one body.
     pub(crate) fn new(max_bytes: usize) -> Self {
-        let budget = Arc::new(Semaphore::new(MAX_HELD_BYTES));
-        let unchecked = PerIpLimiter::new(MAX_UNCHECKED_BYTES, true);
-        Self { budget, unchecked, within: MAX_READ, max_bytes }
+        let budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
+        let unchecked = PerIpLimiter::new(MAX_UNAUTHENTICATED_BYTES_PER_IP, true);
+        Self { budget, unchecked, read_timeout: READ_TIMEOUT, max_bytes }
     }
 
     /// Reads a body to its end.
@@ -74,19 +75,19 @@ impl BodyBuffers {
         body: Body,
     ) -> Result<RequestBody, BodyReadError> {
         let unchecked = self.unchecked.enter(peer).ok_or(BodyReadError::AddressLimit)?;
-        let whole = timeout(self.within, self.collect(unchecked, body)).await;
+        let whole = timeout(self.read_timeout, self.collect(unchecked, body)).await;
         whole.unwrap_or(Err(BodyReadError::Incomplete))
     }
 
     /// Bytes of the budget that are in use.
     #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
-        MAX_HELD_BYTES - self.budget.available_permits()
+        MAX_BUFFERED_BYTES - self.budget.available_permits()
     }
 
     /// Drops the body of a refused request as it arrives, for a short time.
     pub(crate) async fn discard(&self, body: Body) {
-        let _ = timeout(MAX_DISCARD, drain(body.into_data_stream(), self.max_bytes)).await;
+        let _ = timeout(DISCARD_TIMEOUT, drain(body.into_data_stream(), self.max_bytes)).await;
     }
 
     async fn collect(
@@ -119,7 +120,8 @@ impl BodyBuffers {
     }
 }
 
-/// Reads on for a while, so that the client gets the response instead of a reset connection.
+/// Reads and discards the rest of a body up to a limit, so that the client gets the response
+/// instead of a reset connection.
 async fn drain(mut frames: axum::body::BodyDataStream, max_bytes: usize) {
     let mut bytes = max_bytes;
     while let Some(Ok(frame)) = frames.next().await {
@@ -137,47 +139,47 @@ mod tests {
     use super::*;
 
     const MAX_BYTES: usize = 3 * 1024 * 1024;
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     #[tokio::test]
     async fn a_body_is_read_whole_and_its_budget_given_back() {
         let buffers = BodyBuffers::new(MAX_BYTES);
-        let whole = buffers.read(HERE, Body::from("a=1")).await.expect("it is small");
+        let whole = buffers.read(CLIENT_IP, Body::from("a=1")).await.expect("it is small");
         assert_eq!(
             (&whole.bytes[..], buffers.budget.available_permits()),
-            (&b"a=1"[..], MAX_HELD_BYTES - 3)
+            (&b"a=1"[..], MAX_BUFFERED_BYTES - 3)
         );
         drop(whole);
-        assert_eq!(buffers.budget.available_permits(), MAX_HELD_BYTES);
+        assert_eq!(buffers.budget.available_permits(), MAX_BUFFERED_BYTES);
     }
 
     #[tokio::test]
     async fn a_body_that_is_too_large_is_refused_and_holds_nothing() {
         let buffers = BodyBuffers::new(MAX_BYTES);
-        let refused = buffers.read(HERE, Body::from(vec![b'x'; MAX_BYTES + 1])).await;
+        let refused = buffers.read(CLIENT_IP, Body::from(vec![b'x'; MAX_BYTES + 1])).await;
         assert_eq!(refused.err(), Some(BodyReadError::TooLarge));
-        assert_eq!(buffers.budget.available_permits(), MAX_HELD_BYTES);
+        assert_eq!(buffers.budget.available_permits(), MAX_BUFFERED_BYTES);
     }
 
     #[tokio::test]
-    async fn a_body_that_does_not_come_is_given_up() {
+    async fn a_body_that_never_arrives_times_out() {
         let stream = futures::stream::pending::<Result<Bytes, std::io::Error>>();
-        let buffers = BodyBuffers { within: Duration::ZERO, ..BodyBuffers::new(MAX_BYTES) };
-        let refused = buffers.read(HERE, Body::from_stream(stream)).await;
+        let buffers = BodyBuffers { read_timeout: Duration::ZERO, ..BodyBuffers::new(MAX_BYTES) };
+        let refused = buffers.read(CLIENT_IP, Body::from_stream(stream)).await;
         assert_eq!(refused.err(), Some(BodyReadError::Incomplete));
     }
 
     #[tokio::test]
-    async fn one_address_cannot_hold_the_room_of_all_before_it_has_shown_a_signature() {
+    async fn unauthenticated_bodies_from_one_address_cannot_exhaust_the_budget() {
         let buffers = BodyBuffers::new(MAX_BYTES);
         let post = |peer| buffers.read(peer, Body::from(vec![b'x'; MAX_BYTES]));
         let mut held = Vec::new();
-        while let Ok(whole) = post(HERE).await {
+        while let Ok(whole) = post(CLIENT_IP).await {
             held.push(whole);
         }
-        assert!(held.len() >= 8 && held.len() * MAX_BYTES <= MAX_UNCHECKED_BYTES);
+        assert!(held.len() >= 8 && held.len() * MAX_BYTES <= MAX_UNAUTHENTICATED_BYTES_PER_IP);
         assert!(post(IpAddr::from([10, 0, 0, 1])).await.is_ok());
         held.pop();
-        assert!(post(HERE).await.is_ok());
+        assert!(post(CLIENT_IP).await.is_ok());
     }
 }

@@ -15,7 +15,7 @@ use tls::BudgetPermit;
 pub(crate) struct ResponseSlot(Arc<Mutex<Option<BudgetPermit>>>);
 
 impl ResponseSlot {
-    /// The connection has written everything it was given.
+    /// Releases the permit. Called when the connection has flushed all buffered data.
     pub(crate) fn flushed(&self) {
         self.0.lock().take();
     }

@@ -16,8 +16,8 @@ use crate::service::{
     ServiceResult,
 };
 
-/// Time for a call to the service, apart from a long poll. SDKs wait 30 s or more.
-pub(super) const MAX_CALL: Duration = Duration::from_secs(10);
+/// Timeout of a call to the service, excluding a long poll. SDKs wait 30 s or more.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Administrative changes that check a permission before they call the service. The service does
 /// not see such a refusal, so [`SqsCall::authorize`] writes it to the audit log.
@@ -160,23 +160,23 @@ impl SqsCall<'_> {
 
     /// Calls the service with the caller's permissions.
     pub(super) async fn call<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
-        within(MAX_CALL, self.service.call(self.caller, request)).await
+        with_timeout(CALL_TIMEOUT, self.service.call(self.caller, request)).await
     }
 
-    /// Reads without a check of permissions, because SQS demands less for reads than the service.
-    /// The action has made its own check.
+    /// Reads without checking permissions, because SQS requires weaker permissions for reads than
+    /// the service does. The action has already made its own check.
     pub(super) async fn read<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
         let reader = Caller::keyless(self.caller.name()).with_protocol("sqs");
-        within(MAX_CALL, self.service.call(&reader, request)).await
+        with_timeout(CALL_TIMEOUT, self.service.call(&reader, request)).await
     }
 
-    /// As [`Self::read`], the attributes of a queue.
+    /// Reads the attributes of a queue. Like [`Self::read`], it checks no permission.
     pub(super) async fn attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
-        Ok(within(MAX_CALL, self.service.queue_attributes(queue).boxed()).await?)
+        Ok(with_timeout(CALL_TIMEOUT, self.service.queue_attributes(queue).boxed()).await?)
     }
 }
 
-pub(super) async fn within<T>(
+pub(super) async fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = ServiceResult<T>>,
 ) -> ServiceResult<T> {

@@ -78,7 +78,7 @@ pub(super) fn merge_results<T>(
     entries.into_iter().map(merge).collect()
 }
 
-/// Refuses messages that have more than `max_bytes` together.
+/// Refuses a batch with a total size above `max_bytes`.
 pub(super) fn check_batch_bytes(bytes: usize, max_bytes: u32) -> SqsResult<()> {
     if bytes <= max_bytes as usize {
         return Ok(());

@@ -139,7 +139,7 @@ impl SqsError {
     }
 }
 
-/// As much of a caller's value as an error text repeats.
+/// Truncates a caller's value for use in an error text.
 pub(super) fn echo(value: &str) -> &str {
     value.char_indices().nth(MAX_ECHO_CHARS).map_or(value, |(end, _)| &value[..end])
 }

@@ -29,7 +29,8 @@ pub(super) fn uuid_of(text: &str) -> String {
     uuid(u128::from_be_bytes(Md5::digest(text).into()))
 }
 
-/// The second and the last field are the message's id in the other protocols, in hexadecimal.
+/// The UUID of a message. Its second and last fields together are the message's numeric id in
+/// hexadecimal.
 pub(super) fn message_uuid(id: u64) -> String {
     const LOW: u128 = (1 << 48) - 1;
     let hash = u128::from_be_bytes(Md5::digest(id.to_be_bytes()).into());

@@ -13,7 +13,7 @@ use super::response::is_xml_char;
 /// The only system attribute that a sender can set. It is stored as a header of this name.
 pub(super) const TRACE_HEADER: &str = "AWSTraceHeader";
 const MAX_ATTRIBUTES: usize = 10;
-/// Characters of a name, and of a data type.
+/// Maximum length of an attribute's name, and of its data type.
 const MAX_NAME_CHARS: usize = 256;
 const MAX_NUMBER_DIGITS: usize = 38;
 
@@ -122,8 +122,8 @@ pub(super) fn body_md5(body: &[u8]) -> String {
     format!("{:x}", Md5::digest(body))
 }
 
-/// The checksum that SDKs verify, of attributes in the order of their names. `None`: there are
-/// none.
+/// The checksum that SDKs verify, or `None` without attributes. The attributes must be sorted by
+/// name.
 pub(super) fn attributes_md5(attributes: &[MessageAttribute]) -> Option<String> {
     let mut md5 = Md5::new();
     let add = |md5: &mut Md5, bytes: &[u8]| {
@@ -150,7 +150,7 @@ pub(super) fn select_attributes(
             None => ["All", "*", attribute.name.as_str()].contains(pattern),
         })
     });
-    // Messages of other protocols can have any order, and any bytes.
+    // Attributes sent over other protocols may be unsorted, repeated, or not valid text.
     attributes.sort_by(|a, b| a.name.cmp(&b.name));
     attributes.dedup_by(|a, b| a.name == b.name);
     for attribute in attributes.iter_mut().filter(|attribute| !is_binary(attribute)) {
@@ -159,7 +159,7 @@ pub(super) fn select_attributes(
     attributes
 }
 
-/// Stored bytes as a text of SQS. What is not valid there becomes U+FFFD.
+/// Converts stored bytes to text. Invalid UTF-8 and characters that SQS forbids become U+FFFD.
 pub(super) fn message_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(|character| !is_xml_char(character), "\u{fffd}")
 }

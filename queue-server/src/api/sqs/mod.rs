@@ -49,7 +49,7 @@ use tls::Budget;
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
-use self::actions::{MAX_CALL, SqsCall};
+use self::actions::{CALL_TIMEOUT, SqsCall};
 use self::errors::{SqsError, SqsErrorKind, SqsResult};
 use self::queue_attributes::MAX_MESSAGE_BYTES;
 pub(crate) use self::queues::sqs_queue_request;
@@ -57,10 +57,12 @@ use self::request::{FormPairs, SqsParams, has_parameter, json_tree, parse_form, 
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, SigV4, header};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
-use super::limits::{MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, RESPONSE_BYTES_COUNTED};
+use super::limits::{
+    MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, MIN_COUNTED_RESPONSE_BYTES,
+};
 use crate::service::{Caller, KeyRing, QueueService};
 
-/// Bytes of a request. JSON encoders may write six bytes for one of a message.
+/// Bytes of a request. JSON escaping may turn each byte of a message into six.
 const MAX_REQUEST_BYTES: usize = 6 * MAX_MESSAGE_BYTES as usize + 64 * 1024;
 /// The region in ARNs if the request names none.
 const DEFAULT_REGION: &str = "us-east-1";
@@ -83,7 +85,7 @@ pub(crate) struct Sqs {
 struct ResponseFormat {
     protocol: SqsProtocol,
     action: String,
-    /// Otherwise the connection cannot carry another request.
+    /// If the body was not read, the connection cannot be reused.
     is_body_read: bool,
 }
 
@@ -118,7 +120,7 @@ impl Sqs {
         let result = self.run(parts, body, &mut format).await;
         let mut encoded = format.protocol.encode(&format.action, result, &request_id);
         let bytes = encoded.body.len();
-        let permit = self.unread.hold(if bytes < RESPONSE_BYTES_COUNTED { 0 } else { bytes });
+        let permit = self.unread.hold(if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes });
         if permit.is_none() {
             let error = SqsErrorKind::InternalFailure
                 .because("Too many responses are waiting for their clients. Try again.");
@@ -223,7 +225,7 @@ impl Sqs {
     /// A node accepts connections before its groups are open. Immediate errors would use up the
     /// three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
-        let (node, deadline) = (self.service.node(), Instant::now() + MAX_CALL);
+        let (node, deadline) = (self.service.node(), Instant::now() + CALL_TIMEOUT);
         let is_open = || node.group_ids().into_iter().all(|id| node.group(id).is_some());
         while !is_open() && Instant::now() < deadline {
             sleep(START_POLL_INTERVAL).await;
@@ -279,7 +281,7 @@ impl Sqs {
         ))
     }
 
-    /// Scheme, host and port as the caller sees them. The headers of a proxy need no trust, because
+    /// Scheme, host and port as the caller sees them. Forged proxy headers are harmless, because
     /// they affect only the caller's own response.
     fn endpoint(&self, parts: &Parts) -> String {
         let scheme = match forwarded(parts, "x-forwarded-proto") {

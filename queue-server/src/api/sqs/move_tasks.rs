@@ -110,7 +110,7 @@ impl SqsCall<'_> {
         Ok([last].into_iter().chain(earlier).filter(|task| !task.none && !task.dry_run).collect())
     }
 
-    /// AWS's form, because tools take handles apart and build them.
+    /// Uses AWS's format, because tools parse and construct task handles.
     fn task_handle(&self, source: &str, id: &str) -> String {
         let (id, arn) = (json!(id), json!(self.queue_arn(source)));
         BASE64_STANDARD.encode(format!(r#"{{"taskId":{id},"sourceArn":{arn}}}"#))

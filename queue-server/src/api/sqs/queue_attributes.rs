@@ -292,7 +292,7 @@ impl SqsCall<'_> {
     }
 }
 
-/// An empty text gives the policy without a queue, which removes the current one.
+/// An empty string yields a policy without a queue, which removes the current policy.
 fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
     if text.is_empty() {
         return Ok(DeadLetterPolicy::default());

@@ -10,7 +10,7 @@ use super::ids::{page_start, page_token};
 use super::queue_attributes::{MAX_MESSAGE_BYTES, parse_bool};
 use super::tags::add_tags;
 
-const MAX_PAGE: u32 = 1_000;
+const MAX_PAGE_SIZE: u32 = 1_000;
 
 /// Creates a queue with the defaults of SQS, where they differ from the service's.
 pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
@@ -69,7 +69,7 @@ impl SqsCall<'_> {
         let prefix = self.params.text("QueueNamePrefix")?.unwrap_or_default();
         let mut page = self.begin_page()?;
         while let Some(after) = page.after.take() {
-            let (prefix, limit) = (prefix.to_owned(), MAX_PAGE);
+            let (prefix, limit) = (prefix.to_owned(), MAX_PAGE_SIZE);
             let request = ListQueuesRequest { prefix, after, limit, ..Default::default() };
             let reply = self.read(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
@@ -81,8 +81,11 @@ impl SqsCall<'_> {
         self.attributes(queue).await?;
         let mut page = self.begin_page()?;
         while let Some(after) = page.after.take() {
-            let request =
-                ListDeadLetterSourcesRequest { queue: queue.to_owned(), after, limit: MAX_PAGE };
+            let request = ListDeadLetterSourcesRequest {
+                queue: queue.to_owned(),
+                after,
+                limit: MAX_PAGE_SIZE,
+            };
             let reply = self.read(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
@@ -91,10 +94,10 @@ impl SqsCall<'_> {
 
     fn begin_page(&self) -> SqsResult<QueueUrlPage> {
         let reason = "MaxResults must be an integer between 1 and 1000.";
-        let limit = self.params.number("MaxResults", 1..=MAX_PAGE, reason)?;
+        let limit = self.params.number("MaxResults", 1..=MAX_PAGE_SIZE, reason)?;
         Ok(QueueUrlPage {
             names: Vec::new(),
-            limit: limit.unwrap_or(MAX_PAGE) as usize,
+            limit: limit.unwrap_or(MAX_PAGE_SIZE) as usize,
             wants_token: limit.is_some(),
             after: Some(page_start(self.params.non_empty("NextToken")?)?),
         })

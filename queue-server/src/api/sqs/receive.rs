@@ -8,7 +8,7 @@ use queue_core::{Refusal, is_fifo, split_partition_name};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::actions::{MAX_CALL, SqsCall, within};
+use super::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
 use super::errors::SqsResult;
 use super::ids::{ACCOUNT, ReceiptHandle, message_uuid, sequence_number};
 use super::message_attributes::{
@@ -53,7 +53,7 @@ impl SqsCall<'_> {
     }
 
     /// Repeats a receive across a change of leader, as an SDK would. Celery's workers poll without
-    /// one and exit on a server error. Messages of a lost reply return when their leases end.
+    /// an SDK and exit on a server error. Messages of a lost reply return when their leases end.
     async fn receive_with_retries(
         &self,
         mut request: ReceiveRequest,
@@ -62,11 +62,11 @@ impl SqsCall<'_> {
         loop {
             let wait = Duration::from_millis(request.wait_ms.unwrap_or(MAX_WAIT_MS).into());
             let call = self.service.call(self.caller, request.clone());
-            match within(MAX_CALL + wait, call).await {
+            match with_timeout(CALL_TIMEOUT + wait, call).await {
                 Ok(reply) => return Ok(reply.messages),
                 Err(error @ ServiceError::Refused { .. }) => return Err(error),
                 Err(error)
-                    if Instant::now() >= *deadline.get_or_insert(Instant::now() + MAX_CALL) =>
+                    if Instant::now() >= *deadline.get_or_insert(Instant::now() + CALL_TIMEOUT) =>
                 {
                     return Err(error);
                 }
@@ -106,7 +106,7 @@ impl SqsCall<'_> {
         })
     }
 
-    /// Those that the message does not have are empty.
+    /// The system attributes of a message. Absent ones have an empty value.
     fn system_attributes(&self, queue: &str, message: &Message) -> Vec<(&'static str, String)> {
         let origin = message.origin.as_ref().filter(|origin| !origin.redriven);
         let earlier_receives = origin.map_or(0, |origin| origin.times_received);

@@ -17,12 +17,12 @@ use super::request::FormPairs;
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// A signature is valid this long before and after its time. As at AWS, this holds for presigned
 /// URLs too, regardless of `X-Amz-Expires`.
-const VALID_S: u64 = 15 * 60;
+const MAX_CLOCK_SKEW_S: u64 = 15 * 60;
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
 
-/// The signature of a request, and what it claims.
+/// The parsed, not yet verified signature of a request.
 #[derive(Debug)]
 pub(super) struct SigV4<'a> {
     pub(super) key_id: &'a str,
@@ -112,7 +112,7 @@ impl<'a> SigV4<'a> {
                 return Err(incomplete(format!("'{name}' must be a 'SignedHeader'.")));
             }
         }
-        // The canonical request stays as small as the request.
+        // Repeated names could make the canonical request much larger than the request itself.
         if !self.signed_headers.split(';').is_sorted_by(|before, after| before < after) {
             return Err(incomplete("SignedHeaders must be sorted and name each header once."));
         }
@@ -126,14 +126,14 @@ impl<'a> SigV4<'a> {
             return Err(mismatch("Date in Credential scope does not match X-Amz-Date."));
         }
         let (timestamp, now) = (echo(self.timestamp), || format_timestamp(now_s));
-        if signed_s + VALID_S < now_s {
-            let (limit, now) = (format_timestamp(now_s - VALID_S), now());
+        if signed_s + MAX_CLOCK_SKEW_S < now_s {
+            let (limit, now) = (format_timestamp(now_s - MAX_CLOCK_SKEW_S), now());
             return Err(mismatch(format!(
                 "Signature expired: {timestamp} is now earlier than {limit} ({now} - 15 min.)"
             )));
         }
-        if signed_s > now_s + VALID_S {
-            let (limit, now) = (format_timestamp(now_s + VALID_S), now());
+        if signed_s > now_s + MAX_CLOCK_SKEW_S {
+            let (limit, now) = (format_timestamp(now_s + MAX_CLOCK_SKEW_S), now());
             return Err(mismatch(format!(
                 "Signature not yet current: {timestamp} is still later than {limit} ({now} + 15 \
                  min.)"
@@ -171,7 +171,7 @@ impl<'a> SigV4<'a> {
         format!("{:x}", Sha256::digest(request))
     }
 
-    /// The signature that `secret` makes.
+    /// Computes the signature of a request with `secret`.
     pub(super) fn sign(&self, request_hash: &str, secret: &str) -> String {
         let mac = |key: &[u8], text: &str| {
             let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");

@@ -26,7 +26,7 @@ use crate::service::{ServiceError, ServiceRefusal};
 
 const MAX_PUBLICATION_BYTES: u32 = 262_144;
 const MAX_SUBJECT_CHARS: usize = 100;
-const PAGE: u32 = 100;
+const PAGE_SIZE: u32 = 100;
 /// The header that holds the subject of a message.
 const SUBJECT: &str = "Subject";
 const RAW: &str = "RawMessageDelivery";
@@ -117,8 +117,8 @@ impl SqsCall<'_> {
         let mut after = page_start(self.params.non_empty("NextToken")?)?;
         let mut names = Vec::new();
         // A token must not reveal the name of a topic on which the caller has no permission.
-        while names.len() <= PAGE as usize {
-            let request = ListTopicsRequest { after, limit: PAGE, ..Default::default() };
+        while names.len() <= PAGE_SIZE as usize {
+            let request = ListTopicsRequest { after, limit: PAGE_SIZE, ..Default::default() };
             let reply = self.read(request).await?;
             let found = reply.topics.into_iter().map(|topic| topic.topic);
             names.extend(found.filter(|name| self.authorize(None, name).is_ok()));
@@ -127,8 +127,8 @@ impl SqsCall<'_> {
                 break;
             }
         }
-        let has_more = names.len() > PAGE as usize;
-        names.truncate(PAGE as usize);
+        let has_more = names.len() > PAGE_SIZE as usize;
+        names.truncate(PAGE_SIZE as usize);
         let token = names.last().filter(|_| has_more).map(|last| page_token(last));
         let topics = names.iter().map(|name| json!({"TopicArn": self.topic_arn(name)}));
         Ok(json!({"Topics": topics.collect::<Value>(), "NextToken": token}))
@@ -210,7 +210,7 @@ impl SqsCall<'_> {
         let request = ListSubscriptionsRequest {
             topic: topic.clone(),
             after,
-            limit: PAGE,
+            limit: PAGE_SIZE,
             ..Default::default()
         };
         let reply = self.call(request).await?;

@@ -43,7 +43,7 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
 }
 
 /// Refuses: filter conditions that redrives do not support.
-pub(crate) fn redrive_order(
+pub(crate) fn redrive_options(
     call: &wire::StartRedriveRequest,
     to: Option<QueueAddress>,
 ) -> Result<RedriveOptions, Refusal> {
@@ -105,9 +105,9 @@ pub(crate) const fn wire_state(state: PeekState) -> MessageState {
 pub(crate) fn write_cursor(cursor: SearchCursor) -> Bytes {
     let mut out = Writer::with_capacity(17);
     match cursor {
-        SearchCursor::Position(place) => {
+        SearchCursor::Position(position) => {
             out.u8(1);
-            out.u64(place);
+            out.u64(position);
         }
         SearchCursor::Delivery(delivery) => {
             out.u8(2);

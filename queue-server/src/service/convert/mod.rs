@@ -1,11 +1,11 @@
-//! The types of the state machine as messages of the protocol, and back. Pure.
+//! Pure conversions between the state machine's types and protobuf messages.
 
 mod history;
 mod queue;
 mod topic;
 
 pub(crate) use history::{
-    event, filter, read_cursor, redrive, redrive_order, wire_state, write_cursor,
+    event, filter, read_cursor, redrive, redrive_options, wire_state, write_cursor,
 };
 pub(crate) use queue::{
     blocked_text, changes, counters, delivered_message, new_message, peek_state, peeked_message,

@@ -192,7 +192,7 @@ async fn the_next_receive_is_served_when_the_first_is_cancelled_and_a_deletion_e
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receive_that_does_not_wait_looks_beside_those_that_do() {
+async fn a_receive_without_a_wait_does_not_queue_behind_waiters() {
     let (queue, mut tasks) = (Queue::new(4), JoinSet::new());
     let now = || queue.receive(10, Duration::ZERO);
     assert_eq!((now().await, queue.receives()), (Some(0), 0), "it would find nothing");
@@ -211,9 +211,9 @@ async fn consume(queue: Arc<Queue>, received: Arc<AtomicU64>, mut rng: StdRng) {
         let count = [1, 2, 10, 128][rng.random_range(0..4)];
         // Some are cancelled, while they wait or after they have proposed.
         let is_cancelled = rng.random_range(0..3) == 0;
-        let patience =
+        let cancel_after =
             if is_cancelled { Duration::from_millis(rng.random_range(0..6)) } else { LONG };
-        let taken = timeout(patience, queue.receive(count, wait)).await.ok().flatten();
+        let taken = timeout(cancel_after, queue.receive(count, wait)).await.ok().flatten();
         received.fetch_add(taken.unwrap_or(0), Ordering::SeqCst);
         sleep(Duration::from_millis(rng.random_range(1..4))).await;
     }

@@ -1,7 +1,7 @@
 //! Responses as JSON, in the spelling and with the types that the SDKs need.
 //!
 //! Ids and handles are strings of digits, because some clients read numbers as doubles; counts,
-//! sizes and seconds are numbers. Some fields are there twice, because clients disagree about their
+//! sizes and seconds are numbers. Some fields appear twice, because clients disagree about their
 //! spelling: `docs/decisions/cmq-protocol.md` lists which client reads which.
 
 use proto::queue::v1::subscription::Endpoint;
@@ -130,7 +130,7 @@ pub(super) fn messages(messages: &[Message]) -> Fields {
 }
 
 /// The items of a batch that failed. `error`: the error of the batch.
-pub(super) fn partly(error: &CmqError, key: &str, errors: &[(u64, CmqError)]) -> Fields {
+pub(super) fn batch_failure(error: &CmqError, key: &str, errors: &[(u64, CmqError)]) -> Fields {
     let item = |(id, error): &(u64, CmqError)| json!({ "code": error.code, "message": error.message(), key: id.to_string() });
     let list: Vec<Value> = errors.iter().map(item).collect();
     let mut fields = failed(error);
