@@ -12,8 +12,7 @@ use crate::output::{Confirmation, Record};
 use crate::target::CommonOptions;
 use crate::units;
 
-/// Postings of one page.
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 
 /// Commands of `tercet account`.
 #[derive(Debug, Subcommand)]
@@ -46,7 +45,7 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         account: AccountArgument,
     },
-    /// Set the maximum balance of an account. Money above it stays, and no more is accepted.
+    /// Set the maximum balance of an account. A higher balance is kept, but cannot grow.
     #[command(
         after_help = "Example: tercet account set-limit 0000000000000000000000000000000a 1000.00"
     )]
@@ -168,7 +167,7 @@ async fn statement(
         let request = StatementRequest {
             account: id_bytes(account),
             cursor,
-            limit: left.min(PAGE),
+            limit: left.min(PAGE_SIZE),
             from_ms: options.since.unwrap_or_default(),
             before_ms: options.until.unwrap_or_default(),
             oldest_first: options.oldest_first,
@@ -195,7 +194,7 @@ fn account_record(number: u128, account: &GetAccountReply) -> Record {
     };
     Record::default()
         .with("account", hex(&id_bytes(number)))
-        .with("kind", word(account.kind().as_str_name(), "ACCOUNT_KIND_"))
+        .with("kind", enum_label(account.kind().as_str_name(), "ACCOUNT_KIND_"))
         .with("state", state)
         .with("currency", account.currency)
         .with_money("balance_fen", account.balance_fen)
@@ -212,7 +211,7 @@ fn account_record(number: u128, account: &GetAccountReply) -> Record {
 fn posting_record(line: &StatementLine) -> Record {
     Record::default()
         .with_time("booked_ms", line.booked_ms)
-        .with("kind", word(line.kind().as_str_name(), "STATEMENT_LINE_KIND_"))
+        .with("kind", enum_label(line.kind().as_str_name(), "STATEMENT_LINE_KIND_"))
         .with_money("amount_fen", line.amount_fen)
         .with_money("balance_fen", line.balance_fen)
         .with("other", hex(&line.other))
@@ -229,7 +228,7 @@ fn posting_record(line: &StatementLine) -> Record {
 }
 
 /// The name of an enum value without its prefix.
-fn word(name: &str, prefix: &str) -> String {
+fn enum_label(name: &str, prefix: &str) -> String {
     name.trim_start_matches(prefix).to_lowercase()
 }
 

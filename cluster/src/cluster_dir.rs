@@ -123,13 +123,13 @@ impl ClusterFile {
 }
 
 /// The default directory.
-pub const DIR_DEFAULT: &str = "./tercet-local";
+pub const DEFAULT_DIR: &str = "./tercet-local";
 
 /// Option for the directory of a local cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DirOption {
     /// Directory of a local cluster.
-    #[arg(long = "dir", env = "TERCET_DIR", default_value = DIR_DEFAULT, value_name = "DIR")]
+    #[arg(long = "dir", env = "TERCET_DIR", default_value = DEFAULT_DIR, value_name = "DIR")]
     pub path: PathBuf,
 }
 

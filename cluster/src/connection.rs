@@ -3,7 +3,7 @@
 //! ```text
 //!  --key, --certs  >  those of the context  >  those in the cluster's directory
 //! ```
-//! They are chosen once per process, because a command talks to one cluster. So no call can forget
+//! They are chosen once per process, because a command talks to one cluster. So every call carries
 //! them.
 
 use std::path::{Path, PathBuf};

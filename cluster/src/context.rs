@@ -125,7 +125,7 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
         ContextCommand::Use { name } => {
             contexts.find(&name)?;
             contexts.current = Some(name.clone());
-            format!("context {name} is the current one")
+            format!("switched to context {name}")
         }
         ContextCommand::Delete { name } => {
             contexts.find(&name)?;

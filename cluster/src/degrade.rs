@@ -64,8 +64,8 @@ fn setting(text: &str) -> Result<Setting, String> {
 /// The app nodes to degrade.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AppNodes {
-    /// Data directory of an app node on this machine. By default all app nodes of the local cluster
-    /// are meant.
+    /// Data directory of an app node on this machine. By default the command applies to all app
+    /// nodes of the local cluster.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

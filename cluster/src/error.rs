@@ -71,7 +71,7 @@ pub enum Error {
         /// The last lines of its log.
         tail: String,
     },
-    /// No app node is known. Queue nodes do not name them.
+    /// No app node is known. They cannot be discovered through queue nodes.
     #[error("no app node is known; name one with --server, or start a local cluster with --app")]
     NoApp,
     /// A call to the cluster failed.

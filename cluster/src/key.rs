@@ -18,7 +18,7 @@ use tonic::Status;
 use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
-use crate::limits::LIST_PAGE;
+use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
 use crate::target::{CommonOptions, all_pages};
 use crate::units::{self, millis};
@@ -140,7 +140,7 @@ async fn list(client: &KeysClient<Authorized>) -> Result<Vec<Key>, Status> {
     let keys = all_pages(|after| {
         let mut client = client.clone();
         async move {
-            let page = ListKeysRequest { after, limit: LIST_PAGE };
+            let page = ListKeysRequest { after, limit: LIST_PAGE_SIZE };
             let page = client.list_keys(page).await?.into_inner();
             Ok((page.keys, page.next))
         }

@@ -8,7 +8,7 @@
 //!      ├──> backup, recover, check, degrade  operation
 //!      ├──> key, cert                        access
 //!      └──> dev                              test server, local clusters (local, cluster_dir)
-//!  target       the cluster that is meant ──> connection
+//!  target       selects the cluster ──> connection
 //!  output       tables, JSON, progress, questions
 //! ```
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Maximum number of nodes of one kind in a local cluster.
 pub const MAX_NODES: u64 = 7;
 /// Default number of nodes of one kind.
-pub const NODES_DEFAULT: u64 = 3;
+pub const DEFAULT_NODES: u64 = 3;
 /// Groups of queues, of accounts and of packets in a local cluster.
 pub const GROUPS: u32 = 2;
 /// First group of queues, and of accounts.
@@ -20,7 +20,7 @@ pub(crate) const DEV_TCP_PORT: u16 = 7301;
 
 /// Lowest port of local clusters.
 pub(crate) const MIN_PORT: u16 = 10_000;
-/// Highest port, if the system does not report the range of outgoing connections.
+/// Highest port, if the system does not report its ephemeral port range.
 pub(crate) const MAX_PORT: u16 = 32_000;
 
 /// Maximum time until a cluster or a node is ready.
@@ -30,7 +30,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A node that has not ended this long after SIGTERM gets SIGKILL.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time until a killed process has ended.
-pub(crate) const KILLED_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lines of a log in an error.
 pub(crate) const LOG_TAIL_LINES: usize = 15;
 /// Bytes at the end of a log that are searched for these lines.
@@ -58,9 +58,9 @@ pub(crate) const PAUSE_ATTEMPTS: u32 = 4;
 /// Checksums in a request for a backup, which must fit into one message.
 pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 /// Items per page of a list.
-pub(crate) const LIST_PAGE: u32 = 50;
+pub(crate) const LIST_PAGE_SIZE: u32 = 50;
 /// Messages per call.
-pub(crate) const MAX_CALL_MESSAGES: usize = 128;
+pub(crate) const MAX_MESSAGES_PER_CALL: usize = 128;
 /// Characters of a body in a table.
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;
 

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //!  recover run       the server's own `recover` on the directory of the stopped node
-//!  recover unlock    after the start: the money is read-only until a full audit holds
+//!  recover unlock    after the start: the money is read-only until a full audit passes
 //! ```
-//! With more nodes than replicas, possibly no node has every group. Then the server refuses, and
-//! a backup is the only way.
+//! With more nodes than replicas, there may be no node that has every group. Then the server
+//! refuses, and the cluster must be restored from a backup.
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +37,7 @@ pub(crate) enum RecoverCommand {
   tercet recover run --data /var/lib/tercet/queue
   tercet recover run 3 --dir /var/tmp/test")]
     Run {
-        /// Name of a node of the local cluster. The other nodes of its kind are given up.
+        /// Name of a node of the local cluster. The other nodes of its kind are removed.
         #[arg(required_unless_present = "data", conflicts_with = "data")]
         node: Option<String>,
         /// Data directory of a stopped node on this machine.
@@ -135,10 +135,10 @@ async fn run_server(kind: NodeKind, data: &Path, is_confirmed: bool) -> Result<b
     Ok(output.status.success())
 }
 
-/// Makes every app node audit the money and accept commands again; `true` if all audits hold.
+/// Makes every app node audit the money and accept commands again; `true` if all audits pass.
 async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let (mut last, mut holds) = (Error::NoApp, None);
+    let (mut last, mut all_passed) = (Error::NoApp, None);
     for node in cluster.of(NodeKind::App) {
         let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
         let failed = Error::call::<&str>(&format!("node {}", node.node));
@@ -155,17 +155,17 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
         };
         let audit = reply.audit.unwrap_or_default();
         audit::print(options.output, &audit);
-        let is_held = audit::audit_passed(&audit);
+        let has_passed = audit::audit_passed(&audit);
         let groups: Vec<String> = reply.unlocked.iter().map(u32::to_string).collect();
-        let text = match (is_held, groups.is_empty()) {
+        let text = match (has_passed, groups.is_empty()) {
             (true, true) => "no group is read-only".to_owned(),
             (true, false) => format!("groups {} accept commands again", groups.join(", ")),
             (false, _) => "the groups stay read-only".to_owned(),
         };
         let record = Record::default().with("node", node.node.as_str());
-        let record = record.with("unlocked_groups", reply.unlocked).with("ok", is_held);
+        let record = record.with("unlocked_groups", reply.unlocked).with("ok", has_passed);
         options.output.result(&format!("node {}: {text}", node.node), &record);
-        holds = Some(holds.unwrap_or(true) && is_held);
+        all_passed = Some(all_passed.unwrap_or(true) && has_passed);
     }
-    holds.ok_or(last)
+    all_passed.ok_or(last)
 }

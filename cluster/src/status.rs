@@ -339,7 +339,7 @@ fn led_term(views: &[NodeView], node: &str, group: u32) -> u64 {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a positive number to read"
+    reason = "a non-negative rate, only for display"
 )]
 fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
     let count = u32::try_from(now.saturating_sub(before)).unwrap_or(u32::MAX);
@@ -373,7 +373,7 @@ fn machine(group: &GroupStatus) -> &'static str {
     }
 }
 
-/// Prints the whole state; with `watch` again and again. `true` if the cluster is healthy.
+/// Prints the whole state; with `watch` repeatedly. `true` if the cluster is healthy.
 pub(crate) async fn status(options: &CommonOptions, watch: bool) -> Result<bool, Error> {
     let output = options.output;
     if !watch {

@@ -46,11 +46,17 @@ async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =
         async { admin::client(&entry.grpc).ok()?.outbox_status(OutboxStatusRequest {}).await.ok() };
     let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
-    let pair = |pair: OutboxBacklog| {
+    let to_json = |pair: OutboxBacklog| {
         let (source, target) = (pair.source, pair.target);
         json!({"node": entry.node, "source": source, "target": target, "waiting": pair.waiting, "refused": pair.refused})
     };
-    reply.map(tonic::Response::into_inner).unwrap_or_default().pairs.into_iter().map(pair).collect()
+    reply
+        .map(tonic::Response::into_inner)
+        .unwrap_or_default()
+        .pairs
+        .into_iter()
+        .map(to_json)
+        .collect()
 }
 
 #[cfg(test)]

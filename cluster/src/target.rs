@@ -5,7 +5,7 @@
 //!  TERCET_CONTEXT, then TERCET_DIR or ./tercet-local if it holds a cluster, then the current
 //!  context, then `tercet dev` on its default port
 //! ```
-//! One node of a remote cluster is enough: it names the others.
+//! One node of a remote cluster is enough: the others are discovered through it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use proto::admin::v1::{GroupKind, StatusReply};
 use queue_client::Client;
 
 use crate::admin;
-use crate::cluster_dir::{ClusterDir, ClusterFile, DIR_DEFAULT, NodeEntry, NodeKind};
+use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
 use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
@@ -36,7 +36,7 @@ pub(crate) struct CommonOptions {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClusterOptions {
-    /// gRPC address of a node; it names the other nodes. Repeatable.
+    /// gRPC address of a node; the other nodes are discovered through it. Repeatable.
     #[arg(long, value_name = "HOST:PORT", global = true)]
     pub(crate) server: Vec<String>,
     /// Cluster saved with `tercet context set` [env: TERCET_CONTEXT].
@@ -63,7 +63,7 @@ impl ClusterOptions {
     /// The directory for a local cluster.
     pub(crate) fn directory(&self) -> PathBuf {
         let variable = || std::env::var_os("TERCET_DIR").map(PathBuf::from);
-        self.dir.clone().or_else(variable).unwrap_or_else(|| DIR_DEFAULT.into())
+        self.dir.clone().or_else(variable).unwrap_or_else(|| DEFAULT_DIR.into())
     }
 
     fn location(
@@ -88,7 +88,7 @@ impl ClusterOptions {
         Ok(match current {
             _ if ClusterDir::holds_cluster(&directory) => Location::Directory(directory),
             Some(current) => Location::Context(current),
-            None if directory.as_os_str() == DIR_DEFAULT => Location::Dev,
+            None if directory.as_os_str() == DEFAULT_DIR => Location::Dev,
             None => Location::Directory(directory),
         })
     }
@@ -98,7 +98,7 @@ impl ClusterOptions {
         self.location(variable, Contexts::read()?.current)
     }
 
-    /// The directory of the local cluster that is meant. Errors: the cluster is remote, or not
+    /// The directory of the selected local cluster. Errors: the cluster is remote, or not
     /// there.
     pub(crate) fn local(&self) -> Result<ClusterDir, Error> {
         match self.resolve()? {
@@ -160,7 +160,7 @@ where
     }
 }
 
-/// A cluster that is polled. While no node names the others, the last known list of nodes is used.
+/// A cluster that is polled. While discovery fails, the last known list of nodes is used.
 #[derive(Debug)]
 pub(crate) struct PolledCluster<'a> {
     options: &'a ClusterOptions,
@@ -186,8 +186,8 @@ impl<'a> PolledCluster<'a> {
     }
 }
 
-/// The nodes of a kind as they are now, or as they were if none responds: then only their addresses
-/// are known.
+/// The current nodes of a kind. If none responds, discovery yields only addresses without names, so
+/// the previous list is kept.
 fn merged(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeEntry> {
     let is_silent = !now.is_empty() && now.iter().all(|entry| entry.node == entry.grpc);
     if is_silent && !before.is_empty() { before } else { now }
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_names_all_the_others() {
+    fn one_node_is_enough_to_discover_the_others() {
         let member = |node: &str| Member {
             node: node.to_owned(),
             grpc: format!("h{node}:1"),

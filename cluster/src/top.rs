@@ -26,7 +26,7 @@ const ONCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Reasons and warnings on the page.
 const MAX_SUMMARY_LINES: usize = 6;
 /// Key events that may wait for the page.
-const MAX_EVENTS: usize = 64;
+const MAX_PENDING_KEY_EVENTS: usize = 64;
 
 /// Arguments of `tercet cluster top`.
 #[derive(Debug, clap::Args)]
@@ -219,7 +219,7 @@ fn print(output: Output, page: &Page, view: &ClusterView, before: &ClusterView) 
 
 /// Events of the terminal, read by a thread of their own because reading blocks.
 fn events() -> mpsc::Receiver<Event> {
-    let (sender, events) = mpsc::channel(MAX_EVENTS);
+    let (sender, events) = mpsc::channel(MAX_PENDING_KEY_EVENTS);
     std::thread::spawn(move || {
         while let Ok(event) = event::read() {
             if sender.blocking_send(event).is_err() {

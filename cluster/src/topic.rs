@@ -8,7 +8,7 @@ use queue_client::{
 };
 
 use crate::error::Error;
-use crate::limits::LIST_PAGE;
+use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
 use crate::queue::{Bodies, TraceOption, header, print_sent};
 use crate::target::{CommonOptions, all_pages};
@@ -115,7 +115,7 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
         TopicCommand::List { search } => {
             let (client, search) = (&client, &search);
             let topics = all_pages(|after| async move {
-                let page = client.list_topics(search, &after, LIST_PAGE).await?;
+                let page = client.list_topics(search, &after, LIST_PAGE_SIZE).await?;
                 Ok::<_, queue_client::Error>((page.topics, page.next))
             });
             let topics = topics.await.map_err(Error::call("topic list"))?;
@@ -324,7 +324,7 @@ async fn list(
     search: &str,
 ) -> Result<Vec<Record>, queue_client::Error> {
     let names = all_pages(|after| async move {
-        let page = client.list_subscriptions(topic, search, (&after, LIST_PAGE)).await?;
+        let page = client.list_subscriptions(topic, search, (&after, LIST_PAGE_SIZE)).await?;
         Ok::<_, queue_client::Error>((page.subscriptions, page.next))
     });
     let mut records = Vec::new();

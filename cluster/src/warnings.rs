@@ -11,7 +11,7 @@ use crate::admin::NodeView;
 const MAX_CLOCK_SKEW_MS: u64 = 5_000;
 /// Certificates that expire earlier should be renewed.
 const MIN_CERTIFICATE_DAYS: u64 = 30;
-/// Per cent of a disk that should be free.
+/// Percentage of a disk that should be free.
 const MIN_DISK_FREE_PERCENT: u64 = 10;
 
 /// The warnings about all nodes that respond.
@@ -46,7 +46,7 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
         }
         if status.drained {
             found.push(format!(
-                "node {node} is drained and leads no group; end it with: tercet node undrain {node}"
+                "node {node} is drained and leads no group; undo with: tercet node undrain {node}"
             ));
         }
     }
@@ -135,7 +135,7 @@ mod tests {
         check(|status| status.blocked = vec![blocked.to_owned()], &[blocked]);
         check(
             |status| status.drained = true,
-            &["node 3 is drained and leads no group; end it with: tercet node undrain 3"],
+            &["node 3 is drained and leads no group; undo with: tercet node undrain 3"],
         );
         check(|status| status.node_replacement = "node 4 is gone".to_owned(), &["node 4 is gone"]);
         let expiring = |status: &mut StatusReply| {

@@ -19,8 +19,8 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 /// Runs `work` on this thread, and moves the other tasks of this thread to another one. That costs
 /// as much as waking a thread.
 ///
-/// Without it, the task that this one has woken last would wait until `work` ends, because no other
-/// thread takes it.
+/// Without it, the task in this worker's LIFO slot would wait until `work` ends, because other
+/// workers cannot steal it.
 pub(crate) fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),

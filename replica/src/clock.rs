@@ -24,10 +24,10 @@ use tokio::time::Instant;
 /// own.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// The time steps if it is behind by more than this.
-pub(crate) const STEP_AFTER_MS: u64 = 5_000;
-/// The correction is at most this part of the elapsed time.
-const SLEW_PART: u64 = 10;
+/// The time steps forward if it is behind the wall clock by more than this.
+pub(crate) const STEP_THRESHOLD_MS: u64 = 5_000;
+/// The correction is at most the elapsed time divided by this.
+const SLEW_DIVISOR: u64 = 10;
 const NANOS_PER_MS: u64 = 1_000_000;
 
 fn since_epoch() -> Duration {
@@ -106,7 +106,7 @@ impl MachineClock {
     pub(crate) fn step(&self, wall_clocks: &[u64], members: usize) {
         let now = self.now();
         if let Some(target) = majority_time(wall_clocks, members)
-            && target.saturating_sub(now.0) > STEP_AFTER_MS
+            && target.saturating_sub(now.0) > STEP_THRESHOLD_MS
         {
             let mut last = self.last.lock();
             last.nanos = last.nanos.max(target.saturating_mul(NANOS_PER_MS));
@@ -116,12 +116,12 @@ impl MachineClock {
 
 /// The time after `elapsed`, corrected towards `wall`. All have the same unit.
 fn slew(last: u64, elapsed: u64, wall: u64) -> u64 {
-    let even = last.saturating_add(elapsed);
-    let max_correction = elapsed / SLEW_PART;
-    if wall > even {
-        even.saturating_add((wall - even).min(max_correction))
+    let uncorrected = last.saturating_add(elapsed);
+    let max_correction = elapsed / SLEW_DIVISOR;
+    if wall > uncorrected {
+        uncorrected.saturating_add((wall - uncorrected).min(max_correction))
     } else {
-        even.saturating_sub((even - wall).min(max_correction))
+        uncorrected.saturating_sub((uncorrected - wall).min(max_correction))
     }
 }
 

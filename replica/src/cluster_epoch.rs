@@ -1,4 +1,4 @@
-//! The cluster epoch separates a recovered cluster from the nodes that it was recovered without.
+//! The cluster epoch fences off the former members of a cluster after a disaster recovery.
 //!
 //! ```text
 //!  members 1 2 3, never recovered     epoch none

@@ -39,7 +39,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// The frame of an entry. Received commands have one already.
+    /// The frame of an entry. A frame that is cached in the entry is reused.
     pub(crate) fn of(entry: &Entry) -> Self {
         let (kind, payload) = match &entry.payload {
             EntryPayload::Blank => (BLANK, Bytes::new()),
@@ -65,7 +65,7 @@ impl Frame {
 
     /// As [`Self::of`], and stores the frame in the entry, so that clones of it need not compute it
     /// again.
-    pub(crate) fn kept(entry: &mut Entry) -> Self {
+    pub(crate) fn compute_and_cache(entry: &mut Entry) -> Self {
         let frame = Self::of(entry);
         if let EntryPayload::Normal(payload) = &mut entry.payload {
             *payload = Payload::framed(frame.head.clone(), frame.payload.clone());
@@ -108,7 +108,7 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
 
 /// Decodes a frame and checks its checksum.
 pub(crate) fn read_entry(frame: &Bytes) -> Result<Entry, DecodeError> {
-    let mut input = checked(frame)?;
+    let mut input = verify_checksum(frame)?;
     let log_id = read_log_id(&mut input)?;
     let payload = match input.u8()? {
         BLANK => EntryPayload::Blank,
@@ -133,7 +133,7 @@ pub(crate) fn with_checksum(bytes: &[u8]) -> Bytes {
 }
 
 /// Checks the checksum at the beginning of a record, and returns the rest.
-pub(crate) fn checked(record: &Bytes) -> Result<Reader, DecodeError> {
+pub(crate) fn verify_checksum(record: &Bytes) -> Result<Reader, DecodeError> {
     let checksum = Reader::new(record.clone()).u32()?;
     let body = record.slice(CHECKSUM_BYTES..);
     if crc32fast::hash(&body) == checksum {
@@ -297,7 +297,7 @@ mod tests {
     fn all_replicas_use_the_checksum_of_the_leader() {
         let log_id = id(5, 1, 77);
         let mut entry = entry_of_commands(log_id);
-        let logged = Frame::kept(&mut entry).join();
+        let logged = Frame::compute_and_cache(&mut entry).join();
         assert_eq!(Frame::of(&entry).join(), logged, "the leader sends what it logs");
         let received = read_entry(&logged).expect("intact");
         assert_eq!(Frame::of(&received).join(), logged, "followers log the same");
@@ -316,7 +316,7 @@ mod tests {
         };
         for log_id in [id(6, 1, 77), id(5, 2, 77), id(5, 1, 78)] {
             let mut other = Entry { log_id, payload: EntryPayload::Normal(payload.clone()) };
-            let frame = Frame::kept(&mut other).join();
+            let frame = Frame::compute_and_cache(&mut other).join();
             assert_eq!(read_entry(&frame).as_ref(), Ok(&other), "{log_id}");
             assert_eq!(Frame::of(&other).join(), frame);
         }

@@ -137,7 +137,7 @@ fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
         let payload = Payload::new(Bytes::from(vec![7; bytes]));
         assert!(is_accepted(payload.clone()), "as it was proposed");
         let mut entry = Entry { log_id, payload: openraft::EntryPayload::Normal(payload) };
-        let logged = codec::Frame::kept(&mut entry);
+        let logged = codec::Frame::compute_and_cache(&mut entry);
         assert!(
             is_accepted(Payload::framed(logged.head.clone(), logged.payload)),
             "as it was logged"

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const MAX_MEMBERS: usize = 16;
 /// Voters that a group must keep, because three copies are promised.
 pub const MIN_REPLICAS: usize = 3;
-/// Entries that a learner may lack when it is promoted. A busy group has some in flight.
+/// Entries that a learner may lag behind when it is promoted. A busy group has some in flight.
 pub const MAX_PROMOTE_LAG_ENTRIES: u64 = 512;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
@@ -19,7 +19,7 @@ pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of partly received messages from one peer. Without TLS all peers count as one.
 pub const MAX_PEER_BUFFER_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes of partly received messages from all peers.
-pub const MAX_PEERS_BUFFER_BYTES: usize = 1024 * 1024 * 1024;
+pub const MAX_TOTAL_PEER_BUFFER_BYTES: usize = 1024 * 1024 * 1024;
 /// Approximate bytes that one fsync of the log makes durable.
 pub const MAX_FSYNC_BYTES: usize = 8 * 1024 * 1024;
 /// After several writes of at most this size, zeros are written where the next ones go. Their
@@ -32,9 +32,9 @@ pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// Files of deleted segments that are kept for new ones, because fsyncs are faster in them. About
 /// as many segments are deleted at a time.
 pub const MAX_SPARE_SEGMENTS: usize = 4;
-/// Segments that a few groups keep before their entries are copied to the end of the log.
+/// Garbage collection begins when groups that purge nothing pin at least this many segments.
 pub const MIN_GC_SEGMENTS: u64 = 16;
-/// Bytes that are copied after each write. The last entry can exceed it.
+/// Bytes that garbage collection copies after each write. The last entry can exceed it.
 pub const GC_STEP_BYTES: usize = 1024 * 1024;
 /// Cache for the newest entries of all groups of a process. Entries that are not synced yet can
 /// exceed it.
@@ -50,23 +50,22 @@ pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BUFFER_BYTES / 16;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Proposals of one group that wait for a log entry. Further ones fail as not applied.
 pub const MAX_PROPOSALS_WAITING: usize = 16 * 1024;
-/// Their bytes. The limit is per group, so that a stalled group does not block the others.
+/// Bytes of the waiting proposals of one group, so that a stalled group does not block the others.
 pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// How long a command that no caller waits for may wait to share the log entry of others.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
-/// Commands of one group that linger at a time. With more of them an entry is worth its cost.
+/// Commands of one group that linger at a time. More than this justify a log entry of their own.
 pub const MAX_LINGERING_COMMANDS: usize = 1024;
 /// Proposed entries of one group that have no reply yet. Further commands wait for the next batch.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 32;
-/// Their bytes. A larger entry is in flight alone.
+/// Bytes of the entries in flight. A larger entry is in flight alone.
 pub const MAX_ENTRIES_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// Committed entries of a group that are applied before this replica has synced them.
 pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
-/// While a larger batch is applied, the other tasks of the thread move to another one. For a
-/// smaller one that is not worth waking a thread.
+/// Batches up to this size are applied inline. Larger ones use `block_in_place`, which costs as
+/// much as waking a thread.
 pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;
-/// A reader waits this long for a batch that is being applied. Then the other tasks of its thread
-/// move to another one.
+/// How long a task waits inline for the state machine's lock before it uses `block_in_place`.
 pub const MAX_APPLY_LOCK_WAIT: Duration = Duration::from_micros(50);
 /// How long a new commit index waits for an entry with which it can be sent to a follower.
 pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
@@ -94,14 +93,14 @@ pub const LOG_BYTES_KEPT: u64 = 1024 * 1024 * 1024;
 /// The log can be longer by this before bodies are relocated and the log is purged. A relocation
 /// reads the whole body index, so it should be rare.
 pub const LOG_BYTES_SLACK: u64 = 256 * 1024 * 1024;
-/// The slack as a fraction of the kept bytes. The larger of the two applies.
-pub const LOG_SLACK_PART: u64 = 4;
+/// The slack is the kept bytes divided by this, if that is more than [`LOG_BYTES_SLACK`].
+pub const LOG_SLACK_DIVISOR: u64 = 4;
 /// Entries of one group that are kept. Each takes four bytes of memory.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
-/// As [`LOG_BYTES_SLACK`].
+/// As [`LOG_BYTES_SLACK`], in entries.
 pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
 /// For a slow member, or one that receives a snapshot, at most this many times as much is kept.
-pub const MAX_LOG_KEPT_TIMES: u64 = 4;
+pub const MAX_LOG_RETENTION_FACTOR: u64 = 4;
 /// Bytes of one message body.
 pub const MAX_BODY_BYTES: usize = machine::limits::MAX_COMMAND_BYTES;
 /// Bodies up to this size are stored with the rows. An index entry would be about as large.
@@ -115,17 +114,17 @@ pub const COUNT_BATCH_BODIES: u64 = 4096;
 /// The longest pause of a relocation or a count.
 pub const MAX_RELOCATION_PAUSE: Duration = Duration::from_millis(50);
 /// Damaged bodies that a replica can have until they are repaired. With more, the replica stops.
-pub const MAX_QUARANTINE: usize = 4_096;
+pub const MAX_QUARANTINED_BODIES: usize = 4_096;
 /// Bodies that are fetched from peers at a time.
 pub const MAX_REPAIRS_AT_ONCE: usize = 16;
-/// Bytes that a scrub reads for each second: a small part of the rate of slow disks.
+/// The read rate of a scrub: a small fraction of the throughput of a slow disk.
 pub const SCRUB_BYTES_PER_S: u64 = 8 * 1024 * 1024;
 /// Bytes that a scrub reads between two pauses. The last entry or body can exceed it.
 pub const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
-/// From the beginning of one scrub to that of the next.
-pub const SCRUB_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
-/// From the start of a process, which needs the disk, to its first scrub.
-pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(10 * 60);
+/// Time from the start of one scrub to the start of the next.
+pub const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
+/// Delay of the first scrub, so that it does not compete with the start-up for the disk.
+pub const SCRUB_INITIAL_DELAY: Duration = Duration::from_secs(10 * 60);
 /// The longest write pause, in which a group is exported or its replicas are compared.
 pub const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 /// Average size of the chunks into which a backup divides the bodies of a group.
@@ -140,25 +139,25 @@ pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 /// A group's memtable is flushed at this size.
 pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
-/// The same while all memtables of the process have more than twice [`MEMTABLE_BYTES`].
+/// The flush threshold while all memtables of the process together exceed twice [`MEMTABLE_BYTES`].
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
-/// Rows in one call to RocksDB. It needs some hundred bytes for each, which stay in the processor's
-/// cache then.
+/// Rows in one call to RocksDB. It needs a few hundred bytes for each, and this many fit into the
+/// CPU cache.
 pub const MAX_MULTI_GET_ROWS: usize = 512;
-/// Memory of the row stores of all groups of a process: write buffers, and the block cache in the
-/// rest.
+/// Memory of the row stores of all groups of a process: write buffers and block cache. The cache
+/// gets what the buffers do not use.
 pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
 /// The block cache has 2 to the power of this many shards. A small cache needs few, because each
 /// keeps whole blocks, and reserves 256 KiB for each part of a write buffer.
 pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 /// Write buffers of the row stores of all groups of a process. When they are full, all are flushed.
-pub const WRITE_BUFFERS_BYTES: usize = 24 * 1024 * 1024;
+pub const TOTAL_WRITE_BUFFER_BYTES: usize = 24 * 1024 * 1024;
 /// One write buffer.
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// Open table files of one group. The limit of open files can be low.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
 
-const _: () = assert!(WRITE_BUFFERS_BYTES < ROW_STORE_MEMORY_BYTES);
+const _: () = assert!(TOTAL_WRITE_BUFFER_BYTES < ROW_STORE_MEMORY_BYTES);
 const _: () = assert!(MIN_MEMTABLE_BYTES < MEMTABLE_BYTES);
 const _: () = assert!(TAIL_CACHE_BYTES >= MAX_ENTRIES_IN_FLIGHT_BYTES);
 const _: () = assert!(MAX_PROPOSALS_WAITING_BYTES > machine::limits::MAX_COMMAND_BYTES);
@@ -175,7 +174,7 @@ const _: () = assert!(SEGMENT_BYTES <= LOG_BYTES_SLACK && FLUSH_AFTER_LOG_BYTES 
 const _: () = assert!(MIN_GC_SEGMENTS * SEGMENT_BYTES > LOG_BYTES_SLACK);
 const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);
-const _: () = assert!(LOG_BYTES_KEPT / SCRUB_BYTES_PER_S < SCRUB_EVERY.as_secs());
+const _: () = assert!(LOG_BYTES_KEPT / SCRUB_BYTES_PER_S < SCRUB_INTERVAL.as_secs());
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES < MAX_MESSAGE_BYTES);
 const _: () = assert!(machine::limits::ENTRY_SOFT_LIMIT_BYTES <= MAX_APPEND_BYTES);
 const _: () = assert!(

@@ -41,7 +41,7 @@ use crate::timers::RaftTimers;
 /// A leader transfer takes a few milliseconds. After this time it is given up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(250);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-const MAX_SHUTDOWN: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configuration of a [`RaftNode`].
@@ -493,8 +493,8 @@ impl RaftNode {
         let groups = self.groups.all();
         join_all(groups.iter().map(|group| transfer_and_wait(&**group))).await;
         join_all(groups.iter().map(|group| async {
-            if timeout(MAX_SHUTDOWN, group.shutdown()).await.is_err() {
-                tracing::warn!("a group did not stop within {MAX_SHUTDOWN:?}");
+            if timeout(SHUTDOWN_TIMEOUT, group.shutdown()).await.is_err() {
+                tracing::warn!("a group did not stop within {SHUTDOWN_TIMEOUT:?}");
             }
         }))
         .await;

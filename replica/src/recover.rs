@@ -176,7 +176,8 @@ impl fmt::Display for Inspection {
             write!(f, "; a recovery was interrupted, and continues if it is run again")?;
         }
         for group in &self.groups {
-            let ((term, last), unsure) = (group.last, group.last.1.saturating_sub(group.committed));
+            let ((term, last), maybe_uncommitted) =
+                (group.last, group.last.1.saturating_sub(group.committed));
             let name = |(node, (_, is_voter)): (&u64, &(String, bool))| {
                 if *is_voter { node.to_string() } else { format!("{node} (learner)") }
             };
@@ -188,8 +189,11 @@ impl fmt::Display for Inspection {
             )?;
             write!(f, "flushed up to {}; members {}", group.applied, members.join(", "))?;
             write!(f, "\n  kept: every entry up to {last}")?;
-            if unsure > 0 {
-                write!(f, ", including the last {unsure}, which may not have been acknowledged")?;
+            if maybe_uncommitted > 0 {
+                write!(
+                    f,
+                    ", including the last {maybe_uncommitted}, which may not have been acknowledged"
+                )?;
             }
             match group.last_leader {
                 Some(node) if node == self.node => {
@@ -270,7 +274,8 @@ impl Recovery {
 
     /// The groups that must be recovered.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        let groups: Vec<GroupId> = self.inspection.groups.iter().map(|of| of.group).collect();
+        let groups: Vec<GroupId> =
+            self.inspection.groups.iter().map(|inspected| inspected.group).collect();
         groups.into_iter()
     }
 
@@ -357,8 +362,8 @@ impl Recovery {
             .inspection
             .groups
             .iter()
-            .find(|of| of.group == id)
-            .and_then(|of| of.members.get(&node));
+            .find(|inspected| inspected.group == id)
+            .and_then(|inspected| inspected.members.get(&node));
         let (address, _) = member
             .ok_or_else(|| StartError::Recover(format!("the address of node {node} is unknown")))?;
         let nodes = BTreeMap::from([(node, BasicNode { addr: address.clone() })]);
@@ -407,10 +412,10 @@ impl fmt::Display for Recovered {
 }
 
 /// Reports a gap before `entries`, which should start at index `next`. Unless something was applied
-/// or purged (`is_begun`), a log may start at any index.
-fn find_gap(entries: &[Entry], next: u64, is_begun: bool) -> Option<String> {
+/// or purged (`has_prefix`), a log may start at any index.
+fn find_gap(entries: &[Entry], next: u64, has_prefix: bool) -> Option<String> {
     let first = entries.first().map_or(next, |entry| entry.log_id.index);
-    (is_begun && first != next).then(|| format!("entry {next} is missing"))
+    (has_prefix && first != next).then(|| format!("entry {next} is missing"))
 }
 
 /// Locks an existing data directory without changing it.

@@ -23,24 +23,28 @@ use tokio::time::{Instant, sleep};
 use crate::blocking;
 use crate::clock::WallClock;
 use crate::group::GroupControl;
-use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_EVERY, SCRUB_FIRST_AFTER, SCRUB_STEP_BYTES};
+use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
 use crate::log::{LogEngine, ScrubPosition};
 use crate::state::StoreScrubStep;
 
 /// How often and how fast a node scrubs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubSchedule {
-    /// From the start of the process to the first pass.
+    /// Delay from the start of the process to the first pass.
     pub first_after: Duration,
-    /// From the beginning of one pass to that of the next. A longer pass delays the next one.
+    /// Time between the starts of two passes. A longer pass delays the next one.
     pub every: Duration,
-    /// Bytes read for each second. At least 1.
+    /// Bytes read per second. At least 1.
     pub bytes_per_s: u64,
 }
 
 impl Default for ScrubSchedule {
     fn default() -> Self {
-        Self { first_after: SCRUB_FIRST_AFTER, every: SCRUB_EVERY, bytes_per_s: SCRUB_BYTES_PER_S }
+        Self {
+            first_after: SCRUB_INITIAL_DELAY,
+            every: SCRUB_INTERVAL,
+            bytes_per_s: SCRUB_BYTES_PER_S,
+        }
     }
 }
 

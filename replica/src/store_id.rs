@@ -14,7 +14,8 @@
 //! sender remembers it (`to`). A copy that was made since the last start is not detected.
 //!
 //! The counter increases once after each start, when a peer that remembers the current value calls.
-//! So a refused directory, or a copy that runs beside its original, never catches up.
+//! So a refused directory, or a copy that runs beside its original, never reaches the counter that
+//! its peers expect.
 //!
 //! Addresses are reused and clusters have the same node ids, so an unknown caller must not be able
 //! to stop a node. A node stops only if a peer remembers its store id with a higher counter, or if
@@ -315,13 +316,13 @@ mod tests {
             is_accepted
         }
 
-        /// Whether the start counter can be increased now.
-        fn counts(&self) -> bool {
+        /// Increases the start counter if that is possible now, and returns whether it was.
+        fn try_count_start(&self) -> bool {
             self.ids.count_start().now_or_never().is_some_and(|written| written.is_ok())
         }
 
         /// Both call each other twice, because a first call comes from an unknown node.
-        fn meets(&self, other: &Self) {
+        fn handshake(&self, other: &Self) {
             for _ in 0..2 {
                 assert!(self.calls(other) && other.calls(self), "the identities match");
             }
@@ -331,9 +332,9 @@ mod tests {
     /// Nodes 1 and 2 of a cluster, with data.
     fn cluster(work: &Path, one: &str, two: &str) -> (Running, Running) {
         let (one, two) = (start(work, one, 1), start(work, two, 2));
-        one.meets(&two);
-        assert!(one.counts() && two.counts());
-        one.meets(&two);
+        one.handshake(&two);
+        assert!(one.try_count_start() && two.try_count_start());
+        one.handshake(&two);
         (one, two)
     }
 
@@ -343,10 +344,13 @@ mod tests {
         let file = work.path().join("1").join(STORE_IDS);
         let run = || {
             let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
-            assert!(!one.counts(), "no peer has called yet");
-            one.meets(&two);
-            assert!(one.counts() && !one.counts(), "no peer has the new counter yet");
-            one.meets(&two);
+            assert!(!one.try_count_start(), "no peer has called yet");
+            one.handshake(&two);
+            assert!(
+                one.try_count_start() && !one.try_count_start(),
+                "no peer has the new counter yet"
+            );
+            one.handshake(&two);
         };
         run();
         let older = fs::read_to_string(&file).expect("the file");
@@ -366,7 +370,7 @@ mod tests {
                     let error = refused.ids.check().expect_err("detected").to_string();
                     assert!(error.contains("node 2") && error.contains(what), "{error}");
                     assert_eq!(refused.failed.borrow().as_ref(), Some(&error), "the process stops");
-                    assert!(!refused.counts(), "it never catches up");
+                    assert!(!refused.try_count_start(), "it never catches up");
                 }
             }
         }
@@ -379,13 +383,13 @@ mod tests {
         let (their_one, their_two) = cluster(work.path(), "their-1", "their-2");
         let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
         assert!(!their_one.calls(&two) && !their_two.calls(&one), "we reuse their addresses");
-        one.meets(&two);
-        assert!(one.counts() && two.counts());
-        one.meets(&two);
+        one.handshake(&two);
+        assert!(one.try_count_start() && two.try_count_start());
+        one.handshake(&two);
         assert!(!one.calls(&their_two) && !their_two.calls(&one), "they reuse our address");
         let three = start(work.path(), "their-3", 3);
-        their_one.meets(&three);
-        assert!(three.counts() && three.calls(&their_one));
+        their_one.handshake(&three);
+        assert!(three.try_count_start() && three.calls(&their_one));
         assert!(!one.calls(&three) && !three.calls(&one), "a node id that only they have");
         for node in [one, two, their_one, their_two, three] {
             assert!(node.ids.check().is_ok(), "node {} continues", node.node);
@@ -410,10 +414,10 @@ mod tests {
             .expect("copied");
         let copy = start(work.path(), "copy", 1);
         for _ in 0..2 {
-            assert!(copy.calls(&two) && !copy.counts(), "no peer calls the copy");
+            assert!(copy.calls(&two) && !copy.try_count_start(), "no peer calls the copy");
         }
-        one.meets(&two);
-        assert!(one.counts() && one.calls(&two));
+        one.handshake(&two);
+        assert!(one.try_count_start() && one.calls(&two));
         assert!(!copy.calls(&two) && copy.ids.check().is_err(), "the original is newer now");
         assert!(one.ids.check().is_ok());
     }
@@ -423,7 +427,7 @@ mod tests {
         let work = tempfile::tempdir().expect("a temporary directory");
         let two = start(work.path(), "2", 2);
         for dir in ["1", "another-1"] {
-            start(work.path(), dir, 1).meets(&two);
+            start(work.path(), dir, 1).handshake(&two);
         }
     }
 
@@ -434,15 +438,15 @@ mod tests {
         assert!(one.ids.on_request(None, None), "a forwarded request");
         let store = |node| Some(StoreIdentity { node, store_id: 7, starts: 7 });
         assert!(one.ids.on_request(store(2), store(3)), "node 3 had this address before");
-        assert!(!one.counts() && one.ids.check().is_ok());
-        one.meets(&start(work.path(), "2", 2));
+        assert!(!one.try_count_start() && one.ids.check().is_ok());
+        one.handshake(&start(work.path(), "2", 2));
     }
 
     #[test]
     fn damaged_file_is_detected() {
         let work = tempfile::tempdir().expect("a temporary directory");
         let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
-        one.meets(&two);
+        one.handshake(&two);
         let file = work.path().join("2").join(STORE_IDS);
         let whole = fs::read_to_string(&file).expect("the file");
         assert_eq!(whole.lines().count(), 3, "{whole}");

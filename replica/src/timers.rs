@@ -6,7 +6,7 @@
 /// without a message. If the leader's process is gone, it does not wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimers {
-    /// Between two heartbeats of the leader. An idle node wakes up once in this time.
+    /// The leader's heartbeat interval. An idle node wakes up once per interval.
     pub heartbeat_ms: u64,
     /// Shortest election timeout. A vote, with two fsyncs and a round trip, must end within it.
     pub min_election_ms: u64,

@@ -32,7 +32,7 @@ const SHOP_SCRIPT: &str = include_str!("../../../redpacket-app/shop.mjs");
 /// Exits with 0 only if payments went through the queue, and every payment arrived exactly once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  tercet-bench demo --keep                      the phone's page stays up: take part
+  tercet-bench demo --keep                      keep the cluster running, to try the app
   tercet-bench demo --json demo.json --secs 30 --seed 7")]
 pub(crate) struct Demo {
     /// Leave the cluster running at the end, with an example shop. The shop needs Node.js.
@@ -67,21 +67,21 @@ impl Demo {
     /// Prints the results. Returns whether payments went through the queue and all arrived once.
     pub(crate) async fn run(self) -> Result<bool, Error> {
         let seed = self.seed.unwrap_or_else(rand::random);
-        let path = self.dir.clone().unwrap_or_else(|| temporary(seed));
-        let folder = ClusterDir::create(&DirOption { path })?;
+        let path = self.dir.clone().unwrap_or_else(|| temporary_dir(seed));
+        let directory = ClusterDir::create(&DirOption { path })?;
         let result = tokio::select! {
-            result = Box::pin(run_on(&folder, self.secs, seed, self.keep)) => result,
+            result = Box::pin(run_on(&directory, self.secs, seed, self.keep)) => result,
             interrupted = interruption() => Err(interrupted),
         };
         let is_kept = self.keep && result.is_ok();
         // A cluster that was running before is not stopped.
         if !is_kept && !matches!(result, Err(Error::ClusterRunning { .. })) {
-            clean_up(&folder, self.dir.is_none()).await;
+            clean_up(&directory, self.dir.is_none()).await;
         }
         let (report, pages) = result?;
         output::out(&format!("\n{}", report.text()));
         if is_kept {
-            let dir = folder.path().display();
+            let dir = directory.path().display();
             output::out(&format!(
                 "\n{pages}\nThe cluster keeps running. Stop it with: tercet dev down --dir {dir}"
             ));
@@ -94,28 +94,29 @@ impl Demo {
 }
 
 /// A directory on a real disk: an fsync to a file system in memory has no effect.
-fn temporary(seed: u64) -> PathBuf {
+fn temporary_dir(seed: u64) -> PathBuf {
     let parent =
         std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
     parent.join(format!("tercet-demo-{}-{seed:016x}", std::process::id()))
 }
 
 /// Stops every server, and deletes the directory if the demo created it.
-async fn clean_up(folder: &ClusterDir, is_temporary: bool) {
-    match local::stop_all(folder).await {
+async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
+    match local::stop_all(directory).await {
         Ok(_) | Err(Error::NoCluster { .. }) => {}
         Err(error) => output::note(&format!("error: {error}")),
     }
     if is_temporary
-        && let Err(error) = fs::remove_dir_all(folder.path()).map_err(Error::on(folder.path()))
+        && let Err(error) =
+            fs::remove_dir_all(directory.path()).map_err(Error::on(directory.path()))
     {
         output::note(&format!("error: {error}"));
     }
 }
 
 /// Starts the example shop and returns its URL. The demo continues without it if that fails.
-async fn start_shop(folder: &ClusterDir) -> Option<String> {
-    let result = local::start_shop(folder, SHOP_SCRIPT).await;
+async fn start_shop(directory: &ClusterDir) -> Option<String> {
+    let result = local::start_shop(directory, SHOP_SCRIPT).await;
     if let Err(error) = &result {
         output::note(&format!("The shop did not start (it needs Node.js 18.17 or later): {error}"));
     }
@@ -135,16 +136,16 @@ fn pages(cluster: &ClusterFile, shop_url: Option<&str>) -> String {
 
 /// Returns the results, and the addresses of the web pages.
 async fn run_on(
-    folder: &ClusterDir,
+    directory: &ClusterDir,
     secs: u64,
     seed: u64,
     has_shop: bool,
 ) -> Result<(DemoReport, String), Error> {
     output::note("Starting three queue servers and three payment servers on this machine");
     let cluster =
-        local::up(folder, &LocalClusterOptions { app: true, ..LocalClusterOptions::default() })
+        local::up(directory, &LocalClusterOptions { app: true, ..LocalClusterOptions::default() })
             .await?;
-    let shop_url = if has_shop { start_shop(folder).await } else { None };
+    let shop_url = if has_shop { start_shop(directory).await } else { None };
     let pages = pages(&cluster, shop_url.as_deref());
     output::out(&pages);
     let faults = async {
@@ -154,15 +155,15 @@ async fn run_on(
             |text: &str| output::note(&format!("{:>3} s  {text}", start.elapsed().as_secs()));
         at(10).await;
         note("The leader of the queue is killed");
-        let queue = inject(LocalFault::KillQueue, folder, &cluster).await?;
+        let queue = inject(LocalFault::KillQueue, directory, &cluster).await?;
         note("It is running again");
         at(40).await;
         note("Half of the accounts accept no payments now: phones show \"waiting\"");
-        let paused = inject(LocalFault::PauseLedger, folder, &cluster).await?.outage;
+        let paused = inject(LocalFault::PauseLedger, directory, &cluster).await?.outage;
         note("They accept payments again: \"waiting\" becomes \"arrived\"");
         at(70).await;
         note("The leader of the ledger is killed");
-        let ledger = inject(LocalFault::KillLedger, folder, &cluster).await?;
+        let ledger = inject(LocalFault::KillLedger, directory, &cluster).await?;
         note("It is running again");
         at(100).await;
         Ok::<_, Error>((paused, [queue, ledger]))

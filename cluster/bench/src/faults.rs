@@ -21,7 +21,7 @@ use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, GROUPS, POLL_INTERVAL};
 use crate::packet_client::{Id, bytes};
 
 /// A killed server is restarted after this.
-const DOWN: Duration = Duration::from_secs(3);
+const RESTART_DELAY: Duration = Duration::from_secs(3);
 /// How long a ledger group accepts no writes.
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
 /// The group that is paused: the last one. The leader of the first one is killed.
@@ -29,11 +29,11 @@ const PAUSED_GROUP: u32 = GROUPS;
 /// Pause between two test writes.
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
-const MAX_TEST_WRITE: Duration = Duration::from_millis(300);
+const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Names or ids that are tried until one is placed in the first group.
-const MAX_PLACEMENTS: u32 = 64;
+const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
 /// Attempts at a pause. Each fails if the group's leader changes.
-const MAX_PAUSES: u32 = 5;
+const MAX_PAUSE_ATTEMPTS: u32 = 5;
 /// A paused group resumes automatically this long after the planned end of the pause.
 const RESUME_MARGIN: Duration = Duration::from_secs(3);
 
@@ -67,7 +67,7 @@ impl FromStr for LocalFault {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let fault = Self::ALL.iter().find(|(name, _)| *name == text).map(|(_, fault)| *fault);
         let names = || Self::ALL.map(|(name, _)| name).join(", ");
-        fault.ok_or_else(|| format!("unknown fault; there are {}", names()))
+        fault.ok_or_else(|| format!("unknown fault; use one of {}", names()))
     }
 }
 
@@ -85,24 +85,24 @@ pub(crate) struct FaultResult {
 /// Errors: the group has no leader, or a killed server does not start again.
 pub(crate) async fn inject(
     fault: LocalFault,
-    folder: &ClusterDir,
+    directory: &ClusterDir,
     cluster: &ClusterFile,
 ) -> Result<FaultResult, Error> {
     match fault {
         LocalFault::KillQueue => {
             let queue = TestQueue::create(cluster).await?;
-            let node = local::wait_for_leader(folder, &NodeSelector::Leader).await?;
+            let node = local::wait_for_leader(directory, &NodeSelector::Leader).await?;
             let (restarted, outage) =
-                longest_outage(async || queue.write().await, restart(folder, &node)).await;
+                longest_outage(async || queue.write().await, restart(directory, &node)).await;
             restarted?;
             queue.delete().await?;
             Ok(FaultResult { node: Some(node), outage })
         }
         LocalFault::KillLedger => {
             let account = TestAccount::open(cluster).await?;
-            let node = local::wait_for_leader(folder, &NodeSelector::LedgerLeader).await?;
+            let node = local::wait_for_leader(directory, &NodeSelector::LedgerLeader).await?;
             let (restarted, outage) =
-                longest_outage(async || account.write().await, restart(folder, &node)).await;
+                longest_outage(async || account.write().await, restart(directory, &node)).await;
             restarted?;
             Ok(FaultResult { node: Some(node), outage })
         }
@@ -113,19 +113,19 @@ pub(crate) async fn inject(
     }
 }
 
-async fn restart(folder: &ClusterDir, node: &str) -> Result<(), Error> {
-    match local::kill_node(folder, node, Signal::KILL).await {
+async fn restart(directory: &ClusterDir, node: &str) -> Result<(), Error> {
+    match local::kill_node(directory, node, Signal::KILL).await {
         // The disk may delay the end of the process. The restart waits for it.
         Ok(()) | Err(Error::NodeStillExiting { .. }) => {}
         Err(error) => return Err(error),
     }
-    sleep(DOWN).await;
-    local::start_killed(folder, node).await.map(drop)
+    sleep(RESTART_DELAY).await;
+    local::start_killed(directory, node).await.map(drop)
 }
 
 /// Pauses the writes of a ledger group, as a backup does. Returns how long that was.
 async fn pause_ledger_group(cluster: &ClusterFile) -> Result<Duration, Error> {
-    for _ in 1..MAX_PAUSES {
+    for _ in 1..MAX_PAUSE_ATTEMPTS {
         match pause_once(cluster).await {
             Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_INTERVAL * 20).await,
             ended => return ended,
@@ -149,21 +149,21 @@ async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
     let resumed =
         resumed.map_err(|status| Error::call("resume a ledger group")(status.message()))?;
     if resumed.into_inner().index != paused.into_inner().index {
-        return Err(Error::call("pause a ledger group")("it accepted writes all the same"));
+        return Err(Error::call("pause a ledger group")("it accepted writes during the pause"));
     }
     Ok(begun.elapsed())
 }
 
-/// Repeats a write until `meanwhile` ends. Returns the longest time in which no write succeeded.
+/// Repeats a write until `fault_task` ends. Returns the longest time in which no write succeeded.
 pub(crate) async fn longest_outage<T>(
     write: impl AsyncFn() -> bool,
-    meanwhile: impl Future<Output = T>,
+    fault_task: impl Future<Output = T>,
 ) -> (T, Duration) {
-    let mut meanwhile = std::pin::pin!(meanwhile);
+    let mut fault_task = std::pin::pin!(fault_task);
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
     loop {
         tokio::select! {
-            ended = &mut meanwhile => return (ended, longest.max(last.elapsed())),
+            ended = &mut fault_task => return (ended, longest.max(last.elapsed())),
             is_written = write() => if is_written {
                 longest = longest.max(last.elapsed());
                 last = Instant::now();
@@ -183,7 +183,7 @@ impl TestQueue {
     async fn create(cluster: &ClusterFile) -> Result<Self, Error> {
         let config = connection::client_config(cluster.addresses(NodeKind::Queue));
         let client = Client::new(config).map_err(Error::call("queue"))?;
-        for number in 0..MAX_PLACEMENTS {
+        for number in 0..MAX_PLACEMENT_ATTEMPTS {
             let name = format!("demo-{number}");
             let created = client.create_queue(&name, QueueAttributes::default()).await;
             if created.map_err(Error::call("create queue"))?.group == FIRST_GROUP {
@@ -196,7 +196,7 @@ impl TestQueue {
 
     async fn write(&self) -> bool {
         let message = NewMessage { body: b"test".to_vec().into(), ..NewMessage::default() };
-        self.client.with_timeout(MAX_TEST_WRITE).send(&self.name, vec![message]).await.is_ok()
+        self.client.with_timeout(TEST_WRITE_TIMEOUT).send(&self.name, vec![message]).await.is_ok()
     }
 
     async fn delete(&self) -> Result<(), Error> {
@@ -214,7 +214,7 @@ impl TestAccount {
     /// Opens an account. Errors: none was placed in the first group.
     pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
         let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
-        for _ in 0..MAX_PLACEMENTS {
+        for _ in 0..MAX_PLACEMENT_ATTEMPTS {
             let account: Id = rand::random();
             let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
                 let kind = AccountKind::User.into();

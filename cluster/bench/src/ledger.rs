@@ -26,7 +26,7 @@ use crate::limits::{CALL_TIMEOUT, FIRST_GROUP, POLL_INTERVAL};
 use crate::settings::LoadSettings;
 
 /// Accounts that are opened at the same time.
-const OPENED_TOGETHER: usize = 1_024;
+const CONCURRENT_OPENS: usize = 1_024;
 /// Random ids that are tried per account until each group has enough.
 const IDS_PER_ACCOUNT: usize = 64;
 /// The group that is paid with `--across`.
@@ -36,7 +36,7 @@ const FUND_FEN: i64 = 1_000_000_000_000;
 /// Phases of `--transfers`.
 const GROWTH_PHASES: u64 = 20;
 /// Transfers between groups arrive within this time.
-const MAX_ARRIVAL: Duration = Duration::from_secs(120);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Transfer money between accounts, then to a single account.
 ///
@@ -180,7 +180,7 @@ impl LedgerBenchmark {
         };
         let ids = (0..IDS_PER_ACCOUNT.saturating_mul(count)).map(|_| rand::random::<Id>());
         // With two groups, every second account is in the right one.
-        let together = OPENED_TOGETHER.min(count.saturating_mul(2));
+        let together = CONCURRENT_OPENS.min(count.saturating_mul(2));
         let mut opened = futures::stream::iter(ids.map(open)).buffer_unordered(together);
         let (mut payers, mut payees) = (Vec::new(), Vec::new());
         while payers.len() < count || (self.across && payees.len() < count) {
@@ -207,7 +207,7 @@ impl LedgerBenchmark {
 
 /// Waits until no payment is on its way to another group.
 async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
-    let deadline = Instant::now() + MAX_ARRIVAL;
+    let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     while Instant::now() < deadline {
         let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
         // The leader of the paying group has the newest state of its outbox.
@@ -223,7 +223,7 @@ async fn wait_until_arrived(cluster: &ClusterFile) -> Result<(), Error> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Error::Other("payments between groups do not arrive".to_owned()))
+    Err(Error::Other("payments between groups did not arrive in time".to_owned()))
 }
 
 /// Opens an account. Returns its group.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
-/// Calls in flight per client in an open loop, and calls that are due and wait for their start.
+/// Calls in flight per client in an open loop. Also the capacity of the queue of due calls.
 const OPEN_LOOP_IN_FLIGHT: usize = 8192;
 /// A rate below this counts as this. Units: calls per second.
 const MIN_RATE: f64 = 0.1;

@@ -42,7 +42,7 @@ pub struct MessageLog {
 pub struct MessageSummary {
     /// Messages sent.
     pub sent: u64,
-    /// Sends that the queue confirmed.
+    /// Sends that the queue confirmed. For acknowledgements by consumers see `consumed`.
     pub acknowledged: u64,
     /// Sends without a reply.
     pub unknown: u64,
@@ -97,8 +97,8 @@ impl MessageLog {
     pub(crate) fn confirm(&mut self, numbers: impl Iterator<Item = u64>, ids: &[u64]) {
         self.update_gap();
         self.last_confirm = Instant::now();
-        for (place, number) in numbers.enumerate() {
-            self.check_id(number, ids.get(place).copied().unwrap_or(0));
+        for (index, number) in numbers.enumerate() {
+            self.check_id(number, ids.get(index).copied().unwrap_or(0));
             let Some(message) = self.get(number) else { continue };
             if !std::mem::replace(&mut message.is_confirmed, true) {
                 let is_outstanding = !message.is_acknowledged && !message.may_be_acknowledged;

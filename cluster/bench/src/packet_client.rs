@@ -35,9 +35,9 @@ pub(crate) struct PacketOffer {
     pub(crate) kind: PacketKind,
     /// Its members may open the packet.
     pub(crate) chat: Id,
-    /// Fen in it.
+    /// The total amount. Units: fen.
     pub(crate) total_fen: i64,
-    /// Its shares.
+    /// The number of shares.
     pub(crate) shares: u32,
     /// How long it can be opened; 0 = 24 hours.
     pub(crate) lifetime_ms: u64,
@@ -58,7 +58,8 @@ impl PacketClient {
         Ok(Self { endpoints: app_endpoints(addresses, 0)?, timeout, tokens: Arc::default() })
     }
 
-    /// Another client for the same users, with connections of its own.
+    /// Another client for the same users, with connections of its own. Its calls start at the
+    /// node with index `first`.
     pub(crate) fn with_timeout(&self, first: usize, timeout: Duration) -> Result<Self, Error> {
         let endpoints = reconnect(&self.endpoints, first)?;
         Ok(Self { endpoints, timeout, tokens: Arc::clone(&self.tokens) })
@@ -93,7 +94,7 @@ impl PacketClient {
         let request =
             CreateChatRequest { chat: bytes(chat), name: name.to_owned(), owner: bytes(owner) };
         let created = self.endpoints.call(self.timeout, |channel| {
-            let request = self.signed(owner, request.clone());
+            let request = self.with_session(owner, request.clone());
             async move { RedPacketClient::new(channel).create_chat(request).await }
         });
         created.await.map(drop)
@@ -103,7 +104,7 @@ impl PacketClient {
     pub(crate) async fn join_chat(&self, chat: Id, user: Id) -> Result<(), CallError> {
         let joined = self.endpoints.call(self.timeout, |channel| {
             let request =
-                self.signed(user, JoinChatRequest { chat: bytes(chat), user: bytes(user) });
+                self.with_session(user, JoinChatRequest { chat: bytes(chat), user: bytes(user) });
             async move { RedPacketClient::new(channel).join_chat(request).await }
         });
         joined.await.map(drop)
@@ -123,7 +124,7 @@ impl PacketClient {
             ..SendPacketRequest::default()
         };
         let sent = self.endpoints.call(self.timeout, |channel| {
-            let request = self.signed(offer.sender, request.clone());
+            let request = self.with_session(offer.sender, request.clone());
             async move { RedPacketClient::new(channel).send_packet(request).await }
         });
         let packet = sent.await?.packet;
@@ -136,7 +137,7 @@ impl PacketClient {
         let opened = self.endpoints.call(self.timeout, |channel| {
             let request =
                 OpenRequest { user: bytes(user), packet: bytes(packet), password: String::new() };
-            let request = self.signed(user, request);
+            let request = self.with_session(user, request);
             async move { RedPacketClient::new(channel).open(request).await }
         });
         opened.await?.claim.ok_or_else(|| unknown("the reply to an open has no claim"))
@@ -146,7 +147,7 @@ impl PacketClient {
     pub(crate) async fn grab(&self, user: Id, packet: Id) -> Result<u32, CallError> {
         let grabbed = self.endpoints.call(self.timeout, |channel| {
             let request =
-                self.signed(user, GrabRequest { user: bytes(user), packet: bytes(packet) });
+                self.with_session(user, GrabRequest { user: bytes(user), packet: bytes(packet) });
             async move { RedPacketClient::new(channel).grab(request).await }
         });
         grabbed.await.map(|reply| reply.shares_left)
@@ -155,8 +156,8 @@ impl PacketClient {
     /// A packet with its claims.
     pub(crate) async fn packet(&self, user: Id, packet: Id) -> Result<GetPacketReply, CallError> {
         let shown = self.endpoints.call(self.timeout, |channel| {
-            let request =
-                self.signed(user, GetPacketRequest { user: bytes(user), packet: bytes(packet) });
+            let request = self
+                .with_session(user, GetPacketRequest { user: bytes(user), packet: bytes(packet) });
             async move { RedPacketClient::new(channel).get_packet(request).await }
         });
         shown.await
@@ -166,7 +167,7 @@ impl PacketClient {
     pub(crate) async fn received(&self, user: Id) -> Result<(), CallError> {
         let listed = self.endpoints.call(self.timeout, |channel| {
             let request = ListReceivedRequest { user: bytes(user), ..Default::default() };
-            let request = self.signed(user, request);
+            let request = self.with_session(user, request);
             async move { RedPacketClient::new(channel).list_received(request).await }
         });
         listed.await.map(drop)
@@ -179,7 +180,7 @@ impl PacketClient {
             let page = self.endpoints.call(self.timeout, |channel| {
                 let request =
                     StatementRequest { user: bytes(user), cursor, limit: STATEMENT_PAGE_LINES };
-                let request = self.signed(user, request);
+                let request = self.with_session(user, request);
                 async move { RedPacketClient::new(channel).statement(request).await }
             });
             let page = page.await?;
@@ -192,7 +193,7 @@ impl PacketClient {
     }
 
     /// A request in a user's session.
-    fn signed<T>(&self, user: Id, message: T) -> Request<T> {
+    fn with_session<T>(&self, user: Id, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = self.tokens.lock().get(&user) {
             request.metadata_mut().insert("authorization", token.clone());

@@ -22,14 +22,14 @@ use crate::recorder::{PhaseResult, Recorder};
 const HEAD_BYTES: usize = 16;
 /// Connections and caches are warm after this. It is not measured.
 const WARM_UP: Duration = Duration::from_millis(1500);
-/// Messages that a consumer may hold at least.
+/// The lower bound of a consumer's prefetch count.
 const MIN_PREFETCH: usize = 256;
 /// Pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// Pause between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Consumers that receive nothing for this time stop waiting for messages.
-const MAX_IDLE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to the queue under test, by the system's own client.
 pub trait QueueClient: Send + Sync + 'static {
@@ -166,7 +166,7 @@ impl<C: QueueClient> QueueLoad<C> {
     pub async fn drain(&self, name: &str) -> PhaseResult {
         let (phase, costs) = (self.phase(false), CostMeasurement::start(&self.servers));
         let consumers = self.start_consumers(&phase);
-        self.wait_until_drained(&phase, MAX_IDLE).await;
+        self.wait_until_drained(&phase, IDLE_TIMEOUT).await;
         let mut result = phase.recorder.result(name);
         result.costs = costs.finish(result.operations);
         phase.stop(consumers).await;

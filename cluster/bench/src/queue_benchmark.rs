@@ -17,7 +17,7 @@ use crate::settings::LoadSettings;
 /// The longest delay of the messages of `--delayed`.
 const MAX_DELAY: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The consumers of a phase end after this time without a message.
-const MAX_IDLE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Send messages, receive them, then do both at the same time.
 ///
@@ -95,7 +95,7 @@ impl QueueBenchmark {
         if self.backlog.is_some() {
             return Ok(is_sent && is_received);
         }
-        let (both, _) = load.end_to_end(sleep(self.load.duration()), MAX_IDLE).await;
+        let (both, _) = load.end_to_end(sleep(self.load.duration()), IDLE_TIMEOUT).await;
         Ok(self.load.print(&both) && is_sent && is_received)
     }
 }

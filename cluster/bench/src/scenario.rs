@@ -42,15 +42,15 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_IN_FLIGHT: usize = 50_000;
 /// Out of this many requests, one sends a packet, and three open one; the others look at packets.
 /// Source: the published mix of WeChat's New Year's Eves.
-const MIX: u32 = 94;
-/// Opens per second at the peak must reach this part of those before.
+const REQUEST_MIX_TOTAL: u32 = 94;
+/// The lowest acceptable ratio of opens per second at the peak to those in the steady stage.
 const MIN_OVERLOAD_RATIO: f64 = 0.9;
 
 /// The popular packet: the largest that the API allows, in the largest chat.
 const POPULAR_SHARES: u32 = 100;
 const POPULAR_FEN: i64 = 100_000;
 const POPULAR_MEMBERS: usize = 500;
-/// Requests for it in flight.
+/// Concurrent requests for the popular packet.
 const POPULAR_IN_FLIGHT: usize = 1024;
 
 /// Let simulated users send and open red packets at a rate that rises beyond the capacity.
@@ -138,8 +138,8 @@ impl Scenario {
     /// Runs the scenario. A server that was killed runs again when this returns, also after an
     /// error.
     pub(crate) async fn run(self) -> Result<bool, Error> {
-        let folder = ClusterDir::open(&self.dir)?;
-        let cluster = folder.cluster()?;
+        let directory = ClusterDir::open(&self.dir)?;
+        let cluster = directory.cluster()?;
         let mut rng = StdRng::seed_from_u64(self.seed.unwrap_or_else(rand::random));
         let count = usize::try_from(self.users).unwrap_or(usize::MAX);
         let size = (count.div_ceil(USERS_PER_CHAT), USERS_PER_CHAT);
@@ -162,7 +162,7 @@ impl Scenario {
             stop.send_replace(true);
             result
         };
-        let (result, fault) = tokio::join!(load, self.inject_fault(&folder, &cluster, stopped));
+        let (result, fault) = tokio::join!(load, self.inject_fault(&directory, &cluster, stopped));
         let fault = fault?;
         self.report(&result?, fault.as_ref())
     }
@@ -179,7 +179,7 @@ impl Scenario {
     /// works again.
     async fn inject_fault(
         &self,
-        folder: &ClusterDir,
+        directory: &ClusterDir,
         cluster: &ClusterFile,
         mut stopped: watch::Receiver<bool>,
     ) -> Result<Option<FaultResult>, Error> {
@@ -189,7 +189,7 @@ impl Scenario {
             return Ok(None);
         }
         output::note(&format!("Fault: {}", fault.name()));
-        let result = inject(fault, folder, cluster).await?;
+        let result = inject(fault, directory, cluster).await?;
         output::note("The fault is over");
         Ok(Some(result))
     }
@@ -221,14 +221,14 @@ impl Scenario {
             sleep(profile.duration).await;
             stop.store(true, Ordering::Relaxed);
         };
-        let hot = async {
+        let popular_load = async {
             sleep(profile.span(RECOVERY).0).await;
             match &popular {
                 Some(popular) => popular.request(users, self.hot_requests).await,
                 None => Ok(Vec::new()),
             }
         };
-        let ((), (), popular_errors) = tokio::join!(load, timer, hot);
+        let ((), (), popular_errors) = tokio::join!(load, timer, popular_load);
         output::note("The load has ended. Checking every account");
         let payments = users.check(cluster).await?;
         let stages = results(&profile, &recorders);
@@ -274,7 +274,7 @@ struct ScenarioResult {
 
 /// The next request, and the index of its kind.
 fn next_action(users: &SimulatedUsers, rng: &mut StdRng) -> (usize, UserAction) {
-    let action = match rng.random_range(0..MIX) {
+    let action = match rng.random_range(0..REQUEST_MIX_TOTAL) {
         0 => users.send_action(rng),
         1..=3 => users.open_action(rng),
         _ => users.look_action(rng),

@@ -39,11 +39,11 @@ impl Simulate {
     /// built.
     pub(crate) fn run(&self) -> Result<bool, Error> {
         let own = std::env::current_exe()
-            .map_err(|source| Error::Io { what: "the own binary".to_owned(), source })?;
-        let folder = own.with_file_name("deps");
-        let program = newest(&folder).ok_or_else(|| {
+            .map_err(|source| Error::Io { what: "path of this program".to_owned(), source })?;
+        let directory = own.with_file_name("deps");
+        let program = newest(&directory).ok_or_else(|| {
             let build = "build it with cargo test --release --workspace --test simulation --no-run";
-            Error::Other(format!("no simulation in {}: {build}", folder.display()))
+            Error::Other(format!("no simulation in {}: {build}", directory.display()))
         })?;
         output::note(&format!("running {}", program.display()));
         let mut is_ok = true;
@@ -63,8 +63,8 @@ impl Simulate {
 }
 
 /// The simulation that was built last.
-fn newest(folder: &Path) -> Option<PathBuf> {
-    let files = std::fs::read_dir(folder).ok()?.filter_map(Result::ok);
+fn newest(directory: &Path) -> Option<PathBuf> {
+    let files = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
     let programs = files.filter(|file| {
         let name = file.file_name();
         let hash = name.to_str().and_then(|name| name.strip_prefix(PROGRAM));
@@ -81,11 +81,11 @@ mod tests {
 
     #[test]
     fn newest_program_is_found_among_other_files() {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        assert_eq!(newest(folder.path()), None);
+        let directory = tempfile::tempdir().expect("a temporary directory can be made");
+        assert_eq!(newest(directory.path()), None);
         for name in ["simulation-1.d", "other-2", "simulation-3"] {
-            std::fs::write(folder.path().join(name), "").expect("a file can be written");
+            std::fs::write(directory.path().join(name), "").expect("a file can be written");
         }
-        assert_eq!(newest(folder.path()), Some(folder.path().join("simulation-3")));
+        assert_eq!(newest(directory.path()), Some(directory.path().join("simulation-3")));
     }
 }

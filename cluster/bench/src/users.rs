@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{CALL_TIMEOUT, MAX_SETTLE, READY_TIMEOUT, USER_CALLS};
+use crate::limits::{CALL_TIMEOUT, CONCURRENT_USER_CALLS, READY_TIMEOUT, SETTLE_TIMEOUT};
 use crate::packet_client::{Id, PacketClient, PacketOffer, hex};
 use crate::payments::PaymentResults;
 use crate::reference_model::{ReferenceModel, StatementDifferences};
@@ -81,8 +81,8 @@ pub(crate) struct SimulatedUsers {
 }
 
 impl SimulatedUsers {
-    /// Registers users with an opening balance, and creates their chats. `connections` limits each
-    /// call of a user to `call_timeout`.
+    /// Registers users with an opening balance, and creates their chats. The users share
+    /// `connections` clients, and each of their calls times out after `call_timeout`.
     pub(crate) async fn register(
         cluster: &ClusterFile,
         (chats, users_per_chat): (usize, usize),
@@ -116,12 +116,12 @@ impl SimulatedUsers {
             self.model.lock().add_user(*user, BALANCE_FEN);
             Ok::<_, CallError>(())
         });
-        registered.buffer_unordered(USER_CALLS).try_collect::<()>().await?;
+        registered.buffer_unordered(CONCURRENT_USER_CALLS).try_collect::<()>().await?;
         let created =
             stream::iter(self.chats.iter().enumerate()).map(|(number, chat)| async move {
                 create_chat(client, &format!("Chat {}", number + 1), chat).await
             });
-        created.buffer_unordered(USER_CALLS).try_collect().await
+        created.buffer_unordered(CONCURRENT_USER_CALLS).try_collect().await
     }
 
     /// A random user.
@@ -159,8 +159,7 @@ impl SimulatedUsers {
         UserAction::Send { offer, chat: Arc::clone(chat), openers }
     }
 
-    /// Opens the newest packet that a user has not opened yet; without one, looks at another
-    /// packet.
+    /// Opens the newest packet that a user has not opened yet. Falls back to [`Self::look_action`].
     pub(crate) fn open_action(&self, rng: &mut StdRng) -> UserAction {
         let next = self.unopened.lock().pop();
         match next {
@@ -268,7 +267,8 @@ impl SimulatedUsers {
             let client = &client;
             async move { (user, packet, client.open(user, packet).await) }
         });
-        for (user, packet, opened) in opened.buffer_unordered(USER_CALLS).collect::<Vec<_>>().await
+        for (user, packet, opened) in
+            opened.buffer_unordered(CONCURRENT_USER_CALLS).collect::<Vec<_>>().await
         {
             match opened {
                 Ok(claim) => self.model.lock().add_share(user, packet, &claim),
@@ -282,14 +282,14 @@ impl SimulatedUsers {
             }
         }
         let model = self.model.lock().clone();
-        let deadline = Instant::now() + MAX_SETTLE;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         let mut users: Vec<Id> = model.users().collect();
         while !users.is_empty() {
             let checks = stream::iter(std::mem::take(&mut users)).map(|user| {
                 let (client, model) = (&client, &model);
                 async move { (user, check_user(client, model, user).await) }
             });
-            let checked: Vec<_> = checks.buffer_unordered(USER_CALLS).collect().await;
+            let checked: Vec<_> = checks.buffer_unordered(CONCURRENT_USER_CALLS).collect().await;
             for (user, found) in checked {
                 if found.missing.is_empty() || Instant::now() >= deadline {
                     differences.add(found);

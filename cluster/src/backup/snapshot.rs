@@ -75,8 +75,8 @@ async fn attempt(
         futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
     let mut groups = group_sources(BackupKind::Queue, cluster, &queue, older)?;
     groups.extend(group_sources(BackupKind::App, cluster, &app, older)?);
-    // Connecting takes longer than the pause. Each copy has its own connection, because the copies
-    // are read one after another.
+    // Connects before the pause, to keep it short. Each copy has its own connection, because the
+    // copies are read one after another.
     let connect = |entry: &NodeEntry| {
         let address = entry.grpc.clone();
         async move { connection::connected(&address).await.map(BackupsClient::new) }
@@ -84,7 +84,7 @@ async fn attempt(
     let mut leaders = try_join_all(groups.iter().map(|group| connect(group.leader))).await?;
     let sources = try_join_all(groups.iter().map(|group| connect(group.source))).await?;
     let known = |group: &GroupSource<'_>| {
-        older.map(|older| older.known(group.kind, group.group)).unwrap_or_default()
+        older.map(|older| older.known_chunks(group.kind, group.group)).unwrap_or_default()
     };
     let known: Vec<_> = groups.iter().map(known).collect();
 
@@ -170,8 +170,8 @@ fn group_sources<'a>(
         let no_leader = || Error::call(&format!("{kind} group {group}"))("it has no leader");
         let leader = admin::leader_of(views, group).ok_or_else(no_leader)?;
         let leader = entry(&leader).ok_or_else(no_leader)?;
-        let before = older.and_then(|older| older.node(kind, group));
-        let source = source_node(views, group, before).and_then(entry).unwrap_or(leader);
+        let previous_node = older.and_then(|older| older.node(kind, group));
+        let source = source_node(views, group, previous_node).and_then(entry).unwrap_or(leader);
         Ok(GroupSource { kind, group, leader, source })
     };
     groups.into_iter().map(source).collect()
@@ -185,15 +185,19 @@ fn replicas(views: &[NodeView]) -> impl Iterator<Item = (&str, u32, Role)> {
     })
 }
 
-/// The node to copy from: that of the older backup, because most files are the same,
-/// else a follower, because a replica applies nothing while it is copied.
-fn source_node<'a>(views: &'a [NodeView], group: u32, before: Option<&str>) -> Option<&'a str> {
-    let find = |is_right: &dyn Fn(&str, Role) -> bool| {
-        let found = replicas(views).find(|(node, id, role)| *id == group && is_right(node, *role));
+/// The node to copy from. The source of the older backup is preferred, because most of its files
+/// are unchanged. Otherwise a follower, because a replica applies nothing while it is copied.
+fn source_node<'a>(
+    views: &'a [NodeView],
+    group: u32,
+    previous_node: Option<&str>,
+) -> Option<&'a str> {
+    let find = |is_match: &dyn Fn(&str, Role) -> bool| {
+        let found = replicas(views).find(|(node, id, role)| *id == group && is_match(node, *role));
         found.map(|(node, _, _)| node)
     };
     let can_serve = |role| matches!(role, Role::Follower | Role::Leader);
-    let same = find(&|node, role| Some(node) == before && can_serve(role));
+    let same = find(&|node, role| Some(node) == previous_node && can_serve(role));
     same.or_else(|| find(&|_, role| role == Role::Follower))
 }
 
@@ -211,7 +215,7 @@ mod tests {
             view("5", Role::Learner, 9),
         ];
         views.push(NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) });
-        for (group, before, expected) in [
+        for (group, previous_node, expected) in [
             (1, None, Some("2")),
             (1, Some("3"), Some("3")),
             (1, Some("1"), Some("1")),
@@ -219,7 +223,11 @@ mod tests {
             (1, Some("5"), Some("2")),
             (2, None, None),
         ] {
-            assert_eq!(source_node(&views, group, before), expected, "{group} {before:?}");
+            assert_eq!(
+                source_node(&views, group, previous_node),
+                expected,
+                "{group} {previous_node:?}"
+            );
         }
     }
 }

@@ -43,17 +43,17 @@ impl OlderBackup {
     fn group(&self, kind: BackupKind, group: u32) -> Option<&BackupGroup> {
         let Manifest { queue, app } = &self.backup.manifest;
         let groups = if kind == BackupKind::Queue { queue } else { app };
-        groups.iter().find(|before| before.group == group)
+        groups.iter().find(|entry| entry.group == group)
     }
 
     /// The node from which a group was copied.
     pub(super) fn node(&self, kind: BackupKind, group: u32) -> Option<&str> {
-        self.group(kind, group).map(|before| before.node.as_str())
+        self.group(kind, group).map(|entry| entry.node.as_str())
     }
 
     /// Checksums of the chunks of a group, up to a limit. The others are copied again.
-    pub(super) fn known(&self, kind: BackupKind, group: u32) -> Vec<Bytes> {
-        let files = self.group(kind, group).into_iter().flat_map(|before| &before.files);
+    pub(super) fn known_chunks(&self, kind: BackupKind, group: u32) -> Vec<Bytes> {
+        let files = self.group(kind, group).into_iter().flat_map(|entry| &entry.files);
         let names: BTreeSet<&str> =
             files.flat_map(|file| &file.chunks).map(|chunk| chunk.sha256.as_str()).collect();
         let valid = names.into_iter().filter(|name| self.valid.contains(*name));
@@ -61,7 +61,7 @@ impl OlderBackup {
     }
 }
 
-/// A copy of a group that has begun and is not read yet.
+/// The open backup stream of one group. Its files have not been read yet.
 pub(super) struct GroupCopy {
     pub(super) kind: BackupKind,
     pub(super) group: u32,
@@ -174,7 +174,7 @@ impl Drop for Store {
         }
         if let Err(error) = fs::remove_dir_all(&self.directory) {
             let directory = self.directory.display();
-            note(&format!("delete the incomplete backup in {directory}: {error}"));
+            note(&format!("cannot delete the incomplete backup in {directory}: {error}"));
         }
     }
 }

@@ -22,9 +22,9 @@ pub(super) const CERTIFICATE_DAYS: u32 = 365;
 const AUTHORITY_KEY_FILE: &str = "ca.key";
 /// The names in a certificate, one per line. Renewals read them.
 pub(super) const NAMES_FILE: &str = "names";
-/// Certificates are valid from this time before now, because clocks differ.
+/// Certificates are backdated by this much, because clocks differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// Bytes of its key in the name of an authority.
+/// Bytes of the public key that an authority's name includes.
 const KEY_ID_BYTES: usize = 8;
 
 /// Whether a directory holds an authority, and not the remains of an interrupted `init`.

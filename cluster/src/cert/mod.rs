@@ -79,7 +79,7 @@ pub(crate) enum CertCommand {
     /// Show when the certificates of all nodes expire. Exits with 1 if one expires soon.
     #[command(after_help = "Example: tercet cert status --within 60d")]
     Status {
-        /// What counts as soon.
+        /// Exit with 1 if a certificate expires within this time.
         #[arg(long, default_value = "30d", value_name = "DURATION")]
         #[arg(value_parser = |text: &str| days(text, u32::MAX))]
         within: u32,

@@ -1,5 +1,5 @@
-//! `tercet ledger`: the audit, and credits in suspense: money that its account could not take
-//! because it is closed, full or unknown.
+//! `tercet ledger`: the audit, and credits in suspense: money that could not be booked because the
+//! account is closed, full or unknown.
 
 mod client;
 
@@ -17,8 +17,7 @@ use crate::error::Error;
 use crate::output::Record;
 use crate::target::CommonOptions;
 
-/// Credits of one page.
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 /// High bits of the ids of retries: "parked" in ASCII.
 const RETRY_IDS: u128 = 0x7061_726b_6564 << 80;
 
@@ -28,7 +27,7 @@ pub(crate) enum LedgerCommand {
     /// Check the invariants of the money; same as `tercet audit`.
     #[command(after_help = "Example: tercet ledger audit")]
     Audit,
-    /// Credits that their accounts could not take.
+    /// Credits that could not be booked to their accounts.
     #[command(subcommand)]
     Suspense(SuspenseCommand),
 }
@@ -103,7 +102,7 @@ async fn suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     for group in ledger_groups(cluster).await? {
         let mut after = 0;
         loop {
-            let request = ListSuspenseItemsRequest { group, after, limit: PAGE };
+            let request = ListSuspenseItemsRequest { group, after, limit: PAGE_SIZE };
             let page = ledger.call("suspense list", &request, |mut client, request| async move {
                 client.list_suspense_items(request).await
             });

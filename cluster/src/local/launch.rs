@@ -144,7 +144,7 @@ fn arguments(
 /// The server's binary, in the directory of this one.
 pub(crate) fn binary(kind: NodeKind) -> Result<PathBuf, Error> {
     let own = std::env::current_exe()
-        .map_err(|source| Error::Io { what: "own binary".to_owned(), source })?;
+        .map_err(|source| Error::Io { what: "path of this program".to_owned(), source })?;
     let path = own.with_file_name(kind.binary());
     if path.is_file() {
         return Ok(path);

@@ -26,7 +26,7 @@ use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::{
-    FIRST_GROUP, GROUPS, KILLED_TIMEOUT, MAX_NODES, NODES_DEFAULT, POLL_INTERVAL, READY_TIMEOUT,
+    DEFAULT_NODES, FIRST_GROUP, GROUPS, KILL_TIMEOUT, MAX_NODES, POLL_INTERVAL, READY_TIMEOUT,
 };
 
 /// Size and addresses of a local cluster.
@@ -101,7 +101,7 @@ pub async fn up(
 fn add_missing(cluster: &mut ClusterFile, options: &LocalClusterOptions) -> Result<(), Error> {
     let existing = u64::try_from(cluster.queue.len()).unwrap_or(u64::MAX);
     let is_new = existing == 0;
-    let nodes = options.nodes.unwrap_or(if is_new { NODES_DEFAULT } else { existing });
+    let nodes = options.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { existing });
     let groups = cluster.queue_groups.unwrap_or(GROUPS);
     let adds_app = options.app && cluster.app.is_empty();
     let changes = [
@@ -111,7 +111,9 @@ fn add_missing(cluster: &mut ClusterFile, options: &LocalClusterOptions) -> Resu
     ];
     if let Some((_, what)) = changes.iter().find(|(is_changed, _)| *is_changed && !is_new) {
         let next = "use another --dir for a new cluster";
-        return Err(Error::Other(format!("the cluster keeps its {what}; {next}")));
+        return Err(Error::Other(format!(
+            "the {what} of an existing cluster cannot change; {next}"
+        )));
     }
     let count = usize::try_from(nodes).unwrap_or(usize::MAX);
     let ports = if is_new { 3 * count } else { 0 } + if adds_app { 2 * count } else { 0 };
@@ -157,19 +159,19 @@ pub(crate) async fn kill(
     Ok(node)
 }
 
-/// As [`kill`], for the node of a name.
+/// As [`kill`], for a node given by name.
 pub async fn kill_node(directory: &ClusterDir, name: &str, signal: Signal) -> Result<(), Error> {
     let cluster = directory.cluster()?;
     let (kind, entry) = cluster.find(name)?;
     let process = Process::of(directory, kind, entry);
     process.signal(signal)?;
-    if signal == Signal::KILL && !process.has_ended(KILLED_TIMEOUT).await {
+    if signal == Signal::KILL && !process.wait_for_exit(KILL_TIMEOUT).await {
         return Err(Error::NodeStillExiting { node: entry.node.clone(), pid: entry.pid });
     }
     Ok(())
 }
 
-/// The name of the target now. Errors: its group has no leader.
+/// The name of the node that the selector currently matches. Errors: its group has no leader.
 async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String, Error> {
     let (kind, group) = match target {
         NodeSelector::Node(name) => return Ok(name.clone()),
@@ -209,7 +211,7 @@ pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntr
             return Err(Error::NodeRunning { node: entry.node, pid: entry.pid });
         }
         // A process that was killed a moment ago can still hold its data and ports.
-        if !process.has_ended(KILLED_TIMEOUT).await {
+        if !process.wait_for_exit(KILL_TIMEOUT).await {
             return Err(Error::NodeStillExiting { node: entry.node, pid: entry.pid });
         }
         let pid = launch::launch(directory, &cluster, kind, &entry)?;
@@ -280,7 +282,7 @@ fn running<'a>(
     cluster: &'a ClusterFile,
     kind: Option<NodeKind>,
 ) -> impl Iterator<Item = (Process, &'a NodeEntry)> + 'a {
-    let nodes = cluster.nodes().filter(move |(of, _)| kind.is_none_or(|kind| kind == *of));
+    let nodes = cluster.nodes().filter(move |(own, _)| kind.is_none_or(|kind| kind == *own));
     let processes = nodes.map(|(kind, entry)| (Process::of(directory, kind, entry), entry));
     processes.filter(|(process, _)| process.is_running())
 }
@@ -294,7 +296,7 @@ pub(crate) async fn start_new_node(
     let (entry, groups) = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
-        let groups = groups(&cluster, kind);
+        let groups = group_count(&cluster, kind);
         let prefix = if kind == NodeKind::App { "a" } else { "" };
         // The data of a former node may still exist, so its number is not used again.
         let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
@@ -332,7 +334,7 @@ pub(crate) async fn start_new_node(
 }
 
 /// The number of groups that a node of a kind opens.
-fn groups(cluster: &ClusterFile, kind: NodeKind) -> usize {
+fn group_count(cluster: &ClusterFile, kind: NodeKind) -> usize {
     let groups = match kind {
         // The queue groups and the directory.
         NodeKind::Queue => cluster.queue_groups.unwrap_or(GROUPS) + 1,
@@ -417,7 +419,7 @@ mod tests {
     fn an_extra_node_opens_all_groups() {
         for (queue_groups, expected) in [(None, 3), (Some(1), 2), (Some(5), 6)] {
             let cluster = ClusterFile { queue_groups, ..ClusterFile::default() };
-            let groups = [NodeKind::Queue, NodeKind::App].map(|kind| groups(&cluster, kind));
+            let groups = [NodeKind::Queue, NodeKind::App].map(|kind| group_count(&cluster, kind));
             assert_eq!(groups, [expected, 4]);
         }
     }

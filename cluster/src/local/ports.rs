@@ -1,7 +1,7 @@
 //! Ports for the nodes of a new cluster.
 //!
-//! They lie below the ports of outgoing connections. While a node is down, its clients keep
-//! connecting to it, and such a connection could get the port of the node itself.
+//! They lie below the ephemeral port range. While a node is down, its clients keep connecting to
+//! it, and such a connection could get the port of the node itself.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -16,14 +16,14 @@ use crate::limits::{MAX_PORT, MIN_PORT};
 pub(super) fn find(base: Option<u16>, count: usize) -> Result<Vec<u16>, Error> {
     match base {
         Some(base) => consecutive(base, count),
-        None => free(count, lowest_outgoing()),
+        None => free(count, lowest_ephemeral_port()),
     }
 }
 
 fn consecutive(base: u16, count: usize) -> Result<Vec<u16>, Error> {
     let ports: Vec<u16> = (base..=u16::MAX).take(count).collect();
     if ports.len() < count {
-        return Err(Error::Other(format!("there are no {count} ports from {base} on")));
+        return Err(Error::Other(format!("{count} ports from {base} on exceed 65535")));
     }
     match ports.iter().find(|port| !is_free(**port)) {
         Some(port) => {
@@ -51,8 +51,7 @@ fn is_free(port: u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// The lowest port of outgoing connections.
-fn lowest_outgoing() -> u16 {
+fn lowest_ephemeral_port() -> u16 {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok();
     let lowest = range.as_deref().and_then(|range| range.split_whitespace().next()?.parse().ok());
     lowest.filter(|lowest| *lowest > MIN_PORT + 1000).unwrap_or(MAX_PORT)

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::limits::{KILLED_TIMEOUT, POLL_INTERVAL, STOP_TIMEOUT};
+use crate::limits::{KILL_TIMEOUT, POLL_INTERVAL, STOP_TIMEOUT};
 
-/// Linux keeps the first bytes of a process's name.
+/// Linux truncates the name of a process to this length.
 const MAX_NAME_BYTES: usize = 15;
 /// Position of the number of threads in `/proc/PID/stat`, after the name.
 const STAT_THREADS: usize = 17;
@@ -39,7 +39,7 @@ impl Process {
         Self { node: name.to_owned(), pid, binary, data }
     }
 
-    /// Whether it runs, and is the node.
+    /// Whether the pid is alive and still belongs to this node.
     pub(super) fn is_running(&self) -> bool {
         // The command line of a zombie is empty.
         fs::read(format!("/proc/{}/cmdline", self.pid))
@@ -48,19 +48,19 @@ impl Process {
 
     /// Whether its program is being loaded. Until then it has no command line.
     pub(super) fn is_starting(&self) -> bool {
-        self.has_empty_command_line(|stat| living_name(stat).is_some())
+        self.has_empty_command_line(|stat| live_process_name(stat).is_some())
     }
 
     /// Whether it was killed and still holds its files and ports. Its command line disappears
     /// first.
-    fn is_ending(&self) -> bool {
+    fn is_exiting(&self) -> bool {
         self.has_empty_command_line(|stat| holds_files(stat, self.binary))
     }
 
-    fn has_empty_command_line(&self, is_right: impl FnOnce(&str) -> bool) -> bool {
+    fn has_empty_command_line(&self, stat_matches: impl FnOnce(&str) -> bool) -> bool {
         let read = |name: &str| fs::read_to_string(format!("/proc/{}/{name}", self.pid));
         read("cmdline").is_ok_and(|line| line.is_empty())
-            && read("stat").is_ok_and(|stat| is_right(&stat))
+            && read("stat").is_ok_and(|stat| stat_matches(&stat))
     }
 
     /// Sends a signal. Errors: the node is not running.
@@ -85,17 +85,17 @@ impl Process {
         // SIGCONT.
         let _ = self.signal(signal);
         let _ = self.signal(Signal::CONT);
-        if !self.has_ended(STOP_TIMEOUT).await {
+        if !self.wait_for_exit(STOP_TIMEOUT).await {
             let _ = self.signal(Signal::KILL);
-            self.has_ended(KILLED_TIMEOUT).await;
+            self.wait_for_exit(KILL_TIMEOUT).await;
         }
     }
 
     /// Waits until it has ended and released its files and ports; `false` if that takes longer than
     /// `within`.
-    pub(super) async fn has_ended(&self, within: Duration) -> bool {
+    pub(super) async fn wait_for_exit(&self, within: Duration) -> bool {
         let until = Instant::now() + within;
-        while self.is_running() || self.is_ending() {
+        while self.is_running() || self.is_exiting() {
             if Instant::now() >= until {
                 return false;
             }
@@ -116,12 +116,12 @@ fn is_node(line: &[u8], binary: &str, data: &Path) -> bool {
 /// Whether a line of `/proc/PID/stat` is that of a living process of `binary`.
 fn holds_files(stat: &str, binary: &str) -> bool {
     let name = binary.get(..MAX_NAME_BYTES).unwrap_or(binary);
-    living_name(stat) == Some(name)
+    live_process_name(stat) == Some(name)
 }
 
 /// The name in a line of `/proc/PID/stat`, `pid (name) state …`. `None` if the process has ended.
 /// If only its first thread is a zombie, other threads may still write to files.
-fn living_name(stat: &str) -> Option<&str> {
+fn live_process_name(stat: &str) -> Option<&str> {
     let (head, tail) = stat.rsplit_once(") ")?;
     let (_, name) = head.split_once(" (")?;
     let threads = tail.split(' ').nth(STAT_THREADS).and_then(|count| count.parse::<u32>().ok());
@@ -182,7 +182,7 @@ mod tests {
         }
         assert!(holds_files("7 (a-name-that-is-) S 1", "a-name-that-is-cut"));
         // Before its program is loaded, a process has the name of its parent.
-        assert_eq!(living_name("7 (tokio-rt-worker) D 1"), Some("tokio-rt-worker"));
+        assert_eq!(live_process_name("7 (tokio-rt-worker) D 1"), Some("tokio-rt-worker"));
     }
 
     #[test]

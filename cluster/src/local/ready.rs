@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 
 /// A process that is missing in this many successive polls has ended.
-const MAX_MISSING: u32 = 3;
+const EXITED_AFTER_MISSED_POLLS: u32 = 3;
 
 /// Waits until every node is ready. Errors: one ended, or took too long.
 pub(super) async fn all_ready(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
@@ -41,7 +41,7 @@ pub(super) async fn ready(
         // While its program is being loaded, a process can briefly appear to be missing.
         let is_alive = process.is_running() || process.is_starting();
         missing = if is_alive { 0 } else { missing + 1 };
-        if missing >= MAX_MISSING {
+        if missing >= EXITED_AFTER_MISSED_POLLS {
             return Err(failed("has ended".to_owned()));
         }
         if Instant::now() >= until {

@@ -11,7 +11,7 @@ use super::members::{GroupChange, Members, client, led_by};
 use super::new_node::NewNode;
 use super::placement::{
     apply_moves, complete_placement, join_directory, leave_directory, placement, replacement_moves,
-    up,
+    responding_nodes,
 };
 use super::plan;
 use crate::admin::NodeView;
@@ -54,7 +54,7 @@ async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> 
     let views = members.statuses().await;
     let placement = placement(&views);
     let mut nodes: BTreeSet<String> =
-        placement.voters().intersection(&up(&views)).cloned().collect();
+        placement.voters().intersection(&responding_nodes(&views)).cloned().collect();
     nodes.insert(node.to_owned());
     apply_moves(members, &placement.rebalance(&nodes, None), &mut Progress::default()).await?;
     spread_leaders(members).await.map(drop)
@@ -72,7 +72,7 @@ fn known_placement(views: &[NodeView]) -> Result<Placement, Error> {
 /// The queue groups of a node as a sentence.
 fn describe_groups(views: &[NodeView], node: &str) -> String {
     let placement = placement(views);
-    let groups = placement.0.iter().filter(|(_, of)| of.voters.contains(node));
+    let groups = placement.0.iter().filter(|(_, members)| members.voters.contains(node));
     let groups: Vec<String> = groups.map(|(group, _)| group.to_string()).collect();
     if groups.is_empty() {
         format!("node {node} is a standby")
@@ -148,7 +148,7 @@ async fn leave(cluster: &ClusterFile, node: &str, successor: Option<&str>) -> Re
         let (views, placement) = complete_placement(&members).await?;
         let steps = match successor {
             Some(successor) => replacement_moves(&placement, node, successor),
-            None => placement.evacuate(node, &up(&views)),
+            None => placement.evacuate(node, &responding_nodes(&views)),
         };
         apply_moves(&members, &steps, &mut Progress::default()).await?;
         return leave_directory(&members, node, successor).await;
@@ -223,7 +223,7 @@ pub(super) async fn rebalance(
     let members = Members::of_kind(&cluster, NodeKind::Queue);
     let views = members.statuses().await;
     let placement = known_placement(&views)?;
-    let (mut nodes, up) = (placement.voters(), up(&views));
+    let (mut nodes, up) = (placement.voters(), responding_nodes(&views));
     if let Some(replicas) = replicas {
         if replicas > nodes.len() {
             let what = "promote a standby with: tercet node promote NODE";

@@ -3,8 +3,8 @@
 //! ```text
 //!  views ─> placement ─> steps ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
 //! ```
-//! The directory is separate: every queue node replicates it, and as many nodes vote as a group has
-//! replicas.
+//! The directory is separate: every queue node replicates it, but it has only as many voters as a
+//! queue group.
 //!
 //! Invariant: a copy is removed only after its replacement votes.
 
@@ -59,12 +59,11 @@ fn leaderless(views: &[NodeView], placement: &Placement) -> Option<u32> {
     known.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
 }
 
-/// The nodes that respond.
-pub(super) fn up(views: &[NodeView]) -> BTreeSet<String> {
+pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
     views.iter().filter(|view| view.reply.is_ok()).map(|view| view.node.clone()).collect()
 }
 
-/// Carries out steps. After an error the same command continues from there.
+/// Applies the moves in order. After an error, repeating the command resumes them.
 pub(super) async fn apply_moves(
     members: &Members<'_>,
     steps: &[ReplicaMove],
@@ -123,7 +122,7 @@ pub(super) async fn leave_directory(
     let directory = Placement([(DIRECTORY, members.group_members(DIRECTORY).await?)].into());
     let candidates = match successor {
         Some(successor) => [successor.to_owned()].into(),
-        None => up(&members.statuses().await),
+        None => responding_nodes(&members.statuses().await),
     };
     let steps = directory.evacuate(node, &candidates);
     apply_moves(members, &steps, &mut Progress::default()).await
@@ -136,9 +135,10 @@ pub(super) fn replacement_moves(
     successor: &str,
 ) -> Vec<ReplicaMove> {
     let groups = placement.0.iter();
-    let held = groups.filter(|(_, of)| of.voters.contains(node) || of.learners.contains(node));
-    let step = |(group, of): (&u32, &GroupMembers)| {
-        let add = (!of.voters.contains(successor)).then(|| successor.to_owned());
+    let held = groups
+        .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
+    let step = |(group, members): (&u32, &GroupMembers)| {
+        let add = (!members.voters.contains(successor)).then(|| successor.to_owned());
         ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
     };
     held.map(step).collect()

@@ -45,7 +45,7 @@ pub(super) fn groups(views: &[NodeView]) -> BTreeMap<u32, Option<GroupLeader<'_>
 }
 
 /// The voters of a group that are up and have its committed entries.
-fn serving<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTreeSet<&'a str> {
+fn caught_up_voters<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTreeSet<&'a str> {
     let voters = voters(leader.status);
     let serves = |status: &StatusReply| {
         replica(status, leader.status.group).is_some_and(|replica| {
@@ -81,7 +81,8 @@ pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
         if !voters.contains(node) {
             continue;
         }
-        let left = serving(views, &leader).into_iter().filter(|other| *other != node).count();
+        let left =
+            caught_up_voters(views, &leader).into_iter().filter(|other| *other != node).count();
         if left <= voters.len() / 2 {
             let all = voters.len();
             reasons.push(format!(
@@ -108,7 +109,7 @@ pub(super) fn drain_blockers(views: &[NodeView], node: &str) -> Vec<String> {
             reasons.push(format!("group {group} has no leader"));
             continue;
         };
-        let candidates = serving(views, &leader).into_iter();
+        let candidates = caught_up_voters(views, &leader).into_iter();
         let left = candidates.filter(|other| *other != node && !is_drained(other)).count();
         let voters = voters(leader.status).len();
         if left <= voters / 2 && voters > 1 {
@@ -137,15 +138,15 @@ pub(super) fn transfer_blocker(
         return Some(format!("node {node} is not up"));
     };
     if status.drained {
-        return Some(format!("node {node} is drained; end it with: tercet node undrain {node}"));
+        return Some(format!("node {node} is drained; undo with: tercet node undrain {node}"));
     }
     let leader = groups(views).remove(&group).flatten()?;
     (!voters(leader.status).contains(node))
         .then(|| format!("node {node} is not a voter of group {group}"))
 }
 
-/// Transfers of leaders, as (group, from, to), after which no node leads two groups more than
-/// another one that could lead.
+/// Leader transfers, as (group, from, to), that even out the number of groups that each eligible
+/// node leads.
 pub(super) fn rebalance(views: &[NodeView]) -> Vec<(u32, String, String)> {
     let drained: BTreeSet<&str> =
         up(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect();
@@ -153,7 +154,7 @@ pub(super) fn rebalance(views: &[NodeView]) -> Vec<(u32, String, String)> {
     let mut counts: BTreeMap<&str, usize> = up(views).map(|(node, _)| (node, 0)).collect();
     for (group, leader) in groups(views) {
         let Some(leader) = leader else { continue };
-        let candidates = serving(views, &leader).into_iter();
+        let candidates = caught_up_voters(views, &leader).into_iter();
         let candidates = candidates.filter(|node| !drained.contains(node)).collect();
         *counts.entry(leader.node).or_default() += 1;
         leaders.insert(group, (leader.node, candidates));
@@ -167,7 +168,7 @@ pub(super) fn rebalance(views: &[NodeView]) -> Vec<(u32, String, String)> {
             let is_better = drained.contains(leader) || count(to) + 1 < count(leader);
             is_better.then_some((*group, *leader, to))
         });
-        // From the node that leads most, to need few transfers.
+        // Taking from the node with the most leaderships keeps the number of transfers low.
         let next = possible.max_by_key(|(_, from, _)| (drained.contains(from), count(from)));
         let Some((group, from, to)) = next else { break };
         *counts.entry(from).or_default() -= 1;
@@ -267,7 +268,7 @@ mod tests {
         check(&views, 0, None, "");
         check(&views, 0, Some("2"), "");
         check(&views, 7, None, "group 7 not found");
-        check(&views, 0, Some("3"), "node 3 is drained; end it with: tercet node undrain 3");
+        check(&views, 0, Some("3"), "node 3 is drained; undo with: tercet node undrain 3");
         check(&views, 0, Some("4"), "node 4 is not up");
         check(&views, 0, Some("9"), "node 9 is not up");
         if let Ok(leader) = &mut views[0].reply {

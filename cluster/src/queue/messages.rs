@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
-use crate::limits::{BODY_CHARS_SHOWN, LIST_PAGE, MAX_CALL_MESSAGES, TAIL_INTERVAL};
+use crate::limits::{BODY_CHARS_SHOWN, LIST_PAGE_SIZE, MAX_MESSAGES_PER_CALL, TAIL_INTERVAL};
 use crate::output::{Output, Record, out};
 use crate::units::{self, millis};
 
@@ -43,9 +43,9 @@ impl Bodies {
     {
         let mut ids = Vec::new();
         if !self.bodies.is_empty() {
-            for batch in self.bodies.chunks(MAX_CALL_MESSAGES) {
+            for batch in self.bodies.chunks(MAX_MESSAGES_PER_CALL) {
                 let sent = send(batch.iter().cloned().map(Bytes::from).collect()).await;
-                ids.extend(sent.map_err(|error| after(ids.len(), error))?);
+                ids.extend(sent.map_err(|error| with_sent_count(ids.len(), error))?);
             }
             return Ok(ids);
         }
@@ -70,11 +70,11 @@ impl Bodies {
             if !line.is_empty() {
                 batch.push(Bytes::from(line));
             }
-            // An empty buffer means that the next line may take a while.
-            let is_full = batch.len() == MAX_CALL_MESSAGES || input.buffer().is_empty();
+            // With an empty buffer the next read may block, so the batch is sent now.
+            let is_full = batch.len() == MAX_MESSAGES_PER_CALL || input.buffer().is_empty();
             if !batch.is_empty() && (is_full || is_end) {
                 let sent = send(std::mem::take(&mut batch)).await;
-                ids.extend(sent.map_err(|error| after(ids.len(), error))?);
+                ids.extend(sent.map_err(|error| with_sent_count(ids.len(), error))?);
             }
             if is_end {
                 return Ok(ids);
@@ -84,7 +84,7 @@ impl Bodies {
 }
 
 /// Adds to an error how many messages were sent before it.
-fn after(sent: usize, error: Error) -> Error {
+fn with_sent_count(sent: usize, error: Error) -> Error {
     if sent == 0 {
         return error;
     }
@@ -125,7 +125,7 @@ pub(crate) struct SendOptions {
     /// Repeatable.
     #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = attribute)]
     attributes: Vec<MessageAttribute>,
-    /// Tenant: the tenants of a queue are served in turn.
+    /// Tenant of the messages. Tenants with the same priority are served round-robin.
     #[arg(long, default_value = "", hide_default_value = true)]
     tenant: String,
     /// Priority, 0 to 9; higher ones are delivered first [default: 4].
@@ -217,7 +217,7 @@ pub(super) async fn receive(
         let wait =
             if received == 0 { until.duration_since(Instant::now()) } else { Duration::ZERO };
         let request = Receive {
-            max_messages: (options.count - received).min(MAX_CALL_MESSAGES),
+            max_messages: (options.count - received).min(MAX_MESSAGES_PER_CALL),
             wait,
             lease: options.lease,
             ..Receive::default()
@@ -418,7 +418,7 @@ async fn search(
             state: state.into(),
             filter: filter.clone(),
             after,
-            limit: LIST_PAGE,
+            limit: LIST_PAGE_SIZE,
         };
         let page = client.search(request).await.map_err(Error::queue(queue))?;
         found.extend(page.messages.into_iter().filter_map(|peeked| peeked.message));
@@ -496,7 +496,7 @@ mod tests {
         for (bodies, expected) in table {
             let sent = RefCell::new(Vec::new());
             let ids = bodies.send(|batch| {
-                assert!(batch.len() <= MAX_CALL_MESSAGES);
+                assert!(batch.len() <= MAX_MESSAGES_PER_CALL);
                 let ids = (0..batch.len() as u64).collect();
                 sent.borrow_mut().extend(batch);
                 std::future::ready(Ok(ids))

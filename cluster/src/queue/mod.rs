@@ -14,7 +14,7 @@ pub(crate) use self::messages::{Bodies, header, print_sent, trace};
 use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
 use self::transfers::{MigrateCommand, RedriveCommand};
 use crate::error::Error;
-use crate::limits::LIST_PAGE;
+use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record, note};
 use crate::target::{CommonOptions, all_pages};
 use crate::units;
@@ -68,7 +68,7 @@ pub(crate) enum QueueCommand {
   tercet queue send orders --lines --file orders.jsonl")]
     Send(SendOptions),
     /// Receive messages. Without --ack they return to the queue when their leases end. Exits with 1
-    /// if none came.
+    /// if none was received.
     #[command(after_help = "Examples:
   tercet queue receive orders --ack
   tercet queue receive orders -n 10 --wait 20s -o json")]
@@ -187,7 +187,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
 
 async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<(), Error> {
     let queues = all_pages(|after| async move {
-        let page = client.list_queues(search, &after, LIST_PAGE).await?;
+        let page = client.list_queues(search, &after, LIST_PAGE_SIZE).await?;
         Ok::<_, queue_client::Error>((page.queues, page.next))
     });
     let records = queues.await.map_err(Error::call("queue list"))?.into_iter().map(|queue| {

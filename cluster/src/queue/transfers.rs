@@ -112,7 +112,7 @@ pub(crate) enum MigrateCommand {
         /// Number of the group.
         #[arg(long, value_name = "GROUP")]
         to: u32,
-        /// Wait until all messages have moved. Exits with 1 if the queue stayed.
+        /// Wait until all messages have moved. Exits with 1 if the migration did not complete.
         #[arg(long)]
         wait: bool,
     },
@@ -131,7 +131,7 @@ pub(crate) enum MigrateCommand {
 }
 
 /// Runs a command of `tercet queue migrate` and shows the progress; `false` if it waited and the
-/// queue stayed.
+/// migration did not complete.
 pub(super) async fn migrate_queue(
     client: &Client,
     output: Output,

@@ -5,8 +5,8 @@
 //!  apply continues:    add the bodies from the log ─> hash the rows ─> send the files
 //! ```
 //! Files are sent in chunks that are identified by their SHA-256. Table files never change, and
-//! bodies are divided by their ids, so a later export has most chunks in common with this one. The
-//! bytes of chunks that the receiver has already are left out.
+//! the chunk boundaries of bodies depend on their ids, so a later export shares most chunks with
+//! this one. The bytes of chunks that the receiver already has are left out.
 //!
 //! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
 
@@ -24,7 +24,7 @@ use crate::limits::{EXPORT_PART_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE
 use crate::state::{SnapshotData, SnapshotFile, visit_all, visit_checkpoint_rows};
 
 /// How long an export waits until this replica has applied all acknowledged entries.
-const MAX_BARRIER: Duration = Duration::from_secs(10);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One message of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl<M: Machine> Group<M> {
         let (parts, receiver) = mpsc::channel(MAX_EXPORT_PARTS_WAITING);
         let group = self.clone();
         tokio::spawn(async move {
-            if let Err(error) = group.read_via_leader(MAX_BARRIER, |_| ()).await {
+            if let Err(error) = group.read_via_leader(BARRIER_TIMEOUT, |_| ()).await {
                 // The receiver may be gone, here and below.
                 let _ = parts.send(Err(error.to_string())).await;
                 return;
@@ -127,14 +127,15 @@ impl<M: Machine> Group<M> {
         known: &BTreeSet<Bytes>,
         parts: &PartSender,
     ) -> Result<(), String> {
-        let text = |error: &dyn std::fmt::Display| error.to_string();
+        let to_text = |error: &dyn std::fmt::Display| error.to_string();
         // Keeps the log until the bodies in it are added to the checkpoint.
         let log_hold = self.0.log.hold();
         let (index, data) = {
             let _host = self.0.state.host.read();
             let index = *self.0.state.applied_index.borrow();
             confirm_index(index, at, parts)?;
-            let (position, data) = self.0.state.rows.checkpoint().map_err(|error| text(&error))?;
+            let (position, data) =
+                self.0.state.rows.checkpoint().map_err(|error| to_text(&error))?;
             let checkpointed = position.applied.map_or(0, |id| id.index);
             if checkpointed != index {
                 return Err(format!(
@@ -143,11 +144,11 @@ impl<M: Machine> Group<M> {
             }
             (index, data)
         };
-        let data = data.complete().map_err(|error| text(&error))?;
+        let data = data.complete().map_err(|error| to_text(&error))?;
         drop(log_hold);
         let dir = data.dir().ok_or("the rows are in memory")?;
-        let hash =
-            hash_rows(|visit| visit_checkpoint_rows(dir, visit)).map_err(|error| text(&error))?;
+        let hash = hash_rows(|visit| visit_checkpoint_rows(dir, visit))
+            .map_err(|error| to_text(&error))?;
         let export = Checkpoint { index, hash, data };
         // RocksDB's own log files contain no data.
         let mut files = export.data.files.iter().filter(|file| !file.name.starts_with("LOG"));

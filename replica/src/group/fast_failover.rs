@@ -27,7 +27,7 @@ const STAGGER: Duration = Duration::from_millis(20);
 /// The first pause between two campaigns. Another voter may not have noticed the exit yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(80);
-/// After this many campaigns only the election timeout is left.
+/// After this many campaigns the follower falls back to the election timeout.
 const MAX_CAMPAIGNS: usize = 12;
 
 type ServerMetrics = WatchReceiverOf<Config, RaftServerMetrics<Config>>;
@@ -37,8 +37,8 @@ struct FollowedLeader {
     node: u64,
     vote: Vote,
     address: String,
-    /// The other voters with a higher id than this node, without the leader.
-    ahead: u32,
+    /// The number of voters with a higher id than this node, not counting the leader.
+    higher_voters: u32,
 }
 
 /// Runs on every replica, and watches the leader's process while this node follows it.
@@ -76,14 +76,14 @@ async fn watch_leaders<M: Machine>(group: &Group<M>) {
 fn followed_leader(metrics: &RaftServerMetrics<Config>) -> Option<FollowedLeader> {
     let node = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
     let membership = metrics.membership_config.membership();
-    let ahead =
+    let higher_voters =
         membership.voter_ids().filter(|voter| *voter > metrics.id && *voter != node).count();
-    let ahead = u32::try_from(ahead).unwrap_or(u32::MAX);
+    let higher_voters = u32::try_from(higher_voters).unwrap_or(u32::MAX);
     Some(FollowedLeader {
         node,
         vote: metrics.vote,
         address: membership.get_node(&node)?.addr.clone(),
-        ahead,
+        higher_voters,
     })
 }
 
@@ -109,13 +109,13 @@ async fn campaign<M: Machine>(
     leader: &FollowedLeader,
 ) -> bool {
     let raft = &group.0.raft;
-    group.0.leadership.set_gone(leader.vote);
-    // For a transfer to another node, Raft ends the lease and does nothing else.
+    group.0.leadership.set_leader_exited(leader.vote);
+    // A transfer that names another node as its target only makes Raft end the lease.
     let transfer = TransferLeaderRequest::new(leader.vote, leader.node, None);
     if raft.handle_transfer_leader(transfer).await.is_err() {
         return false;
     }
-    let (mut pause, mut next_pause) = (STAGGER.saturating_mul(leader.ahead), RETRY_PAUSE);
+    let (mut pause, mut next_pause) = (STAGGER.saturating_mul(leader.higher_voters), RETRY_PAUSE);
     for _ in 0..MAX_CAMPAIGNS {
         if let Ok(is_running) = timeout(pause, wait_for_change(metrics, leader)).await {
             return is_running;

@@ -51,7 +51,7 @@ impl<M: Machine> Group<M> {
         let command = Command::Machine(command.to_bytes());
         let (answer, log_id, load_hint) =
             self.submit_via_leader(priority, request, command, deadline).await?;
-        self.applied(answer, log_id, load_hint)
+        self.decode_answer(answer, log_id, load_hint)
     }
 
     pub(crate) async fn submit_via_leader(
@@ -94,15 +94,15 @@ impl<M: Machine> Group<M> {
 
     /// Waits until the leader changes, or for `pause`: a new leader may not be ready yet.
     async fn pause_for_leader(&self, pause: Duration) {
-        let now = match self.0.leadership.non_member_info() {
+        let current_leader = match self.0.leadership.non_member_info() {
             Some(info) => info.leader,
             None => self.0.raft.server_metrics().borrow_watched().current_leader,
         };
         // Both results lead to a retry.
-        let _ = tokio::time::timeout(pause, self.wait_for_new_leader(now)).await;
+        let _ = tokio::time::timeout(pause, self.wait_for_new_leader(current_leader)).await;
     }
 
-    /// Completes when this node sees another leader than `leader`.
+    /// Completes when this node sees a leader other than `leader`.
     async fn wait_for_new_leader(&self, leader: Option<u64>) {
         if self.is_non_member() {
             return self.0.leadership.wait_for_new_leader(leader).await;

@@ -26,8 +26,8 @@ use crate::net::{ConnectionClass, Request, SnapshotRecipient, call, send_snapsho
 use crate::raft_types::Snapshot;
 use crate::state::SnapshotData;
 
-/// Between two attempts to transfer the leadership or to get a snapshot.
-const ATTEMPT_EVERY: Duration = Duration::from_secs(5);
+/// The pause between two attempts to transfer the leadership or to get a snapshot.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request for a snapshot may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long one chunk of the snapshot may take.
@@ -59,12 +59,12 @@ async fn watch<M: Machine>(group: &Group<M>) {
         // The first attempt waits for one tick, in which the other members apply the entry.
         let is_new = !std::mem::replace(&mut was_halted, halted.is_some());
         let Some(halted) = halted.filter(|_| !is_new) else { continue };
-        if attempted.is_some_and(|at| at.elapsed() < ATTEMPT_EVERY) {
+        if attempted.is_some_and(|at| at.elapsed() < ATTEMPT_INTERVAL) {
             continue;
         }
         attempted = Some(Instant::now());
         if group.is_leader() {
-            transfer_to_able_member(group, halted.index).await;
+            transfer_halted_leadership(group, halted.index).await;
         } else if !matches!(halted.reason, HaltReason::Unreadable(_)) {
             // A leader that is halted too refuses.
             let result = request_snapshot(group).await;
@@ -74,16 +74,17 @@ async fn watch<M: Machine>(group: &Group<M>) {
 }
 
 /// Transfers the leadership to a member that has applied entry `index`, or runs a newer release.
-async fn transfer_to_able_member<M: Machine>(group: &Group<M>, index: LogIndex) {
+async fn transfer_halted_leadership<M: Machine>(group: &Group<M>, index: LogIndex) {
     let max_feature_level = group.0.state.metadata.feature_level;
     let voters = group.status().voters;
-    let able =
+    let candidates =
         hello_members(group).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
-    let able = able.filter(|(hello, node)| {
+    let candidates = candidates.filter(|(hello, node)| {
         voters.contains(node)
             && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
     });
-    let best = able.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
+    let best =
+        candidates.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
     if let Some((_, node)) = best {
         tracing::warn!(group = group.0.id.0, node, "halted: transferring the leadership");
         // If this fails, the next attempt follows.
@@ -117,7 +118,7 @@ impl<M: Machine> Group<M> {
         let member = self.members().into_iter().find(|(member, _)| *member == node);
         let (_, address) =
             member.ok_or_else(|| format!("node {node} is not a member of the group"))?;
-        let permit = Arc::clone(&self.0.sending).try_acquire_owned();
+        let permit = Arc::clone(&self.0.snapshot_send_permit).try_acquire_owned();
         let permit = permit.map_err(|_| "a snapshot is already being sent".to_owned())?;
         let group = self.clone();
         tokio::spawn(async move {
@@ -207,7 +208,7 @@ impl<M: Machine> Group<M> {
             |applied: &u64| *applied >= index && self.0.state.halted_at() != Some(LogIndex(index));
         match timeout(SKIP_TIMEOUT, applied.wait_for(is_past)).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(MemberError::Unknown("the group has not continued in time".to_owned())),
+            _ => Err(MemberError::Unknown("the group did not resume in time".to_owned())),
         }
     }
 }

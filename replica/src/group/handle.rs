@@ -85,12 +85,12 @@ pub(super) struct GroupInner<M: Machine> {
     /// How long a command waits for others before an entry is made for it.
     pub linger: Duration,
     pub in_flight: InFlightSlots,
-    /// Bytes that are left for waiting proposals.
+    /// The byte budget of queued proposals, one permit for each byte.
     pub waiting_bytes: Arc<Semaphore>,
     pub closed: watch::Sender<bool>,
     pub outbox_backoffs: OutboxBackoffs,
     /// Taken while a snapshot is sent to a halted member.
-    pub sending: Arc<Semaphore>,
+    pub snapshot_send_permit: Arc<Semaphore>,
     pub tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -119,7 +119,7 @@ impl<M: Machine> Group<M> {
         self.check_feature_level(command)?;
         let command = Command::Machine(command.to_bytes());
         let (answer, log_id) = self.submit(request, command).await?;
-        self.applied(answer, log_id, self.0.admission.load_hint())
+        self.decode_answer(answer, log_id, self.0.admission.load_hint())
     }
 
     /// Sets the listener for changed rows. Only the first call has an effect.
@@ -167,7 +167,7 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    pub(super) fn applied(
+    pub(super) fn decode_answer(
         &self,
         answer: Answer,
         log_id: LogId,
@@ -299,7 +299,9 @@ impl<M: Machine> Group<M> {
             reply = replied => {
                 reply.unwrap_or_else(|_| unknown("the replica stopped, or the group is halted"))
             }
-            () = self.0.leadership.cut_off() => unknown("the leader has lost its majority"),
+            () = self.0.leadership.wait_until_cut_off() => {
+                unknown("the leader has lost its majority")
+            }
         }
     }
 
@@ -364,8 +366,9 @@ impl<M: Machine> Group<M> {
             Ok(())
         };
         let snapshot = self.0.state.rows.read_snapshot(&mut || drop(host.take()), read);
-        let unread = snapshot.err().unwrap_or_else(|| StoreFailure("no rows were read".to_owned()));
-        scanned.ok_or_else(|| ReadError::Stopped(unread.to_string()))
+        let failure =
+            snapshot.err().unwrap_or_else(|| StoreFailure("no rows were read".to_owned()));
+        scanned.ok_or_else(|| ReadError::Stopped(failure.to_string()))
     }
 
     /// The live rows, without a lock. They may be newer than the result of an earlier read.

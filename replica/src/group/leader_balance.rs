@@ -73,7 +73,7 @@ pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
         last_leader = status.leader;
         tokio::select! {
             () = group.0.ticker.sleep(CHECK_INTERVAL) => {}
-            // At once, or a transfer before the next check would be undone.
+            // Ends at once: otherwise it could undo a transfer made before the next check.
             _ = is_leading.wait_for(|is_leading| *is_leading) => return,
         }
     }

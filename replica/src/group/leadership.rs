@@ -25,7 +25,7 @@ use crate::state::ApplyLoop;
 use crate::timers::RaftTimers;
 
 /// A leader is cut off when no majority has answered for this many leases.
-const LEASES_CUT_OFF: u32 = 2;
+const CUT_OFF_AFTER_LEASES: u32 = 2;
 
 /// The leadership state of one replica.
 pub(super) struct Leadership {
@@ -108,18 +108,18 @@ impl Leadership {
     /// Sets the reported membership; `None` for a member. Returns whether this node has become a
     /// member or a non-member.
     pub(super) fn set_non_member_info(&self, info: Option<MembershipInfo>) -> bool {
-        let is_new = self.non_member_info.borrow().is_some() != info.is_some();
+        let has_changed = self.non_member_info.borrow().is_some() != info.is_some();
         self.non_member_info.send_if_modified(|current| {
-            let is_other = current.as_deref() != info.as_ref();
-            if is_other {
+            let differs = current.as_deref() != info.as_ref();
+            if differs {
                 *current = info.map(Arc::new);
             }
-            is_other
+            differs
         });
-        is_new
+        has_changed
     }
 
-    /// On a non-member, completes when another leader than `leader` is reported.
+    /// On a non-member, completes when a leader other than `leader` is reported.
     pub(super) async fn wait_for_new_leader(&self, leader: Option<u64>) {
         let mut non_member_info = self.non_member_info.subscribe();
         // Cannot fail: `self` has the sender.
@@ -128,7 +128,7 @@ impl Leadership {
             .await;
     }
 
-    /// Completes when this node is a non-member, or with `false` a member.
+    /// Completes when this node's non-member status equals `is_non_member`.
     pub(super) async fn wait_for_non_member(&self, is_non_member: bool) {
         let mut non_member_info = self.non_member_info.subscribe();
         let _ = non_member_info.wait_for(|info| info.is_some() == is_non_member).await;
@@ -178,12 +178,12 @@ impl Leadership {
     }
 
     /// Records that the process of the leader with this vote has exited.
-    pub(super) fn set_gone(&self, vote: Vote) {
+    pub(super) fn set_leader_exited(&self, vote: Vote) {
         *self.exited_leader.lock() = Some(vote);
     }
 
     /// Completes when this node is a leader without a majority.
-    pub(super) async fn cut_off(&self) {
+    pub(super) async fn wait_until_cut_off(&self) {
         let mut cut_off = self.is_cut_off.subscribe();
         if cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_err() {
             // The replica is gone.
@@ -214,14 +214,14 @@ impl Leadership {
 
     /// Whether a majority has answered within the lease. Otherwise Raft refuses proposals.
     pub(super) fn has_lease(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
-        silence(raft).is_none_or(|silence| silence < self.lease)
+        time_since_quorum_ack(raft).is_none_or(|silence| silence < self.lease)
     }
 
     /// Checks whether this node, the leader since `since`, still has a majority.
     pub(super) fn check_quorum(&self, raft: &Raft<Config, ApplyLoop>, since: Instant) {
-        let limit = self.lease.saturating_mul(LEASES_CUT_OFF);
-        let is_cut_off =
-            silence(raft).is_some_and(|silence| silence > limit) && since.elapsed() > limit;
+        let limit = self.lease.saturating_mul(CUT_OFF_AFTER_LEASES);
+        let is_cut_off = time_since_quorum_ack(raft).is_some_and(|silence| silence > limit)
+            && since.elapsed() > limit;
         self.set_cut_off(is_cut_off);
     }
 
@@ -254,7 +254,7 @@ impl Leadership {
 
 /// The time since a majority last answered this leader. `None`: it is the only voter, or has had no
 /// answer yet.
-fn silence(raft: &Raft<Config, ApplyLoop>) -> Option<Duration> {
+fn time_since_quorum_ack(raft: &Raft<Config, ApplyLoop>) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let is_alone = metrics.membership_config.membership().voter_ids().count() < 2;

@@ -12,19 +12,19 @@ use tokio::time::{Instant, sleep};
 
 use super::handle::Group;
 use super::retention::Retention;
-use crate::clock::STEP_AFTER_MS;
+use crate::clock::STEP_THRESHOLD_MS;
 use crate::net::{ConnectionClass, Hello, Request, call};
 
 /// How often a leader checks the timers while entries are applied or a timer is about to expire.
 const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Commands for expired timers in one round, so that the other duties are not starved.
-const MAX_DUE_AT_ONCE: u32 = 256;
+const MAX_TIMER_COMMANDS_PER_ROUND: u32 = 256;
 const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between two steps of the machine time. If this node's own wall clock is wrong, a step
 /// does not remove the difference.
-const STEP_EVERY: Duration = Duration::from_secs(2);
+const STEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs on every replica until Raft stops.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
@@ -66,9 +66,9 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         if !is_running && !start_clock(&group).await {
             continue;
         }
-        if group.0.clock.behind_ms() > STEP_AFTER_MS && Instant::now() >= step_after {
+        if group.0.clock.behind_ms() > STEP_THRESHOLD_MS && Instant::now() >= step_after {
             step_clock(&group).await;
-            step_after = Instant::now() + STEP_EVERY;
+            step_after = Instant::now() + STEP_INTERVAL;
         }
         group.0.clock.set_running(true);
         let is_unchanged = !applied.borrow_and_update().has_changed();
@@ -101,7 +101,7 @@ fn expires_soon<M: Machine>(group: &Group<M>) -> bool {
 
 /// Proposes commands for expired timers until none is left or a proposal fails.
 async fn propose_due<M: Machine>(group: &Group<M>) {
-    for _ in 0..MAX_DUE_AT_ONCE {
+    for _ in 0..MAX_TIMER_COMMANDS_PER_ROUND {
         let now = group.0.clock.now();
         match group.with_host(|host, rows| host.machine().due(rows, now)) {
             Ok(Some(command)) => {

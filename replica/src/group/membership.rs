@@ -24,7 +24,7 @@ use crate::raft_types::Config;
 
 /// A member counts as alive if it has answered the leader within this time.
 const ALIVE_WITHIN: Duration = Duration::from_secs(2);
-/// After this time the outcome of a change, which takes two entries, is unknown.
+/// After this time the outcome of a change is unknown. A change takes up to two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A change of a group's members.
@@ -112,7 +112,7 @@ pub enum MemberError {
         left: usize,
     },
     /// The group would be unavailable.
-    #[error("only {alive} of the {voters} remaining voters answer, which is no majority")]
+    #[error("only {alive} of the {voters} remaining voters answer, so there is no majority")]
     NoMajority {
         /// Voters that would be left.
         voters: usize,
@@ -248,7 +248,7 @@ impl MemberProgress {
     }
 
     /// Whether a live member lacks an entry up to `index`.
-    fn is_lacking(&self, index: u64) -> bool {
+    fn has_member_behind(&self, index: u64) -> bool {
         let mut others =
             self.addresses.keys().filter(|node| **node != self.node && self.alive.contains(*node));
         others.any(|node| self.matched.get(node).is_none_or(|matched| *matched < index))
@@ -311,7 +311,7 @@ fn member_progress<M: Machine>(group: &Group<M>) -> Result<MemberProgress, Membe
 
 /// Whether this node leads, and a live member needs a snapshot because it lacks purged entries.
 pub(super) fn is_sending_snapshot<M: Machine>(group: &Group<M>, purged: u64) -> bool {
-    member_progress(group).is_ok_and(|progress| progress.is_lacking(purged))
+    member_progress(group).is_ok_and(|progress| progress.has_member_behind(purged))
 }
 
 /// Fails unless this node leads, and `node` is a live voter that has caught up.
@@ -409,7 +409,7 @@ mod tests {
         for (alive, behind, expected) in table {
             let progress = progress(&[1, 2, 3], &[4], alive, behind);
             assert_eq!(
-                progress.is_lacking(9_000),
+                progress.has_member_behind(9_000),
                 expected,
                 "{alive:?} answer, {behind:?} has nothing"
             );

@@ -31,9 +31,9 @@ use crate::log::GroupLog;
 use crate::net::MembershipInfo;
 use crate::state::RowEngine;
 
-/// Between two polls of a node without a leader.
+/// How often a node without a leader polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Between two checks of a node that has a leader.
+/// How often a node that has a leader checks its membership.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest pause between two polls, however many callers wait for a leader.
 const MIN_PAUSE: Duration = Duration::from_millis(20);

@@ -36,7 +36,7 @@ use crate::state::{AppliedState, Applier, ApplyLoop, RowEngine};
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
 
-const BOOTSTRAP_EVERY: Duration = Duration::from_millis(100);
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Everything that is needed to open a group.
 pub(crate) struct GroupSetup {
@@ -44,7 +44,7 @@ pub(crate) struct GroupSetup {
     pub node: u64,
     /// The nodes that this one was started with.
     pub nodes: BTreeMap<u64, String>,
-    /// The members of the group, if it is new.
+    /// The initial members, used only if the group is new.
     pub initial_members: BTreeSet<u64>,
     pub timers: RaftTimers,
     pub linger: Duration,
@@ -66,17 +66,17 @@ impl GroupSetup {
     /// Fails if the log or the rows are damaged, or the rejoin check fails.
     pub(crate) async fn open<M: Machine>(self) -> Result<Group<M>, StartError> {
         let log = self.log.clone();
-        let found = log.state();
+        let log_state = log.state();
         let state = AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone())
             .map_err(|error| StartError::load(self.id, &error))?;
         // Rows from a backup or a snapshot can have a higher level than the identity file.
         (self.metadata.record_level)(state.feature_level())?;
         state
             .relocated_index
-            .store(found.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
+            .store(log_state.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
         let state = Arc::new(state);
-        let last = found.last.as_ref().map(|id| id.index);
-        self.check_rejoin(last, found.last.is_none() && found.vote.is_none()).await?;
+        let last = log_state.last.as_ref().map(|id| id.index);
+        self.check_rejoin(last, log_state.last.is_none() && log_state.vote.is_none()).await?;
 
         log.set_remote_log(Arc::new(PeerLogReader {
             id: self.id,
@@ -119,14 +119,14 @@ impl GroupSetup {
             waiting_bytes: Arc::new(Semaphore::new(MAX_PROPOSALS_WAITING_BYTES)),
             closed: watch::Sender::new(false),
             outbox_backoffs: OutboxBackoffs::default(),
-            sending: Arc::new(Semaphore::new(1)),
+            snapshot_send_permit: Arc::new(Semaphore::new(1)),
             tasks: Mutex::default(),
         }));
         self.router.add(self.id, Arc::new(RpcHandler::new(group.clone())));
         let mut tasks = vec![tokio::spawn(proposer.run(group.0.closed.subscribe()))];
         tasks.extend(self.spawn_tasks(&group));
         let initial: Vec<u64> = self.initial_members.iter().copied().collect();
-        let is_blank = found.last.is_none() && found.vote.is_none();
+        let is_blank = log_state.last.is_none() && log_state.vote.is_none();
         if is_blank && preferred_leader(self.id, &initial) == Some(self.node) {
             tasks.push(tokio::spawn(self.bootstrap(group.clone())));
         }
@@ -201,7 +201,7 @@ impl GroupSetup {
     /// only on the preferred leader.
     async fn bootstrap<M: Machine>(self, group: Group<M>) {
         loop {
-            tokio::time::sleep(BOOTSTRAP_EVERY).await;
+            tokio::time::sleep(BOOTSTRAP_INTERVAL).await;
             if !group.status().members.is_empty() || group.0.proposals.is_closed() {
                 return;
             }

@@ -6,8 +6,8 @@
 //! A damaged entry that Raft reads, to apply it or to send it to a follower, is fetched at once.
 //!
 //! A leader that cannot repair a body transfers its leadership. A replica stops if all other
-//! members have lacked the body for [`MAX_REPAIR`]. While one of them is down, it keeps waiting and
-//! shows that in its status.
+//! members have lacked the body for [`REPAIR_TIMEOUT`]. While one of them is down, it keeps waiting
+//! and shows that in its status.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -28,19 +28,19 @@ use crate::net::{ConnectionClass, Request, Transport, call};
 use crate::raft_types::Entry;
 use crate::state::AppliedState;
 
-/// How long a replica continues with a damaged body that no member has.
-const MAX_REPAIR: Duration = Duration::from_secs(10);
-/// Between two attempts.
+/// How long a replica tries to repair a body or an entry that no member has.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for one body from one peer.
-const MAX_FETCH: Duration = Duration::from_millis(500);
+const FETCH_BODY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for one entry, which may be large.
-const MAX_FETCH_ENTRY: Duration = Duration::from_secs(2);
+const FETCH_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of fetching one body from the other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FetchResult {
-    /// It is repaired.
+    /// A member sent the right bytes, and they are stored.
     Repaired,
     /// All others answered, and none of them has it.
     Missing,
@@ -93,18 +93,18 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         if !fetched.contains(&FetchResult::Missing) {
             missing_since = None;
         } else if let Some(since) = missing_since {
-            if since.elapsed() > MAX_REPAIR && is_wanted(&group, &bodies, &fetched) {
+            if since.elapsed() > REPAIR_TIMEOUT && is_any_still_missing(&group, &bodies, &fetched) {
                 return stop(&group, &format!("{reason}; no member has it")).await;
             }
         } else if has_caught_up(&group).await {
             missing_since = Some(Instant::now());
         }
         // The next leader may be damaged too, so transfers must be rare.
-        let may_transfer = transferred_at.is_none_or(|at| at.elapsed() > MAX_REPAIR);
+        let may_transfer = transferred_at.is_none_or(|at| at.elapsed() > REPAIR_TIMEOUT);
         if repaired == 0 && may_transfer && group.is_leader() {
             transferred_at = Some(Instant::now());
             tracing::error!(group = group.0.id.0, reason, "damaged: transferring the leadership");
-            // If this fails, the next attempt or the stop follows.
+            // A failed transfer is retried later, unless the replica has stopped by then.
             let _ = group.transfer_leader(None).await;
         }
     }
@@ -113,11 +113,15 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
 /// Whether this replica has applied all committed entries. One that lags or is halted may still
 /// need a body that the others have deleted.
 async fn has_caught_up<M: Machine>(group: &Group<M>) -> bool {
-    group.halted().is_none() && group.read_via_leader(MAX_REPAIR, |_| ()).await.is_ok()
+    group.halted().is_none() && group.read_via_leader(REPAIR_TIMEOUT, |_| ()).await.is_ok()
 }
 
 /// Whether a body that no member has is still in quarantine.
-fn is_wanted<M: Machine>(group: &Group<M>, bodies: &[BodyRef], fetched: &[FetchResult]) -> bool {
+fn is_any_still_missing<M: Machine>(
+    group: &Group<M>,
+    bodies: &[BodyRef],
+    fetched: &[FetchResult],
+) -> bool {
     let quarantined = group.0.state.rows.quarantine();
     let is_quarantined = |body: &BodyRef| quarantined.iter().any(|(other, _)| other == body);
     bodies
@@ -131,8 +135,14 @@ async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
     let mut outcome = FetchResult::Missing;
     for (_, address) in group.members().into_iter().filter(|(node, _)| *node != group.0.node) {
         let request = Request::Body { body }.encode(group.0.id);
-        let Ok(response) =
-            call(&*group.0.transport, ConnectionClass::Forward, &address, request, MAX_FETCH).await
+        let Ok(response) = call(
+            &*group.0.transport,
+            ConnectionClass::Forward,
+            &address,
+            request,
+            FETCH_BODY_TIMEOUT,
+        )
+        .await
         else {
             outcome = FetchResult::Unknown;
             continue;
@@ -190,7 +200,7 @@ impl<M: Machine> PeerLogReader<M> {
     async fn fetch_from(&self, address: &str, index: u64) -> Option<Entry> {
         let request = Request::Entry { index }.encode(self.id);
         let response =
-            call(&*self.transport, ConnectionClass::Forward, address, request, MAX_FETCH_ENTRY)
+            call(&*self.transport, ConnectionClass::Forward, address, request, FETCH_ENTRY_TIMEOUT)
                 .await
                 .ok()?;
         let entry = codec::read_entry(&read_optional_bytes(response, MAX_MESSAGE_BYTES)?).ok()?;
@@ -201,7 +211,7 @@ impl<M: Machine> PeerLogReader<M> {
 impl<M: Machine> RemoteLog for PeerLogReader<M> {
     fn fetch(&self, index: u64) -> BoxFuture<'_, Option<Entry>> {
         Box::pin(async move {
-            let until = Instant::now() + MAX_REPAIR;
+            let until = Instant::now() + REPAIR_TIMEOUT;
             while Instant::now() < until {
                 for address in self.addresses() {
                     if let Some(entry) = self.fetch_from(&address, index).await {

@@ -4,11 +4,11 @@
 //!  purged | up to LOG_BYTES_SLACK, until a flush relocates its bodies | LOG_BYTES_KEPT | newest
 //! ```
 //! The kept part serves followers that were away briefly. It grows while half of it is live
-//! bodies. For a slow member, or one that receives a snapshot, up to `MAX_LOG_KEPT_TIMES` times as
-//! much is kept. A member that needs more gets a snapshot.
+//! bodies. For a slow member, or one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR`
+//! times as much is kept. A member that needs more gets a snapshot.
 //!
-//! The bytes count for all groups together. An idle group is flushed and purged too, or its few old
-//! entries would keep all later segments.
+//! The byte limits apply to all groups together. An idle group is flushed and purged too, or its
+//! few old entries would keep all later segments.
 //!
 //! If an entry is damaged, the log is purged up to it at once. Its bodies are relocated or fetched
 //! from peers.
@@ -28,7 +28,7 @@ use super::membership::is_sending_snapshot;
 use crate::limits::FLUSH_AFTER_LOG_BYTES;
 
 /// How often a replica checks what it can purge.
-const PURGE_EVERY: Duration = Duration::from_secs(1);
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flushes and purges one group.
 pub(super) struct Retention {
@@ -38,7 +38,7 @@ pub(super) struct Retention {
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { purge_after: Instant::now() + PURGE_EVERY, has_stopped: false }
+        Self { purge_after: Instant::now() + PURGE_INTERVAL, has_stopped: false }
     }
 }
 
@@ -59,7 +59,7 @@ impl Retention {
         if Instant::now() < self.purge_after {
             return;
         }
-        self.purge_after = Instant::now() + PURGE_EVERY;
+        self.purge_after = Instant::now() + PURGE_INTERVAL;
         group.0.log.release_idle_memory();
         let (applied, flushed, purged) = {
             let metrics = group.0.raft.metrics();

@@ -10,8 +10,8 @@ use machine::GroupId;
 use parking_lot::Mutex;
 
 const BUCKETS: usize = 32;
-/// Recorded fsyncs. A request is answered within a few fsyncs of its own.
-const MAX_RECENT: usize = 256;
+/// A trace looks up its fsync soon after the write, so a short history is enough.
+const MAX_RECENT_FSYNCS: usize = 256;
 
 /// An fsync of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl FsyncHistogram {
             }
         }
         let mut recent = recent.lock();
-        if recent.len() == MAX_RECENT {
+        if recent.len() == MAX_RECENT_FSYNCS {
             recent.pop_front();
         }
         recent.push_back(RecentFsync { fsync, last_entries });
@@ -102,7 +102,7 @@ impl FsyncHistogram {
         };
         let first = recent.iter().position(has_entry)?;
         // If the list is full, an fsync before the first one may have had the entry.
-        let is_certain = first > 0 || recent.len() < MAX_RECENT;
+        let is_certain = first > 0 || recent.len() < MAX_RECENT_FSYNCS;
         recent.get(first).filter(|_| is_certain).map(|recent| recent.fsync)
     }
 

@@ -60,7 +60,7 @@ pub(crate) struct GroupLog {
     read_buffer: Arc<ReadBuffer>,
 }
 
-/// Keeps the log from being purged while it exists. A purge that has begun still ends.
+/// Keeps the log from being purged while it exists. A purge in progress still completes.
 pub(crate) struct PurgeHold(GroupLog);
 
 impl std::ops::Deref for PurgeHold {
@@ -147,7 +147,7 @@ impl GroupLog {
     }
 
     /// Waits for [`Self::is_durable`].
-    pub(crate) async fn durable(&self, index: u64) -> io::Result<()> {
+    pub(crate) async fn wait_durable(&self, index: u64) -> io::Result<()> {
         self.wait_for(|sync| self.is_synced(sync, index)).await
     }
 
@@ -157,11 +157,11 @@ impl GroupLog {
     }
 
     /// Waits while entry `index` is not durable and too many bytes of this log are not synced.
-    pub(crate) async fn limit_unsynced(&self, index: u64) -> io::Result<()> {
-        let is_near = |sync: &SyncState| {
+    pub(crate) async fn wait_for_sync_backlog(&self, index: u64) -> io::Result<()> {
+        let is_within_limit = |sync: &SyncState| {
             sync.unsynced_bytes <= MAX_APPLY_AHEAD_BYTES || self.is_synced(sync, index)
         };
-        self.wait_for(is_near).await
+        self.wait_for(is_within_limit).await
     }
 
     async fn wait_for(&self, condition: impl Fn(&SyncState) -> bool) -> io::Result<()> {
@@ -204,15 +204,15 @@ impl GroupLog {
 
     /// The last entry before the newest `bytes` of the log of all groups, or before the newest
     /// `entries` of this group, whichever is later. `None`: there is none.
-    pub(crate) fn behind(&self, bytes: u64, entries: u64) -> Option<u64> {
+    pub(crate) fn last_index_before_tail(&self, bytes: u64, entries: u64) -> Option<u64> {
         let GroupLogState { purged, last, .. } = self.state();
         let purged = purged.map(|id| id.index);
         let last = last.map(|id| id.index).filter(|last| purged < Some(*last))?;
-        let behind = self
+        let before_tail = self
             .engine
             .first_within(self.group, bytes)
             .map_or(Some(last), |first| first.checked_sub(1));
-        behind.max(last.checked_sub(entries)).filter(|behind| purged < Some(*behind))
+        before_tail.max(last.checked_sub(entries)).filter(|before_tail| purged < Some(*before_tail))
     }
 
     /// Some of the entries from `from` on. Empty after the last one.
@@ -334,7 +334,7 @@ impl RaftLogStorage<Config> for GroupLog {
         let (mut ops, mut appended, mut bytes) = (Vec::new(), Vec::new(), 0);
         for mut entry in entries {
             // The checksum is computed here, and not by the log's writer.
-            let frame = codec::Frame::kept(&mut entry);
+            let frame = codec::Frame::compute_and_cache(&mut entry);
             ops.push(LogOp::Append { index: entry.log_id.index, frame });
             bytes += codec::payload_bytes(&entry);
             appended.push(entry);
@@ -349,7 +349,7 @@ impl RaftLogStorage<Config> for GroupLog {
             }
             ops.push(LogOp::Committed(shared.state.committed));
         }
-        // No task waits for more unsynced bytes, so none is woken.
+        // An increase cannot unblock a waiter, so none is woken.
         self.sync.send_if_modified(|sync| {
             sync.unsynced_bytes += bytes;
             false

@@ -67,7 +67,7 @@ impl MemoryDisk {
 
     /// As [`Self::cut_power`] during a write: the first `written_percent` of the unsynced changes
     /// are on the disk, though their completion was not reported.
-    pub(crate) fn tear(&self, written_percent: usize) {
+    pub(crate) fn tear_write(&self, written_percent: usize) {
         self.power_failures.fetch_add(1, Ordering::Relaxed);
         let unsynced = std::mem::take(&mut *self.unsynced.lock());
         let written = unsynced.len() * written_percent.min(100) / 100;
@@ -77,8 +77,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Damages each `nth` committed entry until [`Self::repair`].
-    pub(crate) fn rot(&self, nth: u64) {
+    /// Damages every `nth` committed entry until [`Self::repair`].
+    pub(crate) fn corrupt_entries(&self, nth: u64) {
         let image = self.synced.lock();
         let mut damaged = self.damaged.lock();
         for (group, group_image) in image.iter() {
@@ -101,9 +101,9 @@ impl MemoryDisk {
         }
     }
 
-    /// Loses the newest `entries` synced entries of each group, as a disk does that ignores fsync.
+    /// Loses the newest `entries` synced entries of each group, like a disk that ignores fsync.
     /// Flushed rows stay.
-    pub(crate) fn forget(&self, entries: usize) {
+    pub(crate) fn lose_synced_entries(&self, entries: usize) {
         for group in self.synced.lock().values_mut() {
             group.committed = None;
             for _ in 0..entries {
@@ -112,14 +112,13 @@ impl MemoryDisk {
         }
     }
 
-    /// Copies the disk.
-    pub(crate) fn copy(&self) {
+    /// Saves the synced contents for [`Self::swap_with_backup`].
+    pub(crate) fn back_up(&self) {
         let synced = self.synced.lock().clone();
         *self.backup.lock() = synced;
     }
 
-    /// Exchanges the disk and its copy.
-    pub(crate) fn exchange(&self) {
+    pub(crate) fn swap_with_backup(&self) {
         std::mem::swap(&mut *self.synced.lock(), &mut *self.backup.lock());
     }
 

@@ -5,7 +5,7 @@
 //!                        ├ damaged, committed ──────> another member sends the entry
 //!                        └ damaged, not committed ──> error, the replica stops
 //! ```
-//! Committed entries are equal on all members. Of others this replica may have the only copy.
+//! Committed entries are equal on all members. An uncommitted entry may exist only on this replica.
 
 use std::fmt::Debug;
 use std::io;
@@ -43,7 +43,7 @@ impl GroupLog {
         let is_committed = state.committed.is_some_and(|committed| committed.index >= index);
         let remote = self.remote.lock().clone();
         let Some(remote) = remote.filter(|_| is_committed) else { return Err(damage) };
-        tracing::error!(index, %damage, "a log entry is damaged: asking other members for it");
+        tracing::error!(index, %damage, "a log entry is damaged: fetching it from another member");
         self.record_damage(index);
         remote.fetch(index).await.ok_or(damage)
     }

@@ -42,7 +42,7 @@ impl SyncMarker {
             return Ok(());
         }
         let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
-        let synced = codec::checked(&Bytes::from(content))
+        let synced = codec::verify_checksum(&Bytes::from(content))
             .and_then(|mut input| input.u64())
             .map_err(|error| invalid(format!("the sync marker does not decode: {error}")))?;
         if position >= synced {

@@ -86,8 +86,8 @@ pub(super) struct AppendInfo {
 }
 
 impl AppendInfo {
-    /// Whether the follower keeps up: it lacks few entries, and few bytes if they have this size.
-    fn is_near(&self) -> bool {
+    /// Whether the follower keeps up: it lacks few entries, and few bytes at this entry size.
+    fn keeps_up(&self) -> bool {
         let missing = self.committed.saturating_sub(self.last);
         missing < CATCH_UP_ENTRIES
             && missing.saturating_mul(self.bytes) < CATCH_UP_BYTES * self.entries.max(1)
@@ -112,7 +112,7 @@ impl StreamThrottle {
     /// When a request may be sent.
     pub(super) fn due(&mut self, append: AppendInfo, now: Instant) -> Instant {
         self.measure(append, now);
-        if append.is_near() {
+        if append.keeps_up() {
             self.catch_up.add_live(append.bytes, now);
             return now;
         }
@@ -197,10 +197,10 @@ mod tests {
             (2 << 20, 15, true),
             (2 << 20, 16, false),
         ];
-        for (bytes, missing, is_near) in table {
+        for (bytes, missing, expected) in table {
             assert_eq!(
-                append(bytes, missing).is_near(),
-                is_near,
+                append(bytes, missing).keeps_up(),
+                expected,
                 "{missing} entries, two of {bytes} bytes"
             );
         }

@@ -31,7 +31,7 @@ use crate::store_id::{StoreIdentity, StoreIds};
 /// Short, because peers are close and a dead one must not delay an election.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Between two probes of a peer after its connection has ended.
+/// How often a peer is probed after its connection has ended.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
@@ -200,7 +200,7 @@ impl Transport for GrpcTransport {
         let client = self.client(ConnectionClass::Control, address);
         let address = address.to_owned();
         Box::pin(async move {
-            // An invalid address shows nothing about the process.
+            // An invalid address does not prove that the process is gone.
             let Ok(mut client) = client else { return std::future::pending().await };
             while client.wait_closed(Frame::default()).await.is_err() && !is_refused(&address).await
             {
@@ -210,7 +210,7 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// Whether the host refuses a connection. A timeout shows nothing about the process.
+/// Whether the host refuses a connection. A timeout does not prove that the process is gone.
 async fn is_refused(address: &str) -> bool {
     match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Err(error)) => error.kind() == std::io::ErrorKind::ConnectionRefused,
@@ -319,7 +319,7 @@ impl Replication for GrpcHandler {
         let peer = authenticated_peer(&request)?;
         let Frame { data, cluster_epoch, from, to } = request.into_inner();
         let (sender, node) = self.sender(peer, cluster_epoch, (from, to));
-        let data = self.router.call_by(sender, data).await;
+        let data = self.router.call_from(sender, data).await;
         let cluster_epoch = self.router.epoch_guard().own().number();
         Ok(Response::new(with_store_ids(
             &self.store_ids,
@@ -350,7 +350,7 @@ impl Replication for GrpcHandler {
         // Only the first frame has the sender's identity. It cannot change within a stream.
         let (sender, _) = self.sender(peer, first.cluster_epoch, (first.from, first.to));
         let messages = futures::stream::iter([first.data]).chain(frames.map(|frame| frame.data));
-        let responses = self.router.stream_by(sender, messages.boxed()).await;
+        let responses = self.router.stream_from(sender, messages.boxed()).await;
         Ok(Response::new(responses.map(|data| Ok(Frame { data, ..Frame::default() })).boxed()))
     }
 }

@@ -35,7 +35,7 @@ impl TermAcks {
 
 impl HeartbeatAcks {
     /// Records that `node` answered a heartbeat that was sent at `sent`.
-    pub(crate) fn answered(&self, leader_id: TermLeader, node: u64, sent: Instant) {
+    pub(crate) fn record_ack(&self, leader_id: TermLeader, node: u64, sent: Instant) {
         self.0.send_modify(|acks| {
             if acks.leader_id < Some(leader_id) {
                 *acks = TermAcks { leader_id: Some(leader_id), sent: BTreeMap::new() };
@@ -79,10 +79,10 @@ mod tests {
         let (before, three) = (Instant::now(), [BTreeSet::from([1, 2, 3])]);
         let since = before + Duration::from_millis(1);
         let heartbeat_acks = HeartbeatAcks::default();
-        let followed = |voters: &[BTreeSet<u64>]| {
+        let is_confirmed = |voters: &[BTreeSet<u64>]| {
             heartbeat_acks.majority(leader_id(5), since, voters).now_or_never().is_some()
         };
-        assert!(followed(&[BTreeSet::from([1])]), "a single voter is a majority");
+        assert!(is_confirmed(&[BTreeSet::from([1])]), "a single voter is a majority");
         let table = [
             (4, 2, since, false, "an earlier term"),
             (5, 2, before, false, "an earlier heartbeat"),
@@ -92,14 +92,14 @@ mod tests {
             (4, 3, since, true, "nor does one of an earlier term"),
         ];
         for (term, node, sent, expected, what) in table {
-            heartbeat_acks.answered(leader_id(term), node, sent);
-            assert_eq!(followed(&three), expected, "{what}");
+            heartbeat_acks.record_ack(leader_id(term), node, sent);
+            assert_eq!(is_confirmed(&three), expected, "{what}");
         }
         let between = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 5, 6])];
-        assert!(!followed(&between), "a joint configuration needs both majorities");
-        heartbeat_acks.answered(leader_id(5), 6, since);
-        assert!(followed(&between));
-        heartbeat_acks.answered(leader_id(7), 2, since);
-        assert!(!followed(&three), "a later term has begun");
+        assert!(!is_confirmed(&between), "a joint configuration needs both majorities");
+        heartbeat_acks.record_ack(leader_id(5), 6, since);
+        assert!(is_confirmed(&between));
+        heartbeat_acks.record_ack(leader_id(7), 2, since);
+        assert!(!is_confirmed(&three), "a later term has begun");
     }
 }

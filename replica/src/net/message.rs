@@ -22,8 +22,8 @@ use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
 use crate::state::SnapshotFile;
 
 const VERSION: u8 = 1;
-const MAX_ENTRIES: usize = 1 << 20;
-const MAX_FILES: usize = 100_000;
+const MAX_APPEND_ENTRIES: usize = 1 << 20;
+const MAX_SNAPSHOT_FILES: usize = 100_000;
 /// Bytes of a message besides entries and chunks, at most.
 const MESSAGE_HEAD_BYTES: usize = 256;
 /// Bytes of an entry besides its commands.
@@ -312,7 +312,7 @@ fn read_append(input: &mut Reader) -> Result<AppendEntriesRequest<Config>, Decod
     let prev_log_id = codec::read_optional_log_id(input)?;
     let leader_commit = codec::read_optional_log_id(input)?;
     let mut entries = Vec::new();
-    for _ in 0..input.count(MAX_ENTRIES)? {
+    for _ in 0..input.count(MAX_APPEND_ENTRIES)? {
         entries.push(codec::read_entry(&input.bytes()?)?);
     }
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
@@ -320,7 +320,7 @@ fn read_append(input: &mut Reader) -> Result<AppendEntriesRequest<Config>, Decod
 
 fn read_files(input: &mut Reader) -> Result<Vec<SnapshotFile>, DecodeError> {
     let mut files = Vec::new();
-    for _ in 0..input.count(MAX_FILES)? {
+    for _ in 0..input.count(MAX_SNAPSHOT_FILES)? {
         files.push(SnapshotFile { name: input.str()?, bytes: input.u64()? });
     }
     Ok(files)

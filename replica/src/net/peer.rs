@@ -32,7 +32,7 @@ use crate::codec;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::SnapshotData;
 
-/// Between two attempts to reach a dead peer. Short, so that it catches up soon after a restart.
+/// The pause between calls to a dead peer. Short, so that it catches up soon after a restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A later answer to a heartbeat is useless.
@@ -131,7 +131,7 @@ impl Peer {
             let response = read_append_result(body.map_err(|error| rpc_error(&error))?)
                 .map_err(bad_response)?;
             if response.is_ok() {
-                heartbeat_acks.answered(leader_id, node, sent);
+                heartbeat_acks.record_ack(leader_id, node, sent);
             }
             Ok::<_, RPCError<Config>>(response)
         });

@@ -30,7 +30,9 @@ impl PeerIdentity {
 
     /// Fails if the request claims to come from another node.
     pub(crate) fn authorize(self, request: &Request) -> Result<(), String> {
-        let (Self::Node(node), Some(claimed)) = (self, claimed(request)) else { return Ok(()) };
+        let (Self::Node(node), Some(claimed)) = (self, claimed_sender(request)) else {
+            return Ok(());
+        };
         if node == claimed {
             return Ok(());
         }
@@ -40,7 +42,7 @@ impl PeerIdentity {
 }
 
 /// The sender that a request names.
-fn claimed(request: &Request) -> Option<u64> {
+fn claimed_sender(request: &Request) -> Option<u64> {
     match request {
         Request::Vote(vote) | Request::PreVote(vote) => Some(vote.vote.leader_id.node_id),
         Request::TransferLeader(transfer) => Some(transfer.from_leader().leader_id.node_id),

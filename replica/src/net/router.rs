@@ -20,7 +20,7 @@ use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::raft_types::Config;
 
 /// The delay of a refusal, because the sender retries at once.
-const REFUSED_AFTER: Duration = Duration::from_millis(200);
+const REFUSAL_DELAY: Duration = Duration::from_millis(200);
 const STORE_MISMATCH: &str = "node identity mismatch: a data directory was replaced";
 
 /// The requests that a group serves, without the type of its state machine.
@@ -125,13 +125,13 @@ impl GroupRouter {
         found.ok_or_else(|| format!("group {} is not open on this node", group.0))
     }
 
-    /// As [`Self::call_by`], for an anonymous sender.
+    /// As [`Self::call_from`], for an anonymous sender.
     pub(crate) async fn call(&self, message: Bytes) -> Bytes {
-        self.call_by(Sender::ANONYMOUS, message).await
+        self.call_from(Sender::ANONYMOUS, message).await
     }
 
     /// Handles one message. After an error the request may still have had an effect.
-    pub(crate) async fn call_by(&self, sender: Sender, message: Bytes) -> Bytes {
+    pub(crate) async fn call_from(&self, sender: Sender, message: Bytes) -> Bytes {
         let response = self.while_open(self.handle(sender, message)).await;
         write_response(response.unwrap_or_else(|| Err("the node has stopped".to_owned())))
     }
@@ -167,21 +167,21 @@ impl GroupRouter {
             false => Err(STORE_MISMATCH.to_owned()),
         };
         if admitted.is_err() {
-            sleep(REFUSED_AFTER).await;
+            sleep(REFUSAL_DELAY).await;
         }
         admitted
     }
 
-    /// As [`Self::stream_by`], for an anonymous sender.
+    /// As [`Self::stream_from`], for an anonymous sender.
     pub(crate) async fn stream(
         &self,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxStream<'static, Bytes> {
-        self.stream_by(Sender::ANONYMOUS, messages).await
+        self.stream_from(Sender::ANONYMOUS, messages).await
     }
 
     /// Handles a stream of append messages. All must be for the group of the first.
-    pub(crate) async fn stream_by(
+    pub(crate) async fn stream_from(
         &self,
         sender: Sender,
         messages: BoxStream<'static, Bytes>,

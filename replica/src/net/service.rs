@@ -22,7 +22,7 @@ use super::grpc::{GrpcHandler, NodeTls};
 use super::peer_identity::PeerIdentity;
 use super::wire::replication_server::ReplicationServer;
 use crate::limits::{
-    MAX_MESSAGE_BYTES, MAX_PEER_BUFFER_BYTES, MAX_PEERS_BUFFER_BYTES, MESSAGE_TIMEOUT,
+    MAX_MESSAGE_BYTES, MAX_PEER_BUFFER_BYTES, MAX_TOTAL_PEER_BUFFER_BYTES, MESSAGE_TIMEOUT,
 };
 
 /// The call that streams requests.
@@ -41,7 +41,8 @@ impl ReplicationService {
         let handler = ReplicationServer::new(handler)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let bodies = Arc::new(SharedBudget::new(MAX_PEERS_BUFFER_BYTES, MAX_PEER_BUFFER_BYTES));
+        let bodies =
+            Arc::new(SharedBudget::new(MAX_TOTAL_PEER_BUFFER_BYTES, MAX_PEER_BUFFER_BYTES));
         Self { handler, tls, bodies }
     }
 

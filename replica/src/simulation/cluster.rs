@@ -141,7 +141,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Like [`Self::kill`], with a torn write: the first `written_percent` of the unsynced changes
     /// reach the disk.
     pub async fn kill_during_write(&self, node: u64, written_percent: usize) {
-        self.crash(node, false, |disk| disk.tear(written_percent)).await;
+        self.crash(node, false, |disk| disk.tear_write(written_percent)).await;
     }
 
     /// Like [`Self::kill`], but the host is down too, so peers notice it only by a timeout.
@@ -175,7 +175,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Corrupts every `nth` committed entry on a node's disk. Cached entries stay intact.
     pub fn corrupt_entries(&self, node: u64, nth: u64) {
         if let Some(node) = self.nodes.get(&node) {
-            node.disk.rot(nth.max(1));
+            node.disk.corrupt_entries(nth.max(1));
         }
     }
 
@@ -198,21 +198,21 @@ impl<M: Machine> SimulatedCluster<M> {
     /// this on a majority; tests use it to prove that their checker detects lost writes.
     pub fn lose_synced_entries(&self, node: u64, entries: usize) {
         if let Some(node) = self.nodes.get(&node) {
-            node.disk.forget(entries);
+            node.disk.lose_synced_entries(entries);
         }
     }
 
     /// Saves the synced contents of a node's disk for [`Self::swap_disk_with_backup`].
     pub fn back_up_disk(&self, node: u64) {
         if let Some(node) = self.nodes.get(&node) {
-            node.disk.copy();
+            node.disk.back_up();
         }
     }
 
     /// Rolls a stopped node's disk back to its backup. A second call undoes that.
     pub fn swap_disk_with_backup(&self, node: u64) {
         if let Some(node) = self.nodes.get(&node) {
-            node.disk.exchange();
+            node.disk.swap_with_backup();
         }
     }
 

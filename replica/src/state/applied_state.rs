@@ -27,8 +27,8 @@ use crate::blocking::run_in_place;
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::limits::{
-    LOG_BYTES_KEPT, LOG_BYTES_SLACK, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, LOG_SLACK_PART,
-    MAX_APPLY_LOCK_WAIT, MAX_LOG_KEPT_TIMES,
+    LOG_BYTES_KEPT, LOG_BYTES_SLACK, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, LOG_SLACK_DIVISOR,
+    MAX_APPLY_LOCK_WAIT, MAX_LOG_RETENTION_FACTOR,
 };
 use crate::log::GroupLog;
 use crate::raft_types::{Answers, Entry, LogId, SnapshotMeta, StoredMembership};
@@ -355,20 +355,24 @@ impl ApplyProgress {
 
     /// The last entry that need not be kept; 0 if there is none.
     pub(crate) fn retention_index(&self, log: &GroupLog) -> u64 {
-        log.behind(self.kept_bytes().unwrap_or(u64::MAX), LOG_ENTRIES_KEPT).unwrap_or(0)
+        log.last_index_before_tail(self.kept_bytes().unwrap_or(u64::MAX), LOG_ENTRIES_KEPT)
+            .unwrap_or(0)
     }
 
     /// The last entry that is not even kept for slow members; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &GroupLog) -> u64 {
-        let bytes = self.kept_bytes().unwrap_or(u64::MAX).saturating_mul(MAX_LOG_KEPT_TIMES);
-        log.behind(bytes, LOG_ENTRIES_KEPT * MAX_LOG_KEPT_TIMES).unwrap_or(0)
+        let bytes = self.kept_bytes().unwrap_or(u64::MAX).saturating_mul(MAX_LOG_RETENTION_FACTOR);
+        log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
     }
 
     /// Whether the log is so long that bodies should be relocated and old entries purged.
     pub(crate) fn needs_relocation(&self, log: &GroupLog) -> bool {
         let Some(kept) = self.kept_bytes() else { return false };
-        let slack = LOG_BYTES_SLACK.max(kept / LOG_SLACK_PART);
-        let index = log.behind(kept.saturating_add(slack), LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK);
+        let slack = LOG_BYTES_SLACK.max(kept / LOG_SLACK_DIVISOR);
+        let index = log.last_index_before_tail(
+            kept.saturating_add(slack),
+            LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK,
+        );
         index.unwrap_or(0) > self.relocated_index.load(Ordering::Relaxed)
     }
 
@@ -385,12 +389,12 @@ impl ApplyProgress {
     }
 }
 
-/// Half of the kept log can be dead.
+/// The log may grow to twice its live bytes, and at least to [`LOG_BYTES_KEPT`].
 const fn bytes_to_keep(live: u64) -> u64 {
     let wanted = live.saturating_mul(2);
     if wanted > LOG_BYTES_KEPT { wanted } else { LOG_BYTES_KEPT }
 }
 
-// A log that is all live is never relocated, with 10 % for what surrounds the bodies.
+// A log that is all live is never relocated, allowing 10 % of overhead around the bodies.
 const _: () = assert!(bytes_to_keep(100 * LOG_BYTES_KEPT) > 110 * LOG_BYTES_KEPT);
 const _: () = assert!(bytes_to_keep(LOG_BYTES_KEPT / 2) == LOG_BYTES_KEPT);

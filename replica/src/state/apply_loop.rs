@@ -39,9 +39,9 @@ pub(crate) struct ApplyLoop {
     state: Arc<dyn Applier>,
     log: GroupLog,
     current: CurrentSnapshot,
-    /// The first entry that Raft has not passed yet.
+    /// The first entry that Raft has not passed to this loop yet.
     next: u64,
-    /// Entries before this one do not skip the entry at which the group is halted.
+    /// Where the search for a `Skip` command for the halted entry continues.
     searched: u64,
 }
 
@@ -71,7 +71,7 @@ impl ApplyLoop {
         self.resume().await
     }
 
-    /// If a later entry skips the one at which the group is halted, continues behind it.
+    /// If a later entry skips the one at which the group is halted, continues after it.
     async fn resume(&mut self) -> io::Result<()> {
         while let Some(halted) = self.state.halted_at() {
             if !self.is_skipped(halted).await? {
@@ -144,7 +144,7 @@ fn skips(entry: &Entry, index: LogIndex) -> bool {
 }
 
 fn missing(index: u64) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} is missing in the log"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} is missing from the log"))
 }
 
 impl RaftStateMachine<Config> for ApplyLoop {
@@ -182,7 +182,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
             // The entries are committed, so the replies need not wait for the local fsync. Only the
             // flush of rows does.
             if let Some(last) = entries.last() {
-                self.log.limit_unsynced(last.log_id.index).await?;
+                self.log.wait_for_sync_backlog(last.log_id.index).await?;
             }
             let bytes: usize = entries.iter().map(payload_bytes).sum();
             let apply = || self.state.apply(entries);
@@ -280,7 +280,7 @@ impl RowSnapshotBuilder {
 }
 
 /// Replaces the current snapshot, unless a newer one was installed meanwhile. The log continues
-/// behind the newer one, so a follower could not continue from the older one.
+/// after the newer one, so a follower could not continue from the older one.
 fn set_current(current: &Mutex<Option<Snapshot<SnapshotData>>>, built: &Snapshot<SnapshotData>) {
     let mut current = current.lock();
     if current.as_ref().is_none_or(|current| current.meta.last_log_id <= built.meta.last_log_id) {

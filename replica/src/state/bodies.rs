@@ -66,11 +66,11 @@ pub(super) fn decode_index_entry(bytes: &[u8]) -> Result<BodyIndexEntry, StoreFa
 /// Decodes the key of a body.
 pub(super) fn decode_body_ref(key: &[u8]) -> Result<BodyRef, StoreFailure> {
     let number = <[u8; 8]>::try_from(key)
-        .map_err(|_| StoreFailure("the key of a body has not 8 bytes".to_owned()))?;
+        .map_err(|_| StoreFailure("the key of a body is not 8 bytes long".to_owned()))?;
     Ok(BodyRef(u64::from_be_bytes(number)))
 }
 
-/// The memory of a batch of log entries. Finds the entry of which a body is a slice.
+/// The address ranges of a batch of log entries, to find the entry that contains a body.
 pub(super) struct EntrySlices(Vec<EntrySlice>);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -94,8 +94,8 @@ impl EntrySlices {
     /// Where the log has `bytes`. `None`: they are not a slice of an entry.
     pub(super) fn locate(&self, bytes: &Bytes) -> Option<BodyLocation> {
         let start = bytes.as_ptr().addr();
-        let behind = self.0.partition_point(|entry| entry.start <= start);
-        let entry = self.0.get(behind.checked_sub(1)?)?;
+        let after = self.0.partition_point(|entry| entry.start <= start);
+        let entry = self.0.get(after.checked_sub(1)?)?;
         if start + bytes.len() > entry.end {
             return None;
         }
@@ -179,7 +179,8 @@ pub(super) fn decode_bodies(
 ///
 /// The ids of the bodies decide where a chunk ends, and not a number of bytes. So the same bodies
 /// make the same chunks, no matter what was deleted before them or added later. Multiplying by the
-/// golden ratio spreads consecutive numbers evenly, so that chunks have [`BACKUP_CHUNK_BYTES`] on average.
+/// golden ratio spreads consecutive numbers evenly, so that chunks have [`BACKUP_CHUNK_BYTES`] on
+/// average.
 pub(super) fn bodies_chunk_end(file: &File, from: u64, end: u64) -> io::Result<u64> {
     let mut at = from;
     while at < end {

@@ -167,7 +167,7 @@ impl Flusher {
         let (store, log, frozen) =
             (Arc::clone(&self.store), self.log.clone(), Arc::clone(&memtable));
         let flush = move || {
-            block_on(log.durable(upto)).map_err(failed)?;
+            block_on(log.wait_durable(upto)).map_err(failed)?;
             store.write(&frozen)?;
             store.memtables.drop_frozen();
             Ok(())

@@ -12,9 +12,9 @@ use super::{MemoryRows, Position, RocksRows, RowEngine, visit_all};
 
 #[derive(Clone, Debug)]
 enum StoreOperation {
-    /// Writes or deletes rows. New rows are added, and not put.
+    /// Writes or deletes rows. New rows use `add`, existing ones `put`.
     Commit(Vec<(u8, Option<u8>)>),
-    /// Keeps a body, which can be new or not, and drops another one.
+    /// Stores or overwrites one body, and deletes another.
     Body {
         kept: u64,
         dropped: u64,
@@ -74,12 +74,12 @@ fn scan_rows(
     rows: &dyn RowEngine,
     (from, to): (u8, u8),
     is_descending: bool,
-    most: usize,
+    limit: usize,
 ) -> RowList {
     let mut rows_found = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
         rows_found.push((key.to_vec(), value.to_vec()));
-        rows_found.len() < most
+        rows_found.len() < limit
     };
     let (from, to) = (key(from), key(to));
     let done = if is_descending {
@@ -101,16 +101,16 @@ fn snapshot_rows(rows: &dyn RowEngine) -> RowList {
 
 fn check(rows: &RocksRows, model: &MemoryRows) -> Result<(), TestCaseError> {
     let keys: Vec<Key> = (0..12).map(key).collect();
-    let falling: Vec<Key> = keys.iter().rev().cloned().collect();
-    for keys in [&keys, &falling] {
+    let descending: Vec<Key> = keys.iter().rev().cloned().collect();
+    for keys in [&keys, &descending] {
         prop_assert_eq!(rows.get_many(keys), model.get_many(keys));
     }
     prop_assert_eq!(rows.get(&keys[3]), model.get(&keys[3]));
-    for (span, most) in [((0, 12), usize::MAX), ((3, 9), 2), ((9, 3), 2)] {
+    for (span, limit) in [((0, 12), usize::MAX), ((3, 9), 2), ((9, 3), 2)] {
         for is_descending in [false, true] {
             prop_assert_eq!(
-                scan_rows(rows, span, is_descending, most),
-                scan_rows(model, span, is_descending, most)
+                scan_rows(rows, span, is_descending, limit),
+                scan_rows(model, span, is_descending, limit)
             );
         }
     }
@@ -160,11 +160,11 @@ proptest! {
                     let payload = Bytes::from(vec![u8::try_from(kept).expect("few bodies"); 300]);
                     store.append(entries, &payload);
                     let entry = [(LogIndex(entries), payload.clone())];
-                    let is_there = model.body(BodyRef(kept)).expect("memory").is_some();
+                    let exists = model.body(BodyRef(kept)).expect("memory").is_some();
                     for rows in [&store.rows as &dyn RowEngine, &model] {
                         let mut changes = Rows::new(BTreeMap::new());
                         changes.drop_body(BodyRef(dropped));
-                        if is_there {
+                        if exists {
                             // An earlier entry of the same batch dropped it.
                             changes.drop_body(BodyRef(kept));
                         }

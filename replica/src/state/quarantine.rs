@@ -8,7 +8,7 @@ use machine::{BodyRef, StoreFailure};
 use parking_lot::Mutex;
 
 use super::bodies::BodyIndexEntry;
-use crate::limits::MAX_QUARANTINE;
+use crate::limits::MAX_QUARANTINED_BODIES;
 
 /// The damaged bodies of one replica with the reasons.
 #[derive(Default)]
@@ -18,7 +18,7 @@ impl Quarantine {
     pub(super) fn add(&self, body: BodyRef, entry: BodyIndexEntry, failure: &StoreFailure) {
         let mut bodies = self.0.lock();
         // One more than the limit is enough to report the overflow.
-        if bodies.len() <= MAX_QUARANTINE {
+        if bodies.len() <= MAX_QUARANTINED_BODIES {
             bodies.entry(body).or_insert_with(|| (entry, failure.0.clone()));
         }
     }
@@ -30,8 +30,11 @@ impl Quarantine {
     /// An error if there is too much damage to repair single bodies.
     pub(super) fn overflow(&self) -> Option<String> {
         let bodies = self.0.lock();
-        let (_, reason) = bodies.values().next().filter(|_| bodies.len() > MAX_QUARANTINE)?;
-        Some(format!("more than {MAX_QUARANTINE} bodies are damaged, for example: {reason}"))
+        let (_, reason) =
+            bodies.values().next().filter(|_| bodies.len() > MAX_QUARANTINED_BODIES)?;
+        Some(format!(
+            "more than {MAX_QUARANTINED_BODIES} bodies are damaged, for example: {reason}"
+        ))
     }
 
     /// Whether `bytes` are the original bytes of a damaged body. `None`: it is not in quarantine.

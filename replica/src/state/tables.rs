@@ -22,7 +22,7 @@ use super::live_bytes::LiveBytes;
 use super::memtable::MemtableBudget;
 use crate::limits::{
     BLOCK_CACHE_SHARD_BITS, MAX_SMALL_BODY_BYTES, MAX_TABLE_FILES_OPEN, MEMTABLE_BYTES,
-    ROW_STORE_MEMORY_BYTES, WRITE_BUFFER_BYTES, WRITE_BUFFERS_BYTES,
+    ROW_STORE_MEMORY_BYTES, TOTAL_WRITE_BUFFER_BYTES, WRITE_BUFFER_BYTES,
 };
 
 pub(super) const ROWS: &str = "rows";
@@ -51,11 +51,11 @@ pub(crate) struct RocksBudget {
 /// Memory for the rows of all groups of a process, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowStoreMemory {
-    /// Write buffers, and the block cache in what they leave.
+    /// Write buffers and block cache together. The cache gets what the buffers do not use.
     pub all_bytes: usize,
-    /// Write buffers at most. When they are full, all are flushed.
+    /// The limit of all write buffers. When they are full, all are flushed.
     pub write_buffers_bytes: usize,
-    /// The memtable of each group at most.
+    /// The size at which a group's memtable is flushed.
     pub memtable_bytes: usize,
 }
 
@@ -63,7 +63,7 @@ impl Default for RowStoreMemory {
     fn default() -> Self {
         Self {
             all_bytes: ROW_STORE_MEMORY_BYTES,
-            write_buffers_bytes: WRITE_BUFFERS_BYTES,
+            write_buffers_bytes: TOTAL_WRITE_BUFFER_BYTES,
             memtable_bytes: MEMTABLE_BYTES,
         }
     }
@@ -97,7 +97,7 @@ struct CompactionProfile {
     /// Flushed files that are merged into level 1 at a time.
     level0_files: i32,
     /// Writes are slowed down at this number of flushed files, and stopped at twice as many.
-    level0_files_late: i32,
+    level0_slowdown_files: i32,
     level1_bytes: u64,
     file_bytes: u64,
     /// Indexes and filters are read in parts, and not as one block for each file.
@@ -111,7 +111,7 @@ struct CompactionProfile {
 /// again. An unpartitioned filter would not fit into a shard of the small cache.
 const MOSTLY_APPENDED: CompactionProfile = CompactionProfile {
     level0_files: 4,
-    level0_files_late: 20,
+    level0_slowdown_files: 20,
     level1_bytes: 16 * MIB,
     file_bytes: 4 * MIB,
     has_partitioned_index: true,
@@ -123,7 +123,7 @@ const MOSTLY_APPENDED: CompactionProfile = CompactionProfile {
 /// would let so many flushes pile up that writes, and the next start, wait for them.
 const SCATTERED: CompactionProfile = CompactionProfile {
     level0_files: 16,
-    level0_files_late: 40,
+    level0_slowdown_files: 40,
     level1_bytes: 256 * MIB,
     file_bytes: 32 * MIB,
     has_partitioned_index: false,
@@ -167,8 +167,8 @@ pub(super) fn open_db(
     family.set_write_buffer_size(WRITE_BUFFER_BYTES);
     family.set_max_write_buffer_number(6);
     family.set_level_zero_file_num_compaction_trigger(profile.level0_files);
-    family.set_level_zero_slowdown_writes_trigger(profile.level0_files_late);
-    family.set_level_zero_stop_writes_trigger(2 * profile.level0_files_late);
+    family.set_level_zero_slowdown_writes_trigger(profile.level0_slowdown_files);
+    family.set_level_zero_stop_writes_trigger(2 * profile.level0_slowdown_files);
     family.set_max_bytes_for_level_base(profile.level1_bytes);
     family.set_target_file_size_base(profile.file_bytes);
     // Compactions copy the keys of relocated bodies, and not the bytes.

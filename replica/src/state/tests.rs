@@ -19,7 +19,7 @@ use super::{
     Position, RocksBudget, RocksRows, RowEngine as _, body_index, relocate_without_peers, visit_all,
 };
 use crate::codec;
-use crate::limits::{MAX_MULTI_GET_ROWS, MAX_QUARANTINE};
+use crate::limits::{MAX_MULTI_GET_ROWS, MAX_QUARANTINED_BODIES};
 use crate::log::{GroupLog, LogEngine, LogJob, LogOp, SegmentLog};
 use crate::raft_types::{Entry, LogId, Payload};
 
@@ -182,15 +182,15 @@ fn keys(numbers: std::ops::Range<u8>) -> Vec<Key> {
 fn rows_are_found_in_any_order() {
     // More than one call to RocksDB.
     let numbers = 0..u16::try_from(2 * MAX_MULTI_GET_ROWS + 10).expect("small");
-    let rising: Vec<Key> =
+    let ascending: Vec<Key> =
         numbers.map(|number| Key::from([&[0x10][..], &number.to_be_bytes()].concat())).collect();
     let store = TestStore::new();
-    put_rows(&store.rows, &rising);
+    put_rows(&store.rows, &ascending);
     // In a write buffer of RocksDB.
     store.rows.flusher.flush().expect("flushed");
-    let falling = rising.iter().rev().cloned().collect();
-    let twice = rising.iter().chain(&rising).cloned().collect();
-    for keys_in_order in [rising, falling, twice] {
+    let descending = ascending.iter().rev().cloned().collect();
+    let twice = ascending.iter().chain(&ascending).cloned().collect();
+    for keys_in_order in [ascending, descending, twice] {
         let found = store.rows.get_many(&keys_in_order).expect("read");
         assert!(
             found.iter().zip(&keys_in_order).all(|(row, key)| row.as_ref() == Some(key)),
@@ -402,17 +402,16 @@ fn received_snapshot_survives_a_restart_until_it_is_installed() {
         writer.write(&file.name, 0, &bytes).expect("written");
     }
     let TestStore { dir, engine, rows } = target;
-    let (folder_of_rows, incoming) =
-        (dir.path().join("rows"), dir.path().join("rows/incoming-1-7"));
+    let (rows_dir, incoming) = (dir.path().join("rows"), dir.path().join("rows/incoming-1-7"));
     drop(rows);
-    let rows = open_rows(&folder_of_rows, &engine);
+    let rows = open_rows(&rows_dir, &engine);
     assert!(incoming.exists(), "the transfer can resume");
     let received = writer.finish(&whole.files).expect("complete");
     rows.install(&received).expect("installed");
     // A killed process deletes nothing.
     std::mem::forget(received);
     drop(rows);
-    let rows = open_rows(&folder_of_rows, &engine);
+    let rows = open_rows(&rows_dir, &engine);
     assert!(!incoming.exists(), "not needed any more");
     assert_eq!(rows.body(BodyRef(2)), Ok(Some(text(2))));
 }
@@ -490,18 +489,18 @@ fn dropped_body_leaves_the_quarantine() {
 #[test]
 fn relocation_without_peers_drops_all_damaged_bodies() {
     let store = TestStore::new();
-    store.add_many_bodies(2 * MAX_QUARANTINE);
+    store.add_many_bodies(2 * MAX_QUARANTINED_BODIES);
     store.add(3..=4);
     store.damage_body_2();
     let lost = relocate_without_peers(&store.rows, 4).expect("the others are relocated");
-    assert_eq!((lost.len(), store.rows.quarantine()), (2 * MAX_QUARANTINE, Vec::new()));
+    assert_eq!((lost.len(), store.rows.quarantine()), (2 * MAX_QUARANTINED_BODIES, Vec::new()));
     assert_eq!((store.counts(), store.body(4)), ((0, 2), Ok(Some(text(4)))));
 }
 
 #[test]
-fn missing_bodies_of_replaced_rows_are_no_damage() {
+fn missing_bodies_of_replaced_rows_do_not_count_as_damage() {
     let store = TestStore::new();
-    store.add_many_bodies(MAX_QUARANTINE + 1);
+    store.add_many_bodies(MAX_QUARANTINED_BODIES + 1);
     let (_, former) = store.rows.checkpoint().expect("a checkpoint");
     let overtaken = store.rows.recount_bodies(|_| {
         store.submit(LogOp::Purge { upto: id(2) });

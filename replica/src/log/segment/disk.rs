@@ -40,7 +40,7 @@ pub(super) struct Segment {
     pub header: SegmentHeader,
     /// Bytes of the log before this segment.
     pub base: u64,
-    /// Bytes that were written before the segment was created, because its file was used before.
+    /// The length of the file if it is a recycled one, else 0. These bytes need no pre-zeroing.
     pub written_before: u64,
     path: PathBuf,
     file: File,
@@ -239,7 +239,7 @@ impl LogDir {
         Ok(segment)
     }
 
-    /// Creates an empty file beside the log. [`Self::add_copy`] makes it a segment.
+    /// Creates the empty output file of `gc`. [`Self::add_copy`] makes it a segment.
     pub(super) fn create_copy(&self, salt: u64) -> io::Result<Segment> {
         let path = self.path.join(COPY);
         let file =
@@ -248,7 +248,7 @@ impl LogDir {
         Ok(Segment { header, base: 0, written_before: 0, path, file })
     }
 
-    /// Deletes the file beside the log, if there is one.
+    /// Deletes the output file of `gc`, if there is one.
     pub(super) fn delete_copy(&self) -> io::Result<()> {
         match fs::remove_file(self.path.join(COPY)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -256,7 +256,7 @@ impl LogDir {
         }
     }
 
-    /// Seals the file beside the log, with records up to `end`, and makes it the newest segment.
+    /// Seals the output file of `gc`, with records up to `end`, and makes it the newest segment.
     pub(super) fn add_copy(
         &self,
         copy: Segment,

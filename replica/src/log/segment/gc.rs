@@ -1,6 +1,6 @@
-//! Garbage collection of segments: frees old segments that a few groups keep.
+//! Garbage collection of segments: frees old segments that a few groups pin.
 //!
-//! A group that is halted or stopped purges nothing. Its old entries would keep all segments since
+//! A group that is halted or stopped purges nothing. Its old entries would pin all segments since
 //! then, with the entries of all other groups. So they are copied to the end of the log:
 //!
 //! ```text
@@ -101,7 +101,7 @@ impl SegmentGc {
         self.copies.iter().all(|(group, copy)| index.next(*group) == Some(next_entry(copy)))
     }
 
-    /// Makes the copy segment `number`. Returns it with its footer and the end of its records.
+    /// Turns the copy into segment `number`. Returns it with its footer and the end of its records.
     pub(super) fn finish(
         self,
         dir: &LogDir,
@@ -133,7 +133,7 @@ fn read_frame(segment: &Segment, offset: u32, group: GroupId) -> io::Result<Byte
     let frame_offset = offset_u64 + RECORD_HEADER_BYTES as u64;
     let read = || segment.read(frame_offset, header.frame_bytes as usize);
     let frame = read()?;
-    if codec::checked(&frame).is_ok() {
+    if codec::verify_checksum(&frame).is_ok() {
         return Ok(frame);
     }
     // The page cache may be damaged, and the disk not.

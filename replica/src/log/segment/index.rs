@@ -104,7 +104,7 @@ impl GroupEntries {
     }
 }
 
-/// Groups that keep old segments, see [`SegmentIndex::segment_holders`].
+/// Groups that pin old segments, see [`SegmentIndex::segment_holders`].
 pub(super) struct SegmentHolders {
     pub groups: Vec<GroupId>,
     /// The size of all segments with entries of these groups.
@@ -246,8 +246,8 @@ impl SegmentIndex {
         }
     }
 
-    /// The groups with the oldest entries, if at least half of the log that they keep is not needed
-    /// by any group, and it has at least `min_bytes`.
+    /// The groups with the oldest entries, if they pin at least `min_bytes` of the log, and at
+    /// least half of that is garbage.
     pub(super) fn segment_holders(&self, min_bytes: u64) -> Option<SegmentHolders> {
         let first_base = |(group, entries): (&GroupId, &GroupEntries)| {
             Some((entries.runs.front()?.segment.base, *group))

@@ -5,10 +5,9 @@
 //!                        │                              ^ footers and records, at a start
 //!                        └ full: footer, next segment
 //! ```
-//! A segment is deleted when no group needs an entry of it. Each segment begins with the votes and
-//! the committed and purged entries of all groups, so only entries are lost with the segments
-//! before it. The entries of a group that purges nothing are copied to the end of the log (see
-//! `gc`).
+//! A segment is deleted when no group needs an entry of it. Each segment begins with the vote, the
+//! commit index and the purge index of every group, so deleting older segments loses no metadata.
+//! The entries of a group that purges nothing are copied to the end of the log (see `gc`).
 //!
 //! Invariant: a synced byte is never changed.
 

@@ -189,7 +189,7 @@ impl LogChange {
 
     /// Decodes a frame and checks its checksum.
     pub(super) fn decode(kind: RecordKind, frame: &Bytes) -> Result<Self, DecodeError> {
-        let mut input = codec::checked(frame)?;
+        let mut input = codec::verify_checksum(frame)?;
         let change = match kind {
             RecordKind::Entry => {
                 return Ok(Self::Entry { index: codec::read_log_id(&mut input)?.index });

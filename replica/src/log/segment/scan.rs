@@ -4,7 +4,7 @@
 //!  sealed segments    only the footer is read
 //!  newest segment     records are read up to the first invalid one, which is
 //!                       damage            if a valid first record of a later write follows
-//!                       damage            if the sync marker is behind it
+//!                       damage            if the sync marker points past it
 //!                       the end           otherwise: the rest of a torn write is cut off
 //! ```
 //! No byte is changed before the whole log is checked.

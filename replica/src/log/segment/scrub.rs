@@ -20,7 +20,7 @@ use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogScrubStep, ScrubPosition};
 
 /// Entries of one group in one step.
-const MAX_ENTRIES: usize = 4096;
+const MAX_ENTRIES_PER_STEP: usize = 4096;
 /// Bytes of an entry that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
 
@@ -106,10 +106,10 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
             continue;
         };
         let skipped = run.offsets.partition_point(|offset| *offset < first);
-        let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES);
+        let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES_PER_STEP);
         let before = entries.len();
         entries.extend(offsets.map(|(nth, offset)| (*offset, *group, run.first + nth as u64)));
-        if entries.len() - before == MAX_ENTRIES {
+        if entries.len() - before == MAX_ENTRIES_PER_STEP {
             let last = entries.last().map(|(offset, _, _)| *offset);
             limit = limit.into_iter().chain(last).min();
         }
@@ -166,8 +166,8 @@ fn check_header_and_footer(
     let number = segment.header.number;
     tracing::error!(segment = number, "the header or the footer of a log segment is damaged");
     for (group, entries) in &index.read().groups {
-        let behind = entries.runs.partition_point(|run| run.segment.header.number <= number);
-        let run = behind.checked_sub(1).and_then(|at| entries.runs.get(at));
+        let after = entries.runs.partition_point(|run| run.segment.header.number <= number);
+        let run = after.checked_sub(1).and_then(|at| entries.runs.get(at));
         damaged.extend(run.map(|run| (*group, run.end() - 1)));
     }
     0

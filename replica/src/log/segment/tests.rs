@@ -138,7 +138,7 @@ fn job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (GroupId, V
         2 | 3 if next > first => {
             vec![LogOp::Purge { upto: id(term, rng.random_range(first..next)) }]
         }
-        // A snapshot was installed: the log is empty, and continues behind it.
+        // A snapshot was installed: the log is empty, and continues after it.
         4 if rng.random_range(0..4) == 0 => {
             vec![LogOp::Purge { upto: id(term, next + 5) }, append(term, next + 6, 40)]
         }
@@ -415,8 +415,8 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
         submit(&log, GROUPS[1], vec![op.clone()]).expect("written");
     }
     let frames: Vec<_> = ops.iter().map(frame_of).collect();
-    let read = |from: usize, to: usize, most| {
-        log.read(GROUPS[1], from as u64, to as u64, most).expect("read")
+    let read = |from: usize, to: usize, max_bytes| {
+        log.read(GROUPS[1], from as u64, to as u64, max_bytes).expect("read")
     };
     assert!(
         work.path().join("log/segment-00000000000000000005").exists(),

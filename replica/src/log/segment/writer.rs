@@ -34,12 +34,12 @@ use crate::log::sync_marker::SyncMarker;
 use crate::raft_types::LogId;
 
 /// Zeros are written ahead after this many small writes in a row.
-const MIN_SMALL_WRITES: u32 = 8;
+const PREZERO_AFTER_SMALL_WRITES: u32 = 8;
 
 pub(super) struct LogWriter {
     dir: LogDir,
     marker: SyncMarker,
-    /// The content of the marker.
+    /// The position that was last written to the sync marker.
     marked: u64,
     index: Arc<RwLock<SegmentIndex>>,
     segment: Arc<Segment>,
@@ -117,7 +117,7 @@ impl LogWriter {
         }
     }
 
-    /// The work for which no caller waits.
+    /// Housekeeping after the replies, off the latency path.
     fn upkeep(&mut self) -> io::Result<()> {
         self.set_marker()?;
         if std::mem::take(&mut self.can_delete) {
@@ -135,7 +135,7 @@ impl LogWriter {
         let bytes = PREZERO_BYTES.min(self.dir.segment_bytes() / 8);
         let from = self.written.max(self.end);
         let has_zeros = from >= self.end + bytes / 2;
-        if self.small_writes < MIN_SMALL_WRITES
+        if self.small_writes < PREZERO_AFTER_SMALL_WRITES
             || has_zeros
             || from + bytes > self.dir.segment_bytes()
         {
@@ -269,7 +269,7 @@ impl LogWriter {
         }
     }
 
-    /// Makes the copy segment `number`, if it is complete. Its groups need nothing before it.
+    /// Turns the copy into segment `number`, if it is complete. Its groups need nothing before it.
     /// Returns whether there is a new segment.
     fn finish_gc(&mut self, number: u64) -> io::Result<bool> {
         let is_complete = |gc: &mut SegmentGc| gc.is_complete(&self.index.read());
