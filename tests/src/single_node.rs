@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest port that is tried.
 const MIN_PORT: u16 = 10_000;
 /// The start of the ephemeral port range, if `/proc` does not show it.
-const MAX_PORT: u16 = 32_000;
+const DEFAULT_EPHEMERAL_PORT_START: u16 = 32_000;
 /// Id and secret of the operator's key pair on a node started with [`SingleNode::with_keys`].
 pub const OPERATOR: (&str, &str) = ("AKIDoperator", "a-secret-of-no-worth");
 
@@ -253,7 +253,9 @@ pub fn free_ports() -> [u16; 3] {
     let ephemeral =
         fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let ephemeral = ephemeral.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
-    let first = rand::random_range(MIN_PORT..ephemeral.unwrap_or(MAX_PORT).max(MIN_PORT + 1));
+    let first = rand::random_range(
+        MIN_PORT..ephemeral.unwrap_or(DEFAULT_EPHEMERAL_PORT_START).max(MIN_PORT + 1),
+    );
     let mut free = (first..u16::MAX).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     [(); 3].map(|()| free.next().expect("a free port"))
 }

@@ -10,7 +10,7 @@ use tests::local::LocalCluster;
 use tests::repository::{python_program, root};
 
 /// Limit for a failover and the calls that wait for it. Generous, because the machine may be busy.
-const FAILOVER: Duration = Duration::from_secs(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn cmq_path(name: &str) -> std::path::PathBuf {
     root().join("tests/cmq").join(name)
@@ -250,7 +250,7 @@ fn acknowledged_sends_to_a_partitioned_queue_survive_a_leader_failover() {
 fn wait_for_sends(cluster: &LocalCluster) {
     let visible = || cluster.run_json(&["queue", "describe", "orders"])["visible"].as_u64();
     let target = visible().expect("visible count") + 100;
-    let deadline = Instant::now() + FAILOVER;
+    let deadline = Instant::now() + FAILOVER_TIMEOUT;
     while visible() < Some(target) {
         assert!(Instant::now() < deadline, "the producers make no progress");
         std::thread::sleep(Duration::from_millis(100));
@@ -264,7 +264,7 @@ fn check_failover(cluster: &LocalCluster) {
     let started = Instant::now();
     wait_for_sends(cluster);
     let outcomes = finish(producer);
-    assert!(started.elapsed() < FAILOVER, "a call hung");
+    assert!(started.elapsed() < FAILOVER_TIMEOUT, "a call hung");
     let drained = finish(start_scenario(cluster, "drain", "orders"));
 
     let set = |value: &Value| -> BTreeSet<u64> {

@@ -13,7 +13,7 @@ async fn messages_and_transactions_work_over_tcp() {
     client.create_queue("plain", QueueAttributes::default()).await.expect("create the queue");
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 5 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
-    client.create_queue("halves", attributes).await.expect("create the queue");
+    client.create_queue("transactional", attributes).await.expect("create the queue");
 
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
@@ -21,7 +21,7 @@ async fn messages_and_transactions_work_over_tcp() {
     let script = tests::repository::root().join("tests/cmq/tcp.py");
     let output = Command::new("python3")
         .arg(script)
-        .args([&addresses.join(","), "plain", "halves"])
+        .args([&addresses.join(","), "plain", "transactional"])
         .output();
     let output = output.expect("run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

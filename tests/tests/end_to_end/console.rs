@@ -12,33 +12,34 @@ use tests::single_node::SingleNode;
 
 use crate::hostile::{cmq, signed};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE: &str = r#"{"queue": "q", "confirmation": "q"}"#;
 
 /// The steps and their checks are in `tests/console/console.js`.
 #[test]
 fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
-    let installed = Command::new(root().join("tests/web/install")).output().expect("it runs");
+    let installed =
+        Command::new(root().join("tests/web/install")).output().expect("run the install script");
     assert!(installed.status.success(), "{}", output_text(&installed));
     let cluster = LocalCluster::start(false);
     let mut node = Command::new("node");
     node.arg(root().join("tests/console/console.js")).arg(binary("tercet")).arg(cluster.path());
-    let output = node.output().expect("Node.js runs");
+    let output = node.output().expect("run Node.js");
     assert!(output.status.success(), "{}", output_text(&output));
 }
 
 /// Sends a raw request, and returns the status code of the response.
 fn status(address: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("the node listens");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
-    stream.write_all(request.as_bytes()).expect("the request is sent");
+    let mut stream = TcpStream::connect(address).expect("connect");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set the read timeout");
+    stream.write_all(request.as_bytes()).expect("write the request");
     let mut head = [0; 12];
     stream.read_exact(&mut head).expect("a response");
     String::from_utf8_lossy(&head[9..]).into_owned()
 }
 
 #[test]
-fn a_page_of_another_site_can_neither_read_nor_change() {
+fn cross_site_requests_can_neither_read_nor_change_anything() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
     let tercet = |args: &[&str]| {
         let output = node.run(args, None);
@@ -63,7 +64,10 @@ fn a_page_of_another_site_can_neither_read_nor_change() {
     };
     assert_eq!(status(&address, &post("https://elsewhere.example", "application/json")), "403");
     assert_eq!(status(&address, &post(&format!("http://{address}"), "text/plain")), "403");
-    assert!(tercet(&["queue", "peek", "q"]).contains("still-there"), "nothing was purged");
+    assert!(
+        tercet(&["queue", "peek", "q"]).contains("still-there"),
+        "a cross-site request purged the queue"
+    );
     assert_eq!(status(&address, &post(&format!("http://{address}"), "application/json")), "200");
 }
 
@@ -77,14 +81,14 @@ async fn the_console_uses_the_key_pair_of_the_operator_and_the_audit_log_names_i
     assert!(anonymous.starts_with("HTTP/1.1 401"), "{anonymous}");
     let basic = base64::engine::general_purpose::STANDARD.encode("AKIDlocal:local");
     let authorization = format!("authorization: Basic {basic}\r\n");
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let page =
             node.http_get_with_headers("/console/api/cluster", &authorization).expect("a response");
         if page.contains("\"healthy\"") {
             break;
         }
-        assert!(!page.contains("key pair") && Instant::now() < until, "{page}");
+        assert!(!page.contains("key pair") && Instant::now() < deadline, "{page}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let address = &node.http;

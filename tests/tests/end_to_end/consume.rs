@@ -40,7 +40,7 @@ async fn stream_delivers_no_more_than_its_credits() {
         "an ack of a streamed message failed: {results:?}"
     );
 
-    // A stream with credits waits for messages. Once it is closed, it keeps none leased.
+    // A stream with credits waits for messages. A closed stream must not lease new ones.
     deliveries.grant(100).await.expect("the stream is open");
     receive_exactly(&mut deliveries, 35).await;
     drop(deliveries);

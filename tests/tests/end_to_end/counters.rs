@@ -38,8 +38,8 @@ async fn make_counted_calls(client: &Client, queue: &str, topic: &str) {
     client.send(queue, vec![message()]).await.expect("send");
     client.send(queue, vec![message(), message()]).await.expect("send");
     let one = Receive { max_messages: 1, ..Receive::default() };
-    let taken = client.receive(queue, one.clone()).await.expect("receive");
-    client.ack(queue, &[taken[0].receipt]).await.expect("ack");
+    let messages = client.receive(queue, one.clone()).await.expect("receive");
+    client.ack(queue, &[messages[0].receipt]).await.expect("ack");
     client.receive(queue, Receive::default()).await.expect("receive");
     client.receive(queue, one).await.expect("receive");
     client.receive(queue, Receive::default()).await.expect("receive");

@@ -80,9 +80,12 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
     killed.stop(Signal::KILL);
     let mut server = DevServer::start(&["--queue", "orders", "--queue", "jobs.fifo"]);
     assert!(server.field("about").contains("for tests"));
-    assert!(!Path::new(killed.field("data")).exists(), "the next server deletes abandoned data");
+    assert!(!Path::new(killed.field("data")).exists(), "abandoned data was not deleted");
     let program = std::fs::read_link(format!("/proc/{}/exe", server.process.id()));
-    assert!(program.expect("it runs").ends_with("queue-server"), "there is only one process");
+    assert!(
+        program.expect("the server is running").ends_with("queue-server"),
+        "tercet must exec the server"
+    );
 
     let url = |queue: &str| format!("{}/000000000000/{queue}", server.field("http"));
     let body = format!(r#"{{"QueueUrl": "{}", "MessageBody": "by-sqs"}}"#, url("orders"));

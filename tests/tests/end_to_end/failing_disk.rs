@@ -69,7 +69,7 @@ async fn node_exits_with_code_70_when_writes_fail() {
     });
     let result = tokio::task::spawn_blocking(move || {
         let (mut node, mut log) = restart_with_piped_log(&cluster, "2");
-        read_until(&mut log, "serving").expect("connect");
+        read_until(&mut log, "serving").expect("the node starts serving");
         let pid = i32::try_from(node.0.id()).ok().and_then(Pid::from_raw).expect("valid pid");
         let limit = Rlimit { current: Some(1), maximum: Some(1) };
         prlimit(Some(pid), Resource::Fsize, limit).expect("set the file size limit");

@@ -1,6 +1,6 @@
 //! How long clients wait when a leader is killed, hangs, or shuts down.
 //!
-//! The gap is the longest time between two acknowledged sends of any producers around the fault.
+//! The gap is the longest time between two acknowledged sends, over all producers.
 //! The limits are generous, because the machine may be busy. The measured gaps are printed.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 const PRODUCERS: usize = 4;
 const TRIALS: usize = 5;
-/// The group of `tercet dev kill leader`.
+/// `tercet dev kill leader` kills the leader of this group.
 const FIRST_GROUP: u32 = 1;
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -71,7 +71,7 @@ fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
         LedgerRecord::PacketPaid { group: GroupId(group), packet }.to_bytes()
     };
     // A payment record followed by invalid terms. It must not cause a refund of a live packet.
-    let impossible = Bytes::from([paid(1, packet).as_ref(), &[0; 64]].concat());
+    let invalid_terms = Bytes::from([paid(1, packet).as_ref(), &[0; 64]].concat());
     [
         (
             "credits",
@@ -90,7 +90,7 @@ fn forged(packet: PacketId) -> [(&'static str, Vec<Bytes>); 3] {
                 paid(2, packet),
                 paid(9, packet),
                 paid(1, unknown),
-                impossible,
+                invalid_terms,
                 id(5),
             ],
         ),

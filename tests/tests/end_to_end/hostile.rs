@@ -21,12 +21,11 @@ use tokio::time::timeout;
 
 /// Above the server's longest connection timeout, with a margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The most memory that clients may add.
-const MAX_MEMORY: u64 = 512 * 1024 * 1024;
+const MAX_MEMORY_GROWTH_BYTES: u64 = 512 * 1024 * 1024;
 /// The server's limit of connections per client address and listener.
-const PER_ADDRESS: usize = 1_024;
+const MAX_CONNECTIONS_PER_ADDRESS: usize = 1_024;
 
-/// Sends `bytes` on a new connection. Returns all that the node sends until it closes it.
+/// Sends `bytes` on a new connection. Returns all that arrives until the node closes it.
 pub(crate) async fn send_until_closed(address: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.expect("connect");
     // The node may close the connection before it has read everything.
@@ -80,12 +79,15 @@ async fn assert_serving(node: &SingleNode, before: u64) {
     let _ = client.create_queue("fine", QueueAttributes::default()).await;
     let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
     client.send("fine", vec![message]).await.expect("send");
-    let taken = client.receive("fine", Receive::default()).await.expect("receive");
-    client.ack("fine", &[taken[0].receipt]).await.expect("ack");
+    let received = client.receive("fine", Receive::default()).await.expect("receive");
+    client.ack("fine", &[received[0].receipt]).await.expect("ack");
     let response = cmq(&node.http, signed(&node.http, "Action=ListQueue").as_bytes()).await;
     assert!(response.contains("\"code\":0"), "{response}");
     let resident = node.resident_bytes();
-    assert!(resident < before + MAX_MEMORY, "memory grew from {before} to {resident} bytes");
+    assert!(
+        resident < before + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {before} to {resident} bytes"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +150,7 @@ async fn malformed_requests_get_the_documented_error() {
     for _ in 0..2 {
         assert!(
             cmq(&node.http, &repeated).await.contains("\"code\":0"),
-            "a small nonce must not deduplicate"
+            "a repeated request with a small nonce must succeed"
         );
     }
     send_invalid_grpc(&node).await;
@@ -266,14 +268,17 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
     setrlimit(Resource::Nofile, all).expect("raise the limit of open files");
     let node = SingleNode::keyless(&[]).wait_until_ready();
     let before = node.resident_bytes();
-    drop(open_connections(&node.tcp, Closed::Newest).await);
-    let http = open_connections(&node.http, Closed::Newest).await;
-    let grpc = open_connections(&node.grpc, Closed::Oldest).await;
+    drop(open_connections(&node.tcp, ClosePolicy::Newest).await);
+    let http = open_connections(&node.http, ClosePolicy::Newest).await;
+    let grpc = open_connections(&node.grpc, ClosePolicy::Oldest).await;
     // A client from another address is served while the connections stay open.
     let other = get_readyz_from("127.0.0.2", &node.http).await;
     assert!(other.contains("ready"), "{other}");
     let resident = node.resident_bytes();
-    assert!(resident < before + MAX_MEMORY, "memory grew from {before} to {resident} bytes");
+    assert!(
+        resident < before + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {before} to {resident} bytes"
+    );
     drop((http, grpc));
     let mut flood = JoinSet::new();
     for number in 0..64_u32 {
@@ -300,20 +305,20 @@ async fn connection_and_request_floods_leave_room_for_other_clients() {
 
 /// Which connections of an address are closed when it has too many.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Closed {
+enum ClosePolicy {
     Newest,
     /// Applies to connections without an authenticated call.
     Oldest,
 }
 
 /// Opens more connections than one address may have. The excess must be closed at once.
-async fn open_connections(address: &str, policy: Closed) -> Vec<TcpStream> {
+async fn open_connections(address: &str, policy: ClosePolicy) -> Vec<TcpStream> {
     let mut streams = Vec::new();
-    for _ in 0..PER_ADDRESS + 100 {
+    for _ in 0..MAX_CONNECTIONS_PER_ADDRESS + 100 {
         streams.push(TcpStream::connect(address).await.expect("connect"));
     }
     let mut closed_count = 0;
-    if policy == Closed::Newest {
+    if policy == ClosePolicy::Newest {
         streams.reverse();
     }
     for stream in streams.iter_mut().take(90) {

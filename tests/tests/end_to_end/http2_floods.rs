@@ -21,9 +21,9 @@ use tonic::transport::Endpoint;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The most memory that clients may add: buffered responses, the rows read for them, and pages that
 /// the allocator has not yet returned.
-const MAX_MEMORY: u64 = 768 * 1024 * 1024;
+const MAX_MEMORY_GROWTH_BYTES: u64 = 768 * 1024 * 1024;
 /// The server's limit of streams per connection.
-const STREAMS: u32 = 1_024;
+const MAX_STREAMS_PER_CONNECTION: u32 = 1_024;
 const BODY_BYTES: usize = 60_000;
 /// Together larger than the server's budget for buffered responses.
 const BODIES: usize = 1_280;
@@ -87,7 +87,10 @@ async fn assert_serving(node: &SingleNode, before: u64) {
     client.ack("fine", &[taken[0].receipt]).await.expect("ack");
     let resident = node.resident_bytes();
     eprintln!("resident: {} MiB, before: {} MiB", resident >> 20, before >> 20);
-    assert!(resident < before + MAX_MEMORY, "memory grew from {before} to {resident} bytes");
+    assert!(
+        resident < before + MAX_MEMORY_GROWTH_BYTES,
+        "memory grew from {before} to {resident} bytes"
+    );
 }
 
 /// Fills the queue `deep` beyond the server's budget for buffered responses.
@@ -200,7 +203,7 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
         let request = |stream| {
             [frame(HEADERS, END_HEADERS, stream, &block), frame(DATA, *end, stream, body)].concat()
         };
-        let frames: Vec<u8> = streams(STREAMS / 8).flat_map(request).collect();
+        let frames: Vec<u8> = streams(MAX_STREAMS_PER_CONNECTION / 8).flat_map(request).collect();
         stalled.push(connect(&node.grpc, &[preface(), frames].concat()).await);
     }
     let mut peak = 0;
@@ -209,7 +212,7 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
         sleep(Duration::from_millis(200)).await;
     }
     eprintln!("peak: {} MiB, before: {} MiB", peak >> 20, before >> 20);
-    assert!(peak < before + MAX_MEMORY, "memory grew from {before} to {peak} bytes");
+    assert!(peak < before + MAX_MEMORY_GROWTH_BYTES, "memory grew from {before} to {peak} bytes");
     // Other clients are still served, because small responses bypass the budget.
     assert_serving(&node, before).await;
     drop(stalled);
@@ -234,7 +237,7 @@ async fn unread_responses_use_bounded_memory_and_their_messages_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undelivered_messages_of_a_closed_connection_return_at_once_and_uncounted() {
+async fn undelivered_messages_of_a_closed_connection_return_at_once_and_count_as_no_delivery() {
     const BATCH: usize = 128;
     // The first batch may already be in the connection's buffer. The other two wait for it.
     const BATCHES: usize = 3;
@@ -277,7 +280,7 @@ async fn undelivered_messages_of_a_closed_connection_return_at_once_and_uncounte
     });
     taken.await.expect("all messages are leased to the stalled consumer");
     drop(stalled);
-    let left = timeout(TIMEOUT, async {
+    let returned = timeout(TIMEOUT, async {
         let mut count = 0;
         while count < (BATCHES - 1) * BATCH {
             let options =
@@ -285,5 +288,5 @@ async fn undelivered_messages_of_a_closed_connection_return_at_once_and_uncounte
             count += client.receive("left", options).await.expect("receive").len();
         }
     });
-    left.await.expect("the messages return before their lease ends and are not dead-lettered");
+    returned.await.expect("the messages return before their lease ends and are not dead-lettered");
 }

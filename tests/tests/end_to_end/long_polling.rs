@@ -159,7 +159,7 @@ async fn expired_delays_and_leases_wake_receives_and_deleting_the_queue_ends_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retry_that_waits_beside_its_first_attempt_gets_the_same_message() {
+async fn retry_during_a_waiting_first_attempt_gets_the_same_message() {
     let (node, client) = start_node().await;
     let mut raw = RawClient::connect(&node.grpc, None).await;
     let locate = LocateRequest { queue: QUEUE.to_owned(), ..LocateRequest::default() };

@@ -1,7 +1,8 @@
 //! A node's memory does not grow with its backlog.
 //!
-//! The first fill warms the caches, and the second must fit into them. Only anonymous memory is
-//! compared, because the kernel decides how much of the binary is resident.
+//! The queue is filled twice. The first fill warms the caches, and the second must add little
+//! memory. Only anonymous memory is compared, because the kernel decides how much of the binary is
+//! resident.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -13,8 +14,7 @@ use tests::local::LocalCluster;
 const BODY_BYTES: usize = 1024;
 const BATCH: usize = 128;
 const SENDERS: usize = 4;
-/// Messages of each fill.
-const FILL: usize = 60_000;
+const MESSAGES_PER_FILL: usize = 60_000;
 /// Allowed growth during the second fill, which adds 60 MiB of bodies and 30 MiB of rows.
 const MAX_GROWTH_BYTES: u64 = 12 * 1024 * 1024;
 /// The sum of the budgets in `replica/src/limits.rs`, plus the runtime and the connections.
@@ -54,7 +54,7 @@ async fn fill(client: &Client) {
         tokio::spawn(async move {
             let message =
                 NewMessage { body: Bytes::from(vec![7; BODY_BYTES]), ..NewMessage::default() };
-            for _ in 0..FILL / BATCH / SENDERS {
+            for _ in 0..MESSAGES_PER_FILL / BATCH / SENDERS {
                 client.send("deep", vec![message.clone(); BATCH]).await.expect("send");
             }
         })

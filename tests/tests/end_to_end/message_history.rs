@@ -22,23 +22,24 @@ const WAIT: Duration = Duration::from_secs(10);
 async fn half_messages_wait_for_a_commit(client: &Client) {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
-    client.create_queue("halves", attributes).await.expect("create the queue");
+    client.create_queue("transactional", attributes).await.expect("create the queue");
     let half = |body: &str| NewMessage { half: true, ..message(body) };
-    let ids = client.send("halves", vec![half("yes"), half("no")]).await.expect("send").ids;
+    let ids = client.send("transactional", vec![half("yes"), half("no")]).await.expect("send").ids;
     let [yes, no] = ids[..] else { panic!("two ids for two messages") };
     assert!(
-        receive(client, "halves", Duration::ZERO).await.is_empty(),
+        receive(client, "transactional", Duration::ZERO).await.is_empty(),
         "a half message was delivered"
     );
-    let checked = client.take_transaction_checks("halves", 10, WAIT).await.expect("query");
+    let checked =
+        client.take_transaction_checks("transactional", 10, WAIT).await.expect("take the checks");
     assert_eq!(checked.len(), 2, "both half messages must be checked: {:?}", bodies(&checked));
-    let committed = client.confirm_half("halves", &[yes], true).await.expect("confirm");
-    let rolled_back = client.confirm_half("halves", &[no], false).await.expect("confirm");
+    let committed = client.confirm_half("transactional", &[yes], true).await.expect("confirm");
+    let rolled_back = client.confirm_half("transactional", &[no], false).await.expect("confirm");
     assert!(
         committed.iter().chain(&rolled_back).all(|result| result.refusal == 0),
         "{committed:?} {rolled_back:?}"
     );
-    assert_eq!(bodies(&receive(client, "halves", WAIT).await), ["yes"]);
+    assert_eq!(bodies(&receive(client, "transactional", WAIT).await), ["yes"]);
 }
 
 async fn rewind_restores_acknowledged_messages(client: &Client) {

@@ -145,17 +145,17 @@ fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
 
 /// Reads up to a line that starts with `prefix`.
 async fn wait_for_line(lines: &mut Lines<BufReader<ChildStdout>>, prefix: &str) {
-    let shown = async {
+    let found = async {
         while !lines
             .next_line()
             .await
-            .expect("write the request")
+            .expect("read a line")
             .expect("the output continues")
             .trim_start()
             .starts_with(prefix)
         {}
     };
-    timeout(TIMEOUT, shown).await.unwrap_or_else(|_| panic!("no line starts with {prefix:?}"));
+    timeout(TIMEOUT, found).await.unwrap_or_else(|_| panic!("no line starts with {prefix:?}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use tests::local::{LocalCluster, binary};
 fn phones_and_a_shop_use_every_screen() {
     let root = tests::repository::root();
     let installed = Command::new(root.join("tests/web/install")).status();
-    assert!(installed.expect("the script runs").success(), "the web packages are installed");
+    assert!(installed.expect("the script runs").success(), "cannot install the web packages");
     let cluster = LocalCluster::start(true);
     let mut node = Command::new("node");
     node.arg(root.join("tests/phone/run.js")).arg(binary("tercet")).arg(cluster.path());

@@ -56,18 +56,18 @@ async fn check_node(grpc: &str, http: &str) {
         cmq_ok(http, &format!("Action=SetQueueAttributes&queueName={queue}&pollingWaitSeconds=1"))
             .await;
         cmq_ok(http, &format!("Action=SendMessage&queueName={queue}&msgBody=hello")).await;
-        let taken =
+        let received =
             cmq_ok(http, &format!("Action=ReceiveMessage&queueName={queue}&pollingWaitSeconds=3"))
                 .await;
-        assert_eq!(taken["msgBody"], "hello", "{taken}");
-        let handle = taken["receiptHandle"].as_str().expect("receipt handle");
+        assert_eq!(received["msgBody"], "hello", "{received}");
+        let handle = received["receiptHandle"].as_str().expect("receipt handle");
         cmq_ok(http, &format!("Action=DeleteMessage&queueName={queue}&receiptHandle={handle}"))
             .await;
 
         let message = NewMessage { body: Bytes::from_static(b"hello"), ..NewMessage::default() };
         client.send(queue, vec![message]).await.expect("send");
-        let taken = client.receive(queue, Receive::default()).await.expect("receive");
-        client.ack(queue, &[taken[0].receipt]).await.expect("ack");
+        let received = client.receive(queue, Receive::default()).await.expect("receive");
+        client.ack(queue, &[received[0].receipt]).await.expect("ack");
     }
     let listed = cmq_ok(http, "Action=ListQueue&searchWord=quiet").await;
     assert_eq!(listed["totalCount"], IDLE_QUEUES.len(), "{listed}");
@@ -76,8 +76,9 @@ async fn check_node(grpc: &str, http: &str) {
         IDLE_QUEUES.len()
     );
     cmq_ok(http, "Action=PublishMessage&topicName=news&msgBody=hello").await;
-    let taken = cmq_ok(http, "Action=ReceiveMessage&queueName=quiet-1&pollingWaitSeconds=2").await;
-    let handle = taken["receiptHandle"].as_str().expect("receipt handle");
+    let received =
+        cmq_ok(http, "Action=ReceiveMessage&queueName=quiet-1&pollingWaitSeconds=2").await;
+    let handle = received["receiptHandle"].as_str().expect("receipt handle");
     cmq_ok(http, &format!("Action=DeleteMessage&queueName=quiet-1&receiptHandle={handle}")).await;
 }
 
@@ -86,7 +87,7 @@ async fn check_node(grpc: &str, http: &str) {
 async fn check_partitioned_queue(grpc: &str) {
     let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
     let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));
-    let (queue, mut halves) = (|| PARTITIONED.to_owned(), Vec::new());
+    let (queue, mut half_ids) = (|| PARTITIONED.to_owned(), Vec::new());
     for half in [false, false, true, true] {
         let message =
             NewMessage { body: Bytes::from_static(b"hello"), half, ..NewMessage::default() };
@@ -94,9 +95,9 @@ async fn check_partitioned_queue(grpc: &str) {
             .send(SendRequest { queue: queue(), messages: vec![message], ..Default::default() })
             .await;
         let ids = sent.expect("send").into_inner().ids;
-        halves.extend(ids.into_iter().filter(|_| half));
+        half_ids.extend(ids.into_iter().filter(|_| half));
     }
-    let confirm = ConfirmHalfRequest { request: None, queue: queue(), ids: halves, commit: true };
+    let confirm = ConfirmHalfRequest { request: None, queue: queue(), ids: half_ids, commit: true };
     let results = node.confirm_half(confirm).await.expect("call").into_inner().results;
     assert!(results.len() == 2 && results.iter().all(|result| result.refusal == 0), "{results:?}");
     let described = node
@@ -117,9 +118,9 @@ async fn check_partitioned_queue(grpc: &str) {
             wait_ms: Some(5_000),
             ..Default::default()
         };
-        let taken = node.receive(call).await.expect("call").into_inner().messages;
-        assert!(!taken.is_empty(), "a long poll must cover all partitions");
-        receipts.extend(taken.iter().map(|message| message.receipt));
+        let received = node.receive(call).await.expect("call").into_inner().messages;
+        assert!(!received.is_empty(), "a long poll must cover all partitions");
+        receipts.extend(received.iter().map(|message| message.receipt));
     }
     let acked =
         node.ack(AckRequest { queue: queue(), receipts, request: None }).await.expect("call");

@@ -16,14 +16,14 @@ const QUEUE: &str = "kept";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `tercet`, which must succeed. Returns its standard output and error.
-fn succeeded(cluster: &LocalCluster, args: &[&str]) -> String {
+fn expect_success(cluster: &LocalCluster, args: &[&str]) -> String {
     let output = cluster.run(args);
     assert!(output.status.success(), "tercet {args:?} failed: {}", output_text(&output));
     output_text(&output)
 }
 
 /// Runs `tercet`, which must fail. Returns its standard output and error.
-fn failed(cluster: &LocalCluster, args: &[&str]) -> String {
+fn expect_failure(cluster: &LocalCluster, args: &[&str]) -> String {
     let output = cluster.run(args);
     assert!(!output.status.success(), "tercet {args:?} succeeded: {}", output_text(&output));
     output_text(&output)
@@ -120,12 +120,12 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     }
     drop(client);
     assert!(
-        succeeded(&cluster, &["check", "replicas"]).contains("3  equal"),
+        expect_success(&cluster, &["check", "replicas"]).contains("3  equal"),
         "the replicas differ"
     );
 
     assert!(
-        failed(&cluster, &["recover", "run", "3"]).contains("in use"),
+        expect_failure(&cluster, &["recover", "run", "3"]).contains("in use"),
         "a running node was inspected"
     );
     assert_eq!(
@@ -136,13 +136,13 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     cluster.run_ok(&["dev", "kill", "1"]);
     cluster.run_ok(&["dev", "kill", "3"]);
     assert!(
-        failed(&cluster, &["recover", "run", "3", "--yes"]).contains("node 2 is running"),
+        expect_failure(&cluster, &["recover", "run", "3", "--yes"]).contains("node 2 is running"),
         "recovered although another member runs"
     );
     cluster.run_ok(&["dev", "kill", "2"]);
     let dir = cluster.path().join("3");
     let bytes = read_files(&dir);
-    let report = succeeded(&cluster, &["recover", "run", "3"]);
+    let report = expect_success(&cluster, &["recover", "run", "3"]);
     assert!(
         report.contains("group 0")
             && report.contains("members 1, 2, 3")
@@ -150,13 +150,13 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
         "{report}"
     );
     assert!(bytes == read_files(&dir), "the dry run changed a file");
-    let recovered = succeeded(&cluster, &["recover", "run", "3", "--yes"]);
+    let recovered = expect_success(&cluster, &["recover", "run", "3", "--yes"]);
     assert!(recovered.contains("only member of every group, cluster epoch 1-"), "{recovered}");
 
     cluster.run_ok(&["dev", "start", "3"]);
     cluster.wait_until_healthy();
     assert!(
-        succeeded(&cluster, &["cluster", "status", "-o", "json"])
+        expect_success(&cluster, &["cluster", "status", "-o", "json"])
             .contains(r#""cluster_epoch":"1-"#)
     );
     let (is_refused, log) = start_with_old_members(&cluster, &before, "1");
@@ -165,7 +165,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     cluster.run_ok(&["node", "add"]);
     cluster.run_ok(&["node", "add"]);
     cluster.wait_until_healthy();
-    assert!(succeeded(&cluster, &["check", "replicas"]).contains("3  equal"));
+    assert!(expect_success(&cluster, &["check", "replicas"]).contains("3  equal"));
     // With three replicas again, any node may die, even the recovered one.
     cluster.run_ok(&["dev", "kill", "3"]);
     let client = cluster.client().await;
@@ -174,7 +174,7 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
     let lost = (0..=MESSAGES).filter(|number| !found.contains(&message(*number).body)).count();
     assert_eq!((lost, found.len()), (0, MESSAGES + 1));
     cluster.run_ok(&["dev", "start", "3"]);
-    assert!(failed(&cluster, &["recover", "run", "3"]).contains("in use"));
+    assert!(expect_failure(&cluster, &["recover", "run", "3"]).contains("in use"));
 }
 
 #[test]
@@ -182,7 +182,8 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let cluster = LocalCluster::start(true);
     cluster.bench_ok(&["check", "payments", "--secs", "3"]);
     let deadline = Instant::now() + TIMEOUT;
-    while !succeeded(&cluster, &["audit"]).contains("4 of 4 groups are equal on all replicas") {
+    while !expect_success(&cluster, &["audit"]).contains("4 of 4 groups are equal on all replicas")
+    {
         assert!(Instant::now() < deadline, "the replicas differ although the load has ended");
     }
     for node in ["a1", "a2", "a3"] {
@@ -190,18 +191,18 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     }
     let dir = cluster.path().join("a3");
     let bytes = read_files(&dir);
-    let report = succeeded(&cluster, &["recover", "run", "a3"]);
+    let report = expect_success(&cluster, &["recover", "run", "a3"]);
     assert!(report.contains("group 102") && report.contains("nothing was changed"), "{report}");
     assert!(bytes == read_files(&dir), "the dry run changed a file");
     assert!(
-        succeeded(&cluster, &["recover", "run", "a3", "--yes"])
+        expect_success(&cluster, &["recover", "run", "a3", "--yes"])
             .contains("read-only until a full audit")
     );
 
     // A restart does not end the read-only mode.
     for _ in 0..2 {
         cluster.run_ok(&["dev", "start", "a3"]);
-        let health = failed(&cluster, &["cluster", "health"]);
+        let health = expect_failure(&cluster, &["cluster", "health"]);
         for group in ["group 1:", "group 2:", "group 101:", "group 102:"] {
             let of_group =
                 |line: &str| line.contains(group) && line.contains("read-only after a recovery");
@@ -214,24 +215,24 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
             "payments succeeded in read-only mode"
         );
         assert!(
-            succeeded(&cluster, &["audit"]).starts_with("ok: "),
+            expect_success(&cluster, &["audit"]).starts_with("ok: "),
             "audits must work in read-only mode"
         );
         assert!(
-            failed(&cluster, &["cluster", "health"]).contains("read-only"),
+            expect_failure(&cluster, &["cluster", "health"]).contains("read-only"),
             "an audit alone must not unlock"
         );
         cluster.run_ok(&["dev", "kill", "a3"]);
     }
     cluster.run_ok(&["dev", "start", "a3"]);
-    let unlocked = succeeded(&cluster, &["recover", "unlock"]);
+    let unlocked = expect_success(&cluster, &["recover", "unlock"]);
     assert!(
         unlocked.contains("ok: all")
             && unlocked.contains("groups 102, 101, 2, 1 accept commands again"),
         "{unlocked}"
     );
     assert!(
-        succeeded(&cluster, &["recover", "unlock"]).contains("no group is read-only"),
+        expect_success(&cluster, &["recover", "unlock"]).contains("no group is read-only"),
         "unlock must be repeatable"
     );
     cluster.wait_until_healthy();
@@ -242,5 +243,5 @@ fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     cluster.run_ok(&["dev", "kill", "a3"]);
     cluster.bench_ok(&["check", "payments", "--secs", "2"]);
     cluster.run_ok(&["dev", "start", "a3"]);
-    assert!(succeeded(&cluster, &["audit"]).starts_with("ok: "));
+    assert!(expect_success(&cluster, &["audit"]).starts_with("ok: "));
 }

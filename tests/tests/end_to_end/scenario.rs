@@ -11,7 +11,7 @@ use serde_json::Value;
 use tests::local::{LocalCluster, binary, signal};
 
 /// The fault is injected within this time, even on a busy machine.
-const MAX_FAULT: Duration = Duration::from_secs(120);
+const FAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Exit code of an interrupted command.
 const INTERRUPTED: i32 = 3;
 
@@ -56,7 +56,7 @@ fn interrupted_scenario_restarts_the_killed_node() {
     command.args(args.split(' ')).arg(cluster.path());
     let command = command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut scenario = command.spawn().expect("start the scenario");
-    let deadline = Instant::now() + MAX_FAULT;
+    let deadline = Instant::now() + FAULT_TIMEOUT;
     while !has_dead_queue_node(&cluster) {
         assert!(Instant::now() < deadline, "no queue node was killed");
         std::thread::sleep(Duration::from_millis(10));

@@ -254,7 +254,7 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
     ]);
     command
         .args(["--member", "3=127.0.0.1:1", "--data"])
-        .arg(cluster.path().join("false"))
+        .arg(cluster.path().join("wrong-certificate"))
         .arg("--tls");
     let output = command.arg(dir("2")).output().expect("run the server");
     let text = String::from_utf8_lossy(&output.stderr).into_owned()
@@ -353,16 +353,16 @@ async fn each_command_needs_a_key_pair_and_works_with_one() {
     };
     for args in COMMANDS {
         let (is_ok, text) = run(args, None);
-        assert!(!is_ok && text.contains("key pair"), "{args:?} unsigned: {text}");
+        assert!(!is_ok && text.contains("key pair"), "{args:?} without a key: {text}");
         let (is_ok, text) = run(args, Some(&key));
-        assert!(is_ok, "{args:?} signed: {text}");
+        assert!(is_ok, "{args:?} with a key: {text}");
     }
     for (command, out) in
         [(&["backup", "create"][..], "copy"), (&["support-bundle"][..], "bundle.json")]
     {
         let out = cluster.path().join(out);
         let args = [command, &[out.to_str().expect("UTF-8")]].concat();
-        assert!(!run(&args, None).0, "{args:?} unsigned");
+        assert!(!run(&args, None).0, "{args:?} without a key");
         let (is_ok, text) = run(&args, Some(&key));
         assert!(is_ok, "{args:?}: {text}");
     }
@@ -373,15 +373,16 @@ async fn each_command_needs_a_key_pair_and_works_with_one() {
     let pair = std::fs::read_to_string(&key).expect("read the key file");
     let pair: Vec<&str> = pair.split_whitespace().collect();
     let basic = base64::engine::general_purpose::STANDARD.encode(pair.join(":"));
-    let signed = format!("Authorization: Basic {basic}\r\n");
+    let authorization = format!("Authorization: Basic {basic}\r\n");
     let deadline = Instant::now() + TIMEOUT;
     for node in file["queue"].as_array().expect("list of nodes") {
         let address = node["http"].as_str().expect("address");
-        let unsigned = http_get(&Connector::default(), address, "/console/api/cluster", "").await;
-        assert!(unsigned.starts_with("HTTP/1.1 401"), "{unsigned}");
+        let anonymous = http_get(&Connector::default(), address, "/console/api/cluster", "").await;
+        assert!(anonymous.starts_with("HTTP/1.1 401"), "{anonymous}");
         loop {
             let response =
-                http_get(&Connector::default(), address, "/console/api/cluster", &signed).await;
+                http_get(&Connector::default(), address, "/console/api/cluster", &authorization)
+                    .await;
             if response.contains("\"healthy\"") {
                 break;
             }

@@ -1,5 +1,5 @@
-//! One trace leads from a tap on the phone through the queue to the booked credit. A collector that
-//! is down delays no request. The same cluster is used to check the metrics pages.
+//! One trace covers the opening of a packet, the queue, and the booked credit. A collector that is
+//! down delays no request. The same cluster is used to check the metrics pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -28,9 +28,9 @@ use tonic::{Request, Response, Status};
 
 use crate::metrics;
 
-const DEADLINE: Duration = Duration::from_secs(60);
-/// The trace ids of the tap, and of a message that is sent without the app.
-const TAP_TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The trace ids of an opened packet, and of a message that is sent without the app.
+const OPEN_TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const MESSAGE_TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 /// The id of the caller's span, which is not exported.
 const CALLER_SPAN: &str = "b7ad6b7169203331";
@@ -80,7 +80,7 @@ impl RunningCollector {
     /// Stops the server and closes its connections.
     async fn end(self) {
         drop(self.stop);
-        self.task.await.expect("it ends");
+        self.task.await.expect("join the collector");
     }
 }
 
@@ -88,7 +88,7 @@ impl Collector {
     async fn start() -> (Self, String, RunningCollector) {
         let (stop, stopped) = oneshot::channel();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("it has an address");
+        let address = listener.local_addr().expect("local address");
         let collector = Self::default();
         let service = TraceServiceServer::new(collector.clone());
         let server = tonic::transport::Server::builder().add_service(service);
@@ -104,22 +104,23 @@ impl Collector {
 
     /// The spans of a trace, once it has all these names and every span has its parent.
     async fn wait_for_trace(&self, trace: &str, names: &[&str]) -> Vec<ExportedSpan> {
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let spans: Vec<ExportedSpan> = self
                 .0
                 .lock()
                 .iter()
-                .filter(|it| hex(&it.span.trace_id) == trace)
+                .filter(|exported| hex(&exported.span.trace_id) == trace)
                 .cloned()
                 .collect();
-            let found: BTreeSet<&str> = spans.iter().map(|it| it.span.name.as_str()).collect();
+            let found: BTreeSet<&str> =
+                spans.iter().map(|exported| exported.span.name.as_str()).collect();
             let orphans = orphans(&spans);
             if names.iter().all(|name| found.contains(name)) && orphans.is_empty() {
                 return spans;
             }
             assert!(
-                Instant::now() < until,
+                Instant::now() < deadline,
                 "{names:?} did not arrive in time; found {found:?}, without a parent {orphans:?}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -129,10 +130,12 @@ impl Collector {
 
 /// The names of the spans with a missing parent.
 fn orphans(spans: &[ExportedSpan]) -> Vec<&str> {
-    let ids: BTreeSet<String> = spans.iter().map(|it| hex(&it.span.span_id)).collect();
-    let parent = |it: &ExportedSpan| hex(&it.span.parent_span_id);
-    let orphans = spans.iter().filter(|it| parent(it) != CALLER_SPAN && !ids.contains(&parent(it)));
-    orphans.map(|it| it.span.name.as_str()).collect()
+    let ids: BTreeSet<String> = spans.iter().map(|exported| hex(&exported.span.span_id)).collect();
+    let parent = |exported: &ExportedSpan| hex(&exported.span.parent_span_id);
+    let orphans = spans
+        .iter()
+        .filter(|exported| parent(exported) != CALLER_SPAN && !ids.contains(&parent(exported)));
+    orphans.map(|exported| exported.span.name.as_str()).collect()
 }
 
 fn has_failed(exported: &ExportedSpan) -> bool {
@@ -140,7 +143,7 @@ fn has_failed(exported: &ExportedSpan) -> bool {
 }
 
 fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
-    let mut stream = TcpStream::connect(http).expect("the node listens");
+    let mut stream = TcpStream::connect(http).expect("connect");
     let head = format!(
         "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\n"
     );
@@ -151,20 +154,20 @@ fn post(http: &str, path: &str, body: &Value, trace: &str) -> Value {
         format!("traceparent: 00-{trace}-{CALLER_SPAN}-01\r\n")
     };
     let request = format!("{head}{trace}content-length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).expect("the node reads");
+    stream.write_all(request.as_bytes()).expect("write the request");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("the node answers");
-    let (head, text) = response.split_once("\r\n\r\n").expect("an answer has a body");
+    stream.read_to_string(&mut response).expect("read the response");
+    let (head, text) = response.split_once("\r\n\r\n").expect("the response has a body");
     assert!(head.starts_with("HTTP/1.1 200"), "{path}: {response}");
     serde_json::from_str(text).expect("JSON")
 }
 
 fn page(http: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(http).expect("the node listens");
+    let mut stream = TcpStream::connect(http).expect("connect");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-        .expect("the node reads");
+        .expect("write the request");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("the node answers");
+    stream.read_to_string(&mut response).expect("read the response");
     response
 }
 
@@ -172,11 +175,11 @@ fn id(number: u128) -> String {
     format!("{number:032x}")
 }
 
-/// The id of a packet is derived from a part of its order's id, so orders differ in every 32 bits.
+/// Spreads the order ids, because a packet's id ignores the lowest byte of its order's id.
 const SPREAD: u128 = 0x1_0000_0001_0000_0001_0000_0001;
 
 /// User 1 sends user 2 a packet, and user 2 opens it in this trace.
-fn tap(http: &str, order: u128, trace: &str) {
+fn send_and_open_packet(http: &str, order: u128, trace: &str) {
     let packet = json!({
         "user": id(1), "order": id(order * SPREAD), "kind": "direct", "recipients": [id(2)], "total_fen": 100, "shares": 1,
     });
@@ -188,10 +191,9 @@ fn tap(http: &str, order: u128, trace: &str) {
 
 /// The queue continues the trace in the header of a message.
 async fn check_message_trace(cluster: &LocalCluster, collector: &Collector) {
-    let client = Client::connect(ClientConfig::new(cluster.queue_addresses()))
-        .await
-        .expect("a node answers");
-    client.create_queue("orders", QueueAttributes::default()).await.expect("the queue is made");
+    let client =
+        Client::connect(ClientConfig::new(cluster.queue_addresses())).await.expect("connect");
+    client.create_queue("orders", QueueAttributes::default()).await.expect("create the queue");
     let headers = BTreeMap::from([(
         "traceparent".to_owned(),
         format!("00-{MESSAGE_TRACE}-{CALLER_SPAN}-01"),
@@ -206,31 +208,31 @@ async fn check_message_trace(cluster: &LocalCluster, collector: &Collector) {
         .await
         .expect_err("an empty body is refused");
     // The reply does not wait for the leader's own fsync, so only some attempts have that span.
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     let spans = loop {
         let message = NewMessage {
             body: Bytes::from_static(b"x"),
             headers: headers.clone(),
             ..NewMessage::default()
         };
-        client.send("orders", vec![message]).await.expect("it is sent");
+        client.send("orders", vec![message]).await.expect("send");
         let received =
-            client.receive("orders", Receive { wait: DEADLINE, ..Receive::default() }).await;
-        assert_eq!(
-            received.expect("it is received")[0].headers,
-            headers,
-            "the message is as it was sent"
-        );
+            client.receive("orders", Receive { wait: TIMEOUT, ..Receive::default() }).await;
+        assert_eq!(received.expect("receive")[0].headers, headers, "the headers were changed");
         let spans = collector
             .wait_for_trace(MESSAGE_TRACE, &["queue.send", "propose", "queue.receive"])
             .await;
-        if spans.iter().any(|it| it.span.name == "fsync") {
+        if spans.iter().any(|exported| exported.span.name == "fsync") {
             break spans;
         }
-        assert!(Instant::now() < until, "an fsync of the node that answers is traced");
+        assert!(Instant::now() < deadline, "no trace has an fsync of the queue node");
     };
-    assert!(spans.iter().all(|it| it.span.start_time_unix_nano <= it.span.end_time_unix_nano));
-    assert!(spans.iter().all(|it| it.service == "queue-server"));
+    assert!(
+        spans
+            .iter()
+            .all(|exported| exported.span.start_time_unix_nano <= exported.span.end_time_unix_nano)
+    );
+    assert!(spans.iter().all(|exported| exported.service == "queue-server"));
 }
 
 /// The pages match the documentation, and the histograms have counted the requests above.
@@ -268,25 +270,27 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
     }
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
     // Nodes read the degradation file every second.
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     for order in 0x500.. {
-        let trace = format!("{TAP_TRACE:.24}{order:08x}");
-        tap(&http, order, &trace);
+        let trace = format!("{OPEN_TRACE:.24}{order:08x}");
+        send_and_open_packet(&http, order, &trace);
         let spans = collector
             .wait_for_trace(&trace, &["POST /api/open", "access.enter", "packet.open", "propose"])
             .await;
         let has = |name: &str| {
-            spans.iter().any(|it| it.span.name == name && it.service == "redpacket-app")
+            spans
+                .iter()
+                .any(|exported| exported.span.name == name && exported.service == "redpacket-app")
         };
         if has("send") && has("fsync") {
             break;
         }
         assert!(
-            Instant::now() < until,
-            "credits go by the queue, and an fsync of the app is traced"
+            Instant::now() < deadline,
+            "no trace has both a queued credit and an fsync of the app"
         );
     }
-    tap(&http, 0x900, TAP_TRACE);
+    send_and_open_packet(&http, 0x900, OPEN_TRACE);
     let names = [
         "POST /api/open",
         "access.enter",
@@ -299,29 +303,34 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
         "tenpay.book",
         "queue.ack",
     ];
-    let spans = collector.wait_for_trace(TAP_TRACE, &names).await;
-    let services: BTreeSet<&str> = spans.iter().map(|it| it.service.as_str()).collect();
+    let spans = collector.wait_for_trace(OPEN_TRACE, &names).await;
+    let services: BTreeSet<&str> = spans.iter().map(|exported| exported.service.as_str()).collect();
     assert_eq!(services, BTreeSet::from(["queue-server", "redpacket-app"]));
-    let of = |name: &str| spans.iter().find(|it| it.span.name == name).expect("it is there");
+    let of = |name: &str| {
+        spans.iter().find(|exported| exported.span.name == name).expect("the span was exported")
+    };
     assert_eq!(
         of("process").span.parent_span_id,
         of("send").span.span_id,
-        "the consumer continues the trace of the sender"
+        "the consumer must continue the trace of the sender"
     );
     assert_eq!(of("tenpay.book").span.parent_span_id, of("process").span.span_id);
-    assert!(!has_failed(of("tenpay.book")), "the credit is booked");
+    assert!(!has_failed(of("tenpay.book")), "booking the credit failed");
     let exported = format!("{:?}", collector.0.lock());
-    assert!(!exported.contains(&id(2)), "spans contain no user ids");
-    assert!(collector.0.lock().iter().all(|it| it.span.events.is_empty()), "logs are not exported");
+    assert!(!exported.contains(&id(2)), "a span contains a user id");
+    assert!(
+        collector.0.lock().iter().all(|exported| exported.span.events.is_empty()),
+        "logs were exported"
+    );
     check_message_trace(&cluster, &collector).await;
     check_metrics(file["queue"].as_array().expect("the queue nodes"), &http);
 
     running.end().await;
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     for order in 0xa00.. {
-        let began = Instant::now();
-        tap(&http, order, TAP_TRACE);
-        assert!(began.elapsed() < Duration::from_secs(20), "no request waits for the collector");
+        let started = Instant::now();
+        send_and_open_packet(&http, order, OPEN_TRACE);
+        assert!(started.elapsed() < Duration::from_secs(20), "a request waited for the collector");
         let metrics = page(&http, "/metrics");
         let dropped = metrics
             .lines()
@@ -329,6 +338,6 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
         if dropped.is_some_and(|dropped| dropped != "0") {
             break;
         }
-        assert!(Instant::now() < until, "dropped spans are counted: {metrics}");
+        assert!(Instant::now() < deadline, "no dropped span was counted: {metrics}");
     }
 }

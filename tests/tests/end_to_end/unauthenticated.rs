@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 /// Shorter than the server's 30 s timeout for request bodies.
-const REFUSED_WITHIN: Duration = Duration::from_secs(20);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The announced message length, more than any service accepts from an anonymous caller.
 const ANNOUNCED_BYTES: u32 = 39 * 1024 * 1024;
@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// How much of the message each call tries to send.
 const CHUNKS: usize = 32;
 const CALLS_PER_METHOD: usize = 4;
-const MAX_MEMORY: u64 = 128 * 1024 * 1024;
+const MAX_MEMORY_GROWTH_BYTES: u64 = 128 * 1024 * 1024;
 
 /// A request body that is never completed.
 struct IncompleteBody(usize);
@@ -97,7 +97,7 @@ async fn call_with_incomplete_body(
         std::future::poll_fn(|context| channel.poll_ready(context)).await?;
         channel.call(call).await
     };
-    let result = timeout(REFUSED_WITHIN, response).await;
+    let result = timeout(REFUSAL_TIMEOUT, response).await;
     let response = result.unwrap_or_else(|_| panic!("{method} of {node} waits for the body"));
     let response = response.expect("the connection stays open");
     let mut status = Status::from_header_map(response.headers());
@@ -105,7 +105,7 @@ async fn call_with_incomplete_body(
     // A streaming call has its status in the trailers.
     while status.is_none() {
         let frame = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context));
-        let frame = timeout(REFUSED_WITHIN, frame).await;
+        let frame = timeout(REFUSAL_TIMEOUT, frame).await;
         let frame = frame.unwrap_or_else(|_| panic!("{method} of {node} waits for the body"));
         let Some(frame) = frame else { break };
         status = frame
@@ -217,6 +217,6 @@ async fn each_service_refuses_anonymous_callers_before_reading_the_body() {
         }
     }
     for (now, before) in [(queue.resident_bytes(), before.0), (app.resident_bytes(), before.1)] {
-        assert!(now < before + MAX_MEMORY, "memory grew from {before} to {now} bytes");
+        assert!(now < before + MAX_MEMORY_GROWTH_BYTES, "memory grew from {before} to {now} bytes");
     }
 }

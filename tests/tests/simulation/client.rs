@@ -33,14 +33,14 @@ pub(crate) struct SessionClient {
 }
 
 impl SessionClient {
-    /// A client that may not give up retries every request until its outcome is known.
+    /// Without `may_give_up`, the client retries every request until its outcome is known.
     pub(crate) fn new(seed: u64, may_give_up: bool) -> Self {
         Self { session: 0, next_sequence: 1, rng: StdRng::seed_from_u64(seed), may_give_up }
     }
 
     /// Retries a request until its outcome is known. `None`: the client gave up.
     pub(crate) async fn call(&mut self, run: &QueueRun, command: &Command) -> Option<LoggedReply> {
-        let (after, mut is_first_attempt) = (run.last_replied_index(), true);
+        let (index_before_call, mut is_first_attempt) = (run.last_replied_index(), true);
         loop {
             if run.is_past_deadline() {
                 run.report("progress: a client gets no reply after healing".to_owned());
@@ -58,8 +58,10 @@ impl SessionClient {
                         self.next_sequence += 1;
                         let to = applied.receipt.index;
                         run.record_reply(to);
-                        let at =
-                            IndexRange { from: if is_first_attempt { to } else { after + 1 }, to };
+                        let at = IndexRange {
+                            from: if is_first_attempt { to } else { index_before_call + 1 },
+                            to,
+                        };
                         return Some(LoggedReply { reply: applied.reply, at });
                     }
                     Err(ProposeError::Unknown(_)) if self.should_give_up(run) => {

@@ -243,7 +243,7 @@ impl<M: Machine> ClusterHarness<M> {
             .and_then(|(_, _, matched)| *matched)
     }
 
-    /// Takes one step of replacing a member by the spare node. `leaving` counts only in the first
+    /// Takes one step of replacing a member by the spare node. `leaving` is used only in the first
     /// call. The next call repeats a failed step.
     pub(crate) async fn advance_replacement(&self, leaving: u64) {
         let leaving = {

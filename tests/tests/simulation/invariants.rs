@@ -15,12 +15,12 @@ use crate::history::{
 use crate::run::QueueStats;
 
 /// Violations that are listed for each invariant.
-const MAX_LISTED: usize = 5;
+const MAX_LISTED_VIOLATIONS: usize = 5;
 
 /// Shortens the violations of one invariant to a few examples and a count.
 pub(crate) fn summarize(mut violations: Vec<String>) -> Vec<String> {
-    let more = violations.len().saturating_sub(MAX_LISTED);
-    violations.truncate(MAX_LISTED);
+    let more = violations.len().saturating_sub(MAX_LISTED_VIOLATIONS);
+    violations.truncate(MAX_LISTED_VIOLATIONS);
     violations.extend((more > 0).then(|| format!("and {more} more")));
     violations
 }
@@ -35,7 +35,7 @@ pub(crate) fn check_invariants(history: &History) -> Result<QueueStats, String> 
         no_delivery_after_ack,
         no_overlapping_leases,
         receipts_increase,
-        delays_are_kept,
+        no_early_delivery,
         groups_keep_order,
         dead_letters_stay_dead,
     ] {
@@ -228,7 +228,7 @@ fn receipts_increase(index: &HistoryIndex<'_>) -> Vec<String> {
     violations
 }
 
-fn delays_are_kept(index: &HistoryIndex<'_>) -> Vec<String> {
+fn no_early_delivery(index: &HistoryIndex<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     let mut check =
         |id: MessageId, log_index: u64, delay_ms: u64, next: Option<&&DeliveryEvent>| {

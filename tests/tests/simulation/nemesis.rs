@@ -17,7 +17,7 @@ pub(crate) const QUIET_PHASE: Duration = Duration::from_secs(5);
 const HOUR_MS: i64 = 3_600_000;
 
 /// Sum of the weights of all faults in [`inject_fault`].
-const FAULT_WEIGHTS: u32 = 22;
+const TOTAL_FAULT_WEIGHT: u32 = 22;
 /// A corruption hits every nth committed entry.
 const CORRUPT_NTH: u64 = 3;
 
@@ -50,7 +50,7 @@ pub(crate) async fn inject_fault<M: Machine>(
     harness.kill_failed_nodes().await;
     let (node, other) = (harness.random_node(rng), harness.random_node(rng));
     let (cluster, network) = (&harness.cluster, harness.cluster.network());
-    let event = match rng.random_range(0..FAULT_WEIGHTS) {
+    let event = match rng.random_range(0..TOTAL_FAULT_WEIGHT) {
         0 => {
             cluster.kill(node).await;
             format!("kill {node}")

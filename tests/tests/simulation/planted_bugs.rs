@@ -63,7 +63,7 @@ fn assert_survived(bug: QueueBug) {
 }
 
 #[test]
-fn invariants_hold_after_a_panic_on_all_replicas_is_skipped() {
+fn invariants_hold_after_skipping_an_entry_that_panics_on_all_replicas() {
     assert_survived(QueueBug::Panics);
 }
 

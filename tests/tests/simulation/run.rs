@@ -29,7 +29,7 @@ const CONSUMERS: u64 = 3;
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
 const OPERATOR_INTERVAL: Duration = Duration::from_millis(700);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// Machine time may be ahead of true time by at most the slew of one run.
+/// How far machine time may be ahead of true time: the most that slewing adds in one run.
 const MAX_TIME_ERROR_MS: u64 = 15_000;
 /// Long enough never to expire while the queues are drained.
 const LONG_LEASE_MS: u64 = 600_000;

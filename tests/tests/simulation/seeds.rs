@@ -20,9 +20,9 @@ const REGRESSION_SEEDS: [(&str, u64); 6] = [
     ("disk rollback with a new leader", 989),
 ];
 const APP_REGRESSION_SEEDS: [(&str, u64); 2] = [("first", 1), ("second", 2)];
-/// Without `TERCET_SEEDS`: the number of seeds, and the real time after which no further one
-/// starts.
-const RUNS: u64 = 300;
+/// The number of random seeds if `TERCET_SEEDS` is not set.
+const DEFAULT_SEED_COUNT: u64 = 300;
+/// No further seed starts after this much real time, unless `TERCET_SEEDS` is set.
 const QUEUE_TIME_BUDGET: Duration = Duration::from_secs(40);
 const APP_TIME_BUDGET: Duration = Duration::from_secs(12);
 
@@ -71,7 +71,7 @@ fn check_many<T: Default + AddAssign + Send>(
     let (from, requested) =
         (env_number("TERCET_FROM").unwrap_or_else(rand::random), env_number("TERCET_SEEDS"));
     let (count, jobs) =
-        (requested.unwrap_or(RUNS), env_number("TERCET_JOBS").unwrap_or_else(cores));
+        (requested.unwrap_or(DEFAULT_SEED_COUNT), env_number("TERCET_JOBS").unwrap_or_else(cores));
     let (started, next) = (Instant::now(), AtomicU64::new(0));
     let results = Mutex::new(SeedResults { from, ..SeedResults::default() });
     let work = || {

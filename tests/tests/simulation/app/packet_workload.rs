@@ -16,8 +16,8 @@ use super::environment::{CHAT, Environment, USERS, shard_of, wallet};
 use super::history::PacketPurchase;
 use super::queues::{WorkQueue, enqueue};
 
-/// Users open one of this many newest packets.
-const NEWEST: usize = 6;
+/// Users choose the packet to open among this many of the newest.
+const RECENT_PACKETS: usize = 6;
 
 /// Sends packets until the faults are healed.
 pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut client: AppClient) {
@@ -92,7 +92,7 @@ pub(crate) async fn create_packet(
     }
 }
 
-/// Resolves a payment with an unknown outcome: it is either booked or cancelled for good.
+/// Resolves a payment with an unknown outcome: it is either booked or permanently cancelled.
 async fn cancel(env: &Environment, client: &mut AppClient, packet: PacketId, pay: &Operation) {
     let Some(IdempotencyKey::Order(order)) = pay.idempotency_key() else { return };
     let group = env.history.lock().purchases.get(&packet).map(|purchase| purchase.group);
@@ -116,7 +116,7 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
     while !env.is_healed() {
         client.sleep_random(10..150).await;
         let newest: Vec<PacketId> =
-            env.history.lock().purchases.keys().rev().take(NEWEST).copied().collect();
+            env.history.lock().purchases.keys().rev().take(RECENT_PACKETS).copied().collect();
         if newest.is_empty() {
             continue;
         }
@@ -188,7 +188,7 @@ pub(crate) async fn credit_share(
         Some(Reply::Done) => true,
         None => false,
         Some(other) => {
-            env.report(format!("credit: unexpected reply to a mark: {other:?}"));
+            env.report(format!("credit: unexpected reply to MarkCredited: {other:?}"));
             false
         }
     }

@@ -22,7 +22,7 @@ use super::packet_workload::{create_packet, credit_share, encode_share, unexpect
 use super::queues::{WorkQueue, ack, enqueue, receive};
 
 /// The sweep enqueues a claim that is uncredited for this long.
-const LATE_MS: u64 = 400;
+const CREDIT_OVERDUE_MS: u64 = 400;
 const BATCH: usize = 16;
 
 /// Runs until the environment stops the workers.
@@ -83,8 +83,8 @@ async fn create_paid_packets(env: &Environment, client: &mut AppClient) {
 async fn enqueue_late_credits(env: &Environment, client: &mut AppClient) {
     let cluster = &env.packets.cluster;
     let Some(leader) = cluster.leader().and_then(|leader| cluster.group(leader)) else { return };
-    let late =
-        leader.read_stale(|view| sweep::uncredited(view.rows, view.now.minus(LATE_MS), BATCH));
+    let late = leader
+        .read_stale(|view| sweep::uncredited(view.rows, view.now.minus(CREDIT_OVERDUE_MS), BATCH));
     let late = late.ok().and_then(Result::ok).unwrap_or_default();
     if late.is_empty()
         || !enqueue(env, client, WorkQueue::Credits, late.iter().map(encode_share).collect()).await
@@ -95,7 +95,7 @@ async fn enqueue_late_credits(env: &Environment, client: &mut AppClient) {
         let mark = Command::MarkQueued { packet: credit.packet, share: credit.share };
         match client.call(env, &env.packets, &mark).await.map(|response| response.reply) {
             Some(Reply::Done) | None => {}
-            Some(other) => env.report(format!("credit: unexpected reply to a mark: {other:?}")),
+            Some(other) => env.report(format!("credit: unexpected reply to MarkQueued: {other:?}")),
         }
     }
 }
@@ -148,7 +148,9 @@ async fn book_refunds(env: &Environment, client: &mut AppClient) {
             .map(|response| response.reply)
         {
             Some(Reply::Done) | None => {}
-            Some(other) => env.report(format!("refund: unexpected reply to a mark: {other:?}")),
+            Some(other) => {
+                env.report(format!("refund: unexpected reply to MarkRefunded: {other:?}"));
+            }
         }
     }
 }
