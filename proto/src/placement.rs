@@ -356,7 +356,7 @@ mod tests {
                 let members: Vec<_> =
                     (1..=groups).map(|group| initial_members(&nodes, group, REPLICAS)).collect();
                 assert!(
-                    members.iter().all(|nodes| nodes.len() == nodes.len().min(REPLICAS)),
+                    members.iter().all(|group| group.len() == nodes.len().min(REPLICAS)),
                     "{members:?}"
                 );
                 let load = |node: &u64| members.iter().filter(|nodes| nodes.contains(node)).count();

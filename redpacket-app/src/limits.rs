@@ -266,13 +266,13 @@ pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 /// File descriptors that are reserved for the log, the rows and the other nodes.
 const RESERVED_DESCRIPTORS: usize = 1_024;
 /// A client that reads nothing for this long is disconnected.
-const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The HTTP server limits the time for the headers itself.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: None, stall: STALL_TIMEOUT };
+    ConnectionTimeouts { first: None, stall: WRITE_STALL_TIMEOUT };
 /// The preface of HTTP/2 must arrive within this time.
 pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: STALL_TIMEOUT };
+    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: WRITE_STALL_TIMEOUT };
 /// Timeout for the headers of an HTTP request, counted from the end of the previous one. It closes
 /// idle connections too.
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -281,7 +281,7 @@ pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 16 * 1024;
 /// Timeout for the body of an HTTP request.
 pub(crate) const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of gRPC keepalives, and the timeout for their replies.
-pub(crate) const GRPC_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent gRPC calls of one connection, and calls that it may cancel at once.
 pub(crate) const MAX_GRPC_STREAMS: u32 = 4096;

@@ -160,8 +160,7 @@ impl LedgerBenchmark {
         tokio::join!(self.load.shape().run(&stop, call), timer);
         if self.across {
             wait_until_arrived(cluster).await?;
-            // The phase lasts until here.
-            recorder.count(0);
+            recorder.extend_to_now();
         }
         let mut result = recorder.result(name);
         result.costs = costs.finish(result.operations);

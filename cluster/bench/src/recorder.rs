@@ -101,6 +101,11 @@ impl Recorder {
         }
     }
 
+    /// Ends the phase now instead of at its last operation, so that the rate includes a wait.
+    pub fn extend_to_now(&self) {
+        self.0.lock().last_operation = Instant::now();
+    }
+
     /// A call failed.
     pub fn fail(&self, error: &impl ToString) {
         let mut counts = self.0.lock();

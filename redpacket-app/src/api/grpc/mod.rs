@@ -60,7 +60,7 @@ use tracing::Instrument as _;
 
 use crate::app::AppCell;
 use crate::limits::{
-    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_KEEPALIVE_EVERY,
+    GRPC_CALL_TIMEOUT, GRPC_CONNECTION_LIMITS, GRPC_CONNECTION_TIMEOUTS, GRPC_KEEPALIVE_INTERVAL,
     GRPC_KEEPALIVE_TIMEOUT, GRPC_WINDOWS, MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES,
     MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
@@ -112,7 +112,7 @@ pub(crate) async fn serve(
         .initial_stream_window_size(GRPC_WINDOWS.0)
         .initial_connection_window_size(GRPC_WINDOWS.1)
         .max_frame_size(MAX_FRAME_BYTES)
-        .http2_keepalive_interval(Some(GRPC_KEEPALIVE_EVERY))
+        .http2_keepalive_interval(Some(GRPC_KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
         .max_concurrent_streams(MAX_GRPC_STREAMS)
