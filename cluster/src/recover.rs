@@ -88,7 +88,8 @@ async fn recover_local(
     let mut cluster = directory.cluster()?;
     let kind = cluster.find(node)?.0;
     let running = local::running_nodes(&directory, &cluster, kind);
-    if let Some(other) = running.iter().find(|other| *other != node).filter(|_| confirmation.yes) {
+    let is_dry_run = !confirmation.yes && !Confirmation::is_possible();
+    if !is_dry_run && let Some(other) = running.iter().find(|other| *other != node) {
         let what = "recover only after the other nodes are lost for good";
         return Err(Error::Other(format!("node {other} is running; {what}")));
     }

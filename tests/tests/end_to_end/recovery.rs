@@ -139,6 +139,12 @@ async fn recovered_node_serves_alone_grows_again_and_rejects_lost_nodes() {
         expect_failure(&cluster, &["recover", "run", "3", "--yes"]).contains("node 2 is running"),
         "recovered although another member runs"
     );
+    // `script` provides a terminal, on which `recover` would prompt instead of requiring --yes.
+    let (tercet, dir) = (binary("tercet"), cluster.path());
+    let recover = format!("'{}' recover run 3 --dir '{}'", tercet.display(), dir.display());
+    let prompted = Command::new("script").args(["-qec", &recover, "/dev/null"]).output();
+    let prompted = output_text(&prompted.expect("run script"));
+    assert!(prompted.contains("node 2 is running"), "{prompted}");
     cluster.run_ok(&["dev", "kill", "2"]);
     let dir = cluster.path().join("3");
     let bytes = read_files(&dir);
