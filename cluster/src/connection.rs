@@ -56,29 +56,29 @@ struct Identity {
 }
 
 /// The files of the command line.
-static GIVEN: OnceLock<CredentialFiles> = OnceLock::new();
+static COMMAND_LINE_FILES: OnceLock<CredentialFiles> = OnceLock::new();
 static IDENTITY: OnceLock<Identity> = OnceLock::new();
 
 /// Stores the files of the command line. They take precedence over those of the cluster.
 pub(crate) fn set_credentials(given: CredentialFiles) {
     // Called once, before the command runs.
-    let _ = GIVEN.set(given);
+    let _ = COMMAND_LINE_FILES.set(given);
 }
 
-/// Chooses the credentials for all calls: those of the command line, else `own`, those of the
-/// cluster. Errors: a file cannot be read.
+/// Chooses the credentials for all calls: those of the command line if given, otherwise the
+/// cluster's (`own`). Errors: a file cannot be read.
 pub fn configure(own: &CredentialFiles) -> Result<(), Error> {
     configure_with(own, None)
 }
 
-/// Chooses the credentials for `tercet dev`: those of the command line, else the key pair that is
-/// valid there with and without `--keys`.
+/// Chooses the credentials for `tercet dev`: those of the command line if given, otherwise the test
+/// server's built-in key pair, which is valid with and without `--keys`.
 pub(crate) fn configure_for_dev() -> Result<(), Error> {
     configure_with(&CredentialFiles::default(), Some(Credentials::new("AKIDlocal", "local")))
 }
 
 fn configure_with(own: &CredentialFiles, default_key: Option<Credentials>) -> Result<(), Error> {
-    let given = GIVEN.get().cloned().unwrap_or_default();
+    let given = COMMAND_LINE_FILES.get().cloned().unwrap_or_default();
     let key = given.key.as_ref().or(own.key.as_ref());
     let certs = given.certs.as_ref().or(own.certs.as_ref());
     let identity = Identity {

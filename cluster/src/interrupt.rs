@@ -4,8 +4,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::Error;
 
-/// The interrupts (SIGINT, Ctrl-C) from now on. The process no longer ends by itself, so the caller
-/// must always wait for them.
+/// Listens for SIGINT (Ctrl-C). From now on that signal does not end the process, so the caller
+/// must always handle it.
 pub fn interrupts() -> Result<Signal, Error> {
     listen(SignalKind::interrupt())
 }

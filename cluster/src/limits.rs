@@ -51,7 +51,7 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const TAIL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to hash all replicas.
 pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Maximum time for which a backup pauses the writes at first. It doubles with each attempt.
+/// Maximum write pause in the first attempt of a backup. It doubles with each attempt.
 pub(crate) const FIRST_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to begin a backup.
 pub(crate) const PAUSE_ATTEMPTS: u32 = 4;

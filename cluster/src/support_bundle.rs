@@ -40,8 +40,8 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
     Ok(true)
 }
 
-/// Records of a node that wait for another group. Empty if the node does not respond, which the
-/// status shows.
+/// The outbox backlog of a node. Empty if the node does not respond; the status in the bundle shows
+/// that.
 async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =
         async { admin::client(&entry.grpc).ok()?.outbox_status(OutboxStatusRequest {}).await.ok() };

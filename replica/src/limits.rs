@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Members of one group, learners included.
 pub const MAX_MEMBERS: usize = 16;
-/// Voters that a group must keep, because three copies are promised.
+/// Voters that a group must keep, because every write is guaranteed three replicas.
 pub const MIN_REPLICAS: usize = 3;
 /// Entries that a learner may lag behind when it is promoted. A busy group has some in flight.
 pub const MAX_PROMOTE_LAG_ENTRIES: u64 = 512;
@@ -88,12 +88,13 @@ pub const MAX_STORE_IDS: usize = 1024;
 /// Rows are flushed, and the log is purged, after this many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
 /// Bytes of the log of all groups that are kept, so that followers need no snapshot after a short
-/// absence, and most bodies are written only once. More is kept while half of it is live.
+/// absence, and most bodies are written only once. More is kept while at least half of the log is
+/// bodies that are still needed.
 pub const LOG_BYTES_KEPT: u64 = 1024 * 1024 * 1024;
 /// The log can be longer by this before bodies are relocated and the log is purged. A relocation
 /// reads the whole body index, so it should be rare.
 pub const LOG_BYTES_SLACK: u64 = 256 * 1024 * 1024;
-/// The slack is the kept bytes divided by this, if that is more than [`LOG_BYTES_SLACK`].
+/// The slack is the larger of [`LOG_BYTES_SLACK`] and the kept bytes divided by this.
 pub const LOG_SLACK_DIVISOR: u64 = 4;
 /// Entries of one group that are kept. Each takes four bytes of memory.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
@@ -167,7 +168,8 @@ const _: () = assert!(MAX_APPEND_BYTES + machine::limits::MAX_COMMAND_BYTES < MA
 const _: () =
     assert!(SEGMENT_BYTES + (MAX_FSYNC_BYTES + MAX_MESSAGE_BYTES) as u64 <= u32::MAX as u64);
 const _: () = assert!(MAX_SPARE_SEGMENTS as u64 * SEGMENT_BYTES == LOG_BYTES_SLACK);
-// New zeros are written when half of them are left, and the next small write must fit into those.
+// More zeros are written when half of the pre-zeroed range is left. A small write must fit into
+// that half.
 const _: () = assert!(SMALL_WRITE_BYTES <= PREZERO_BYTES / 2);
 const _: () = assert!(SEGMENT_BYTES <= LOG_BYTES_SLACK && FLUSH_AFTER_LOG_BYTES <= LOG_BYTES_KEPT);
 // Idle groups are purged before their entries would be copied.

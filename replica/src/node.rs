@@ -227,8 +227,8 @@ impl RaftNode {
         self.open_group(id, initial_members, log, Arc::new(rows)).await
     }
 
-    /// Call this when all groups are open. It counts this start, so that peers detect older copies
-    /// of the data directory from now on.
+    /// Call this when all groups are open. It increases the start counter, so that peers detect
+    /// older copies of the data directory from now on.
     pub fn start_serving(&self) {
         let NodeMetadata { epoch_guard, store_ids, started, .. } = self.metadata.clone();
         store_ids.report_to(self.failed.clone());
@@ -457,8 +457,8 @@ impl RaftNode {
         self.groups.find(id)?.pause_writes(at_most).await
     }
 
-    /// Ends a write pause, and returns the group's last index before that. The pause has lasted
-    /// only if this is the index that [`Self::pause_writes`] returned.
+    /// Ends a write pause, and returns the group's last index before that. The pause was
+    /// uninterrupted only if this is the index that [`Self::pause_writes`] returned.
     pub async fn resume_writes(&self, id: GroupId) -> Result<u64, String> {
         self.groups.find(id)?.resume_writes().await
     }

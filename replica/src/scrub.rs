@@ -31,7 +31,7 @@ use crate::state::StoreScrubStep;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubSchedule {
     /// Delay from the start of the process to the first pass.
-    pub first_after: Duration,
+    pub initial_delay: Duration,
     /// Time between the starts of two passes. A longer pass delays the next one.
     pub every: Duration,
     /// Bytes read per second. At least 1.
@@ -41,7 +41,7 @@ pub struct ScrubSchedule {
 impl Default for ScrubSchedule {
     fn default() -> Self {
         Self {
-            first_after: SCRUB_INITIAL_DELAY,
+            initial_delay: SCRUB_INITIAL_DELAY,
             every: SCRUB_INTERVAL,
             bytes_per_s: SCRUB_BYTES_PER_S,
         }
@@ -124,7 +124,7 @@ struct ScrubTask {
 
 impl ScrubTask {
     async fn run(mut self) {
-        let mut pause = self.config.schedule.first_after;
+        let mut pause = self.config.schedule.initial_delay;
         loop {
             if self.pause(pause).await.is_err() {
                 return;

@@ -32,7 +32,7 @@ const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Names or ids that are tried until one is placed in the first group.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
-/// Attempts at a pause. Each fails if the group's leader changes.
+/// Attempts to pause a ledger group. An attempt fails if the group's leader changes.
 const MAX_PAUSE_ATTEMPTS: u32 = 5;
 /// A paused group resumes automatically this long after the planned end of the pause.
 const RESUME_MARGIN: Duration = Duration::from_secs(3);

@@ -178,7 +178,7 @@ impl LedgerBenchmark {
             Ok::<_, CallError>((group, account))
         };
         let ids = (0..IDS_PER_ACCOUNT.saturating_mul(count)).map(|_| rand::random::<Id>());
-        // With two groups, every second account is in the right one.
+        // With two groups, about half of the random ids fall into the wanted group.
         let together = CONCURRENT_OPENS.min(count.saturating_mul(2));
         let mut opened = futures::stream::iter(ids.map(open)).buffer_unordered(together);
         let (mut payers, mut payees) = (Vec::new(), Vec::new());

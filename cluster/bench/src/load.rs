@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 /// Calls in flight per client in an open loop. Also the capacity of the queue of due calls.
 const OPEN_LOOP_IN_FLIGHT: usize = 8192;
-/// A rate below this counts as this. Units: calls per second.
+/// Lower rates are raised to this. Units: calls per second.
 const MIN_RATE: f64 = 0.1;
 
 /// How many calls are made at the same time, or how often.

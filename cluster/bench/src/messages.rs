@@ -63,7 +63,8 @@ pub struct MessageSummary {
 }
 
 impl MessageSummary {
-    /// Whether no message was lost, doubled or returned, and none is left.
+    /// Whether no message was lost, duplicated or delivered after its acknowledgement, and the
+    /// queue is empty.
     #[must_use]
     pub const fn is_correct(&self) -> bool {
         self.lost == 0 && self.doubled == 0 && self.returned == 0 && self.is_drained
@@ -93,7 +94,8 @@ impl MessageLog {
         first
     }
 
-    /// The queue confirmed messages. `ids`: those that it gave them, in order, if it gives any.
+    /// Records confirmed sends. `ids`: the ids that the queue assigned, in order; empty if it
+    /// assigns none.
     pub(crate) fn confirm(&mut self, numbers: impl Iterator<Item = u64>, ids: &[u64]) {
         self.update_gap();
         self.last_confirm = Instant::now();

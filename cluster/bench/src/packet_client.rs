@@ -60,7 +60,7 @@ impl PacketClient {
 
     /// Another client for the same users, with connections of its own. Its calls start at the
     /// node with index `first`.
-    pub(crate) fn with_timeout(&self, first: usize, timeout: Duration) -> Result<Self, Error> {
+    pub(crate) fn new_connection(&self, first: usize, timeout: Duration) -> Result<Self, Error> {
         let endpoints = reconnect(&self.endpoints, first)?;
         Ok(Self { endpoints, timeout, tokens: Arc::clone(&self.tokens) })
     }

@@ -14,7 +14,7 @@ const MS_PER_TICK: u64 = 10;
 pub struct ProcessUsage {
     cpu_ticks: u64,
     written_bytes: u64,
-    /// Memory of the largest process now, and the most that one had at any time.
+    /// The largest current and the largest peak resident memory among the processes.
     resident_kib: u64,
     peak_resident_kib: u64,
     processes: u64,

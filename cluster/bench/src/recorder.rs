@@ -71,7 +71,7 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Forgets everything: the warm-up has ended.
+    /// Resets all counters and latencies at the end of the warm-up.
     pub fn restart(&self) {
         let mut counts = self.0.lock();
         counts.latencies.reset();
@@ -80,7 +80,7 @@ impl Recorder {
         counts.last_operation = counts.started;
     }
 
-    /// Operations succeeded together.
+    /// Records `operations` that succeeded in one call, with that call's latency.
     pub fn record(&self, latency: Duration, operations: u64) {
         self.record_latency(latency, operations);
         self.count(operations);

@@ -8,7 +8,8 @@ use proto::packet::v1::{Claim, CreditState, StatementLine, StatementLineKind};
 
 use crate::packet_client::{Id, PacketOffer, hex};
 
-/// A posting is named by its kind and by the order (packet sent) or the packet (share received).
+/// A posting is identified by its kind and by the order (packet sent) or the packet (share
+/// received).
 type PostingKey = (StatementLineKind, Id);
 
 /// A posting that a statement must contain.

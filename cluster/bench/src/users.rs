@@ -96,7 +96,7 @@ impl SimulatedUsers {
                 Arc::new(SimulatedChat { id: rng.random(), members })
             })
             .collect();
-        let connect = |number| client.with_timeout(number, call_timeout);
+        let connect = |number| client.new_connection(number, call_timeout);
         let users = Self {
             clients: (0..connections).map(connect).collect::<Result<_, _>>()?,
             chats,
@@ -254,7 +254,7 @@ impl SimulatedUsers {
 
     /// A client for set-up and checks. Its timeout outlasts an overload, unlike that of the users.
     pub(crate) fn control_client(&self) -> Result<PacketClient, Error> {
-        self.clients[0].with_timeout(0, CALL_TIMEOUT)
+        self.clients[0].new_connection(0, CALL_TIMEOUT)
     }
 
     /// Compares all account statements with the reference model, and runs the servers' audit. Waits
@@ -272,7 +272,7 @@ impl SimulatedUsers {
         {
             match opened {
                 Ok(claim) => self.model.lock().add_share(user, packet, &claim),
-                // A repeated open returns the same share, so this user has none.
+                // A repeated open would return the user's share, so a refusal means there is none.
                 Err(CallError::Refused { .. }) => {}
                 Err(error) => differences.other.push(format!(
                     "account {}: cannot open packet {}: {error}",

@@ -83,10 +83,10 @@ async fn attempt(
     };
     let mut leaders = try_join_all(groups.iter().map(|group| connect(group.leader))).await?;
     let sources = try_join_all(groups.iter().map(|group| connect(group.source))).await?;
-    let known = |group: &GroupSource<'_>| {
+    let known_chunks = |group: &GroupSource<'_>| {
         older.map(|older| older.known_chunks(group.kind, group.group)).unwrap_or_default()
     };
-    let known: Vec<_> = groups.iter().map(known).collect();
+    let known: Vec<_> = groups.iter().map(known_chunks).collect();
 
     let began = Instant::now();
     let timeout_ms = millis(max_pause);
@@ -104,7 +104,7 @@ async fn attempt(
                 let request = BackupRequest { group: group.group, index, known, hash_only };
                 begin(group, source, request)
             });
-            timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(too_late()))
+            timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(pause_expired()))
         }
         Err(_) => Ok(Vec::new()),
     };
@@ -115,10 +115,10 @@ async fn attempt(
     }));
     let resumed: Result<Vec<u64>, Error> = resumed.await.into_iter().collect();
     let (pause, paused, copies) = (began.elapsed(), paused?, copies?);
-    if paused == resumed? { Ok((copies, pause)) } else { Err(too_late()) }
+    if paused == resumed? { Ok((copies, pause)) } else { Err(pause_expired()) }
 }
 
-fn too_late() -> Error {
+fn pause_expired() -> Error {
     Error::call("backup")("a group resumed its writes before all copies had begun")
 }
 

@@ -16,7 +16,7 @@ use crate::limits::{GROUPS, LOG_TAIL_BYTES, LOG_TAIL_LINES};
 
 /// Environment variable with the directory of a backup, which a new node loads.
 const RESTORE: &str = "TERCET_RESTORE";
-/// Standard input, output and error have lower numbers.
+/// The first file descriptor after standard input, output and error.
 const FIRST_INHERITED: RawFd = 3;
 
 /// Starts a node and returns its process id. The node outlives this command.

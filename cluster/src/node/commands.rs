@@ -213,8 +213,8 @@ pub(super) async fn skip_entry(
     Ok(true)
 }
 
-/// Spreads replicas and leaders over the queue nodes that hold groups. App nodes do that
-/// automatically.
+/// Spreads replicas and leaders over the queue nodes that hold groups. App nodes balance their
+/// leaders automatically.
 pub(super) async fn rebalance(
     options: &CommonOptions,
     replicas: Option<usize>,
@@ -227,9 +227,9 @@ pub(super) async fn rebalance(
     if let Some(replicas) = replicas {
         if replicas > nodes.len() {
             let what = "promote a standby with: tercet node promote NODE";
-            let held = nodes.len();
+            let count = nodes.len();
             return Err(Error::Other(format!(
-                "{replicas} replicas need {replicas} nodes, and {held} hold groups; {what}"
+                "{replicas} replicas need {replicas} nodes, but only {count} hold groups; {what}"
             )));
         }
         if let Some(down) = nodes.iter().find(|node| !up.contains(*node)) {

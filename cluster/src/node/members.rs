@@ -210,7 +210,8 @@ impl<'a> Members<'a> {
             if Instant::now() > until {
                 return Err(Error::Other(reason));
             }
-            // As long as an election takes, so that the transfer is not requested twice.
+            // Waits about as long as an election takes, so that the transfer is not requested
+            // twice.
             sleep(POLL_INTERVAL * 10).await;
         }
     }

@@ -112,8 +112,8 @@ pub(super) async fn join_directory(
     Ok(())
 }
 
-/// Removes a node from the directory. If its vote is needed, `successor` or any node that is up
-/// gets it first.
+/// Removes a node from the directory. If a voter must replace it, `successor` or any node that is
+/// up is promoted first.
 pub(super) async fn leave_directory(
     members: &Members<'_>,
     node: &str,
@@ -135,11 +135,11 @@ pub(super) fn replacement_moves(
     successor: &str,
 ) -> Vec<ReplicaMove> {
     let groups = placement.0.iter();
-    let held = groups
+    let groups_on_node = groups
         .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
     let step = |(group, members): (&u32, &GroupMembers)| {
         let add = (!members.voters.contains(successor)).then(|| successor.to_owned());
         ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
     };
-    held.map(step).collect()
+    groups_on_node.map(step).collect()
 }

@@ -1,5 +1,5 @@
-//! Attributes of queues as options and as fields. What is not given keeps its value, or gets the
-//! default of a new queue.
+//! Queue attributes as command-line options and as output fields. An attribute that is not given
+//! keeps its value, or gets the default of a new queue.
 
 use queue_client::{DeadLetterCount, DeadLetterPolicy, QueueAttributes};
 use serde_json::json;

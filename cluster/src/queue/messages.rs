@@ -462,9 +462,7 @@ pub(crate) async fn trace(
         None => out(&format!("message {id} is not in queue {queue}")),
     }
     if events.is_empty() {
-        out(&format!(
-            "no timeline; record those of new messages with: tercet queue update {queue} --trace"
-        ));
+        out(&format!("no timeline; trace new messages with: tercet queue update {queue} --trace"));
     } else {
         out("");
         output.list(&events);

@@ -110,7 +110,8 @@ async fn campaign<M: Machine>(
 ) -> bool {
     let raft = &group.0.raft;
     group.0.leadership.set_leader_exited(leader.vote);
-    // A transfer that names another node as its target only makes Raft end the lease.
+    // This ends the leader's lease. The target of the transfer is not this node, so Raft starts no
+    // election yet.
     let transfer = TransferLeaderRequest::new(leader.vote, leader.node, None);
     if raft.handle_transfer_leader(transfer).await.is_err() {
         return false;

@@ -1,4 +1,4 @@
-//! Proposals and linearizable reads on any node, by way of the leader.
+//! Proposals and linearizable reads on any node, through the leader.
 //!
 //! ```text
 //!  propose   forward the command to the leader, and return its reply

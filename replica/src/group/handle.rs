@@ -54,7 +54,7 @@ pub struct Receipt {
     pub term: u64,
     /// Index of the entry.
     pub index: u64,
-    /// A lower bound of the replicas that had fsynced the entry: a majority.
+    /// The size of a majority: at least this many replicas had fsynced the entry.
     pub replicas: u32,
 }
 

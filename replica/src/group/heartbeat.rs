@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::handle::Group;
 
-/// How often a leader without a lease checks whether it is cut off.
+/// How often a leader without a lease checks whether it has lost its majority.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs on every replica until Raft stops. It never waits for the state machine or a disk.

@@ -1,5 +1,5 @@
-//! A replica's view of the leadership, beyond Raft's: the leader's process is gone, this leader has
-//! lost its majority, or this node is not a member.
+//! Leadership state that Raft does not track: the leader's process is gone, this leader has lost
+//! its majority, or this node is not a member.
 //!
 //! Raft reports a leader until another one is elected. Meanwhile callers should not be sent to a
 //! dead process, or wait for a leader without followers.

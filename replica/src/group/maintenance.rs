@@ -17,7 +17,7 @@ use crate::net::{ConnectionClass, Hello, Request, call};
 
 /// How often a leader checks the timers while entries are applied or a timer is about to expire.
 const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Commands for expired timers in one round, so that the other duties are not starved.
+/// Commands for expired timers in one round, so that the other maintenance work is not starved.
 const MAX_TIMER_COMMANDS_PER_ROUND: u32 = 256;
 const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -105,7 +105,7 @@ pub enum MemberError {
     },
     /// A group must keep at least three voters.
     #[error(
-        "{left} voters would be left, and {MIN_REPLICAS} replicas are promised: add a node first"
+        "{left} voters would be left, and {MIN_REPLICAS} replicas are required: add a node first"
     )]
     TooFewVoters {
         /// Voters that would be left.
@@ -423,13 +423,13 @@ mod tests {
         check(&four, &remove(2), "RemoveVoters");
         check(&four, &remove(1), "transfer the leadership first");
         check(&four, &remove(9), "nothing to do");
-        check(&progress(&[1, 2, 3], &[], &[1, 2, 3], &[]), &remove(2), "replicas are promised");
+        check(&progress(&[1, 2, 3], &[], &[1, 2, 3], &[]), &remove(2), "replicas are required");
         check(&progress(&[1, 2, 3, 4], &[], &[1, 2, 4], &[]), &remove(3), "RemoveVoters");
         check(&progress(&[1, 2, 3, 4], &[], &[1, 4], &[]), &remove(4), "no majority");
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[4]), &remove(4), "RemoveNodes");
         let demote = |node| MemberChange::Demote { node };
         check(&four, &demote(2), "RemoveVoters");
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[4]), &demote(4), "nothing to do");
-        check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[]), &demote(2), "replicas are promised");
+        check(&progress(&[1, 2, 3], &[4], &[1, 2, 3], &[]), &demote(2), "replicas are required");
     }
 }

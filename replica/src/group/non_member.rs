@@ -7,8 +7,8 @@
 //!  it has no leader            it polls all nodes, often
 //!  it is not in the result     it forwards, serves no reads, starts no election, deletes its data
 //! ```
-//! A list of members in the directory (group 0) would be a second copy of Raft's membership, and
-//! lag behind it.
+//! The directory (group 0) stores no list of members: it would be a second copy of Raft's
+//! membership, and lag behind it.
 //!
 //! Invariant: only a committed membership that is at least as new as this node's own makes it a
 //! non-member.

@@ -37,9 +37,9 @@ pub(super) struct OutboxBackoff {
 }
 
 impl OutboxBackoff {
-    /// `before` is the last pause, if the delivery before this one failed too.
-    fn after(before: Option<Duration>, reason: String) -> Self {
-        let pause = before.map_or(RETRY_PAUSE, |before| (before * 2).min(MAX_RETRY_PAUSE));
+    /// `last_pause` is set if the previous delivery failed too.
+    fn after(last_pause: Option<Duration>, reason: String) -> Self {
+        let pause = last_pause.map_or(RETRY_PAUSE, |pause| (pause * 2).min(MAX_RETRY_PAUSE));
         Self { reason, pause, until: Instant::now() + pause }
     }
 }
@@ -94,8 +94,8 @@ async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
         due.map(|target| (target, outbox_backoffs.get(&target).map(|backoff| backoff.pause)))
             .collect()
     };
-    let deliver = |(target, before): (Destination, Option<Duration>)| async move {
-        match deliver_stream(group, sink, target, before.is_some()).await {
+    let deliver = |(target, last_pause): (Destination, Option<Duration>)| async move {
+        match deliver_stream(group, sink, target, last_pause.is_some()).await {
             Ok(()) => {
                 group.0.outbox_backoffs.lock().remove(&target);
             }
@@ -106,7 +106,11 @@ async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
                     reason,
                     "an outbox delivery failed"
                 );
-                group.0.outbox_backoffs.lock().insert(target, OutboxBackoff::after(before, reason));
+                group
+                    .0
+                    .outbox_backoffs
+                    .lock()
+                    .insert(target, OutboxBackoff::after(last_pause, reason));
             }
         }
     };
@@ -138,7 +142,7 @@ async fn deliver_stream<M: Machine>(
     delivery.refused.map_or(Ok(()), Err)
 }
 
-/// Proposes a delivery to a group of this process, by way of its leader.
+/// Proposes a delivery to a group of this process, through its leader.
 pub(super) async fn deliver_to<M: Machine>(
     group: &Group<M>,
     deliver: SystemCommand,
@@ -177,8 +181,8 @@ impl<M: Machine> Group<M> {
     async fn acknowledge(&self, target: Destination, upto: u64) -> Result<(), ProposeError> {
         let acknowledge = Command::System(SystemCommand::Acknowledge { target, upto });
         let waiting = self.outbox_status();
-        // The relay waits for this reply. If no other records wait, the acknowledgement can share
-        // the entry that adds the next ones.
+        // The relay waits for this reply. So the acknowledgement is delayed to share a log entry
+        // with later commands only if no backlog waits behind it.
         let has_more = |status: &OutboxStatus| {
             status.target == target && status.first + status.waiting > upto + 1
         };

@@ -11,8 +11,9 @@
 //! Only a leader remembers acknowledgements. So a start does not wait for dead nodes, for nodes
 //! that start at the same time, or for a silent follower.
 //!
-//! Each `Hello` also exchanges store ids, even with a node that has not opened the group. Of two
-//! starting nodes the later one finds the other listening, so they compare them before they vote.
+//! Each `Hello` also exchanges store ids, even with a node that has not opened the group. If two
+//! nodes start together, the later one reaches the earlier one, so their store ids are compared
+//! before they vote.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 //! ```text
 //!  purged | up to LOG_BYTES_SLACK, until a flush relocates its bodies | LOG_BYTES_KEPT | newest
 //! ```
-//! The kept part serves followers that were away briefly. It grows while half of it is live
-//! bodies. For a slow member, or one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR`
-//! times as much is kept. A member that needs more gets a snapshot.
+//! The kept part serves followers that were away briefly. It grows while at least half of it
+//! consists of bodies that are still needed. For a slow member, or one that receives a snapshot, up
+//! to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member that needs more gets a snapshot.
 //!
 //! The byte limits apply to all groups together. An idle group is flushed and purged too, or its
 //! few old entries would keep all later segments.

@@ -111,7 +111,7 @@ pub(crate) trait GroupControl: OutboxSink {
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Returns `halted` and `repairing` of a status.
+/// Computes the fields `halted` and `repairing` of a [`GroupStatus`].
 fn halted_and_repairing(
     halted: Option<String>,
     damaged: Option<String>,

@@ -1,5 +1,5 @@
-//! Durations of the log's fsyncs, for status and metrics. On request also the last fsyncs with
-//! their entries, for traces.
+//! Durations of the log's fsyncs, for status and metrics. For traces, the most recent fsyncs can
+//! also be recorded with the entries that they made durable.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -16,9 +16,9 @@ const MAX_RECENT_FSYNCS: usize = 256;
 /// An fsync of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fsync {
-    /// Start of the write before it.
+    /// When the write that it syncs began.
     pub began: Instant,
-    /// End.
+    /// When the fsync returned.
     pub ended: Instant,
 }
 

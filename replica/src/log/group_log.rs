@@ -241,7 +241,7 @@ impl GroupLog {
             LogOp::Committed(None),
         ];
         self.submit_and_wait(ops).await?;
-        // Earlier appends may have reported meanwhile that removed entries are synced.
+        // Callbacks of earlier appends may have marked the removed entries as synced meanwhile.
         self.shared.lock().tail.truncate_after(None);
         self.sync.send_modify(|sync| sync.synced = None);
         self.last_index.store(0, Ordering::Relaxed);

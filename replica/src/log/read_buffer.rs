@@ -95,7 +95,7 @@ impl BufferedBytes {
         self.start = body.position;
         self.bytes.resize(body.synced_bytes.min(READ_BUFFER_BYTES), 0);
         if read(&mut self.bytes).is_err() {
-            // The error may concern another body in this range.
+            // The error may be in a neighbour's bytes, so this body is then read alone.
             self.bytes.clear();
         }
         self.copy(body)

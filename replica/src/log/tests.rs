@@ -122,7 +122,7 @@ async fn other_tasks_run_while_a_snapshot_is_installed() {
         tokio::spawn(async move { sender.send(()) });
         receiver.recv_timeout(Duration::from_secs(30)).map_err(io::Error::other)
     };
-    let copy = copy.complete().expect("nothing is missing").completed_by(other_task);
+    let copy = copy.complete().expect("nothing is missing").with_completion(other_task);
     let mut apply_loop = apply_loop(rows("target"), log.clone());
     let installed =
         tokio::spawn(async move { apply_loop.install_snapshot(&position.meta(), copy).await });

@@ -27,7 +27,7 @@ use super::wire::Frame;
 use crate::limits::MAX_MESSAGE_BYTES;
 
 const PATH: &str = "/tercet.replica.v1.Replication/Append";
-/// The number of `Frame`'s first field.
+/// The protobuf field number of `Frame::data`.
 const DATA: u32 = 1;
 
 /// The body of the call.

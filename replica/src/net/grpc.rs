@@ -39,7 +39,7 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct NodeTls {
     certificates: Arc<CertReloader>,
-    /// The service that the names in the certificates of all nodes contain.
+    /// The service name that the certificate of every node contains.
     service: &'static str,
 }
 

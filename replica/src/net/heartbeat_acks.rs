@@ -1,10 +1,10 @@
 //! The answers to this leader's heartbeats, which confirm its leadership for linearizable reads.
 //!
-//! openraft counts them too, but it can take the response to an entry for the response to a later
-//! commit notification. A leader that was suspended then finds old responses in its socket, takes
-//! them for new ones, and serves a stale read.
+//! openraft counts them too, but it can mistake the response to an entry for the response to a
+//! later commit notification. A leader that was suspended then finds old responses in its socket,
+//! treats them as new, and serves a stale read.
 //!
-//! Invariant: an answer counts for the time at which its heartbeat was sent, never a later one.
+//! Invariant: an answer confirms the leadership only as of the time its heartbeat was sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

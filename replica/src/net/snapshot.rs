@@ -228,7 +228,7 @@ mod tests {
         std::fs::create_dir(&copy).expect("made");
         let is_written = Arc::new(AtomicBool::new(false));
         let written = Arc::clone(&is_written);
-        let snapshot = SnapshotData::of_dir(copy).expect("read").completed_by(move || {
+        let snapshot = SnapshotData::of_dir(copy).expect("read").with_completion(move || {
             written.store(true, Ordering::Relaxed);
             Ok(())
         });

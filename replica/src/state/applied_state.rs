@@ -359,7 +359,7 @@ impl ApplyProgress {
             .unwrap_or(0)
     }
 
-    /// The last entry that is not even kept for slow members; 0 if there is none.
+    /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &GroupLog) -> u64 {
         let bytes = self.kept_bytes().unwrap_or(u64::MAX).saturating_mul(MAX_LOG_RETENTION_FACTOR);
         log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
@@ -376,8 +376,8 @@ impl ApplyProgress {
         index.unwrap_or(0) > self.relocated_index.load(Ordering::Relaxed)
     }
 
-    /// The last damaged entry. The log should be purged up to it. `None`: there is none, or too
-    /// much of the log is live.
+    /// The last damaged entry. The log should be purged up to it. `None`: there is none, or the
+    /// live bytes are not counted yet or exceed [`LOG_BYTES_KEPT`].
     pub(crate) fn damaged_purge_index(&self, log: &GroupLog) -> Option<u64> {
         log.damaged()
             .filter(|_| self.rows.live_log_bytes().is_some_and(|live| live <= LOG_BYTES_KEPT))
@@ -395,6 +395,6 @@ const fn bytes_to_keep(live: u64) -> u64 {
     if wanted > LOG_BYTES_KEPT { wanted } else { LOG_BYTES_KEPT }
 }
 
-// A log that is all live is never relocated, allowing 10 % of overhead around the bodies.
+// If all bodies in the log are live, none is relocated, even with 10 % of overhead around them.
 const _: () = assert!(bytes_to_keep(100 * LOG_BYTES_KEPT) > 110 * LOG_BYTES_KEPT);
 const _: () = assert!(bytes_to_keep(LOG_BYTES_KEPT / 2) == LOG_BYTES_KEPT);

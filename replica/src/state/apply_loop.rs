@@ -5,8 +5,8 @@
 //! ```
 //! The group halts at the first entry that it cannot apply. Raft does not notice: it counts all
 //! entries that it passed to this loop as applied. When an operator's command skips the entry, or
-//! rows of another member replace those of this replica, the entries since then are read from the
-//! log.
+//! rows of another member replace those of this replica, the entries after the halt are read from
+//! the log.
 
 use std::io;
 use std::sync::Arc;

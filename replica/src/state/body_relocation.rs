@@ -110,7 +110,8 @@ pub(crate) fn relocate_without_peers(
         damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
         rows.commit(Some(changes), &[], &rows.position()?)?;
         lost.extend(damaged);
-        // Removes the deleted bodies. The quarantine has a limit, so there may be more damage.
+        // Drops the deleted bodies from the quarantine. Its size is limited, so the next round may
+        // find more damage.
         rows.quarantine();
     }
 }

@@ -153,8 +153,8 @@ impl Flusher {
         if waits_for_log { Ok(()) } else { self.start_next(&mut last).map(drop) }
     }
 
-    /// Freezes the active memtable and begins to flush it. Waits for the flush before. Returns the
-    /// memtable, or `None` if there are no changes.
+    /// Freezes the active memtable and begins to flush it. Waits for the previous flush first.
+    /// Returns the memtable, or `None` if there are no changes.
     pub(super) fn start(&self) -> Result<Option<Arc<Memtable>>, StoreFailure> {
         self.start_next(&mut self.last.lock())
     }

@@ -86,8 +86,8 @@ impl Memtable {
         self.rows.iter().map(|(key, row)| (key.key(), row.value.as_ref(), row.has_older))
     }
 
-    /// Changed bodies in order, and whether an older version may exist. For a dropped body it
-    /// always may.
+    /// Changed bodies in order, and whether an older version may exist. That is always true for a
+    /// dropped body.
     pub(super) fn bodies(&self) -> impl Iterator<Item = (BodyRef, &BodyState, bool)> {
         self.bodies.iter().map(|(body, entry)| (*body, &entry.state, entry.has_older))
     }

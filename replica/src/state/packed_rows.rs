@@ -245,7 +245,7 @@ impl<'db> PackedRows<'db> {
                     false
                 }
                 (Some(Ok((key, _))), Some(Ok((other, _)))) => (key < other) != is_descending,
-                // After an error rows are missing, so it comes first.
+                // An error is returned first, because rows may be missing from there on.
                 (Some(Ok(_)), Some(Err(_))) | (None, _) => false,
                 (Some(_), _) => true,
             };

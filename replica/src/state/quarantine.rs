@@ -1,6 +1,7 @@
-//! Damaged bodies, until another replica has sent their bytes.
+//! Tracks damaged message bodies until they are repaired from another replica.
 //!
-//! One damaged disk block must not stop a replica. Each body has a checksum, and two more copies.
+//! One damaged disk block must not stop a replica. Each body has a checksum, and the other replicas
+//! have copies of it.
 
 use std::collections::BTreeMap;
 

@@ -133,7 +133,8 @@ impl RocksRows {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         replace_file(&self.dir.join(CURRENT), &name).map_err(failed)?;
         let old = std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
-        // Not earlier, because a count of the old database may still finish before this point.
+        // Reset after the swap: until then a running count of the old database can store its
+        // result.
         self.live_bytes.clear();
         *self.damage.lock() = None;
         let old_path = old.path().to_owned();
@@ -325,7 +326,8 @@ impl RowEngine for RocksRows {
         if !self.live_bytes.start_count() {
             return Ok(());
         }
-        // The log of all groups is kept until every group is counted. So a failed count is 0.
+        // The shared log is not purged until every group is counted, so a failed count is treated
+        // as 0 live bytes.
         self.recount_bodies(count).inspect_err(|_| self.live_bytes.clear())
     }
 
@@ -333,8 +335,8 @@ impl RowEngine for RocksRows {
         let unreadable = self.damage.lock().clone();
         unreadable.or_else(|| {
             self.quarantine.overflow()?;
-            // Removes deleted bodies. During the replacement of the database all bodies can seem
-            // damaged.
+            // While the database is replaced, all bodies can seem damaged. `quarantine` drops the
+            // entries of bodies that no longer exist.
             self.quarantine();
             self.quarantine.overflow()
         })
@@ -389,7 +391,7 @@ impl RowEngine for RocksRows {
         let data = SnapshotData::of_dir(path).map_err(failed)?;
         // Most snapshots are never sent, and need no bodies.
         let complete = move || write_snapshot_bodies(&dir, &log.hold(), &quarantine);
-        Ok((position, data.completed_by(complete)))
+        Ok((position, data.with_completion(complete)))
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
@@ -433,7 +435,8 @@ impl RowEngine for RocksRows {
         taken: &mut dyn FnMut(),
         read: &mut dyn FnMut(&dyn RowSource) -> Result<(), StoreFailure>,
     ) -> Result<(), StoreFailure> {
-        // The flush continues meanwhile. The snapshot has all of the frozen memtable or nothing.
+        // The flush continues meanwhile. It is atomic, so the snapshot contains either the whole
+        // frozen memtable or none of it.
         let frozen = self.flusher.start()?;
         let db = self.db();
         let snapshot = db.snapshot();

@@ -17,7 +17,7 @@ use super::tables::{ROWS, failed, family};
 /// The rows at one commit. Bodies are read in their present state, so deleted ones are missing.
 pub(super) struct RowSnapshot<'a> {
     pub rows: &'a RocksRows,
-    /// The changes that may not be in RocksDB. It has all of them or none.
+    /// The changes that may not be in RocksDB. The RocksDB snapshot has either all of them or none.
     pub frozen: Option<Arc<Memtable>>,
     pub db: &'a rocksdb::DB,
     pub snapshot: &'a Snapshot<'a>,

@@ -78,7 +78,7 @@ impl SnapshotData {
     }
 
     /// Sets the function that adds missing files before the snapshot is sent.
-    pub(crate) fn completed_by(
+    pub(crate) fn with_completion(
         self,
         add_files: impl Fn() -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {

@@ -25,7 +25,7 @@ async fn start_scrubbing_cluster() -> LoopbackCluster {
     }
     cluster.converge(GROUP).await;
     cluster.scrub = ScrubSchedule {
-        first_after: Duration::ZERO,
+        initial_delay: Duration::ZERO,
         every: Duration::from_millis(50),
         bytes_per_s: 1 << 30,
     };
@@ -165,7 +165,8 @@ async fn running_scrub_does_not_delay_a_stop() {
     let node = cluster.follower(GROUP).await;
     cluster.stop(node).await;
     // At this rate the scrub sleeps for hours after its first step.
-    cluster.scrub = ScrubSchedule { first_after: Duration::ZERO, bytes_per_s: 2, ..cluster.scrub };
+    cluster.scrub =
+        ScrubSchedule { initial_delay: Duration::ZERO, bytes_per_s: 2, ..cluster.scrub };
     cluster.restart(node).await.expect("the node restarts");
     let replica = &cluster.nodes[&node].replica;
     wait_for("the scrub has started", || (replica.scrub_stats().bytes > 0).then_some(())).await;

@@ -14,8 +14,8 @@ use super::index::SegmentIndex;
 use super::record::{ALIGNMENT, LogChange, RECORD_HEADER_BYTES, RecordHeader};
 use crate::log::engine::{LogOp, purged_id};
 
-/// Payloads up to this size are copied together, because another slice for the system call costs
-/// more.
+/// Payloads up to this size are copied into one buffer, which is cheaper than another slice in the
+/// vectored write.
 const MAX_COPIED_BYTES: usize = 1024;
 
 /// Records that are written with one call and become durable together.
@@ -24,7 +24,7 @@ pub(super) struct RecordBatch {
     /// Where the next record begins in the segment.
     offset: u64,
     parts: Vec<Bytes>,
-    /// The end of `parts`.
+    /// Headers and small payloads that follow `parts`, and are not added to it yet.
     small_parts: BytesMut,
     changes: Vec<(GroupId, LogChange, u32)>,
 }

@@ -41,7 +41,7 @@ pub(super) struct Segment {
     /// Bytes of the log before this segment.
     pub base: u64,
     /// The length of the file if it is a recycled one, else 0. These bytes need no pre-zeroing.
-    pub written_before: u64,
+    pub recycled_bytes: u64,
     path: PathBuf,
     file: File,
 }
@@ -200,7 +200,7 @@ impl LogDir {
         let path = self.segment_path(number);
         let file = File::options().read(true).write(!self.is_read_only).open(&path)?;
         let header = SegmentHeader { number, salt: 0 };
-        let mut segment = Segment { header, base, written_before: 0, path, file };
+        let mut segment = Segment { header, base, recycled_bytes: 0, path, file };
         segment.header = segment.read_header()?;
         if segment.header.number == number {
             return Ok(segment);
@@ -217,7 +217,7 @@ impl LogDir {
         records: &[Bytes],
     ) -> io::Result<Segment> {
         let new = self.path.join(NEW_SEGMENT);
-        let written_before = match self.spare_paths().find(|path| path.exists()) {
+        let recycled_bytes = match self.spare_paths().find(|path| path.exists()) {
             Some(spare) => {
                 fs::rename(spare, &new)?;
                 fs::metadata(&new)?.len()
@@ -229,7 +229,7 @@ impl LogDir {
         };
         let file = File::options().read(true).write(true).open(&new)?;
         let path = self.segment_path(header.number);
-        let segment = Segment { header, base, written_before, path, file };
+        let segment = Segment { header, base, recycled_bytes, path, file };
         segment.write(0, &[header.to_header_bytes()])?;
         segment.write(SEGMENT_HEADER_BYTES as u64, records)?;
         self.call_sync_hook()?;
@@ -245,7 +245,7 @@ impl LogDir {
         let file =
             File::options().create(true).truncate(true).read(true).write(true).open(&path)?;
         let header = SegmentHeader { number: 0, salt };
-        Ok(Segment { header, base: 0, written_before: 0, path, file })
+        Ok(Segment { header, base: 0, recycled_bytes: 0, path, file })
     }
 
     /// Deletes the output file of `gc`, if there is one.
@@ -267,7 +267,7 @@ impl LogDir {
     ) -> io::Result<Segment> {
         let header = SegmentHeader { number, salt: copy.header.salt };
         let path = self.segment_path(number);
-        let segment = Segment { header, base, written_before: 0, path, file: copy.file };
+        let segment = Segment { header, base, recycled_bytes: 0, path, file: copy.file };
         segment.write(0, &[header.to_header_bytes()])?;
         self.write_footer(&segment, end, groups)?;
         fs::rename(&copy.path, &segment.path)?;
@@ -305,7 +305,8 @@ impl LogDir {
     pub(super) fn delete_segment(&self, segment: Arc<Segment>) -> io::Result<()> {
         let path = segment.path.clone();
         let spare = self.spare_paths().find(|path| !path.exists());
-        // The last segment before a stop can be short, and one from `gc` very long.
+        // The last segment before a stop can be short, and one from `gc` very long. Such files are
+        // not reused.
         let usable_bytes = self.segment_bytes..2 * self.segment_bytes;
         match (Arc::into_inner(segment), spare) {
             (Some(owned), Some(spare)) if usable_bytes.contains(&owned.file_bytes()?) => {

@@ -109,7 +109,7 @@ pub(super) struct SegmentHolders {
     pub groups: Vec<GroupId>,
     /// The size of all segments with entries of these groups.
     pub needed_bytes: u64,
-    /// The size of the log up to the first segment that another group needs.
+    /// The bytes that they pin: the log up to the first segment that another group needs.
     pub kept_bytes: u64,
 }
 

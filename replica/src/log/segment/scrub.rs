@@ -97,7 +97,7 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
     let segment = segments.find(|segment| segment.header.number >= from.segment)?;
     let number = segment.header.number;
     let first = if number == from.segment { from.offset } else { 0 };
-    // The lowest last offset of the groups that have more entries than fit into one step.
+    // `limit`: the step ends at the lowest offset at which a group reaches `MAX_ENTRIES_PER_STEP`.
     let (mut entries, mut limit) = (Vec::new(), None);
     for (group, group_entries) in &index.groups {
         let runs = &group_entries.runs;
@@ -148,9 +148,9 @@ fn check_record(
     Ok(header.record_bytes() as u64)
 }
 
-/// Checks the header and the footer of a segment. If one is damaged, the next start would fail, and
-/// the segment must be deleted before. So the last entry up to it counts as damaged for each group.
-/// Returns the bytes read.
+/// Checks the header and the footer of a segment. If one is damaged, the next start would fail, so
+/// the segment must be deleted first. To force that purge, each group's last entry in this or an
+/// earlier segment is reported as damaged. Returns the bytes read.
 fn check_header_and_footer(
     segment: &Segment,
     damaged: &mut Vec<(GroupId, u64)>,

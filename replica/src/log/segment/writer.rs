@@ -195,7 +195,7 @@ impl LogWriter {
         let index = self.index.read();
         let mut batch = RecordBatch::new(self.segment.header.salt, self.end);
         let mut next_indexes = NextIndexes::default();
-        // The committed entries within this batch.
+        // The last commit index of each group in this batch. An unchanged one is not written.
         let mut committed: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
         for job in jobs {
             for op in &job.ops {
@@ -225,7 +225,7 @@ impl LogWriter {
         self.start_gc()
     }
 
-    /// Begins to copy entries to the end of the log, if groups keep old segments, and the disk has
+    /// Begins to copy entries to the end of the log, if groups pin old segments, and the disk has
     /// room.
     fn start_gc(&mut self) -> io::Result<()> {
         let index = self.index.read();
@@ -289,7 +289,7 @@ impl LogWriter {
             index.end += self.end;
             index.begin_segment(Arc::clone(&self.segment));
         }
-        self.written = self.segment.written_before;
+        self.written = self.segment.recycled_bytes;
         self.set_marker()?;
         self.delete_unneeded()
     }
