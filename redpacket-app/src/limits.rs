@@ -325,7 +325,7 @@ const _: () = assert!(WORKER_CREDIT_TIMEOUT.as_millis() < WORKER_LEASE.as_millis
 const _: () = assert!(MAX_SEND_MESSAGES <= queue_client::limits::MAX_SEND_MESSAGES);
 const _: () = assert!(SWEEP_BATCH <= packets::limits::MAX_SWEEP_ITEMS);
 const _: () = assert!(MAX_BATCH_BYTES < machine::limits::MAX_COMMAND_BYTES);
-const _: () = assert!(MAX_WATCH_LINES <= ledger::limits::MAX_PAGE);
-const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= ledger::limits::MAX_PAGE);
+const _: () = assert!(MAX_WATCH_LINES <= ledger::limits::MAX_PAGE_ITEMS);
+const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= ledger::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(MAX_JOURNAL_MESSAGES <= MAX_SEND_MESSAGES);
 const _: () = assert!(MAX_GROUPS <= PACKET_GROUPS_BASE);

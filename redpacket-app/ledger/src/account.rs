@@ -1,6 +1,6 @@
 //! Accounts: their keys and rows; opening, restricting and closing customers' accounts.
 //!
-//! Only customers' accounts can be named by a caller. The ledger creates its own accounts
+//! A caller can name only customers' accounts. The ledger creates its own accounts
 //! (clearing, issue, suspense) when they are first needed.
 //!
 //! Invariant: an account's row does not grow with its entries.
@@ -241,7 +241,8 @@ impl Account {
         }
     }
 
-    /// The balance after a debit. Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
+    /// The balance after a debit. Refuses: `InsufficientEscrow`, `InsufficientFunds`,
+    /// `BalanceLimit`.
     pub(crate) fn debited(&self, amount: Fen) -> Result<Fen, Refusal> {
         self.check_available(amount)?;
         self.balance.minus(amount).ok_or(Refusal::BalanceLimit)
@@ -314,13 +315,13 @@ impl Transaction<'_> {
         let row = self.account(AccountKey::Customer(account)).ok_or(Refusal::AccountUnknown)?;
         let customer = row.customer().ok_or(Refusal::AccountUnknown)?;
         if customer.holds > 0 {
-            return Err(Refusal::HoldsPending);
+            return Err(Refusal::HasHolds);
         }
         if customer.pending_credits > 0 {
             return Err(Refusal::HasPendingCredits);
         }
         if customer.packets > 0 {
-            return Err(Refusal::PacketsLive);
+            return Err(Refusal::HasLivePackets);
         }
         if row.balance != Fen::ZERO {
             return Err(Refusal::BalanceNotZero);

@@ -1,6 +1,5 @@
 //! The accounts of a batch: decoded once, changed in place, and written once at the end. A busy
-//! account changes thousands of times in a batch, and it is 200 bytes long, so it is not copied
-//! either.
+//! account changes thousands of times in a batch, so copying its 200 bytes each time is costly.
 
 use machine::{Rows, TimestampMs};
 

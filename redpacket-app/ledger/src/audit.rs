@@ -273,7 +273,7 @@ impl Auditor<'_> {
             }
             match view.journal_entry(number) {
                 Ok(entry) if entry.is_some_and(|entry| entry.key == key) => {}
-                Ok(_) => self.report(Discrepancy::TransferUnbooked { key }),
+                Ok(_) => self.report(Discrepancy::TransferEntryDiffers { key }),
                 Err(error) => failed = Some(error),
             }
         })?;

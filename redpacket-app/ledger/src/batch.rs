@@ -25,7 +25,7 @@ impl Transaction<'_> {
             Err(Refusal::InsufficientFunds)
                 if is_first_attempt && self.payer_has_pending_credits(operation) =>
             {
-                return Err(Refusal::CreditsPending);
+                return Err(Refusal::InsufficientUntilCredited);
             }
             Err(refusal) => self.store_refusal(operation, refusal),
         }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The newest result comes first. Clients that number their transfers in order fill a bucket with
-//! each batch. With one row per transfer, each would cost a failed lookup, a write, and work in
+//! each batch. Without buckets, every transfer would cost a failed lookup, a write, and work in
 //! every later compaction.
 
 use bytes::Bytes;

@@ -31,8 +31,8 @@ pub enum Command {
     /// whole: `BatchTooLarge`.
     #[layout(tag = 65)]
     Tick(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<DueHold>),
-    /// Stores up to which entry the journal was published. The number never decreases, and never
-    /// exceeds the end of the journal.
+    /// Stores the number of the last published journal entry. The number never decreases, and
+    /// never exceeds the end of the journal.
     #[layout(tag = 66)]
     Published(JournalNumber),
 }
@@ -44,7 +44,7 @@ pub struct DueHold {
     pub hold: TransferId,
     /// Its debit account.
     pub debit: AccountId,
-    /// The account that a posting would credit.
+    /// The account that is credited if the hold is posted.
     pub credit: AccountKey,
 }
 
@@ -210,8 +210,7 @@ impl Operation {
     }
 }
 
-/// The applying group is not known here, so the rows of both paths are declared: within the group,
-/// and to another one.
+/// Whether the payee is in this group is not known here, so the rows of both cases are declared.
 fn credit_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
     let CreditShare { share, payer, account, to_group, money } = *credit;
     for key in [

@@ -50,7 +50,7 @@ pub enum PaymentId {
     /// A transfer.
     #[layout(tag = 2)]
     Transfer(TransferId),
-    /// A transfer on its way back.
+    /// A transfer that is returned, because its target could not credit it.
     #[layout(tag = 3)]
     Reversal(TransferId),
 }
@@ -283,7 +283,7 @@ impl Transaction<'_> {
         let key = payment_id.incoming_key(source);
         let slot = self.result_slot(key);
         if self.stored_result(&slot).is_some() {
-            // A source that was moved or restored sends again what was not acknowledged.
+            // A source that was moved or restored resends its unacknowledged records.
             return Ok(());
         }
         let clearing_key = AccountKey::Clearing(source, money.currency);

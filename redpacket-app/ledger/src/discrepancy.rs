@@ -107,7 +107,7 @@ pub enum Discrepancy {
         currency: Currency,
     },
     /// The stored effect of a transfer refers to an entry with another idempotency key.
-    TransferUnbooked {
+    TransferEntryDiffers {
         /// The key.
         key: IdempotencyKey,
     },
@@ -247,7 +247,7 @@ impl core::fmt::Display for Discrepancy {
             Self::SumsDiffer { currency } => {
                 write!(f, "currency {}: the stored sums do not match the balances", currency.0)
             }
-            Self::TransferUnbooked { key } => {
+            Self::TransferEntryDiffers { key } => {
                 write!(f, "{} refers to a journal entry of another transfer", Hex(*key))
             }
             Self::TransferLost { key, number } => {
@@ -259,7 +259,8 @@ impl core::fmt::Display for Discrepancy {
             }
             Self::ClearingDiffers { group, peer, currency } => write!(
                 f,
-                "group {}: the clearing account for group {}, currency {}, does not match the journal",
+                "group {}: the clearing account for group {}, currency {}, does not match the \
+                 journal",
                 group.0, peer.0, currency.0
             ),
             Self::OrderDiffers { order } => {

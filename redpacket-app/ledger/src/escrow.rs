@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  PayPacket     payer ──> escrow(packet)        stores the details, sends `PacketPaid`
-//!  CreditShare   escrow ─> account               or ─> clearing(to_group), if the account is elsewhere
+//!  CreditShare   escrow ─> account               or ─> clearing(to_group), for another shard
 //!  RefundPacket  escrow ─> payer                 once
 //! ```
 //!

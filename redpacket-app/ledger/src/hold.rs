@@ -1,8 +1,8 @@
 //! Holds: money that is reserved for another account until the hold is posted, voided or expired.
 //!
 //! A hold is in the group of its debit account. If the credit account is in the same group, the
-//! hold also reserves room below the account's own limit, so a posting always succeeds. If it is in
-//! another group, a posting is sent there as a payment between shards.
+//! held amount also counts towards its maximum balance, so posting the hold cannot exceed that. If
+//! it is in another group, posting the hold sends a payment between shards.
 //!
 //! A hold reduces the available balance until its row is deleted. The time of the log entry decides
 //! whether it can still be posted. So a late tick keeps money reserved for longer, but it never
@@ -69,7 +69,7 @@ impl Transaction<'_> {
         let Hold { id, debit, credit, to_group, money, hold_ms, code, memo } = *hold;
         money.amount.check_amount()?;
         if hold_ms == 0 || hold_ms > MAX_HOLD_MS {
-            return Err(Refusal::HoldTimeInvalid);
+            return Err(Refusal::DurationInvalid);
         }
         check_group(to_group)?;
         if debit == credit {
@@ -110,7 +110,7 @@ impl Transaction<'_> {
             return Err(Refusal::AmountExceedsHold);
         }
         let (debit, credit) = (AccountKey::Customer(held.debit), held.credit_key());
-        // Accounts with holds cannot be closed. A payer that was frozen since still pays.
+        // Accounts with holds cannot be closed. Freezing the payer does not block existing holds.
         let mut payer = self.account(debit).ok_or(Refusal::DebitUnknown)?;
         let mut payee = self.account(credit).ok_or(Refusal::CreditUnknown)?;
         release(&held, &mut payer, &mut payee);

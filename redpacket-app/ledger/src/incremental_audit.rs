@@ -1,7 +1,8 @@
 //! The incremental audit: checks a shard step by step while it processes commands, with little
 //! memory.
 //!
-//! It keeps three checksums instead of a record for each account:
+//! It keeps three checksums instead of a record for each account. Each step (a row of the table)
+//! adds to them or subtracts from them:
 //!
 //! ```text
 //!  step                                                   balances       lines       transfers
@@ -113,8 +114,8 @@ impl Default for IncrementalAudit {
     }
 }
 
-/// A 128-bit checksum of some numbers. It protects against mistakes, not against manipulation: for
-/// that, the journal has its hashes.
+/// A 128-bit checksum. It detects bugs and corruption; the hash chain of the journal detects
+/// tampering.
 fn checksum(parts: [u128; 3]) -> u128 {
     let half = |seed: u64| {
         parts.iter().fold(seed, |sum, part| {
@@ -223,7 +224,7 @@ impl IncrementalAudit {
         let (from, end) = (rows::journal(self.last.next()), prefix_end(&[rows::JOURNAL]));
         rows::scan(source, from.as_slice(), &end, &mut |first, page: HashedPage| {
             match self.add_page(first, &page) {
-                // An empty page counts too.
+                // An empty page uses up budget too.
                 Ok(entries) => read = read.saturating_add(entries.max(1)),
                 Err(error) => damage = Some(error),
             }
@@ -322,7 +323,7 @@ impl IncrementalAudit {
         let mut statements = Vec::new();
         source.scan(&from, &prefix_end(&[rows::ACCOUNT]), &mut |key, value| {
             let checked = rows::decode_key(key)
-                .and_then(|name| self.check_account(name, &rows::decode_value(key, value)?, end));
+                .and_then(|id| self.check_account(id, &rows::decode_value(key, value)?, end));
             match checked {
                 // The rows of statements never change, so they can be read after this slice.
                 Ok(range) => statements.extend(range),
@@ -344,8 +345,8 @@ impl IncrementalAudit {
         Ok(())
     }
 
-    /// Slices that were read at the same end of the journal are merged, so a quiet shard has only
-    /// one.
+    /// Merges the slice with the previous one if the journal has not grown in between, so an idle
+    /// shard has only one slice.
     fn add_slice(&mut self, last: Key, end: JournalNumber) {
         match self.slices.last_mut() {
             Some(slice) if slice.1 == end => slice.0 = last,
@@ -353,7 +354,7 @@ impl IncrementalAudit {
         }
     }
 
-    /// Returns the rows of the account's statement, if it has any.
+    /// Checks an account. Returns the range of its statement rows, if it has any.
     fn check_account(
         &mut self,
         key: AccountKey,

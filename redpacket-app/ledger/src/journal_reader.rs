@@ -91,8 +91,10 @@ impl<'a> JournalReader<'a> {
         damage.map_or(Ok(range), Err)
     }
 
-    /// The first entry booked at `at` or later, of a journal that ends with `last`; the number
-    /// after `last` if there is none. A binary search: the time of entries never decreases.
+    /// The first entry booked at `at` or later. `last` is the end of the journal. If there is no
+    /// such entry, returns the number after `last`.
+    ///
+    /// A binary search works, because the time of entries never decreases.
     pub(crate) fn first_at(
         &self,
         at: TimestampMs,

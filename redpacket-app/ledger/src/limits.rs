@@ -13,8 +13,8 @@ pub const MAX_BATCH_ITEMS: usize = 8192;
 pub const MAX_KEYS_PER_OPERATION: usize = 8;
 /// Fewest bytes of an operation in a batch: two flags, a tag and one 128-bit id.
 pub const MIN_BATCH_ITEM_BYTES: usize = 19;
-/// Operations that fit into a command. More than a batch may have, so that a batch that is too
-/// large is refused instead of failing to decode.
+/// Operations that are decoded from one command. It is above [`MAX_BATCH_ITEMS`], so that an
+/// oversized batch is refused instead of failing to decode.
 pub const MAX_BATCH_ITEMS_DECODED: usize = MAX_COMMAND_BYTES / MIN_BATCH_ITEM_BYTES;
 /// Maximum bytes of an operation in a batch, without the description of a packet.
 pub const MAX_BATCH_ITEM_BYTES: usize = 256;
@@ -37,19 +37,20 @@ pub const PASSWORD_DELAYS_MS: [u64; 5] =
     [60_000, 5 * 60_000, 30 * 60_000, 3 * 3_600_000, 24 * 3_600_000];
 /// Highest transfer code that a caller may use. The ledger uses the codes above it.
 pub const MAX_CODE: u16 = 0xfeff;
-/// Pending credits of one account. The record for packets received by one user in a day is 10,069.
+/// Pending credits of one account. The most packets that one user is known to have received in a
+/// day is 10,069.
 pub const MAX_PENDING_CREDITS_PER_ACCOUNT: u32 = 16_384;
 /// Currencies of the accounts of one shard.
 pub const MAX_CURRENCIES: usize = 16;
-/// Holds that one tick ends.
+/// Expired holds that one `Tick` command releases.
 pub const MAX_TICK_HOLDS: usize = 1024;
-/// Rows of one page of a read.
-pub const MAX_PAGE: usize = 1000;
+/// Items that one read returns: statement lines, journal entries, orders or suspense items.
+pub const MAX_PAGE_ITEMS: usize = 1000;
 /// Journal entries of one row. Larger pages mean fewer rows, but more to read for a single entry.
 pub const MAX_JOURNAL_PAGE_ENTRIES: u8 = 32;
 /// Newest lines of a statement that are stored in the row of the account.
 pub const STATEMENT_TAIL_LINES: u8 = 16;
-/// Bytes of these lines.
+/// Bytes of the statement lines in the row of the account.
 pub const STATEMENT_TAIL_BYTES: usize = 96;
 /// Lines that are read for one page of a filtered statement.
 pub const MAX_STATEMENT_LINES_SCANNED: usize = 65_536;

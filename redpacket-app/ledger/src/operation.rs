@@ -24,7 +24,7 @@ pub enum Operation {
     OpenAccount(OpenAccount),
     /// Closes a customer's account forever.
     ///
-    /// Refuses: `AccountUnknown`, `HoldsPending`, `HasPendingCredits`, `PacketsLive`,
+    /// Refuses: `AccountUnknown`, `HasHolds`, `HasPendingCredits`, `HasLivePackets`,
     /// `BalanceNotZero`.
     #[layout(tag = 2)]
     CloseAccount(AccountId),
@@ -172,8 +172,8 @@ pub struct BatchItem {
     /// is not linked.
     pub is_linked: bool,
     /// Set if the server will retry after booking the payer's pending credits. Insufficient funds
-    /// with pending credits are then refused as `CreditsPending`. No client receives that refusal,
-    /// so it is not stored.
+    /// with pending credits are then refused as `InsufficientUntilCredited`. No client receives
+    /// that refusal, so it is not stored.
     pub is_first_attempt: bool,
     /// The operation.
     pub operation: Operation,
@@ -227,7 +227,7 @@ pub struct SetSpendingLimit {
     pub max_payment: Option<Fen>,
     /// Maximum sum of the payments of a day; 0: no limit.
     pub max_day: Option<Fen>,
-    /// Changes nothing if the account has limits already: for the default limits of a new account.
+    /// If true, existing limits are kept. Used to set the default limits of a new account.
     pub is_initial: bool,
 }
 
@@ -318,7 +318,7 @@ pub struct CrossShardTransfer {
 /// If the credit account is in another group, it is not checked here. A posting is then sent to
 /// that group, and returned if the account cannot be credited.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `HoldTimeInvalid`, `GroupInvalid`,
+/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DurationInvalid`, `GroupInvalid`,
 /// `SameAccount`, `DebitUnknown`, `CreditUnknown`, `DebitClosed`, `CreditClosed`, `DebitFrozen`,
 /// `CurrencyMismatch`, `InsufficientFunds`, `MaxBalanceExceeded`, `CodeReserved`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
@@ -415,8 +415,8 @@ pub struct CreditShare {
     pub money: Money,
 }
 
-/// Returns what was not claimed to the payer. The packet is the idempotency key, so it happens
-/// once.
+/// Refunds the unclaimed rest of a packet to its payer. The packet is the idempotency key, so it is
+/// refunded once.
 ///
 /// Refuses: `AlreadyRefunded`, `AmountNotPositive`, `AmountTooLarge`, `PacketUnknown`,
 /// `CurrencyMismatch`, `PayerDiffers`, `InsufficientEscrow`, `BalanceLimit`.
@@ -428,7 +428,8 @@ pub struct RefundPacket {
     pub payer: AccountId,
     /// The amount.
     pub money: Money,
-    /// The packet was never created, so the payment does not count towards the spending limit.
+    /// Whether the packet was never created. Its payment is then subtracted from the amount that
+    /// counts towards the daily spending limit.
     pub is_undone: bool,
 }
 
@@ -468,7 +469,7 @@ pub struct RetrySuspenseItem {
 /// Places an order of a merchant of this shard.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`,
-/// `HoldTimeInvalid`, `AccountUnknown`, `AccountClosed`, `CurrencyMismatch`, `NotMerchant`.
+/// `DurationInvalid`, `AccountUnknown`, `AccountClosed`, `CurrencyMismatch`, `NotMerchant`.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct PlaceOrder {
     /// The caller derives it from the merchant and the merchant's order number.

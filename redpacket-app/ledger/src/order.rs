@@ -11,7 +11,7 @@
 //! ```
 //!
 //! An order is in the shard of its merchant: the merchant's order number identifies it before
-//! anybody pays.
+//! the payer is known.
 //!
 //! Invariant: an order is paid at most once, never after it was closed, and its refunds never
 //! exceed the payment.
@@ -158,7 +158,7 @@ impl Transaction<'_> {
             return Err(Refusal::DetailsTooLarge);
         }
         if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_LIFETIME_MS {
-            return Err(Refusal::HoldTimeInvalid);
+            return Err(Refusal::DurationInvalid);
         }
         let account = self.unclosed_customer(merchant)?;
         if account.currency != money.currency {

@@ -8,7 +8,7 @@
 //!  BeginPasswordCheck ─> compare the hash ──match──> ClearPasswordChecks
 //! ```
 //!
-//! Anybody can create a counter by trying a made-up username. To bound the number of such counters,
+//! An attempt with an unknown username also creates a counter. To bound the number of these,
 //! each occupies a slot that the server picks at random from a fixed range. A new counter evicts
 //! the one in its slot, and a caller cannot choose which.
 //!

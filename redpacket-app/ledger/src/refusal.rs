@@ -64,10 +64,11 @@ refusals! {
     /// A description, a number, a subject or a password hash is too long.
     DetailsTooLarge = 9, "a text field is too long";
     /// The duration of the hold or order is zero or too long.
-    HoldTimeInvalid = 10, "the duration is zero or too long";
+    DurationInvalid = 10, "the duration is zero or too long";
     /// The limit is negative, or above the highest possible balance.
     LimitInvalid = 11, "the limit is negative or too high";
-    /// The group has no customers' accounts.
+    /// The target group cannot hold customers' accounts, or a cross-shard transfer names its own
+    /// shard.
     GroupInvalid = 12, "the group holds no accounts";
     /// Debit and credit account are the same.
     SameAccount = 13, "the debit and credit accounts are the same";
@@ -115,15 +116,15 @@ refusals! {
     InsufficientFunds = 34, "the available balance is too low";
     /// The balance, with incoming holds, would exceed the account's own limit.
     MaxBalanceExceeded = 35, "the balance would exceed the limit of the account";
-    /// A balance would exceed the general limit.
+    /// A balance would exceed [`crate::limits::MAX_BALANCE_FEN`], the limit for all accounts.
     BalanceLimit = 36, "a balance would exceed the general limit";
-    /// The account has holds.
-    HoldsPending = 37, "the account has holds";
-    /// Credits are on their way to the account.
+    /// The account cannot be closed, because it has holds.
+    HasHolds = 37, "the account has holds";
+    /// The account cannot be closed, because credits are on their way to it.
     HasPendingCredits = 38, "the account has pending credits";
-    /// Packets of the account still hold money.
-    PacketsLive = 39, "packets of the account still hold money";
-    /// The account has money.
+    /// The account cannot be closed, because packets that it paid for have money in escrow.
+    HasLivePackets = 39, "packets of the account still hold money";
+    /// The account cannot be closed, because it has money.
     BalanceNotZero = 40, "the balance is not zero";
     /// The payment is above the payer's limit for one payment.
     PaymentLimit = 41, "the payment is above the payer's limit for one payment";
@@ -151,7 +152,8 @@ refusals! {
     CodeReserved = 52, "the transfer code is reserved";
     /// As [`Self::InsufficientFunds`], but pending credits may cover the payment: see
     /// [`crate::BatchItem::is_first_attempt`].
-    CreditsPending = 53, "the available balance is too low until pending credits are booked";
+    InsufficientUntilCredited = 53,
+        "the available balance is too low until pending credits are booked";
     /// The next attempt at the payment password is not allowed yet.
     PasswordLocked = 54, "too many wrong payment passwords: wait before the next attempt";
 }

@@ -122,7 +122,7 @@ pub enum ReplyBody {
     /// For a tick: how many holds it ended.
     #[layout(tag = 3)]
     Ticked(u32),
-    /// For [`crate::Command::Published`]: up to which entry the journal is published.
+    /// For [`crate::Command::Published`]: the last published journal entry.
     #[layout(tag = 4)]
     Published(#[layout(with = varint)] JournalNumber),
 }

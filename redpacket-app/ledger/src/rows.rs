@@ -44,7 +44,7 @@ pub(crate) const PASSWORD_ATTEMPTS: u8 = 0x1c;
 const MERCHANT_ORDER: u8 = 0x1d;
 const PASSWORD_SLOT: u8 = 0x1e;
 pub(crate) const STATE: u8 = 0x1f;
-/// The pages of the journal: each new one has the highest key.
+/// The key range of the journal pages. New pages are appended at its end.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
     DenseKeyRange { first_byte: JOURNAL, key_bytes: 1 + size_of::<u64>(), is_append_only: true };
 
@@ -164,8 +164,8 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
 }
 
 impl AccountId {
-    /// The customer that owns this account row or pending credit row, that is, a row that the
-    /// customer's client displays. `None` for all other rows.
+    /// The customer that owns an account row or a pending credit row. Clients display only these
+    /// rows. `None` for all other rows.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {
@@ -198,7 +198,7 @@ pub(crate) fn scan<K: Layout, V: Layout>(
 ) -> Result<(), LoadError> {
     let mut damage = None;
     source.scan(from, to, &mut |key, value| {
-        let row = decode_key(key).and_then(|name| Ok((name, decode_value(key, value)?)));
+        let row = decode_key(key).and_then(|decoded| Ok((decoded, decode_value(key, value)?)));
         match row {
             Ok((key, value)) => visit(key, value),
             Err(error) => {

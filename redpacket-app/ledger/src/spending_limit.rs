@@ -3,9 +3,9 @@
 //! The limit is checked here, so it holds for every server and for concurrent payments. The time of
 //! the log entry decides which day it is.
 //!
-//! A payment that was undone does not count: a merchant that could not be credited, an order that
-//! could not be paid, or a packet that was never created. Refunds of packets and orders do not
-//! change the spent amount.
+//! A payment stops counting if it is undone. That happens if the merchant could not be credited,
+//! the order could not be paid, or the packet was never created. Ordinary refunds of packets and
+//! orders do not change the spent amount.
 
 use machine::{Layout, TimestampMs};
 

@@ -18,7 +18,7 @@ use crate::ids::{AccountId, JournalNumber};
 use crate::journal::JournalEntry;
 use crate::journal_reader::JournalReader;
 use crate::limits::{
-    MAX_PAGE, MAX_STATEMENT_LINES_SCANNED, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES,
+    MAX_PAGE_ITEMS, MAX_STATEMENT_LINES_SCANNED, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES,
 };
 use crate::money::Fen;
 use crate::state::State;
@@ -30,9 +30,9 @@ const VERSION: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// Money from outside.
+    /// A top-up: money enters the ledger.
     Funded = 0,
-    /// Money to the outside.
+    /// A withdrawal: money leaves the ledger.
     Withdrawn = 1,
     /// A transfer or a posted hold.
     Transfer = 2,
@@ -215,7 +215,7 @@ pub struct StatementQuery {
     pub kinds: Vec<EntryKind>,
     /// [`StatementPage::next`] of the page before; `None`: the first page.
     pub cursor: Option<JournalNumber>,
-    /// Maximum lines to return, up to `MAX_PAGE`.
+    /// Maximum lines to return, up to `MAX_PAGE_ITEMS`.
     pub limit: usize,
 }
 
@@ -305,7 +305,7 @@ pub(crate) fn page(
     let tail = customer.statement.read();
     let tail = tail.map_err(|error| LoadError::row(key.as_slice(), error))?;
     let (from, before) = number_range(rows, query, tail.last().copied())?;
-    let limit = query.limit.clamp(1, MAX_PAGE);
+    let limit = query.limit.clamp(1, MAX_PAGE_ITEMS);
     let mut filter =
         LineFilter { query, from, before, limit, found: Vec::new(), scanned: 0, next: None };
     match query.order {

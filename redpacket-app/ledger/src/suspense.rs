@@ -111,9 +111,9 @@ impl Transaction<'_> {
             return Err(Refusal::CurrencyMismatch);
         }
         // Returned money was in this account before, so the account's limit does not apply.
-        let returns =
+        let is_returned =
             matches!(credit.payment_id, PaymentId::Reversal(_)) || credit.is_order_refund();
-        if !returns {
+        if !is_returned {
             row.check_max_balance(money.amount)?;
         }
         row.credited(money.amount)?;

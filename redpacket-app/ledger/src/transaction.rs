@@ -163,7 +163,7 @@ impl<'a> Transaction<'a> {
         let key = key.as_slice();
         let changed = self.chain.as_ref().and_then(|chain| chain.rows.get(key));
         let value = changed.map_or_else(|| self.rows.get(key), Option::as_ref);
-        decode_own(key, value?)
+        decode_or_panic(key, value?)
     }
 
     pub(crate) fn put(&mut self, key: RowKey, value: Bytes) {
@@ -282,7 +282,7 @@ fn balances_after(
 }
 
 /// Decodes a row that the ledger itself wrote.
-fn decode_own<T: Layout>(key: &[u8], value: &Bytes) -> Option<T> {
+fn decode_or_panic<T: Layout>(key: &[u8], value: &Bytes) -> Option<T> {
     let value = T::from_bytes(value);
     assert!(value.is_ok(), "the row {key:02x?} is damaged");
     value.ok()

@@ -8,7 +8,7 @@ use crate::idempotency::{IdempotencyKey, StoredTransfer};
 use crate::ids::{AccountId, JournalNumber, OrderId, PendingCreditKey, TransferId};
 use crate::journal::{JournalEntry, JournalPage};
 use crate::journal_reader::JournalReader;
-use crate::limits::{MAX_PAGE, MAX_PENDING_CREDITS_PER_ACCOUNT};
+use crate::limits::{MAX_PAGE_ITEMS, MAX_PENDING_CREDITS_PER_ACCOUNT};
 use crate::money::Fen;
 use crate::order::Order;
 use crate::password::PasswordHash;
@@ -51,8 +51,8 @@ impl<'a> LedgerView<'a> {
         self.get(rows::order(order))
     }
 
-    /// Up to `limit` (and `MAX_PAGE`) orders of a merchant, newest first. `after`: the last order
-    /// of the previous page, with the time at which it was placed.
+    /// Up to `limit` orders of a merchant (at most `MAX_PAGE_ITEMS`), newest first. `after`: the
+    /// last order of the previous page, with the time at which it was placed.
     pub fn orders_of(
         &self,
         merchant: AccountId,
@@ -69,7 +69,7 @@ impl<'a> LedgerView<'a> {
         let mut ids = Vec::new();
         self.rows.scan_back(prefix.as_slice(), &end, &mut |key, _| {
             ids.extend(key.last_chunk().map(|id| OrderId(u128::from_be_bytes(*id))));
-            ids.len() < limit.min(MAX_PAGE)
+            ids.len() < limit.min(MAX_PAGE_ITEMS)
         })?;
         let mut orders = Vec::new();
         for id in ids.into_iter().take(limit) {
@@ -100,13 +100,14 @@ impl<'a> LedgerView<'a> {
         JournalReader::new(self.rows).entry(number)
     }
 
-    /// Up to `limit` (and `MAX_PAGE`) journal entries, beginning with `from`, and their hashes.
+    /// Up to `limit` journal entries (at most `MAX_PAGE_ITEMS`), beginning with `from`, and their
+    /// hashes.
     pub fn journal(&self, from: JournalNumber, limit: usize) -> Result<JournalPage, LoadError> {
-        JournalReader::new(self.rows).range(from, limit.min(MAX_PAGE))
+        JournalReader::new(self.rows).range(from, limit.min(MAX_PAGE_ITEMS))
     }
 
-    /// The first entry booked at `at` or later, of a journal that ends with `last`; the number
-    /// after `last` if there is none.
+    /// The first entry booked at `at` or later. `last` is the end of the journal. If there is no
+    /// such entry, returns the number after `last`.
     pub fn journal_at(
         &self,
         at: TimestampMs,
@@ -145,14 +146,14 @@ impl<'a> LedgerView<'a> {
         Ok(credits)
     }
 
-    /// Up to `limit` (and `MAX_PAGE`) suspense items after `after`; 0: from the oldest one.
+    /// Up to `limit` suspense items (at most `MAX_PAGE_ITEMS`) after the journal number `after`.
     pub fn suspense_items(
         &self,
         after: JournalNumber,
         limit: usize,
     ) -> Result<Vec<(JournalNumber, SuspenseItem)>, LoadError> {
         let from = rows::suspense_item(after.next());
-        self.page(from.as_slice(), &prefix_end(&[rows::SUSPENSE_ITEM]), limit.min(MAX_PAGE))
+        self.page(from.as_slice(), &prefix_end(&[rows::SUSPENSE_ITEM]), limit.min(MAX_PAGE_ITEMS))
     }
 
     fn page<K: Layout, V: Layout>(

@@ -8,7 +8,7 @@
 //!     └─────MarkCredited─────> Credited
 //! ```
 //!
-//! The share is the record that the credit is due; a message in the queue only triggers the
+//! The share row is the source of truth for a credit; a message in the queue only triggers the
 //! booking. Shares that are not credited are indexed by age. `MarkQueued` resets the age, so the
 //! leader queues a credit again only after the retry time.
 

@@ -22,8 +22,8 @@ pub struct OpenPacket {
     pub packet: PacketId,
     /// The user opening it.
     pub user: UserId,
-    /// The chat of the packet, as returned by a grab. The command reads the user's membership in
-    /// it.
+    /// The chat of the packet, as returned by [`crate::read::grab`]. The command needs it to
+    /// declare the row of the user's membership.
     pub chat: Option<ChatId>,
     /// The hash of the password that the user entered.
     pub password: Option<PacketPasswordHash>,
@@ -130,7 +130,7 @@ pub enum Command {
         /// The packets.
         packets: Vec<PacketId>,
     },
-    /// Creates the missing packet of a payment as a closed one, so that the payment is refunded. An
+    /// Creates a closed packet for a payment that has none, so that the payment is refunded. An
     /// existing packet is not changed. Refuses: `AlreadyExists`, `ShareBelowOneFen`,
     /// `ShareAboveLimit`, `UserUnknown`.
     #[layout(tag = 11)]

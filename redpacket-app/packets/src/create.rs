@@ -1,7 +1,7 @@
 //! Creation of packets, and refunds of payments without a packet.
 //!
-//! The sender pays first. The record of the payment then creates the packet; it is delivered at
-//! least once. Servers check the same terms with [`check_terms`] before the payment, because a
+//! The sender pays first. The ledger's outbox record of the payment, which is delivered at least
+//! once, then triggers the creation. Servers call [`check_terms`] before the payment, because a
 //! refusal here means that the payment must be refunded.
 //!
 //! If the record was lost, [`refund_orphaned_payment`] creates a closed packet in its place. Should
@@ -24,12 +24,12 @@ use crate::refusal::Refusal;
 use crate::rows;
 use crate::user::User;
 
-/// The row of an order: its packet.
+/// The row that maps an order to the packet that it paid for.
 #[derive(Layout)]
 #[layout(version = 1)]
 pub(crate) struct OrderPacket(pub(crate) PacketId);
 
-/// Checks the terms of a packet, without its users and chats.
+/// Checks the terms of a packet, except whether its users and chat exist.
 ///
 /// Refuses, in this order: `GreetingTooLong`, `CoverTooLong`, `BadShares`, `TooManyShares`,
 /// `ShareBelowOneFen`, `ShareAboveLimit`, `BadTotal`, `BadLifetime`, `SenderIsRecipient`.
@@ -146,8 +146,8 @@ const fn created(packet: &Packet) -> Reply {
     Reply::Created { created: packet.created, expires: packet.expires() }
 }
 
-/// Creates the missing packet of a payment as a closed one. Its only recipient is the sender,
-/// because the recipients are unknown.
+/// Creates a closed packet for a payment that has none, so that the payment is refunded. The real
+/// recipients are unknown, so the sender is stored as the recipient.
 ///
 /// Refuses: `AlreadyExists` (another account paid the packet), `ShareBelowOneFen`,
 /// `ShareAboveLimit`, `UserUnknown`.

@@ -42,7 +42,8 @@ impl SplitMix {
 
 /// The minimum and maximum of the next share, if `left` is divided into `shares` shares.
 ///
-/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN`, the same holds for the rest.
+/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN`, the same holds after the share is
+/// taken.
 #[must_use]
 pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
     let count = i64::from(shares).max(1);

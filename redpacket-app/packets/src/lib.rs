@@ -1,9 +1,8 @@
-//! Red packets: one group of them, as a deterministic state machine, with their users, logins
-//! and chats.
+//! The deterministic state machine of one Raft group of red packets, with users, logins and chats.
 //!
-//! A packet is decided in one group, in the order of its log, without locks. The state machine does
-//! not move money: it records that a credit or a refund is due, the ledger books it, and a later
-//! command marks it as booked.
+//! Each packet lives in one group. Its shares are assigned in log order, without locks. The state
+//! machine does not move money: it records that a credit or a refund is due, the ledger books it,
+//! and a later command marks it as booked.
 //!
 //! ```text
 //!  CreatePacket ──> Live ──OpenPacket──> share: Waiting ──> Queued ──> Credited

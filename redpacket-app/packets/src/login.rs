@@ -1,7 +1,7 @@
 //! Logins: the credentials and sessions of a user.
 //!
-//! The servers hash, verify and decide. The state machine only replaces a login if it has not
-//! changed since it was read, and keeps usernames unique. All logins are in the first group.
+//! The servers hash and verify credentials. The state machine only replaces a login by
+//! compare-and-swap on its revision, and keeps usernames unique. All logins are in the first group.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};

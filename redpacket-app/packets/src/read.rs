@@ -70,7 +70,7 @@ pub struct YearView {
 
 /// Whether `user` could open `packet` at `now`. Reserves nothing.
 ///
-/// Refuses, as an open: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
+/// Refuses like `OpenPacket`: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
 pub fn grab(
     source: &dyn RowSource,
     id: PacketId,

@@ -1,8 +1,8 @@
 //! A cache of final results, so that repeated and late opens need no log entry.
 //!
 //! A popular packet gets hundreds of opens within a second. All but the first few are refused, and
-//! these refusals are final. The cache is not replicated; a result that is not in it is decided by
-//! the log.
+//! these refusals are final. The cache is not replicated; after a miss, the open goes through the
+//! log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,7 @@
 //! Keys of all rows, and functions to read rows.
 //!
+//! Each line has the tag in hexadecimal, the parts of the key, and the value or the purpose.
+//!
 //! ```text
 //!  10 user          User             30 expiry packet             live packets
 //!  11 chat          Chat             31 since packet share        uncredited shares
@@ -145,7 +147,7 @@ pub(crate) fn recipient_list_entry(packet: &Packet, id: PacketId) -> Key {
     listed(tag, owner, packet.created, id)
 }
 
-/// The prefix of the packets of `year` in which `user` had the largest share.
+/// The key prefix for the packets of `year` in which `user` had the largest share.
 pub(crate) fn luckiest_in(user: UserId, year: u16) -> Key {
     key!(LUCKIEST, user, year)
 }

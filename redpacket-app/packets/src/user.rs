@@ -15,7 +15,7 @@ use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
 
-/// The packets of a user in one year.
+/// What a user sent and received in one year.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct YearTotals {
     /// Number of packets sent.

@@ -13,7 +13,7 @@ pub(crate) fn violated_invariant(discrepancy: &Discrepancy) -> u32 {
             ..
         } => 10,
         // An idempotency key without its effect, or the reverse.
-        Discrepancy::TransferUnbooked { .. }
+        Discrepancy::TransferEntryDiffers { .. }
         | Discrepancy::TransferLost { .. }
         | Discrepancy::ChecksumDiffers { what: "transfers" }
         | Discrepancy::CountDiffers { what: "transfers", .. } => 12,

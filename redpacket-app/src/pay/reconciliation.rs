@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, stream};
-use ledger::limits::MAX_PAGE;
+use ledger::limits::MAX_PAGE_ITEMS;
 use ledger::{AccountId, LedgerView, StatementLine, StatementOrder, StatementQuery};
 use machine::{LoadError, TimestampMs};
 use packets::limits::YEAR_ZONE_MS;
@@ -45,7 +45,7 @@ pub(crate) async fn reconciliation_file(
         order: StatementOrder::OldestFirst,
         from: Some(from),
         before: Some(before),
-        limit: MAX_PAGE,
+        limit: MAX_PAGE_ITEMS,
         ..StatementQuery::default()
     });
     let pages = std::iter::from_fn(move || {

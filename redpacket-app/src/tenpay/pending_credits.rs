@@ -139,7 +139,7 @@ impl PendingCredits {
         let group = self.shards.ledger_group(payer);
         let first = BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
         let reply = self.ledger_writer.execute_batch(group, vec![first], COMMAND_TIMEOUT).await?;
-        if reply.answers.first() != Some(&Err(ledger::Refusal::CreditsPending)) {
+        if reply.answers.first() != Some(&Err(ledger::Refusal::InsufficientUntilCredited)) {
             return Ok(reply);
         }
         self.cover(accounts, payer, fen).await?;

@@ -71,7 +71,8 @@ impl core::fmt::Display for LoadError {
             Self::Row { key, error } => write!(f, "row {key} does not decode: {error}"),
             Self::Newer { found, known } => write!(
                 f,
-                "the group has feature level {}, this build supports up to {}: start the newer release again",
+                "the group has feature level {}, this build supports up to {}: start the newer \
+                 release again",
                 found.0, known.0
             ),
         }
@@ -96,8 +97,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Invariant: this never changes, or stores would not find their existing rows.
     const DENSE_KEYS: Option<DenseKeyRange> = None;
 
-    /// The feature level that introduced `command`. Groups below it reject the command. A replica
-    /// whose build is below it halts the group.
+    /// The feature level that introduced `command`. A group with a lower level rejects the command.
+    /// A replica that runs a build with a lower level halts the group.
     fn required_level(command: &Self::Command) -> FeatureLevel {
         let _ = command;
         FeatureLevel::FIRST

@@ -186,7 +186,7 @@ impl EntryWriter {
 /// A decoded entry. Its commands are slices of the entry's bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryView {
-    /// The leader's time. The host uses the last entry's time if that is later.
+    /// The leader's time. If the previous entry has a later time, the host uses that instead.
     pub timestamp: TimestampMs,
     /// Random bits from which the seed of each command is derived.
     pub seed: u64,

@@ -1,9 +1,9 @@
 //! A hash index over sorted keys, and the function that sorts and deduplicates declared keys.
 //!
-//! A batch declares tens of thousands of rows, often the same ones, and finds each several times. A
-//! binary search compares a dozen keys, the index one. A standard hash table is not used, because
-//! clients choose parts of the keys and could make them collide: after a few probes this index
-//! gives up, and the caller searches the sorted keys.
+//! A batch declares tens of thousands of rows, with many duplicates, and looks up each several
+//! times. A binary search needs about a dozen key comparisons; the index usually needs one. Clients
+//! choose parts of the keys and could force collisions in a standard hash table. So this index
+//! limits its probes, and the caller then falls back to a binary search.
 
 use crate::declared_keys::DeclaredKeys;
 use crate::key::{Key, key_hash, key_head};
@@ -65,7 +65,7 @@ fn slot_hash(key: &[u8]) -> usize {
     usize::try_from(key_hash(key) >> 32).unwrap_or(0)
 }
 
-/// Sorted keys without duplicates, and two ways to find them.
+/// Sorted keys without duplicates, with look-up by hash and by order of declaration.
 #[derive(Debug)]
 pub(crate) struct SortedKeys {
     pub(crate) keys: Vec<Key>,

@@ -66,7 +66,7 @@ impl GroupId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct OutboxStream(pub u16);
 
-/// The target of an outbox record. In an inbox, the source of a record.
+/// The other end of a stream: the target in an outbox, the source in an inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct Destination {
     /// The other group.

@@ -56,7 +56,7 @@ impl DenseKeyRange {
     }
 }
 
-/// The end of a scan over all keys that begin with `prefix`.
+/// The exclusive end of a scan over all keys that begin with `prefix`.
 #[must_use]
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();

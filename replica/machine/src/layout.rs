@@ -4,7 +4,7 @@
 //! change when a library does. Integers are big-endian, so keys sort like their numbers. Byte
 //! strings and lists begin with a u32 length.
 //!
-//! Invariant: decoding never panics, and allocates no more than the input justifies.
+//! Invariant: decoding never panics, and its allocations are bounded by the size of the input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -327,7 +327,7 @@ impl Writer {
         self.bytes(text.as_bytes());
     }
 
-    /// Appends a count as u32. Panics above 2^32, which all limits exclude.
+    /// Appends a count as u32. Panics if it does not fit; all limits are far lower.
     pub fn len(&mut self, count: usize) {
         let count = u32::try_from(count);
         assert!(count.is_ok(), "a length has at most 32 bits");

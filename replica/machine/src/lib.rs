@@ -10,7 +10,7 @@
 //!  entry bytes ──decode──> Host ──is the request a repeat?── yes ──> cached reply
 //!                           │ no
 //!                           ├──> Machine::apply(context, command, rows) ──> reply
-//!                           └──> Machine::save(rows) ──> Rows: row and body changes, one write batch
+//!                           └──> Machine::save(rows) ──> changed rows and bodies, one write batch
 //! ```
 #![deny(
     clippy::arithmetic_side_effects,

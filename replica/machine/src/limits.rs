@@ -19,7 +19,7 @@ pub const SESSION_IDLE_MS: u64 = 3_600_000;
 /// Bytes of the cached replies of all sessions of a group. Above this limit, the least recently
 /// used session of the caller with the most bytes is evicted.
 pub const MAX_SESSION_REPLY_BYTES: usize = 64 * 1024 * 1024;
-/// Added to the size of each cached reply: its share of the row's key, and its entry in memory.
+/// Bytes added to the size of each cached reply, for the row key and the in-memory index.
 pub const SESSION_REPLY_OVERHEAD_BYTES: usize = 64;
 
 /// Records in one delivery from an outbox.

@@ -6,8 +6,8 @@
 //! applied again. A record that the target rejects stays in the outbox, and delays only its own
 //! stream.
 //!
-//! Each source has an epoch, which rises when the source is restored from a copy. The target then
-//! counts from 1 again, and rejects records of older epochs.
+//! Each source has an epoch, which is incremented when the source is restored from a copy. Sequence
+//! numbers then restart at 1, and the target rejects records of older epochs.
 
 use std::collections::BTreeMap;
 

@@ -82,8 +82,8 @@ pub struct RowChange {
     pub key: SortKey,
     /// The new value. `None`: the row is deleted.
     pub value: Option<Bytes>,
-    /// The store certainly had no such row before the batch. If the row is deleted before it
-    /// reaches the store, there is nothing to delete there.
+    /// True if the row is known not to have existed before the batch. If such a row is deleted
+    /// before it reaches the store, it needs no tombstone.
     pub is_new: bool,
 }
 
@@ -131,7 +131,7 @@ pub struct Rows {
     declared: Vec<DeclaredRow>,
     index: HashIndex,
     declared_keys: DeclaredKeys,
-    /// Few rows are written without being read.
+    /// Rows that were written without being declared. There are usually few.
     written: BTreeMap<SortKey, WrittenRow>,
     /// Deletions of bodies are committed before insertions, because a deleted body can be stored
     /// again in the same batch.
@@ -261,12 +261,13 @@ impl Rows {
         written.and_then(|row| row.value.as_ref())
     }
 
-    /// Writes a row.
+    /// Inserts or replaces a row. [`Self::set`] does the same with a borrowed key.
     pub fn put(&mut self, key: Key, value: Bytes) {
         self.change(key, Some(value));
     }
 
-    /// Like [`Self::put`], for a borrowed key.
+    /// Has the same effect as [`Self::put`], but borrows the key. The key is copied only if the row
+    /// was not declared.
     pub fn set(&mut self, key: &[u8], value: Bytes) {
         match self.declared_mut(key) {
             Some(row) => row.change = Some(Some(value)),
@@ -274,8 +275,8 @@ impl Rows {
         }
     }
 
-    /// Creates a row. If it is deleted soon, the store never sees it, so short-lived rows should be
-    /// added and not put.
+    /// Creates a row that does not exist yet. Prefer this to [`Self::put`] for short-lived rows: if
+    /// the row is deleted before it reaches the store, nothing is written.
     ///
     /// Invariant: there is no such row. [`crate::MemoryStore`] checks this.
     pub fn add(&mut self, key: Key, value: Bytes) {
@@ -312,12 +313,13 @@ impl Rows {
         &mut self.new_row_buffer
     }
 
-    /// Deletes a row, if there is one.
+    /// Deletes a row, if it exists. [`Self::remove`] does the same with a borrowed key.
     pub fn delete(&mut self, key: Key) {
         self.change(key, None);
     }
 
-    /// Like [`Self::delete`], for a borrowed key.
+    /// Has the same effect as [`Self::delete`], but borrows the key. The key is copied into a
+    /// shared buffer, which usually saves an allocation.
     pub fn remove(&mut self, key: &[u8]) {
         let out = self.new_row_buffer(key.len());
         out.raw(key);
@@ -339,7 +341,7 @@ impl Rows {
         }
     }
 
-    /// Stores a body. Its number is new, or that of a deleted body that is stored again.
+    /// Stores a message body under a new number, or stores a deleted body again under its old one.
     pub fn keep_body(&mut self, body: BodyRef, bytes: Bytes) {
         self.kept_bodies.insert(body, bytes);
     }
@@ -355,7 +357,7 @@ impl Rows {
         self.posts.push((target.into(), record));
     }
 
-    /// The last posted record, if it is for `target`. More can be appended to it.
+    /// The last posted record, if it is for `target`. The caller can append bytes to it.
     pub fn last_post(&mut self, target: Destination) -> Option<&mut Bytes> {
         self.posts.last_mut().filter(|(to, _)| *to == target).map(|(_, record)| record)
     }

@@ -45,14 +45,16 @@ impl core::fmt::Display for SessionRefusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
             Self::RequestTooOld => {
-                "the request id is too old: its session has ended, or later requests replaced its reply"
+                "the request id is too old: its session has ended, or later requests replaced \
+                 its reply"
             }
             Self::TooManySessions => {
-                "the caller has too many open sessions in this group: share one client between tasks, \
-                 or wait until sessions were idle for an hour"
+                "the caller has too many open sessions in this group: share one client between \
+                 tasks, or wait until sessions were idle for an hour"
             }
             Self::RequestIdReused => {
-                "the request id was used for a different request: give each new request a new sequence number"
+                "the request id was used for a different request: give each new request a new \
+                 sequence number"
             }
         })
     }
@@ -250,8 +252,8 @@ impl SessionTable {
             session.reply_bytes = session.reply_bytes.saturating_add(row.bytes);
             session.reply_rows.insert(index, row);
             rows.add(HostKey::Replies { session: *id, index }.to_bytes(), value);
-            // A row is kept whole until its last reply leaves the window. So a session can have
-            // many bytes with few replies, and is limited by both.
+            // A row is kept until its last reply leaves the window, so a few replies can retain
+            // many bytes. Both the number of replies and the bytes are therefore limited.
             while session.replies.len() > SESSION_WINDOW
                 || (session.reply_bytes > MAX_SESSION_REPLY_BYTES / 2 && session.replies.len() > 1)
             {

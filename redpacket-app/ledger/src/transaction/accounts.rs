@@ -1,6 +1,6 @@
 //! Reads and changes accounts through the cache of the batch, or that of the current chain.
 
-use super::{Transaction, decode_own};
+use super::{Transaction, decode_or_panic};
 use crate::account::{Account, AccountBody, AccountKey, AccountStatus, Customer};
 use crate::account_cache::{AccountCache, AccountSlot, CacheState};
 use crate::ids::AccountId;
@@ -33,7 +33,7 @@ impl Transaction<'_> {
             return Some((*self.cache.accounts.get(slot), CacheState::Clean));
         }
         if let Some(value) = self.rows.get_at(row) {
-            return decode_own(rows::account(key).as_slice(), value)
+            return decode_or_panic(rows::account(key).as_slice(), value)
                 .map(|account| (account, CacheState::Clean));
         }
         let (currency, body) = match key {

@@ -227,7 +227,7 @@ fn a_lost_or_wrong_transfer_is_found() {
             bucket[own].1 = bucket[other].1;
         });
     });
-    assert_eq!(found, [Discrepancy::TransferUnbooked { key: own }]);
+    assert_eq!(found, [Discrepancy::TransferEntryDiffers { key: own }]);
 }
 
 #[test]

@@ -69,7 +69,10 @@ fn shares_are_credited_and_the_rest_is_refunded_once() {
     );
     assert_eq!(shard.one(refund(1, ANN, 150)), booked(5));
     assert_eq!(shard.one(refund(1, ANN, 150)), booked(5));
-    assert_eq!(shard.one(Operation::CloseAccount(AccountId(ANN))), refused(Refusal::PacketsLive));
+    assert_eq!(
+        shard.one(Operation::CloseAccount(AccountId(ANN))),
+        refused(Refusal::HasLivePackets)
+    );
     assert_eq!(
         shard.one(credit(share(1, 3), ANN, SHOP, HERE, 100)),
         booked(6),

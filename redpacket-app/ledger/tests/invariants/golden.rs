@@ -15,7 +15,7 @@ use crate::shard::{
 };
 
 fn commands() -> Vec<Command> {
-    let one = [
+    let operations = [
         open(ANN, USD),
         Operation::CloseAccount(ledger::AccountId(ANN)),
         fund(1, ANN, 1_000),
@@ -41,12 +41,12 @@ fn commands() -> Vec<Command> {
         debit: ledger::AccountId(ANN),
         credit: ledger::AccountKey::Customer(ledger::AccountId(BEN)),
     };
-    let more = [
+    let others = [
         Command::Batch(vec![item(true, settle(1)), item(false, settle(2))]),
         Command::Tick(vec![due]),
         Command::Published(JournalNumber(0x0102)),
     ];
-    one.into_iter().map(Command::Single).chain(more).collect()
+    operations.into_iter().map(Command::Single).chain(others).collect()
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn commands_have_golden_bytes() {
 #[test]
 fn replies_have_golden_bytes() {
     let number = JournalNumber(0x0102);
-    let effect = [
+    let effects = [
         Effect::Booked(number),
         Effect::Sent(number),
         Effect::InSuspense(number),
@@ -80,7 +80,7 @@ fn replies_have_golden_bytes() {
         Effect::Counted,
     ];
     let mut body: Vec<ReplyBody> =
-        effect.into_iter().map(|effect| ReplyBody::Single(Ok(effect))).collect();
+        effects.into_iter().map(|effect| ReplyBody::Single(Ok(effect))).collect();
     body.push(ReplyBody::Single(Err(Refusal::InsufficientFunds)));
     body.push(ReplyBody::Batch(vec![Ok(Effect::Held), Err(Refusal::LinkedFailed)]));
     body.push(ReplyBody::Ticked(7));
@@ -153,7 +153,8 @@ fn rows_have_golden_bytes() {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let byte =
-        |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("the golden bytes are digits");
+    let byte = |at: usize| {
+        u8::from_str_radix(&text[at..at + 2], 16).expect("the golden bytes are hexadecimal")
+    };
     (0..text.len()).step_by(2).map(byte).collect()
 }

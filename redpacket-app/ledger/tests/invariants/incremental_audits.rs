@@ -96,7 +96,7 @@ fn every_kind_of_damage_is_found() {
     assert!(matches!(below.first(), Some(Discrepancy::BelowZero { .. })), "{below:?}");
 }
 
-/// Rows that count how many postings are read.
+/// A row source that counts the journal entries that are read.
 struct Counting<'a> {
     rows: &'a MemoryStore,
     postings: Cell<usize>,

@@ -12,7 +12,7 @@ use machine::GroupId;
 type ModelResult = Result<&'static str, Refusal>;
 
 #[derive(Clone, Debug)]
-struct Held {
+struct ModelHold {
     debit: u128,
     credit: u128,
     fen: i64,
@@ -26,12 +26,13 @@ pub(crate) struct Model {
     here: GroupId,
     pub(crate) balances: BTreeMap<u128, i64>,
     pub(crate) escrows: BTreeMap<u128, (u128, i64)>,
+    /// Money that was sent to other shards.
     pub(crate) gone: i64,
     pub(crate) suspense: i64,
-    holds: BTreeMap<u128, Held>,
+    holds: BTreeMap<u128, ModelHold>,
     max_balances: BTreeMap<u128, i64>,
     frozen: BTreeSet<u128>,
-    effect: BTreeMap<IdempotencyKey, (Option<Operation>, ModelResult)>,
+    results: BTreeMap<IdempotencyKey, (Option<Operation>, ModelResult)>,
 }
 
 impl Model {
@@ -45,7 +46,7 @@ impl Model {
             holds: BTreeMap::new(),
             max_balances: BTreeMap::new(),
             frozen: BTreeSet::new(),
-            effect: BTreeMap::new(),
+            results: BTreeMap::new(),
         }
     }
 
@@ -57,7 +58,7 @@ impl Model {
             .sum()
     }
 
-    /// Expires holds and orders, as a tick does.
+    /// Expires holds, as a tick does.
     pub(crate) fn tick(&mut self, now: u64) {
         self.holds
             .values_mut()
@@ -68,7 +69,7 @@ impl Model {
     /// The expected result of an operation: the name of its effect, or the refusal.
     pub(crate) fn expect(&mut self, operation: &Operation, now: u64) -> ModelResult {
         let key = operation.idempotency_key();
-        if let Some((previous, result)) = key.and_then(|key| self.effect.get(&key)) {
+        if let Some((previous, result)) = key.and_then(|key| self.results.get(&key)) {
             return match previous {
                 None => Err(Refusal::OrderCancelled),
                 Some(previous) if previous == operation => *result,
@@ -77,9 +78,9 @@ impl Model {
             };
         }
         let result = self.decide(operation, now);
-        let is_kept = match result {
+        let is_stored = match result {
             Ok(_) => true,
-            // The refusal is stored because a later change could lift the limit.
+            // Temporary refusals are stored, so that a later repeat cannot succeed.
             Err(
                 Refusal::HoldUnknown
                 | Refusal::DebitUnknown
@@ -93,8 +94,8 @@ impl Model {
             ),
             Err(_) => false,
         };
-        if let Some(key) = key.filter(|_| is_kept) {
-            self.effect.insert(key, (Some(operation.clone()), result));
+        if let Some(key) = key.filter(|_| is_stored) {
+            self.results.insert(key, (Some(operation.clone()), result));
         }
         result
     }
@@ -105,20 +106,20 @@ impl Model {
                 if !self.balances.contains_key(&account.0) {
                     return Err(Refusal::CreditUnknown);
                 }
-                self.fits(account.0, money.amount)?;
+                self.check_max_balance(account.0, money.amount)?;
                 *self.balances.entry(account.0).or_default() += money.amount.0;
                 Ok("booked")
             }
             Operation::Withdraw(ExternalTransfer { account, money, .. }) => {
-                self.may_pay(*account)?;
-                self.covers(*account, money.amount)?;
+                self.check_debit_account(*account)?;
+                self.check_available(*account, money.amount)?;
                 self.spend(*account, money.amount);
                 Ok("booked")
             }
             Operation::Transfer(body) => {
-                self.both(body.debit, body.credit)?;
-                self.covers(body.debit, body.money.amount)?;
-                self.fits(body.credit.0, body.money.amount)?;
+                self.check_transfer_accounts(body.debit, body.credit)?;
+                self.check_available(body.debit, body.money.amount)?;
+                self.check_max_balance(body.credit.0, body.money.amount)?;
                 self.spend(body.debit, body.money.amount);
                 *self.balances.entry(body.credit.0).or_default() += body.money.amount.0;
                 Ok("booked")
@@ -126,17 +127,17 @@ impl Model {
             Operation::Hold(body) => self.hold(body, now),
             Operation::PostHold(body) => self.post(body, now),
             Operation::VoidHold(VoidHold { hold, debit, credit, .. }) => {
-                self.live(hold.0, *debit, customer(*credit), now)?.is_live = false;
+                self.active_hold(hold.0, *debit, customer(*credit), now)?.is_live = false;
                 Ok("voided")
             }
             Operation::PayPacket(body) => self.pay(body),
             Operation::SettleOrCancel(order) => {
                 let cancel = || (None, Ok("cancelled"));
-                self.effect.entry(IdempotencyKey::Order(*order)).or_insert_with(cancel).1
+                self.results.entry(IdempotencyKey::Order(*order)).or_insert_with(cancel).1
             }
             Operation::CreditShare(body) => self.credit(body),
             Operation::RefundPacket(RefundPacket { packet, payer, money, .. }) => {
-                self.drain(packet.0, *payer, money.amount)?;
+                self.debit_escrow(packet.0, *payer, money.amount)?;
                 *self.balances.entry(payer.0).or_default() += money.amount.0;
                 Ok("booked")
             }
@@ -144,8 +145,8 @@ impl Model {
                 if transfer.debit == transfer.credit {
                     return Err(Refusal::SameAccount);
                 }
-                self.may_pay(transfer.debit)?;
-                self.covers(transfer.debit, transfer.money.amount)?;
+                self.check_debit_account(transfer.debit)?;
+                self.check_available(transfer.debit, transfer.money.amount)?;
                 self.spend(transfer.debit, transfer.money.amount);
                 self.gone += transfer.money.amount.0;
                 Ok("sent")
@@ -167,7 +168,7 @@ impl Model {
     }
 
     /// Checks that the account can receive the amount, including its incoming holds.
-    fn fits(&self, account: u128, amount: Fen) -> Result<(), Refusal> {
+    fn check_max_balance(&self, account: u128, amount: Fen) -> Result<(), Refusal> {
         let max_balance = self
             .max_balances
             .get(&account)
@@ -188,14 +189,14 @@ impl Model {
         }
     }
 
-    fn may_pay(&self, account: AccountId) -> Result<(), Refusal> {
+    fn check_debit_account(&self, account: AccountId) -> Result<(), Refusal> {
         if !self.balances.contains_key(&account.0) {
             return Err(Refusal::DebitUnknown);
         }
         if self.frozen.contains(&account.0) { Err(Refusal::DebitFrozen) } else { Ok(()) }
     }
 
-    fn both(&self, debit: AccountId, credit: AccountId) -> Result<(), Refusal> {
+    fn check_transfer_accounts(&self, debit: AccountId, credit: AccountId) -> Result<(), Refusal> {
         if debit == credit {
             return Err(Refusal::SameAccount);
         }
@@ -205,10 +206,10 @@ impl Model {
         if !self.balances.contains_key(&credit.0) {
             return Err(Refusal::CreditUnknown);
         }
-        self.may_pay(debit)
+        self.check_debit_account(debit)
     }
 
-    fn covers(&self, account: AccountId, amount: Fen) -> Result<(), Refusal> {
+    fn check_available(&self, account: AccountId, amount: Fen) -> Result<(), Refusal> {
         let balance = self.balances.get(&account.0).ok_or(Refusal::DebitUnknown)?;
         if *balance - self.held(account.0) < amount.0 {
             Err(Refusal::InsufficientFunds)
@@ -222,24 +223,24 @@ impl Model {
     }
 
     fn hold(&mut self, body: &Hold, now: u64) -> ModelResult {
-        self.both(body.debit, body.credit)?;
+        self.check_transfer_accounts(body.debit, body.credit)?;
         let (debit, credit, fen) = (body.debit.0, body.credit.0, body.money.amount.0);
-        self.covers(body.debit, body.money.amount)?;
-        self.fits(credit, body.money.amount)?;
+        self.check_available(body.debit, body.money.amount)?;
+        self.check_max_balance(credit, body.money.amount)?;
         self.holds.insert(
             body.id.0,
-            Held { debit, credit, fen, deadline: now + body.hold_ms, is_live: true },
+            ModelHold { debit, credit, fen, deadline: now + body.hold_ms, is_live: true },
         );
         Ok("held")
     }
 
-    fn live(
+    fn active_hold(
         &mut self,
         hold: u128,
         debit: AccountId,
         credit: AccountId,
         now: u64,
-    ) -> Result<&mut Held, Refusal> {
+    ) -> Result<&mut ModelHold, Refusal> {
         let held = self.holds.get_mut(&hold).ok_or(Refusal::HoldUnknown)?;
         if !held.is_live || held.deadline <= now {
             return Err(Refusal::HoldEnded);
@@ -253,7 +254,7 @@ impl Model {
 
     fn post(&mut self, body: &PostHold, now: u64) -> ModelResult {
         let credit = customer(body.credit);
-        let held = self.live(body.hold.0, body.debit, credit, now)?;
+        let held = self.active_hold(body.hold.0, body.debit, credit, now)?;
         let fen = body.amount.map_or(held.fen, |amount| amount.0);
         if fen > held.fen {
             return Err(Refusal::AmountExceedsHold);
@@ -265,17 +266,17 @@ impl Model {
     }
 
     fn pay(&mut self, body: &PayPacket) -> ModelResult {
-        self.may_pay(body.payer)?;
+        self.check_debit_account(body.payer)?;
         if self.escrows.contains_key(&body.packet.0) {
             return Err(Refusal::PacketExists);
         }
-        self.covers(body.payer, body.money.amount)?;
+        self.check_available(body.payer, body.money.amount)?;
         self.spend(body.payer, body.money.amount);
         self.escrows.insert(body.packet.0, (body.payer.0, body.money.amount.0));
         Ok("booked")
     }
 
-    fn drain(&mut self, packet: u128, payer: AccountId, amount: Fen) -> Result<(), Refusal> {
+    fn debit_escrow(&mut self, packet: u128, payer: AccountId, amount: Fen) -> Result<(), Refusal> {
         let (paid_by, left) = self.escrows.get_mut(&packet).ok_or(Refusal::PacketUnknown)?;
         if *paid_by != payer.0 {
             return Err(Refusal::PayerDiffers);
@@ -288,13 +289,13 @@ impl Model {
     }
 
     fn credit(&mut self, body: &CreditShare) -> ModelResult {
-        self.drain(body.share.packet.0, body.payer, body.money.amount)?;
+        self.debit_escrow(body.share.packet.0, body.payer, body.money.amount)?;
         let fen = body.money.amount.0;
         if body.to_group != self.here {
             self.gone += fen;
             return Ok("sent");
         }
-        let fits = self.fits(body.account.0, body.money.amount).is_ok();
+        let fits = self.check_max_balance(body.account.0, body.money.amount).is_ok();
         match self.balances.get_mut(&body.account.0).filter(|_| fits) {
             Some(balance) => *balance += fen,
             None => {

@@ -41,7 +41,8 @@ fn repeats_move_no_money() {
 fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
     let mut shard = Shard::with_accounts(HERE);
     let short = refused(Refusal::InsufficientFunds);
-    let ids = [transfer(2, BEN, ANN, 10), withdraw(3, BEN, 10), hold(4, BEN, ANN, 10, 1_000)];
+    let operations =
+        [transfer(2, BEN, ANN, 10), withdraw(3, BEN, 10), hold(4, BEN, ANN, 10, 1_000)];
     let chain = || {
         vec![
             (true, transfer(5, ANN, SHOP, 10)),
@@ -49,13 +50,13 @@ fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
         ]
     };
     let packet = pay(7, 1, BEN, 10);
-    for time in ["short", "funded"] {
-        for operation in &ids {
-            assert_eq!(shard.one(operation.clone()), short, "{time}: {operation:?}");
+    for phase in ["short", "funded"] {
+        for operation in &operations {
+            assert_eq!(shard.one(operation.clone()), short, "{phase}: {operation:?}");
         }
         let answers = [refused(Refusal::LinkedFailed), short];
-        assert_eq!(shard.batch(chain()), answers, "{time}");
-        if time == "short" {
+        assert_eq!(shard.batch(chain()), answers, "{phase}");
+        if phase == "short" {
             assert_eq!(shard.one(packet.clone()), short);
             shard.one(fund(8, BEN, 100)).expect("Ben is funded");
         }
@@ -73,7 +74,7 @@ fn a_first_attempt_is_final_only_without_pending_credits() {
         Command::Batch(vec![BatchItem { is_first_attempt: true, ..BatchItem::single(operation) }])
     };
     let one = |answer| ReplyBody::Batch(vec![answer]);
-    let (short, pending) = (Refusal::InsufficientFunds, Refusal::CreditsPending);
+    let (short, pending) = (Refusal::InsufficientFunds, Refusal::InsufficientUntilCredited);
     assert_eq!(shard.run(&first(transfer(2, BEN, ANN, 10))), one(refused(short)));
     shard.one(pay(3, 1, ANN, 30)).expect("paid");
     shard.one(add_pending(BEN, HERE, share(1, 1), 30)).expect("the pending credit is added");
@@ -180,9 +181,10 @@ fn commands_of_a_log_entry_share_journal_pages() {
     assert_eq!(ends, [1, 33, 65, 68, 70]);
     let (mut previous, mut first) = ([0; 32], 1_u64);
     for (last, stored) in &page.hashes {
-        let under = page.entries.iter().filter(|(number, _)| (first..=last.0).contains(&number.0));
-        let under: Vec<_> = under.map(|(_, entry)| *entry).collect();
-        let body = HashedPage::body_of(under[0].at, &under);
+        let in_page =
+            page.entries.iter().filter(|(number, _)| (first..=last.0).contains(&number.0));
+        let in_page: Vec<_> = in_page.map(|(_, entry)| *entry).collect();
+        let body = HashedPage::body_of(in_page[0].at, &in_page);
         let hash = Sha256::new()
             .chain_update(previous)
             .chain_update(first.to_be_bytes())
@@ -196,7 +198,7 @@ fn commands_of_a_log_entry_share_journal_pages() {
 }
 
 #[test]
-fn a_reply_has_the_time_of_its_own_bookings_only() {
+fn a_repeat_has_no_booking_time_in_its_reply() {
     let mut shard = Shard::with_accounts(HERE);
     shard.now = 2_000;
     let command = Command::Single(transfer(2, ANN, BEN, 3));

@@ -14,18 +14,18 @@ type RowMap = BTreeMap<Bytes, Bytes>;
 fn group() -> TestGroup {
     let mut group = TestGroup::with_users(3);
     group.run(&register(UserId(4)));
-    let over = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 50, 5) });
+    let expired = group.send(PacketTerms { lifetime_ms: 1, ..lucky(1, 50, 5) });
     let refunded = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
-    group.open(over, 2).expect("a share is left");
+    group.open(expired, 2).expect("a share is left");
     group.advance(1);
-    group.run(&Command::Tick { packets: vec![over, refunded] });
+    group.run(&Command::Tick { packets: vec![expired, refunded] });
     group.run(&Command::MarkRefunded { packet: refunded });
-    let sold = group.send(lucky(3, 100, 3));
+    let sold_out = group.send(lucky(3, 100, 3));
     for user in 1..=3 {
-        group.open(sold, user).expect("a share is left");
+        group.open(sold_out, user).expect("a share is left");
     }
-    group.run(&Command::MarkCredited { packet: sold, share: 1 });
-    group.run(&Command::MarkQueued { packet: sold, share: 2 });
+    group.run(&Command::MarkCredited { packet: sold_out, share: 1 });
+    group.run(&Command::MarkQueued { packet: sold_out, share: 2 });
     group.send(exclusive(4, &[2], 5));
     group.check();
     group
@@ -75,10 +75,10 @@ fn a_changed_amount_is_found() {
     let rows = rows(&group());
     // Tag, and position of the lowest byte of an amount: progress (left), claim (fen), share (fen),
     // counts (sent).
-    for (tag, place) in [(0x21, 10), (0x22, 10), (0x23, 24), (0x50, 64)] {
+    for (tag, offset) in [(0x21, 10), (0x22, 10), (0x23, 24), (0x50, 64)] {
         for (key, value) in rows.iter().filter(|(key, _)| key.first() == Some(&tag)) {
             let mut changed = value.to_vec();
-            *changed.get_mut(place).expect("the row is longer") ^= 1;
+            *changed.get_mut(offset).expect("the offset is within the row") ^= 1;
             let mut broken = rows.clone();
             broken.insert(key.clone(), changed.into());
             assert!(!is_clean(&broken), "with another amount in row {key:02x?}");

@@ -87,15 +87,15 @@ fn replies_have_golden_bytes() {
 #[test]
 fn rows_have_golden_bytes() {
     let mut group = TestGroup::with_users(2);
-    let sold = group.send(lucky(1, 2, 2));
-    let over = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
+    let sold_out = group.send(lucky(1, 2, 2));
+    let expired = group.send(PacketTerms { lifetime_ms: 1, ..direct(2, 2, 7) });
     for user in 1..=2 {
-        group.open(sold, user).expect("a share is left");
+        group.open(sold_out, user).expect("a share is left");
     }
     group.send(exclusive(3, &[2], 5));
-    group.run(&Command::MarkCredited { packet: sold, share: 2 });
+    group.run(&Command::MarkCredited { packet: sold_out, share: 2 });
     group.advance(1);
-    group.run(&Command::CloseExpired { packet: over });
+    group.run(&Command::CloseExpired { packet: expired });
     group.run(&put_login(2, login("li", 1)));
     // Keys below 0x10 belong to the host.
     let rows = group.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));

@@ -1,4 +1,4 @@
-//! Opens of packets, and sweeps of their credits.
+//! Opening packets, and the periodic scans (sweeps) for credits that are not booked.
 
 use packets::limits::CREDIT_RETRY_MS;
 use packets::read::{self, GrabResult};
@@ -125,8 +125,8 @@ fn a_grab_predicts_the_result_of_an_open_and_changes_nothing() {
     let grab = |group: &TestGroup, user| {
         read::grab(&group.store, packet, UserId(user), group.now).expect("rows")
     };
-    let left = GrabResult::Available { chat: Some(CHAT), shares: 1, needs_password: false };
-    assert_eq!((grab(&group, 2), grab(&group, 3)), (left, left));
+    let available = GrabResult::Available { chat: Some(CHAT), shares: 1, needs_password: false };
+    assert_eq!((grab(&group, 2), grab(&group, 3)), (available, available));
     assert_eq!(group.store, rows_before);
     let credit = group.open(packet, 2).expect("a share is left");
     assert_eq!(grab(&group, 2), GrabResult::Claimed(credit));
@@ -166,7 +166,7 @@ fn a_sweep_reads_queued_credits_once_and_skips_them() {
 }
 
 #[test]
-fn a_credit_is_returned_until_it_is_booked() {
+fn a_sweep_returns_a_credit_until_it_is_booked() {
     let mut group = TestGroup::with_users(3);
     let packet = group.send(lucky(1, 100, 2));
     let first = group.open(packet, 2).expect("a share is left");

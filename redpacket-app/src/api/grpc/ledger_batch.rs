@@ -121,7 +121,7 @@ fn with_booking_time(reply: &LedgerReply, answer: OperationResult) -> TimedResul
 }
 
 fn is_underfunded((answer, _): &TimedResult) -> bool {
-    matches!(answer, Err(Refusal::CreditsPending))
+    matches!(answer, Err(Refusal::InsufficientUntilCredited))
 }
 
 /// Books the pending credits of payers with insufficient funds, then executes their transfers, and
@@ -196,7 +196,7 @@ mod tests {
         };
         let (done, underfunded, failed) = (
             Ok(Effect::Booked(JournalNumber(1))),
-            Err(Refusal::CreditsPending),
+            Err(Refusal::InsufficientUntilCredited),
             Err(Refusal::LinkedFailed),
         );
         // Answers, and the indexes that are repeated.

@@ -197,7 +197,7 @@ fn violation_is_reported_with_its_invariant() {
         (Discrepancy::ChecksumDiffers { what: "balances" }, 2),
         (Discrepancy::ChecksumDiffers { what: "statements" }, 10),
         (Discrepancy::ChecksumDiffers { what: "transfers" }, 12),
-        (Discrepancy::TransferUnbooked { key }, 12),
+        (Discrepancy::TransferEntryDiffers { key }, 12),
     ] {
         let mut inconsistent = shard(100, None, None);
         inconsistent.discrepancies.push(difference);

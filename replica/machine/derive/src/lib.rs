@@ -1,8 +1,8 @@
 //! `#[derive(Layout)]`: implements `machine::Layout` for a struct or an enum.
 //!
 //! Fields are encoded in the order of their declaration. An enum begins with a `u8` tag, which each
-//! variant names, so that variants can be reordered without changing stored bytes. A variant with an
-//! explicit discriminant (`Sent = 1`) has that number as its tag.
+//! variant names, so that variants can be reordered without changing stored bytes. A variant with
+//! an explicit discriminant (`Sent = 1`) has that number as its tag.
 //!
 //! | attribute | on | meaning |
 //! |---|---|---|

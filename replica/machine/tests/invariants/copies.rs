@@ -114,9 +114,9 @@ fn groups_copied_at_one_instant_neither_lose_nor_repeat_records() {
 
 #[test]
 fn groups_copied_at_two_instants_lose_or_repeat_records() {
-    for (acknowledges, is_older_target_right) in [(true, false), (false, true)] {
+    for (acknowledges, is_older_target_safe) in [(true, false), (false, true)] {
         let copies = run_and_copy(acknowledges);
-        let all_right = |is_chosen: &dyn Fn(usize, usize) -> bool| {
+        let all_exactly_once = |is_chosen: &dyn Fn(usize, usize) -> bool| {
             let pairs = (0..copies.len())
                 .flat_map(|source| (0..copies.len()).map(move |target| (source, target)));
             pairs
@@ -124,12 +124,15 @@ fn groups_copied_at_two_instants_lose_or_repeat_records() {
                 .all(|(source, target)| is_exactly_once(&copies[source], &copies[target]))
         };
         assert_eq!(
-            all_right(&|source, target| target < source),
-            is_older_target_right,
+            all_exactly_once(&|source, target| target < source),
+            is_older_target_safe,
             "acknowledges: {acknowledges}"
         );
         // The target has records that the restored source never sent, and ignores the new ones with
         // the same numbers.
-        assert!(!all_right(&|source, target| source < target), "acknowledges: {acknowledges}");
+        assert!(
+            !all_exactly_once(&|source, target| source < target),
+            "acknowledges: {acknowledges}"
+        );
     }
 }

@@ -240,7 +240,7 @@ proptest! {
             (0_u64..50, prop::collection::vec((requests(), commands()), 0..4)),
             1..25,
         ),
-        cuts in prop::collection::vec(any::<bool>(), 25),
+        restart_points in prop::collection::vec(any::<bool>(), 25),
     ) {
         let open_session = SystemCommand::OpenSession { id: 1, owner: 0 };
         let open_session = entry(1, &[(RequestId::NONE, Command::System(open_session))]);
@@ -251,9 +251,9 @@ proptest! {
         let expected = whole.apply_batch(&all).answers;
 
         let (mut parts, mut answers, mut batch) = (TestHost::new(), Vec::new(), Vec::new());
-        for (bytes, cut) in all.iter().zip(cuts.iter().cycle()) {
+        for (bytes, restarts) in all.iter().zip(restart_points.iter().cycle()) {
             batch.push(bytes.clone());
-            if *cut {
+            if *restarts {
                 answers.extend(parts.apply_batch(&std::mem::take(&mut batch)).answers);
                 parts.reload();
             }

@@ -122,7 +122,7 @@ fn replies_of_one_entry_share_a_row_until_the_last_leaves_the_window() {
         additions(session, 3..=window),
         additions(session, window + 1..=window + 1),
     ]);
-    assert_eq!(reply_rows(&host).len(), 3, "the reply to 2 keeps the row of 1");
+    assert_eq!(reply_rows(&host).len(), 3, "replies 1 and 2 share a row, and 2 is in the window");
     host.reload();
     assert_eq!(
         add(&mut host, session, 1),
@@ -231,23 +231,23 @@ fn other_callers_cannot_use_a_session() {
     let too_old = Answer::Refused(SessionRefusal::RequestTooOld);
     // Another caller can neither read a reply, nor store one, nor move the window.
     for sequence in [1, 2, 1 << 63] {
-        let theirs = RequestId { owner: OWNER + 1, ..id(session, sequence) };
+        let foreign = RequestId { owner: OWNER + 1, ..id(session, sequence) };
         assert_eq!(
-            host.apply(1_000, theirs, &command(CounterCommand::Add(9))),
+            host.apply(1_000, foreign, &command(CounterCommand::Add(9))),
             too_old,
             "{sequence}"
         );
-        assert!(!host.host.is_new(theirs));
-        assert_eq!(host.host.cached_reply(theirs, &host.store), Ok(None));
+        assert!(!host.host.is_new(foreign));
+        assert_eq!(host.host.cached_reply(foreign, &host.store), Ok(None));
     }
     // Opening the session again does not change its owner.
     host.apply(1_000, RequestId::NONE, &open_session(session, OWNER + 1).1);
     assert_eq!(add(&mut host, session, 1), first);
     assert_eq!(reply(&add(&mut host, session, 2)).0, 2);
     host.reload();
-    let theirs = RequestId { owner: OWNER + 1, ..id(session, 1) };
+    let foreign = RequestId { owner: OWNER + 1, ..id(session, 1) };
     assert_eq!(
-        host.apply(1_000, theirs, &command(CounterCommand::Add(9))),
+        host.apply(1_000, foreign, &command(CounterCommand::Add(9))),
         too_old,
         "after a restart"
     );
