@@ -48,12 +48,13 @@ fn decode_all(bytes: &Bytes) {
     }
     if let Ok(request) = TransferRequest::decode(bytes.clone()) {
         propose(
-            decode::transfer_step(&request).map(|transfer| (false, Operation::Transfer(transfer))),
+            decode::transfer_request(&request)
+                .map(|transfer| (false, Operation::Transfer(transfer))),
         );
     }
     let batch = BatchRequest::decode(bytes.clone())
         .ok()
-        .and_then(|request| decode::batch_steps(&request).ok());
+        .and_then(|request| decode::batch_transfers(&request).ok());
     let packed = packed_batch::read(bytes).ok();
     for transfers in [batch, packed].into_iter().flatten() {
         propose(

@@ -79,7 +79,7 @@ pub(crate) struct App {
     pub(crate) orphaned_payments: OrphanedPayments,
     /// Permits for streams of statements and journals.
     pub(crate) streams: Arc<Semaphore>,
-    /// Memory for the reconciliation files that are being sent, with a share for each merchant.
+    /// Memory for the reconciliation files that are being sent, with a quota for each merchant.
     pub(crate) reconciliation_files: SharedBudget,
     pub(crate) started: Instant,
     /// Cached time for checking sessions, and when it was read.
@@ -255,8 +255,8 @@ impl App {
         }
         let groups = self.replica.status().into_iter().filter(|status| status.is_read_only);
         let mut groups: Vec<GroupId> = groups.map(|status| status.group).collect();
-        // Unlock the packet groups first: if this is interrupted, their claims can be queued and
-        // are not late at the next audit.
+        // Unlock the packet groups first: if unlocking is interrupted, the sweep can still queue
+        // their claims, so the next audit does not report them as late.
         groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.0));
         for group in &groups {
             self.replica.clear_read_only(*group).map_err(Failure::NotApplied)?;

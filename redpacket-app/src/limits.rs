@@ -19,7 +19,7 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts.
 pub(crate) const COMMAND_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Retries that all callers of a node together may send at once to a group that does not answer.
+/// Size of a node's retry budget for one unresponsive group, shared by all callers.
 pub(crate) const MAX_RETRY_BURST: u64 = 1024;
 /// Retries per second to an unresponsive group: as many as a single caller makes.
 pub(crate) const RETRIES_PER_S: u64 = 50;
@@ -51,7 +51,7 @@ pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
 
 /// Batches of a ledger shard that a node has in flight.
 pub(crate) const MAX_BATCHES_IN_FLIGHT: u32 = 2;
-/// A batch that begins with fewer operations than this does not overlap with other batches, so that
+/// A batch whose first request has fewer operations than this is the only batch in flight, so that
 /// more callers share the next one: a log entry costs the same regardless of its size.
 pub(crate) const LARGE_BATCH_OPERATIONS: usize = 1024;
 /// Requests that wait for a batch. Further callers wait until there is room.
@@ -64,7 +64,7 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 /// A credit that is not booked within this time goes to the queue. It is meant for a ledger that
 /// does not answer, not for a slow one: a queued credit costs three times as much.
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// If the queue has not stored a credit within this time, its state is unknown.
+/// Timeout for queueing a credit. After it, the credit's status is reported as unknown.
 pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a worker for one credit. Then the message is released.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -106,7 +106,7 @@ pub(crate) const MAX_FUND_FEN: i64 = 1_000_000_000;
 pub(crate) const WORKER_CONCURRENCY: usize = 64;
 /// Lease of a worker; it is extended while the work continues.
 pub(crate) const WORKER_LEASE: Duration = Duration::from_secs(15);
-/// Longest wait of a receive.
+/// Long-poll timeout of a receive.
 pub(crate) const WORKER_WAIT: Duration = Duration::from_secs(10);
 /// First and maximum retry delay of a failed message.
 pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(250);
@@ -135,7 +135,7 @@ pub(crate) const RECONCILIATION_FILE_BYTES: usize = 160 * 1024;
 /// Memory for all such files, and the share of one merchant.
 pub(crate) const MAX_RECONCILIATION_BYTES: usize = 256 * RECONCILIATION_FILE_BYTES;
 pub(crate) const MAX_RECONCILIATION_MERCHANT_BYTES: usize = 4 * RECONCILIATION_FILE_BYTES;
-/// Lines of one message of a watched statement.
+/// Statement lines in one message of a `WatchAccount` stream.
 pub(crate) const MAX_WATCH_LINES: usize = 100;
 /// Maximum staleness that a read may request: an hour.
 pub(crate) const MAX_STALE_MS: u64 = 3_600_000;
@@ -144,18 +144,18 @@ pub(crate) const MAX_STALE_MS: u64 = 3_600_000;
 pub(crate) const JOURNAL_MESSAGE_POSTINGS: usize = 256;
 /// Messages that are published at a time.
 pub(crate) const MAX_JOURNAL_MESSAGES: usize = 8;
-/// Pause after the topic has failed.
+/// Pause after a failed publish.
 pub(crate) const JOURNAL_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 // Audits.
 
-/// How much later than its resend time a claim may be before an audit reports it.
+/// Grace period after `--resend-after-ms` before an audit reports a claim as late.
 pub(crate) const AUDIT_GRACE_MS: u64 = 60_000;
-/// Accounts, packets, orders and claims in the memory of an audit: some hundred megabytes.
+/// Accounts, packets, orders and claims that an audit holds in memory: a few hundred megabytes.
 pub(crate) const MAX_AUDIT_RECORDS: u64 = 1_000_000;
-/// Rows that the background audit reads at a time: some hundred microseconds.
+/// Rows that the background audit reads in one step, which takes a few hundred microseconds.
 pub(crate) const BACKGROUND_AUDIT_ROWS: usize = 512;
-/// Pause of the background audit, as a multiple of its work: it takes 2 % of a processor.
+/// Pause after a background audit step, as a multiple of the step's duration: 2 % of a CPU core.
 pub(crate) const BACKGROUND_AUDIT_PAUSE_FACTOR: u32 = 50;
 /// Shortest pause between two background audits.
 pub(crate) const BACKGROUND_AUDIT_EVERY: Duration = Duration::from_secs(10);
@@ -208,7 +208,8 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 // Admission control.
 
-/// Requests of phones that are processed concurrently. How long others wait is the measure of load.
+/// Requests of phones that are processed concurrently. Further requests wait, and their queueing
+/// delay drives load shedding.
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
 /// A request that has waited this long is rejected.
 pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(1);
@@ -267,7 +268,7 @@ pub(crate) const GRPC_CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 const RESERVED_DESCRIPTORS: usize = 1_024;
 /// A client that reads nothing for this long is disconnected.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The HTTP server limits the time for the headers itself.
+/// No timeout for the first bytes: [`HTTP_HEADER_TIMEOUT`] covers them.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first: None, stall: WRITE_STALL_TIMEOUT };
 /// The preface of HTTP/2 must arrive within this time.

@@ -31,7 +31,7 @@ use crate::workers;
 /// Time for the workers to finish when the node stops.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Why a node does not run.
+/// Why a node failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The flags, keys or certificates are invalid.
@@ -51,7 +51,7 @@ pub enum NodeError {
     /// An address or key of the queue is invalid.
     #[error("invalid queue configuration: {0}")]
     Queue(#[from] queue_client::Error),
-    /// A server has stopped by itself.
+    /// The gRPC or HTTP server stopped unexpectedly.
     #[error("a server has stopped: {0}")]
     Server(String),
     /// A write or an fsync has failed. The process must end at once, without a clean stop.

@@ -1,4 +1,4 @@
-//! The queues and topics between the roles.
+//! The queues and topics that connect the parts of the payment server.
 //!
 //! | name | message |
 //! |---|---|
@@ -45,7 +45,7 @@ pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Client of the queue.
+/// Client of the queue server.
 #[derive(Clone)]
 pub(crate) struct Queues {
     client: Client,
@@ -77,7 +77,8 @@ impl Queues {
         Ok(Self { client, credits, expiries })
     }
 
-    /// Creates a queue, or restores the retention of an existing one. Retries until `stop`.
+    /// Creates a queue. If it exists, resets its retention to `QUEUE_RETENTION_S`. Retries until
+    /// `stop`.
     ///
     /// Each queue is created separately: they may be in different groups, and one without a leader
     /// must not delay the others.

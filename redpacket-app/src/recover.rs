@@ -51,7 +51,7 @@ async fn run(command: &Recover) -> u8 {
         Ok((is_ok, text)) => (u8::from(!is_ok), text),
         Err(error) => (FAILED, error.to_string()),
     };
-    // The output may be closed.
+    // Ignore write errors: the output may be a closed pipe.
     let _ = if code == 0 {
         writeln!(std::io::stdout(), "{text}")
     } else {

@@ -74,13 +74,13 @@ pub(crate) struct Shard<M: Machine> {
     retry_budget: RetryBudget,
     /// Number of linearizable reads that have begun.
     reads_begun: AtomicU64,
-    /// How many of these reads began before the last successful request for the leader's commit
-    /// index.
+    /// Reads up to this number need no request of their own: they began before the last successful
+    /// request for the leader's commit index.
     reads_covered: Mutex<u64>,
     /// When the last read of the leader's commit index began: the local state is at most that old.
-    caught_up: parking_lot::Mutex<Option<Instant>>,
+    caught_up_at: parking_lot::Mutex<Option<Instant>>,
     /// When this node last refreshed the group's time.
-    time_refreshed: Mutex<Option<Instant>>,
+    time_refreshed_at: Mutex<Option<Instant>>,
 }
 
 impl<M: TimeCommand> Shard<M> {
@@ -94,8 +94,8 @@ impl<M: TimeCommand> Shard<M> {
             retry_budget: RetryBudget::new(Instant::now()),
             reads_begun: AtomicU64::new(0),
             reads_covered: Mutex::new(0),
-            caught_up: parking_lot::Mutex::default(),
-            time_refreshed: Mutex::default(),
+            caught_up_at: parking_lot::Mutex::default(),
+            time_refreshed_at: Mutex::default(),
         }
     }
 
@@ -188,7 +188,7 @@ impl<M: TimeCommand> Shard<M> {
         if self.group.is_leader() {
             return;
         }
-        let mut refreshed = self.time_refreshed.lock().await;
+        let mut refreshed = self.time_refreshed_at.lock().await;
         if refreshed.is_some_and(|at| at.elapsed() <= TIME_REFRESH_EVERY) {
             return;
         }
@@ -209,7 +209,7 @@ impl<M: TimeCommand> Shard<M> {
         age: Duration,
         read: impl FnOnce(&ShardState<'_, M>) -> T,
     ) -> Result<T, Failure> {
-        let is_recent = self.caught_up.lock().is_some_and(|began| began.elapsed() <= age);
+        let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= age);
         if !is_recent {
             self.catch_up().await?;
         }
@@ -245,7 +245,7 @@ impl<M: TimeCommand> Shard<M> {
         let (covers, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());
         self.group.read_via_leader(READ_TIMEOUT, |_| ()).await?;
         *covered = covers;
-        *self.caught_up.lock() = Some(began);
+        *self.caught_up_at.lock() = Some(began);
         Ok(())
     }
 

@@ -30,7 +30,7 @@ use crate::tenpay::outbox_relay;
 use crate::tenpay::packet_refunds::PacketRefunds;
 
 /// Pause after a consumer has failed.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the tasks of a node.
 pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
@@ -127,7 +127,7 @@ async fn consume<H, W, E>(
         if let Err(error) = consumer.run(handle.clone(), WORKER_CONCURRENCY, stop.clone()).await {
             tracing::warn!(queue, %error, "cannot consume the queue; retrying");
             tokio::select! {
-                () = tokio::time::sleep(RETRY_AFTER) => {}
+                () = tokio::time::sleep(CONSUMER_RETRY_DELAY) => {}
                 _ = stop.wait_for(|stopped| *stopped) => return,
             }
         }

@@ -85,7 +85,7 @@ impl Degradation {
         }
     }
 
-    /// Reads the file in `folder` every second, until `stop`. If it is invalid, the settings stay.
+    /// Reads the file in `folder` every second, until `stop`. An invalid file is ignored.
     pub(crate) async fn follow_file(&self, folder: &Path, mut stop: watch::Receiver<bool>) {
         loop {
             match tokio::fs::read_to_string(folder.join(FILE_NAME)).await {

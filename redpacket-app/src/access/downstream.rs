@@ -30,7 +30,8 @@ const SHED_CLASSES: usize = CLASSES - 1;
 /// level 0, it is never rejected.
 pub(crate) const BACKGROUND_LEVEL: u32 = 1;
 
-/// Load shedding for one group, as its caller and as its leader.
+/// Load shedding state for one group. It serves both when this node calls the group's leader and
+/// when it is the leader.
 pub(crate) struct Downstream {
     started: Instant,
     /// The leader's last report, and its time.

@@ -60,7 +60,7 @@ pub(crate) enum RequestClass {
 pub(crate) const CLASSES: usize = 4;
 
 const USER_LEVELS: u32 = 128;
-/// With this limit all opens and sends pass, and nothing of lower priority.
+/// The limit that admits all opens and sends, but no grabs or lists.
 const OPENS_END: u32 = RequestClass::Grab as u32 * USER_LEVELS;
 /// Number of levels, and the highest limit.
 pub(crate) const LEVELS: u32 = (RequestClass::List as u32 + 1) * USER_LEVELS;
@@ -77,8 +77,7 @@ const MIN_OVERLOAD_REQUESTS: u32 = 50;
 const FALL_PERCENT: u64 = 95;
 /// It never falls below this percentage of the accepted requests.
 const MIN_FALL_PERCENT: u64 = 50;
-/// The first and the largest increase of the limit after a calm window, that is, one without
-/// overload.
+/// Initial and maximum increase of the limit after a calm window (one without overload).
 const RISE_PERCENT: u64 = 1;
 const MAX_RISE_PERCENT: u64 = 4;
 /// Increase after each calm window that follows a burst.

@@ -1,7 +1,8 @@
 //! Passkeys (WebAuthn): added by a signed-in user, then used to sign in without a username.
 //!
 //! A ceremony has two requests, which may reach different nodes. Its state is signed and travels
-//! with the client. A passkey records the time of its last challenge, so each is accepted once.
+//! with the client. A passkey records the time of its last challenge, so a challenge cannot be
+//! replayed.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -96,7 +97,7 @@ impl Passkeys {
         Self { origin, key, clock: system_wall_clock() }
     }
 
-    /// Begins to add a passkey to a login with a confirmed password. Refuses:
+    /// Begins a passkey registration. The caller must have confirmed the password. Refuses:
     /// `PasskeysUnavailable`, `TooManyPasskeys`.
     pub(crate) fn begin_registration(
         &self,
@@ -117,7 +118,7 @@ impl Passkeys {
         // Many phones lack this extension. Each sign-in requires user verification anyway.
         options.extensions.cred_protect = CredProtect::None;
         let (server, client) = options.start_ceremony().map_err(rejected)?;
-        // Valid only as long as the password that was confirmed.
+        // Bind the ceremony to the password hash, so that a password change invalidates it.
         let ceremony = self.sign(&login.password_hash, server.encode().map_err(rejected)?);
         Ok(PasskeyChallenge { options: json!(client), ceremony })
     }
@@ -271,7 +272,7 @@ fn check_passkey_limit(login: &Login) -> Result<(), RequestError> {
     if login.passkeys.len() < MAX_PASSKEYS { Ok(()) } else { Err(RequestError::TooManyPasskeys) }
 }
 
-/// The client gets no reason: it could show whether a passkey exists.
+/// Logs the reason but does not return it: it could reveal whether a passkey exists.
 fn rejected(reason: impl Display) -> Failure {
     tracing::debug!(%reason, "a passkey was rejected");
     RequestError::PasskeyRejected.into()

@@ -23,7 +23,7 @@ use crate::tenpay::ledger_writer::LedgerWriter;
 /// payments.
 pub(crate) struct PasswordVerifier {
     ledger_writer: LedgerWriter,
-    /// Limits concurrent hashes, because of their memory.
+    /// Limits concurrent hashing, which is memory-intensive.
     hashing: Arc<Semaphore>,
     /// Limits the waiting requests, so that they do not use up the permits of all requests.
     waiting: Semaphore,

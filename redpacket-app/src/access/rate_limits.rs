@@ -106,8 +106,8 @@ impl<K: Eq + Hash> GuessLimiter<K> {
         *guesses = WrongGuesses { count, last: now, previous: guesses.last };
     }
 
-    /// Takes back the last count, because the password was right. Earlier counts stay, because
-    /// repeating the open of a claimed share succeeds with any password and must not reset them.
+    /// Undoes the last [`Self::count`] when the guess was not wrong. It does not reset the counter:
+    /// reopening an already claimed share succeeds with any password, which would bypass the limit.
     pub(crate) fn uncount(&self, key: &K) {
         if let Some(guesses) = self.0.lock().peek_mut(key) {
             guesses.count = guesses.count.saturating_sub(1);

@@ -61,7 +61,7 @@ pub(crate) async fn sign_up(
         return Err(Refusal::UsernameTaken.into());
     }
     let password_hash = app.account_passwords.hash(&form.password).await?;
-    // The login comes last: with it the account is complete.
+    // The login is written last, so an account with a login is always complete.
     app.register(user, &form.name, form.fund_fen, None).await?;
     let session = app.logins.begin_session(user, &form.device, |login| {
         if login.revision == 0 {
@@ -143,8 +143,8 @@ pub(crate) async fn confirm(app: &App, user: UserId, password: &str) -> Result<L
     Ok(login)
 }
 
-/// Changes the password, ends all sessions but `current`, and removes all passkeys: a thief of the
-/// former password may have added one. Refuses: as [`confirm`]; `AccountPasswordWeak`.
+/// Changes the password, ends all sessions but `current`, and removes all passkeys: an attacker
+/// with the old password may have added one. Refuses: as [`confirm`]; `AccountPasswordWeak`.
 pub(crate) async fn change_password(
     app: &App,
     (user, current): (UserId, Option<u128>),
@@ -209,8 +209,8 @@ pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(),
     }
 }
 
-/// Sign-ins are counted by username, so that unknown usernames lock like existing ones. Both
-/// kinds take a slot, so eviction does not tell them apart either.
+/// Sign-ins are counted by username, so that unknown usernames lock like existing ones. Both use a
+/// counter slot, so eviction does not reveal whether a username exists either.
 fn attempts_of(username: &str) -> PasswordCheck {
     let account = AccountId(derive_id(&[b"username", username.as_bytes()]));
     let slot = Some(rand::random_range(0..SIGN_IN_COUNT_SLOTS));
@@ -272,7 +272,7 @@ mod tests {
     fn attempts_of_a_username_have_one_count_and_a_random_slot() {
         let checks = [(); 4].map(|()| attempts_of("ann"));
         assert!(checks.iter().all(|check| check.account == checks[0].account));
-        let slots = checks.map(|check| check.slot.expect("strangers can begin this count"));
+        let slots = checks.map(|check| check.slot.expect("a username counter has a slot"));
         assert!(slots.iter().all(|slot| *slot < SIGN_IN_COUNT_SLOTS));
         assert!(slots.iter().any(|slot| *slot != slots[0]));
     }

@@ -29,7 +29,8 @@ const RETRY_AFTER_MS: u64 = 2000;
 #[derive(Debug, Default)]
 struct OpenStreams {
     count: usize,
-    /// Streams of each user, the oldest first, with their flags [`Subscriber::is_replaced`].
+    /// Streams of each user, oldest first, each represented by its [`Subscriber::is_replaced`]
+    /// flag.
     by_user: BTreeMap<UserId, Vec<Arc<AtomicBool>>>,
 }
 

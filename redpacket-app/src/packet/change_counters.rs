@@ -19,7 +19,7 @@ const COUNTERS: usize = 1 << 19;
 #[derive(Debug)]
 pub(crate) struct ChangeCounters {
     counters: Box<[AtomicU32]>,
-    /// Counts events after which everything may have changed.
+    /// Counts resets of a group's rows, after which any id may have changed.
     all: AtomicU32,
 }
 

@@ -1,4 +1,4 @@
-//! A packet as a phone shows it: its shares with the names of their users.
+//! The data for a packet's detail page: the packet, its claimed shares and the users' names.
 
 use std::sync::Arc;
 

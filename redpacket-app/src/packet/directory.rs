@@ -16,7 +16,7 @@ use crate::ids::wallet_of;
 use crate::limits::{ATTEMPT_TIMEOUT, COMMAND_TIMEOUT};
 use crate::shard_map::{PacketShard, ShardMap};
 
-/// Registers users, and creates and fills chats.
+/// Registers users, creates chats and adds members.
 #[derive(Clone)]
 pub(crate) struct Directory {
     pub(crate) shards: Arc<ShardMap>,

@@ -92,8 +92,8 @@ impl PacketOpener {
         }
     }
 
-    /// Takes a share. A repeat returns the same one. Refuses: as [`Command::Open`]. Errors: also
-    /// `Busy`.
+    /// Takes a share. A repeat returns the same one. Refuses: as [`Command::OpenPacket`]. Errors:
+    /// also `Busy`.
     pub(crate) async fn open(
         &self,
         attempt: OpenAttempt,

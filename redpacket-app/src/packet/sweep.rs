@@ -68,11 +68,11 @@ impl ClaimSweep {
             let (late, Some(reached)) = found? else { break };
             self.queue(&late).await?;
             *last = Some(reached);
-            // If all of them are queued already, nothing else in this loop yields.
+            // If the page had nothing to queue, the calls above did not yield.
             yield_now().await;
         }
-        // Their messages may be gone: suspended credits leave the queue, and the queue may have
-        // been lost.
+        // Resend claims that were queued long ago. Their messages may be gone: suspended credits
+        // are acknowledged, and the queue may have lost its data.
         let very_late_ms = self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR);
         loop {
             let late = self.late_claims(very_late_ms, |rows, until| {

@@ -25,7 +25,7 @@ use crate::pay::payment_passwords::fingerprint;
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// How often a merchant's keys were renewed.
+/// The number of times a merchant's keys were rotated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyGeneration(u32);
 

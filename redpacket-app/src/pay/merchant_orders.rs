@@ -5,11 +5,12 @@
 //!                                                                     └─ order closed: returned to the payer
 //! ```
 //!
-//! A payment that was returned may be repeated while the order is open. Each attempt has an id of
-//! its own, and there is no further attempt before the last one has returned.
+//! A payment that was returned may be repeated while the order is open. Each attempt has its own
+//! id, and a new attempt starts only after the previous payment was returned.
 //!
-//! The order is read first, so that a closed order is usually reported before money moves. Its
-//! shard decides: if it closes in between, the payment is returned automatically.
+//! The order is read first, so that a closed order is usually reported before money moves. The
+//! merchant's shard makes the final decision: if the order closes in the meantime, the payment is
+//! returned automatically.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ fn payment_id(order: OrderId, payer: AccountId, attempt: u32) -> TransferId {
     ]))
 }
 
-/// The attempt for a payer's next request.
+/// Which transfer id the payer's next payment request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextAttempt {
     /// It has not been made yet.
@@ -260,8 +261,9 @@ impl MerchantOrders {
         operation: Operation,
         expected: Effect,
     ) -> Result<(), Failure> {
-        let done = self.accounts.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await?;
-        if done == expected { Ok(()) } else { Err(unexpected(&done)) }
+        let effect =
+            self.accounts.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await?;
+        if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 }
 

@@ -1,8 +1,9 @@
-//! Refunds of merchants' orders, in whole or in parts. The merchant's refund number is the
-//! idempotency key.
+//! Full and partial refunds of merchants' orders. The merchant's refund number is the idempotency
+//! key.
 //!
-//! Once the merchant's shard has booked a refund, it arrives, however long the payer's shard is
-//! unavailable. If the account cannot take it, it waits in the suspense account for an operator.
+//! Once the merchant's shard has booked a refund, the outbox retries until the payer's shard
+//! receives it. If the payer's account cannot be credited, the money waits in the suspense account
+//! for an operator.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::limits::{COMMAND_TIMEOUT, SETTLEMENT_TIMEOUT};
 use crate::pay::merchant_orders::MerchantOrders;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
-/// A refund as it is now.
+/// The current state of a refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RefundView {
     pub(crate) money: Money,
@@ -37,7 +38,7 @@ impl MerchantOrders {
     /// Refunds a part of an order. A repeat with the same number returns the result of the first
     /// request.
     ///
-    /// Refuses: `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`; then as the ledger's
+    /// Refuses: `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`; also any refusal of the ledger's
     /// `RefundOrder`.
     pub(crate) async fn refund(
         &self,
@@ -56,10 +57,10 @@ impl MerchantOrders {
             number: Bytes::copy_from_slice(number.as_bytes()),
         };
         let operation = Operation::RefundOrder(refund);
-        let done =
+        let effect =
             self.accounts.ledger_writer.execute(merchant, operation, COMMAND_TIMEOUT).await?;
-        if done.journal_number().is_none() {
-            return Err(unexpected(&done));
+        if effect.journal_number().is_none() {
+            return Err(unexpected(&effect));
         }
         let view = self.refund_view(merchant, (order, payment), number, SETTLEMENT_TIMEOUT).await;
         view.map_err(after_commit)
@@ -96,14 +97,14 @@ impl MerchantOrders {
         let source = self.shards.ledger_for(merchant);
         let read = source.read_linearizable(|state| {
             let view = LedgerView::over(state.rows);
-            let done = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
-            let number = done.and_then(Effect::journal_number);
-            let entry = number.map(|number| view.journal_entry(number)).transpose()?;
-            Ok::<_, machine::LoadError>(done.zip(entry.flatten()))
+            let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
+            let journal_number = effect.and_then(Effect::journal_number);
+            let entry = journal_number.map(|number| view.journal_entry(number)).transpose()?;
+            Ok::<_, machine::LoadError>(effect.zip(entry.flatten()))
         });
-        let (done, entry) = read.await??.ok_or(RequestError::RefundUnknown)?;
+        let (effect, entry) = read.await??.ok_or(RequestError::RefundUnknown)?;
         let view = |state| RefundView { money: entry.money, state, at: entry.at };
-        match done {
+        match effect {
             Effect::Booked(_) => return Ok(view(SettlementState::Settled)),
             Effect::InSuspense(_) => return Ok(view(SettlementState::Suspended)),
             Effect::Sent(_) => {}

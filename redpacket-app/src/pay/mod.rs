@@ -2,7 +2,7 @@
 //! risk checks.
 //!
 //! A payment is never undone. A packet that cannot be created yet is created later, and a payment
-//! that its order does not accept is returned by an operation of its own.
+//! that its order rejects is returned by a compensating transfer.
 
 mod common_passwords;
 pub(crate) mod merchant_keys;

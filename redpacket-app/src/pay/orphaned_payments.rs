@@ -9,8 +9,8 @@
 //! older backup, the message is lost, and the payment would stay in escrow forever. After a day
 //! nobody could open the packet any more.
 //!
-//! The refund is left to the packet's group, because the message may still arrive and only the
-//! group can rule that out.
+//! The refund is left to the packet's group, because the message may still arrive, and only that
+//! group can stop it from creating the packet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::limits::{
     BACKGROUND_AUDIT_PAUSE_FACTOR, BACKGROUND_AUDIT_ROWS, MAX_REFUNDS_IN_FLIGHT, ORPHAN_SEARCHES,
     SWEEP_EVERY,
 };
-use crate::pay::packet_creator::{PacketCreator, orphan};
+use crate::pay::packet_creator::{PacketCreator, to_orphaned_payment};
 use crate::shard_map::LedgerShard;
 
 /// The results of the searches.
@@ -103,7 +103,7 @@ impl OrphanSearch {
     /// Closes the packets that were not created. Returns how many failed.
     async fn close_all(&self, payments: Vec<PaidPacket>) -> u64 {
         let work = payments.into_iter().map(|payment| async move {
-            let closed = self.packet_creator.close(orphan(&payment)).await;
+            let closed = self.packet_creator.close(to_orphaned_payment(&payment)).await;
             if let Err(failure) = &closed {
                 let packet = payment.packet.0;
                 tracing::error!(packet, %failure, "cannot refund an orphaned payment yet");

@@ -1,11 +1,11 @@
-//! Creates packets that are paid, right after the payment or from the queue "packet-paid".
+//! Creates a packet after its payment: directly in the request, or from the queue "packet-paid".
 //!
 //! The direct path is fast and the queue is reliable. Both run for every payment, and the later one
 //! finds that the packet exists. The consumer reads the terms and the payment from the ledger: the
 //! message only names the packet.
 //!
 //! A payment is refunded only if its packet can never be created: the terms are invalid, another
-//! payer has the packet id, or the packet was closed.
+//! payer has already used the packet id, or the packet was closed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl PacketCreator {
         timeout: Duration,
     ) -> Result<(TimestampMs, TimestampMs), Failure> {
         let shard = self.shards.packet_for(packet);
-        // The second attempt usually finds the packet in the local rows.
+        // If the other path (direct or queued) ran first, the packet is usually in the local rows.
         let existing = shard.read_local(|state| read::packet(state.rows, packet))??;
         let existing = existing.map(|view| view.packet).filter(|packet| packet.terms == terms);
         if let Some(existing) = existing {
@@ -53,8 +53,8 @@ impl PacketCreator {
         self.propose(packet, &command, payment, timeout).await
     }
 
-    /// Closes a packet that was paid and never created, so that the payment is refunded. An
-    /// existing packet stays.
+    /// Closes a packet that was paid and never created, so that the payment is refunded. Does
+    /// nothing if the payer's packet exists.
     pub(crate) async fn close(&self, orphan: OrphanedPayment) -> Result<(), Failure> {
         let packet = orphan.packet();
         let shard = self.shards.packet_for(packet);
@@ -94,9 +94,9 @@ impl PacketCreator {
         }
     }
 
-    /// Refunds a payment for a packet id that belongs to another payer. Shards do not share their
-    /// orders, so both accept the payments of concurrent requests with one id. Errors: it is not
-    /// refunded yet.
+    /// Refunds a payment for a packet id that belongs to another payer. This happens when payers on
+    /// different ledger shards use one order id concurrently: each shard accepts its payment.
+    /// Errors: the refund is not confirmed.
     async fn refund_duplicate(
         &self,
         packet: PacketId,
@@ -111,7 +111,7 @@ impl PacketCreator {
                 let refund = Refund { packet, payer, fen, ended, is_undone: true };
                 self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
             }
-            // The packet was closed, and its own refund returns the payment.
+            // The packet was closed as an orphan, which already triggers a refund.
             Some(existing) if existing.terms.is_orphaned() => Ok(()),
             _ => {
                 let packet = packet.bits();
@@ -152,7 +152,7 @@ impl PacketCreator {
             Failure::NotApplied(format!("cannot decode the terms of the packet: {error}"))
         })?;
         if check_terms(&terms).is_err() {
-            return self.close(orphan(&payment)).await;
+            return self.close(to_orphaned_payment(&payment)).await;
         }
         let created = self.create(packet, terms, COMMAND_TIMEOUT).await;
         if created == Err(Refusal::AlreadyExists.into()) {
@@ -168,8 +168,8 @@ impl PacketCreator {
     }
 }
 
-/// The argument of the command that refunds a payment without a packet.
-pub(crate) fn orphan(payment: &PaidPacket) -> OrphanedPayment {
+/// Builds the argument of [`Command::RefundOrphanedPayment`].
+pub(crate) fn to_orphaned_payment(payment: &PaidPacket) -> OrphanedPayment {
     OrphanedPayment {
         order: OrderId(payment.order.0),
         sender: owner_of(payment.payer),
@@ -202,12 +202,12 @@ mod tests {
     fn message_is_acknowledged_if_the_queue_refuses_the_expiry_message() {
         let full = Error::Refused { number: 22, text: "too many delayed messages".to_owned() };
         let unavailable = Error::NotApplied { reason: "no leader".to_owned() };
-        let silent = Error::Unknown {
+        let timed_out = Error::Unknown {
             request: RequestId::default(),
             reason: "no answer in time".to_owned(),
         };
         for (sent, is_done) in
-            [(Ok(()), true), (Err(full), true), (Err(unavailable), false), (Err(silent), false)]
+            [(Ok(()), true), (Err(full), true), (Err(unavailable), false), (Err(timed_out), false)]
         {
             let result = expiry_send_result(PacketId::new(0x100), sent.clone());
             assert_eq!(result.is_ok(), is_done, "{sent:?}");

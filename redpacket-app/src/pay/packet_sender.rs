@@ -173,7 +173,7 @@ fn validate_participants(
     rows: &dyn RowSource,
     terms: &PacketTerms,
 ) -> Result<Result<(), Refusal>, LoadError> {
-    // The payer's shard has only its own packets, and would accept the payment.
+    // The payer's shard cannot detect an id that was used on another shard, so check it here.
     let existing = read::packet(rows, PacketId::of_order(terms.order))?;
     if existing.is_some_and(|existing| existing.packet.terms.payer != terms.payer) {
         return Ok(Err(Refusal::AlreadyExists));

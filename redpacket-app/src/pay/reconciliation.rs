@@ -55,7 +55,7 @@ pub(crate) async fn reconciliation_file(
             rows
         }))
     });
-    // Other tasks run between two pages.
+    // Yield between pages, so that a large file does not starve other tasks.
     Ok(stream::iter([Ok(first)].into_iter().chain(pages).chain([Ok(last)])).then(|piece| async {
         tokio::task::yield_now().await;
         piece

@@ -10,7 +10,7 @@
 //!
 //! The topic's subscriptions provide leases, exponential backoff for a day, a limit for slow
 //! merchants, a check of the target address, and a dead-letter queue. A merchant without a webhook
-//! reads its orders by number.
+//! polls its orders instead.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -60,8 +60,8 @@ impl WebhookPublisher {
         self.queues.subscribe_url(&topic(merchant), &name, (&key, url)).await
     }
 
-    /// Publishes the events of outbox records, signed at `now`. Errors: all of them are published
-    /// again.
+    /// Publishes the events of outbox records, signed at `now`. After an error the caller must
+    /// publish all of them again.
     pub(crate) async fn publish(
         &self,
         records: Vec<LedgerRecord>,

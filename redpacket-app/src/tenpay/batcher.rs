@@ -2,7 +2,7 @@
 //!
 //! A log entry costs a round trip to the majority and its fsyncs, regardless of its size. While a
 //! batch is in flight, further requests queue up and share the next one, so a lone request is
-//! proposed at once. Large batches overlap, because they are worth an entry of their own.
+//! proposed at once. Large batches gain little from waiting, so they are pipelined.
 //!
 //! The operations of a caller stay together and in order, and each caller gets only its own
 //! results.
@@ -38,7 +38,7 @@ pub(crate) struct LedgerReply {
 }
 
 impl LedgerReply {
-    /// The answer to a single operation. Errors: as the ledger has refused it.
+    /// The answer to a single operation. Errors: the ledger's refusal.
     pub(crate) fn single(&self) -> Result<Effect, Failure> {
         match self.answers.first() {
             Some(answer) => Ok((*answer)?),
@@ -47,14 +47,14 @@ impl LedgerReply {
     }
 
     /// The time of a booking; `None`: it was booked by an earlier request with the same id.
-    pub(crate) fn booked_at(&self, done: Effect) -> Option<TimestampMs> {
-        done.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
+    pub(crate) fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
+        effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
     }
 }
 
 /// The operations of one caller.
 struct BatchRequest {
-    steps: Vec<BatchItem>,
+    items: Vec<BatchItem>,
     bytes: usize,
     reply: oneshot::Sender<Result<LedgerReply, Failure>>,
 }
@@ -63,12 +63,12 @@ impl BatchRequest {
     /// Whether the last operation is linked to a next one. If so, it must end the batch, or it
     /// would be linked to another caller's operation.
     fn has_open_chain(&self) -> bool {
-        self.steps.last().is_some_and(|step| step.is_linked)
+        self.items.last().is_some_and(|item| item.is_linked)
     }
 
     /// Permits for a batch that begins with this request: a small batch takes all of them.
     fn permits(&self) -> u32 {
-        if self.steps.len() < LARGE_BATCH_OPERATIONS { MAX_BATCHES_IN_FLIGHT } else { 1 }
+        if self.items.len() < LARGE_BATCH_OPERATIONS { MAX_BATCHES_IN_FLIGHT } else { 1 }
     }
 }
 
@@ -90,13 +90,13 @@ impl LedgerBatcher {
     /// repeat them with the same ids.
     pub(crate) async fn execute(
         &self,
-        steps: Vec<BatchItem>,
+        items: Vec<BatchItem>,
         max_wait: Duration,
     ) -> Result<LedgerReply, Failure> {
         let (reply, result) = oneshot::channel();
-        let bytes = steps.iter().map(encoded_bytes).sum();
+        let bytes = items.iter().map(encoded_bytes).sum();
         let execution = async {
-            let sent = self.requests.send(BatchRequest { steps, bytes, reply }).await;
+            let sent = self.requests.send(BatchRequest { items, bytes, reply }).await;
             sent.map_err(|_| Failure::NotApplied("the node is stopping".to_owned()))?;
             result
                 .await
@@ -108,9 +108,9 @@ impl LedgerBatcher {
 }
 
 /// Approximate size of an operation in the log.
-fn encoded_bytes(step: &BatchItem) -> usize {
+fn encoded_bytes(item: &BatchItem) -> usize {
     let details =
-        if let Operation::PayPacket(pay) = &step.operation { pay.details.len() } else { 0 };
+        if let Operation::PayPacket(pay) = &item.operation { pay.details.len() } else { 0 };
     details + 96
 }
 
@@ -127,7 +127,7 @@ async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>
         };
         let permits = Arc::clone(&in_flight).acquire_many_owned(first.permits());
         let Ok(permits) = permits.await else { return };
-        // Callers that were answered together send their next requests during this yield.
+        // Yield, so that the callers of the previous batch can add their next requests to this one.
         tokio::task::yield_now().await;
         let (batch, rest) = collect(first, || requests.try_recv().ok());
         next = rest;
@@ -142,19 +142,19 @@ fn collect(
     first: BatchRequest,
     mut more: impl FnMut() -> Option<BatchRequest>,
 ) -> (Vec<BatchRequest>, Option<BatchRequest>) {
-    let (mut batch, mut steps, mut bytes) = (Vec::new(), 0, 0);
+    let (mut batch, mut items, mut bytes) = (Vec::new(), 0, 0);
     let mut candidate = Some(first);
     while let Some(request) = candidate.take().or_else(&mut more) {
         if request.reply.is_closed() {
             // The caller has given up, and nothing was proposed yet.
             continue;
         }
-        let is_full = steps + request.steps.len() > MAX_BATCH_ITEMS
+        let is_full = items + request.items.len() > MAX_BATCH_ITEMS
             || bytes + request.bytes > MAX_BATCH_BYTES;
         if is_full && !batch.is_empty() {
             return (batch, Some(request));
         }
-        steps += request.steps.len();
+        items += request.items.len();
         bytes += request.bytes;
         let is_last = request.has_open_chain();
         batch.push(request);
@@ -170,9 +170,9 @@ async fn propose(
     mut batch: Vec<BatchRequest>,
     permits: OwnedSemaphorePermit,
 ) {
-    let counts: Vec<usize> = batch.iter().map(|request| request.steps.len()).collect();
-    let steps = batch.iter_mut().flat_map(|request| std::mem::take(&mut request.steps)).collect();
-    let applied = shard.propose(&Command::Batch(steps), COMMAND_TIMEOUT).await;
+    let counts: Vec<usize> = batch.iter().map(|request| request.items.len()).collect();
+    let items = batch.iter_mut().flat_map(|request| std::mem::take(&mut request.items)).collect();
+    let applied = shard.propose(&Command::Batch(items), COMMAND_TIMEOUT).await;
     drop(permits);
     let replies = applied.and_then(|applied| split(applied.reply, applied.receipt.index, &counts));
     let replies: Vec<Result<LedgerReply, Failure>> = match replies {
@@ -216,9 +216,9 @@ mod tests {
 
     fn request(count: usize, is_linked: bool) -> (BatchRequest, Receiver) {
         let (reply, receiver) = oneshot::channel();
-        let step =
+        let item =
             BatchItem { is_linked, ..BatchItem::single(Operation::SettleOrCancel(OrderId(1))) };
-        (BatchRequest { steps: vec![step; count], bytes: count * 96, reply }, receiver)
+        (BatchRequest { items: vec![item; count], bytes: count * 96, reply }, receiver)
     }
 
     #[test]

@@ -12,7 +12,8 @@
 //! real claims again.
 //!
 //! A credit is acknowledged only when it is booked and its status updated, or when it is suspended.
-//! Suspended credits may wait for days, and a message for each resend would pile up in the queue.
+//! A suspended credit may wait for days; without the acknowledgement, its resent messages would
+//! pile up in the queue.
 
 use std::sync::Arc;
 

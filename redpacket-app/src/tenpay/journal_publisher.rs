@@ -43,7 +43,7 @@ impl JournalPublisher {
         let mut has_topic = false;
         loop {
             tokio::select! {
-                // After a failure the whole pause is kept: new postings do not shorten it.
+                // After a failure, wait for the full retry delay even if new postings arrive.
                 () = self.shard.wait_for_outbox(&mut applied), if pause == OUTBOX_POLL => {}
                 () = tokio::time::sleep(pause), if pause != OUTBOX_POLL => {}
                 _ = stop.wait_for(|stopped| *stopped) => return,
@@ -81,8 +81,8 @@ impl JournalPublisher {
         let bodies = pages.iter().map(|page| (self.encode)(page, last)).collect();
         let key = routing_key(self.shard.group.id().0);
         self.queues.publish(&self.topic, &key, bodies).await.map_err(|error| error.to_string())?;
-        // After the last posting the new position is not urgent: it shares a log entry with the
-        // next posting.
+        // Once the publisher has caught up, storing the position is not urgent, so it can share a
+        // log entry with a later command.
         let level = if *end == last { BACKGROUND_LEVEL } else { 0 };
         let command = Command::Published(*end);
         let stored = self.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await;

@@ -67,39 +67,43 @@ impl LedgerWriter {
         timeout: Duration,
     ) -> Result<SettlementState, Failure> {
         let account = ledger_account(credit.payee);
-        let step = CreditShare {
+        let operation = CreditShare {
             share: ledger_share(credit),
             payer: ledger_account(credit.payer),
             account,
             to_group: self.shards.ledger_group(account),
             money: Money::cny(credit.fen.0),
         };
-        self.credit_share(step, timeout).await
+        self.credit_share(operation, timeout).await
     }
 
     /// As [`Self::credit`], for a given operation.
     pub(crate) async fn credit_share(
         &self,
-        step: CreditShare,
+        operation: CreditShare,
         timeout: Duration,
     ) -> Result<SettlementState, Failure> {
         let span = proto::child_span!("tenpay.book");
-        traces::run(span, self.book(step, timeout)).await
+        traces::run(span, self.book(operation, timeout)).await
     }
 
-    async fn book(&self, step: CreditShare, timeout: Duration) -> Result<SettlementState, Failure> {
+    async fn book(
+        &self,
+        operation: CreditShare,
+        timeout: Duration,
+    ) -> Result<SettlementState, Failure> {
         let deadline = Instant::now() + timeout;
-        let shard = self.shards.ledger_for(step.payer);
-        match self.execute(step.payer, Operation::CreditShare(step), timeout).await? {
+        let shard = self.shards.ledger_for(operation.payer);
+        match self.execute(operation.payer, Operation::CreditShare(operation), timeout).await? {
             Effect::Booked(_) => Ok(SettlementState::Settled),
             Effect::InSuspense(_) => {
-                let key = IdempotencyKey::Credit(step.share);
+                let key = IdempotencyKey::Credit(operation.share);
                 let state = shard.read_local(|state| settlement_state(state.rows, key))??;
                 // If this node has not applied the entry yet, the credit has only just been
                 // suspended.
                 Ok(state.unwrap_or(SettlementState::Suspended))
             }
-            Effect::Sent(_) => self.wait_for_arrival(shard.group.id(), &step, deadline).await,
+            Effect::Sent(_) => self.wait_for_arrival(shard.group.id(), &operation, deadline).await,
             other => Err(unexpected(&other)),
         }
     }
@@ -110,13 +114,13 @@ impl LedgerWriter {
             return Ok(());
         }
         let payer = ledger_account(refund.payer);
-        let step = RefundPacket {
+        let operation = RefundPacket {
             packet: ledger_packet(refund.packet),
             payer,
             money: Money::cny(refund.fen.0),
             is_undone: refund.is_undone,
         };
-        match self.execute(payer, Operation::RefundPacket(step), timeout).await? {
+        match self.execute(payer, Operation::RefundPacket(operation), timeout).await? {
             Effect::Booked(_) => Ok(()),
             other => Err(unexpected(&other)),
         }
@@ -129,30 +133,30 @@ impl LedgerWriter {
         operation: Operation,
         timeout: Duration,
     ) -> Result<Effect, Failure> {
-        let steps = vec![BatchItem::single(operation)];
-        self.execute_batch(self.shards.ledger_group(account), steps, timeout).await?.single()
+        let items = vec![BatchItem::single(operation)];
+        self.execute_batch(self.shards.ledger_group(account), items, timeout).await?.single()
     }
 
     /// Executes operations in a shard. Refuses: `GroupUnknown`.
     pub(crate) async fn execute_batch(
         &self,
         group: GroupId,
-        steps: Vec<BatchItem>,
+        items: Vec<BatchItem>,
         timeout: Duration,
     ) -> Result<LedgerReply, Failure> {
         let batcher = self.batchers.get(&group).ok_or(RequestError::GroupUnknown)?;
-        batcher.execute(steps, timeout).await
+        batcher.execute(items, timeout).await
     }
 
     /// Waits until the local copy of the user's shard has applied a credit from another shard.
     async fn wait_for_arrival(
         &self,
         source: GroupId,
-        step: &CreditShare,
+        operation: &CreditShare,
         deadline: Instant,
     ) -> Result<SettlementState, Failure> {
-        let shard = self.shards.ledger_for(step.account);
-        let key = IdempotencyKey::IncomingShare(source, step.share);
+        let shard = self.shards.ledger_for(operation.account);
+        let key = IdempotencyKey::IncomingShare(source, operation.share);
         let check = || Ok(shard.read_local(|state| settlement_state(state.rows, key))??);
         let state = wait_for_settlement((shard, shard), deadline, check).await?;
         Ok(state.unwrap_or(SettlementState::InTransit))

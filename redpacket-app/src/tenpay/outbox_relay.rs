@@ -30,7 +30,7 @@ pub(crate) async fn relay(
     let mut applied = shard.group.applied_index();
     loop {
         tokio::select! {
-            // Records that failed are sent again after this time at the latest.
+            // Returns within `OUTBOX_POLL`, so failed records are retried.
             () = shard.wait_for_outbox(&mut applied) => {}
             _ = stop.wait_for(|stopped| *stopped) => return,
         }

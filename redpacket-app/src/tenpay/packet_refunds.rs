@@ -16,8 +16,8 @@ pub(crate) struct PacketRefunds {
 }
 
 impl PacketRefunds {
-    /// Settles all refunds that wait in a shard. One that fails is left to the next call and does
-    /// not delay the others.
+    /// Settles all pending refunds of a packet group. A failed refund does not block the others;
+    /// the next call retries it.
     pub(crate) async fn settle_all(&self, shard: &Arc<PacketShard>) -> Result<(), Failure> {
         let mut after = None;
         loop {

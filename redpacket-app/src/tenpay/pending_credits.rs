@@ -27,14 +27,14 @@ use crate::tenpay::batcher::LedgerReply;
 use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account, ledger_share};
 use crate::tenpay::settlement::SettlementState;
 
-/// A claim of the index with the account that has paid for its packet.
-struct FundedClaim {
+/// A pending credit, with the account that paid for its packet.
+struct VerifiedClaim {
     key: PendingCreditKey,
     claim: PendingCredit,
     payer: AccountId,
 }
 
-/// The index over all shards.
+/// Access to the pending credits of all ledger shards.
 #[derive(Clone)]
 pub(crate) struct PendingCredits {
     shards: Arc<ShardMap>,
@@ -46,8 +46,8 @@ impl PendingCredits {
         Self { shards, ledger_writer }
     }
 
-    /// Adds a credit to its account's index, if the shard answers. The ledger ignores a credit that
-    /// was booked meanwhile.
+    /// Adds a credit to its account's index, on a best-effort basis. The ledger ignores a credit
+    /// that was booked meanwhile.
     pub(crate) async fn announce(&self, credit: &Credit) {
         let account = ledger_account(credit.payee);
         let source = self.shards.ledger_group(ledger_account(credit.payer));
@@ -66,10 +66,10 @@ impl PendingCredits {
     pub(crate) async fn settle(&self, account: AccountId, missing: i64) -> Result<i64, Failure> {
         let mut settled = 0;
         let settling = async {
-            let claims = self.funded_claims(account).await?;
+            let claims = self.verified_claims(account).await?;
             let mut credits = futures::stream::iter(claims)
-                .map(|FundedClaim { key, claim, payer }| async move {
-                    let step = CreditShare {
+                .map(|VerifiedClaim { key, claim, payer }| async move {
+                    let operation = CreditShare {
                         share: key.share,
                         payer,
                         account,
@@ -77,7 +77,7 @@ impl PendingCredits {
                         money: claim.money,
                     };
                     let state =
-                        self.ledger_writer.credit_share(step, PENDING_CREDITS_TIMEOUT).await;
+                        self.ledger_writer.credit_share(operation, PENDING_CREDITS_TIMEOUT).await;
                     if state == Ok(SettlementState::Settled) { claim.money.amount.0 } else { 0 }
                 })
                 .buffered(MAX_CREDITS_PER_PAYMENT / 8);
@@ -150,15 +150,15 @@ impl PendingCredits {
 
     /// The oldest claims of an account with their payers. Claims that do not exist in their
     /// packet's group are removed from the index.
-    async fn funded_claims(&self, account: AccountId) -> Result<Vec<FundedClaim>, Failure> {
+    async fn verified_claims(&self, account: AccountId) -> Result<Vec<VerifiedClaim>, Failure> {
         let shard = self.shards.ledger_for(account);
         let read =
             shard.read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
         let claims = read.await??;
-        let mut funded = Vec::new();
+        let mut verified = Vec::new();
         for (key, claim) in claims.into_iter().take(MAX_CREDITS_PER_PAYMENT) {
             match self.payer(&key, &claim).await {
-                Ok(Some(payer)) => funded.push(FundedClaim { key, claim, payer }),
+                Ok(Some(payer)) => verified.push(VerifiedClaim { key, claim, payer }),
                 Ok(None) => self.remove(key).await,
                 // A halted group delays only its own credits.
                 Err(failure) => {
@@ -166,7 +166,7 @@ impl PendingCredits {
                 }
             }
         }
-        Ok(funded)
+        Ok(verified)
     }
 
     /// The payer of a claim's packet; `None`: the claim does not exist. Errors: `NotApplied`.

@@ -15,7 +15,7 @@ pub(crate) enum SettlementState {
     Settled,
     /// It has left the source, and the outbox delivers it to the target's shard.
     InTransit,
-    /// The target account cannot take it. It waits in the suspense account for an operator.
+    /// The target account cannot be credited. It waits in the suspense account for an operator.
     Suspended,
 }
 

@@ -25,7 +25,7 @@ const READ_US: u64 = 20;
 const WORK_US: [u64; CLASSES] = [300, 600, 60, 80];
 /// Steps of a request. After each it waits in the run queue again. An open calls three groups.
 const STEPS: [u64; CLASSES] = [10, 30, 1, 1];
-/// Requests by class, in thousandths: the published mix, and some requests about money.
+/// Requests by class, in thousandths: the published mix, plus some money requests.
 const MIX: [u64; CLASSES] = [3, 40, 640, 317];
 const CLIENTS: u64 = 10_000;
 const CLIENT_TIMEOUT_MS: u64 = 5000;
@@ -221,7 +221,7 @@ fn goodput_is_kept_at_ten_times_the_capacity_of_the_processors() {
         let money = overloaded.done[RequestClass::Money as usize];
         assert!(
             money * 100 >= best.done[RequestClass::Money as usize] * 90,
-            "{load_tenths} tenths: {money} requests about money"
+            "{load_tenths} tenths: {money} money requests"
         );
     }
 }

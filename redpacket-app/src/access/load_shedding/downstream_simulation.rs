@@ -123,7 +123,7 @@ fn simulate(times: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedG
             for nth in 0..per_s / 1000 {
                 let random = mix(*number + nth);
                 let caller = usize::try_from(random % 3).expect("three callers");
-                // Requests about money are a tenth of the capacity.
+                // Money requests are a tenth of the capacity.
                 let level = if random % 100 < 10 / times {
                     0
                 } else {

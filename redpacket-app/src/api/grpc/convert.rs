@@ -23,15 +23,15 @@ const PAYMENT_REFUSALS: u16 = API_REFUSALS + 1000;
 /// The service that reports a failure. Error numbers below 10,000 belong to that service's own
 /// state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Contract {
+pub(super) enum ServiceKind {
     Packets,
     Ledger,
 }
 
-pub(super) fn status(failure: &Failure, contract: Contract) -> Status {
+pub(super) fn status(failure: &Failure, service: ServiceKind) -> Status {
     match failure {
         Failure::Refused(refusal) => {
-            outcome::refused(code(*refusal), number(*refusal, contract), &refusal.to_string())
+            outcome::refused(code(*refusal), number(*refusal, service), &refusal.to_string())
         }
         Failure::NotApplied(reason) => outcome::not_applied(reason, Hint::default()),
         Failure::Busy { after_ms } => {
@@ -44,12 +44,12 @@ pub(super) fn status(failure: &Failure, contract: Contract) -> Status {
 
 /// The status of a failure in the services for phones and merchants.
 pub(in crate::api) fn packet_status(failure: impl Into<Failure>) -> Status {
-    status(&failure.into(), Contract::Packets)
+    status(&failure.into(), ServiceKind::Packets)
 }
 
-/// The status of a failure in the ledger's service.
+/// The status of a failure in the ledger service.
 pub(super) fn ledger_status(failure: impl Into<Failure>) -> Status {
-    status(&failure.into(), Contract::Ledger)
+    status(&failure.into(), ServiceKind::Ledger)
 }
 
 pub(super) type Reply<T> = Result<Response<T>, Status>;
@@ -59,11 +59,11 @@ pub(super) fn reply<T>(result: Result<T, Failure>) -> Reply<T> {
     result.map(Response::new).map_err(packet_status)
 }
 
-fn number(refusal: Refusal, contract: Contract) -> u16 {
-    match (refusal, contract) {
+fn number(refusal: Refusal, service: ServiceKind) -> u16 {
+    match (refusal, service) {
         (Refusal::Packets(refusal), _) => refusal.number(),
-        (Refusal::Ledger(refusal), Contract::Ledger) => refusal.number(),
-        (Refusal::Ledger(refusal), Contract::Packets) => PAYMENT_REFUSALS + refusal.number(),
+        (Refusal::Ledger(refusal), ServiceKind::Ledger) => refusal.number(),
+        (Refusal::Ledger(refusal), ServiceKind::Packets) => PAYMENT_REFUSALS + refusal.number(),
         (Refusal::Request(error), _) => API_REFUSALS + error as u16,
     }
 }

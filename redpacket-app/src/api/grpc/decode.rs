@@ -87,7 +87,7 @@ pub(crate) fn customer_kind(kind: AccountKind) -> Decoded<CustomerKind> {
     }
 }
 
-/// Protocol Buffers have no integer of 16 bits. Refuses: `BadField`.
+/// Narrows a field to 16 bits, a type that Protocol Buffers lacks. Refuses: `BadField`.
 pub(crate) fn u16_field(number: u32) -> Decoded<u16> {
     u16::try_from(number).map_err(|_| RequestError::BadField)
 }
@@ -103,7 +103,7 @@ pub(crate) fn money(fen: i64, number: u32) -> Decoded<Money> {
 }
 
 /// Refuses: `BadId`, `BadField`.
-pub(crate) fn transfer_step(request: &TransferRequest) -> Decoded<Transfer> {
+pub(crate) fn transfer_request(request: &TransferRequest) -> Decoded<Transfer> {
     Ok(Transfer {
         id: transfer(&request.id)?,
         debit: account(&request.debit)?,
@@ -114,14 +114,13 @@ pub(crate) fn transfer_step(request: &TransferRequest) -> Decoded<Transfer> {
     })
 }
 
-/// The transfers of a batch, each with a flag whether it is linked to the next. Refuses: `BadId`,
-/// `BadField`.
-pub(crate) fn batch_steps(request: &BatchRequest) -> Decoded<Vec<(bool, Transfer)>> {
-    let step = |step: &BatchTransfer| {
-        let transfer = step.transfer.as_ref().ok_or(RequestError::BadField)?;
-        Ok((step.linked, transfer_step(transfer)?))
+/// The transfers of a batch, as (linked to the next, transfer) pairs. Refuses: `BadId`, `BadField`.
+pub(crate) fn batch_transfers(request: &BatchRequest) -> Decoded<Vec<(bool, Transfer)>> {
+    let decode_item = |item: &BatchTransfer| {
+        let transfer = item.transfer.as_ref().ok_or(RequestError::BadField)?;
+        Ok((item.linked, transfer_request(transfer)?))
     };
-    request.transfers.iter().map(step).collect()
+    request.transfers.iter().map(decode_item).collect()
 }
 
 /// Refuses: `BadField`.

@@ -42,10 +42,10 @@ pub(super) fn transfer_operation(
 /// The result of one transfer of a batch.
 pub(super) fn transfer_result((answer, at): &TimedResult) -> TransferResult {
     match answer {
-        Ok(done) => TransferResult {
-            journal: done.journal_number().map_or(0, |number| number.0),
+        Ok(effect) => TransferResult {
+            journal: effect.journal_number().map_or(0, |number| number.0),
             booked_ms: at.map_or(0, |at| at.0),
-            in_transit: matches!(done, Effect::Sent(_)),
+            in_transit: matches!(effect, Effect::Sent(_)),
             ..TransferResult::default()
         },
         Err(refusal) => TransferResult {
@@ -92,7 +92,7 @@ pub(super) fn statement_line(
     }
 }
 
-/// An entry of the journal; `link`: the link of the hash chain that ends with it.
+/// An entry of the journal; `link`: the hash chain's value at this entry, if one is stored.
 pub(super) fn posting(
     number: JournalNumber,
     entry: &JournalEntry,

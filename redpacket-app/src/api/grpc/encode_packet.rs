@@ -1,13 +1,13 @@
 //! Encodes packets, claims, orders and statements. Passwords and their hashes are never encoded.
 
 use bytes::Bytes;
-use ledger::{IdempotencyKey, StatementLine as Line};
+use ledger::{IdempotencyKey, StatementLine as LedgerLine};
 use machine::Layout as _;
 use packets::lists::{PacketItem, ReceivedItem};
 use packets::read::{PacketView, YearView};
 use packets::{
-    Credit, CreditState as State, Packet as Stored, PacketId, PacketPhase, PacketProgress,
-    PacketType, Share, YearTotals as Totals,
+    Credit, CreditState as StoredCreditState, Packet as StoredPacket, PacketId, PacketPhase,
+    PacketProgress, PacketType, Share, YearTotals as Totals,
 };
 use proto::packet::v1 as wire;
 use proto::packet::v1::{
@@ -22,17 +22,17 @@ use crate::packet::settle::CreditStatus;
 use crate::pay::packet_order::{PacketOrderState, PacketOrderStatus};
 
 /// The share that a user has just opened.
-pub(super) fn opened(opened: &OpenedShare) -> Claim {
+pub(super) fn opened_share(opened: &OpenedShare) -> Claim {
     let credit = match opened.status {
         CreditStatus::Arrived => CreditState::Arrived,
         CreditStatus::Waiting => CreditState::Waiting,
         CreditStatus::Unknown => CreditState::Unknown,
     };
-    Claim { credit: credit.into(), ..claimed(&opened.credit) }
+    Claim { credit: credit.into(), ..claimed_share(&opened.credit) }
 }
 
 /// A share, without the status of its credit.
-pub(super) fn claimed(credit: &Credit) -> Claim {
+pub(super) fn claimed_share(credit: &Credit) -> Claim {
     Claim {
         user: wire_id(credit.user.0),
         name: String::new(),
@@ -47,8 +47,8 @@ pub(super) fn claimed(credit: &Credit) -> Claim {
 /// A stored share, with the status of its credit.
 fn share(packet: PacketId, number: u16, share: &Share, name: &str) -> Claim {
     let credit = match share.state {
-        State::Waiting | State::Queued => CreditState::Waiting,
-        State::Credited | State::CreditedFromQueue => CreditState::Arrived,
+        StoredCreditState::Waiting | StoredCreditState::Queued => CreditState::Waiting,
+        StoredCreditState::Credited | StoredCreditState::CreditedFromQueue => CreditState::Arrived,
     };
     Claim {
         user: wire_id(share.user.0),
@@ -93,7 +93,7 @@ pub(in crate::api) fn received(id: PacketId, item: &ReceivedItem, sender: &str) 
     }
 }
 
-fn packet(id: PacketId, packet: &Stored, progress: &PacketProgress, sender: &str) -> Packet {
+fn packet(id: PacketId, packet: &StoredPacket, progress: &PacketProgress, sender: &str) -> Packet {
     let terms = &packet.terms;
     let state = match progress.phase {
         PacketPhase::Live => PacketState::Live,
@@ -165,7 +165,7 @@ pub(super) fn statement(page: &ledger::StatementPage) -> StatementReply {
     }
 }
 
-fn statement_line(line: &Line) -> StatementLine {
+fn statement_line(line: &LedgerLine) -> StatementLine {
     let (kind, packet) = match line.entry.key {
         IdempotencyKey::Order(_) => (StatementLineKind::PacketSent, escrow_of(line)),
         IdempotencyKey::Credit(share) | IdempotencyKey::IncomingShare(_, share) => {
@@ -189,11 +189,11 @@ fn statement_line(line: &Line) -> StatementLine {
     }
 }
 
-fn escrow_of(line: &Line) -> Option<ledger::PacketId> {
+fn escrow_of(line: &LedgerLine) -> Option<ledger::PacketId> {
     if let ledger::AccountKey::Escrow(packet) = line.entry.credit { Some(packet) } else { None }
 }
 
-const fn payment_kind(line: &Line) -> StatementLineKind {
+const fn payment_kind(line: &LedgerLine) -> StatementLineKind {
     if line.entry.code == ledger::REFUND_CODE {
         StatementLineKind::OrderRefunded
     } else {
@@ -201,7 +201,7 @@ const fn payment_kind(line: &Line) -> StatementLineKind {
     }
 }
 
-const fn client_transfer_kind(line: &Line) -> StatementLineKind {
+const fn client_transfer_kind(line: &LedgerLine) -> StatementLineKind {
     match (line.entry.debit, line.entry.credit) {
         (ledger::AccountKey::Issue(_), _) => StatementLineKind::Funded,
         (_, ledger::AccountKey::Issue(_)) => StatementLineKind::Withdrawn,
@@ -229,7 +229,7 @@ pub(in crate::api) fn transfer_id(key: IdempotencyKey) -> Bytes {
     }
 }
 
-/// The state of a packet that has just been paid.
+/// The order state after a payment: `Sent` if the packet is already created, otherwise `Paid`.
 pub(super) const fn paid_state(is_created: bool) -> wire::OrderState {
     if is_created { OrderState::Sent } else { OrderState::Paid }
 }

@@ -47,16 +47,16 @@ pub(super) async fn batch(app: &App, request: &BatchRequest) -> Result<BatchRepl
 fn transfers(request: &BatchRequest) -> Result<Vec<LinkedTransfer>, RequestError> {
     match (request.transfers.is_empty(), request.packed.is_empty()) {
         (true, false) => packed_batch::read(&request.packed),
-        (false, true) => decode::batch_steps(request),
+        (false, true) => decode::batch_transfers(request),
         _ => Err(RequestError::BadField),
     }
 }
 
 /// The part of a batch for one shard.
 struct ShardBatch {
-    /// Indexes of the steps in the request.
+    /// Positions of the items in the request.
     indexes: Vec<usize>,
-    steps: Vec<BatchItem>,
+    items: Vec<BatchItem>,
 }
 
 /// Executes each transfer on the shard of its debit account. Refuses: `BadField` if the batch is
@@ -80,23 +80,23 @@ async fn execute(
         chain = is_linked.then_some(group);
         let left = count - index;
         let new =
-            || ShardBatch { indexes: Vec::with_capacity(left), steps: Vec::with_capacity(left) };
+            || ShardBatch { indexes: Vec::with_capacity(left), items: Vec::with_capacity(left) };
         let batch = batches.entry(group).or_insert_with(new);
         batch.indexes.push(index);
         let operation = encode::transfer_operation(&app.shards, group, transfer);
-        batch.steps.push(BatchItem { is_linked, is_first_attempt, operation });
+        batch.items.push(BatchItem { is_linked, is_first_attempt, operation });
     }
     if batches.len() == 1
         && let Some((group, batch)) = batches.pop_first()
     {
         let reply =
-            app.accounts.ledger_writer.execute_batch(group, batch.steps, COMMAND_TIMEOUT).await?;
+            app.accounts.ledger_writer.execute_batch(group, batch.items, COMMAND_TIMEOUT).await?;
         let answers: Vec<TimedResult> =
             reply.answers.iter().map(|answer| with_booking_time(&reply, *answer)).collect();
         return if answers.len() == count { Ok(answers) } else { Err(missing_result()) };
     }
-    let replies = batches.into_iter().map(|(group, ShardBatch { indexes, steps })| async move {
-        (indexes, app.accounts.ledger_writer.execute_batch(group, steps, COMMAND_TIMEOUT).await)
+    let replies = batches.into_iter().map(|(group, ShardBatch { indexes, items })| async move {
+        (indexes, app.accounts.ledger_writer.execute_batch(group, items, COMMAND_TIMEOUT).await)
     });
     let mut answers = vec![None; count];
     for (indexes, reply) in futures::future::join_all(replies).await {
@@ -117,7 +117,7 @@ fn missing_result() -> Failure {
 }
 
 fn with_booking_time(reply: &LedgerReply, answer: OperationResult) -> TimedResult {
-    (answer, answer.ok().and_then(|done| reply.booked_at(done)))
+    (answer, answer.ok().and_then(|effect| reply.booked_at(effect)))
 }
 
 fn is_underfunded((answer, _): &TimedResult) -> bool {
@@ -194,33 +194,33 @@ mod tests {
             code: 0,
             memo: 0,
         };
-        let (done, underfunded, failed) = (
+        let (booked, underfunded, failed) = (
             Ok(Effect::Booked(JournalNumber(1))),
             Err(Refusal::InsufficientUntilCredited),
             Err(Refusal::LinkedFailed),
         );
         // Answers, and the indexes that are repeated.
         let table: [(AnsweredTransfers<'_>, &[usize]); 4] = [
-            (&[(false, done), (false, underfunded), (false, failed)], &[1]),
+            (&[(false, booked), (false, underfunded), (false, failed)], &[1]),
             (
                 &[
                     (false, underfunded),
                     (true, failed),
                     (true, underfunded),
                     (false, failed),
-                    (false, done),
+                    (false, booked),
                 ],
                 &[0, 1, 2, 3],
             ),
             (&[(true, failed), (false, Err(Refusal::SameAccount)), (false, underfunded)], &[2]),
-            (&[(false, done)], &[]),
+            (&[(false, booked)], &[]),
         ];
-        for (steps, indexes) in table {
+        for (items, indexes) in table {
             let transfers: Vec<LinkedTransfer> =
-                steps.iter().map(|(is_linked, _)| (*is_linked, transfer)).collect();
+                items.iter().map(|(is_linked, _)| (*is_linked, transfer)).collect();
             let answers: Vec<TimedResult> =
-                steps.iter().map(|(_, answer)| (*answer, None)).collect();
-            assert_eq!(underfunded_chains(&transfers, &answers), indexes, "{steps:?}");
+                items.iter().map(|(_, answer)| (*answer, None)).collect();
+            assert_eq!(underfunded_chains(&transfers, &answers), indexes, "{items:?}");
         }
     }
 }

@@ -20,7 +20,8 @@ use crate::failure::{Failure, RequestError, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
-    let transfer = decode::transfer_step(request.transfer.as_ref().ok_or(RequestError::BadField)?)?;
+    let transfer =
+        decode::transfer_request(request.transfer.as_ref().ok_or(RequestError::BadField)?)?;
     let ledger::Transfer { id, debit, credit, money, code, memo } = transfer;
     // Every hold expires, so 0 means the maximum duration.
     let hold_ms =
@@ -73,11 +74,11 @@ pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, 
     }
 }
 
-/// The debited account, and the one that a posting credits.
+/// The debit and credit accounts of a hold.
 type DebitAndCredit = (AccountId, AccountKey);
 
 enum FoundHold {
-    /// It had not ended in the rows that were read.
+    /// The hold was still active when it was read.
     Live(DebitAndCredit),
     Ended {
         /// The accounts of the transfer that was booked under the caller's id.
@@ -113,8 +114,8 @@ fn hold_in_shard(
     }
     let created = view.transfer(IdempotencyKey::Client(hold))?.map(|stored| stored.effect);
     let Some(created @ (Effect::Held | Effect::Posted(_))) = created else { return Ok(None) };
-    let done = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
-    let entry = done
+    let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
+    let entry = effect
         .and_then(Effect::journal_number)
         .map(|number| view.journal_entry(number))
         .transpose()?
@@ -125,6 +126,6 @@ fn hold_in_shard(
     });
     Ok(Some(FoundHold::Ended {
         posting,
-        is_voided: created == Effect::Held && done == Some(Effect::Voided),
+        is_voided: created == Effect::Held && effect == Some(Effect::Voided),
     }))
 }

@@ -1,6 +1,6 @@
 //! Read-only calls of the ledger service: transfers, the journal, credits in suspense, and streams.
 //!
-//! Each stream reads independently, so a slow client delays no other one.
+//! Each stream reads independently, so a slow client does not delay others.
 
 use std::sync::Arc;
 
@@ -160,7 +160,7 @@ pub(super) async fn get_transfer(
         let stored = view.transfer(IdempotencyKey::Client(id))?;
         let number = stored.and_then(|stored| match stored.effect {
             Effect::Posted(number) => Some(number),
-            done => done.journal_number(),
+            effect => effect.journal_number(),
         });
         let entry = number.map(|number| view.journal_entry(number)).transpose()?.flatten();
         let returned = match entry.map(|entry| entry.credit) {
@@ -178,7 +178,7 @@ pub(super) async fn get_transfer(
     payer.ok_or(ledger::Refusal::AccountUnknown)?;
     let state = match stored.map(|stored| stored.effect) {
         None => TransferState::Absent,
-        // A credit in the suspense account has been debited too.
+        // The payer was debited even if the money went to the suspense account.
         Some(Effect::Booked(_) | Effect::InSuspense(_)) => TransferState::Booked,
         Some(Effect::Sent(_)) if returned.is_some() => TransferState::Returned,
         Some(Effect::Sent(_)) => TransferState::Sent,

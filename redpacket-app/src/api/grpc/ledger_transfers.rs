@@ -39,7 +39,7 @@ pub(super) async fn transfer(
     app: &App,
     request: &TransferRequest,
 ) -> Result<TransferReply, Failure> {
-    let transfer = decode::transfer_step(request)?;
+    let transfer = decode::transfer_request(request)?;
     let group = app.shards.ledger_group(transfer.debit);
     let payer = (transfer.debit, transfer.money.amount.0);
     let operation = encode::transfer_operation(&app.shards, group, transfer);
@@ -47,7 +47,7 @@ pub(super) async fn transfer(
     transfer_reply(app, group, &reply).await
 }
 
-/// Books a credit from suspense, to its own account or another one.
+/// Moves a credit out of the suspense account, to its original payee or to another account.
 pub(super) async fn retry_suspense_item(
     app: &App,
     request: &RetrySuspenseItemRequest,
@@ -77,8 +77,7 @@ pub(super) async fn retry_suspense_item(
     if let Some(PaymentId::Share(share)) = row.map(|credit| credit.payment_id)
         && let Ok(number) = u16::try_from(share.share)
     {
-        // Nothing else updates the status of this credit soon, and the phone shows "waiting" until
-        // then.
+        // Update the status now, or the phone would show "waiting" until the sweep resends it.
         app.packet_opener.credit_status.mark_credited_later(PacketId::new(share.packet.0), number);
     }
     Ok(reply)
@@ -106,8 +105,8 @@ pub(super) async fn book(
     group: GroupId,
     operation: Operation,
 ) -> Result<TransferReply, Failure> {
-    let steps = vec![BatchItem::single(operation)];
-    let reply = app.accounts.ledger_writer.execute_batch(group, steps, COMMAND_TIMEOUT).await?;
+    let items = vec![BatchItem::single(operation)];
+    let reply = app.accounts.ledger_writer.execute_batch(group, items, COMMAND_TIMEOUT).await?;
     transfer_reply(app, group, &reply).await
 }
 
@@ -116,25 +115,29 @@ async fn transfer_reply(
     group: GroupId,
     reply: &LedgerReply,
 ) -> Result<TransferReply, Failure> {
-    let done = reply.single()?;
-    let Some(journal) = done.journal_number() else { return Err(unexpected(&done)) };
-    let booked_ms = booked_at(app, group, reply, done).await?.0;
-    Ok(TransferReply { journal: journal.0, booked_ms, in_transit: matches!(done, Effect::Sent(_)) })
+    let effect = reply.single()?;
+    let Some(journal) = effect.journal_number() else { return Err(unexpected(&effect)) };
+    let booked_ms = booked_at(app, group, reply, effect).await?.0;
+    Ok(TransferReply {
+        journal: journal.0,
+        booked_ms,
+        in_transit: matches!(effect, Effect::Sent(_)),
+    })
 }
 
-/// When `done` was booked: by this call, or earlier according to the journal.
+/// The booking time of `effect`. If an earlier call booked it, the time is read from the journal.
 async fn booked_at(
     app: &App,
     group: GroupId,
     reply: &LedgerReply,
-    done: Effect,
+    effect: Effect,
 ) -> Result<TimestampMs, Failure> {
-    if let Some(at) = reply.booked_at(done) {
+    if let Some(at) = reply.booked_at(effect) {
         return Ok(at);
     }
-    let (Some(shard), Some(number)) = (app.shards.ledger_by_group(group), done.journal_number())
+    let (Some(shard), Some(number)) = (app.shards.ledger_by_group(group), effect.journal_number())
     else {
-        return Err(unexpected(&done));
+        return Err(unexpected(&effect));
     };
     shard
         .wait_applied(reply.index)

@@ -6,7 +6,7 @@
 //!  result, 16 bytes:   journal 8 | refusal 2 | flags 2 | zeros 4
 //! ```
 //!
-//! Unknown flags are refused, so that they can get a meaning later.
+//! Unknown flags are refused, so that they stay available for future use.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use ledger::{AccountId, Effect, Fen, Money, OperationResult, Transfer, TransferId};
@@ -19,7 +19,7 @@ use crate::limits::PACKED_TRANSFER_BYTES;
 const LINKED: u16 = 1;
 const IN_TRANSIT: u16 = 1;
 
-/// Decodes transfers, each with a flag whether it is linked to the next. Refuses: `BadField`.
+/// Decodes transfers, as (linked to the next, transfer) pairs. Refuses: `BadField`.
 pub(crate) fn read(packed: &Bytes) -> Result<Vec<(bool, Transfer)>, RequestError> {
     if !packed.len().is_multiple_of(PACKED_TRANSFER_BYTES) {
         return Err(RequestError::BadField);

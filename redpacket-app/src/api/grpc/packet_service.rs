@@ -93,7 +93,7 @@ impl RedPacket for ApiService {
                 has_password: needs_password,
             },
             Grabbed::Claimed(credit) => {
-                GrabReply { claim: Some(encode::claimed(&credit)), ..GrabReply::default() }
+                GrabReply { claim: Some(encode::claimed_share(&credit)), ..GrabReply::default() }
             }
         }))
     }
@@ -121,7 +121,7 @@ impl RedPacket for ApiService {
         if !password.is_empty() && !is_wrong {
             app.guesses.uncount(&user);
         }
-        reply(opened.map(|opened| OpenReply { claim: Some(encode::opened(&opened)) }))
+        reply(opened.map(|opened| OpenReply { claim: Some(encode::opened_share(&opened)) }))
     }
 
     async fn get_packet(&self, request: Request<GetPacketRequest>) -> Reply<GetPacketReply> {

@@ -1,4 +1,4 @@
-//! The wallet's service: payments of orders, top-ups and withdrawals, and payment passwords.
+//! The wallet service: order payments, top-ups and withdrawals, and payment passwords.
 
 use bytes::Bytes;
 use ledger::{Effect, Money, Operation, OrderId, OrderState, TransferId};
@@ -118,14 +118,14 @@ async fn take_out(
 }
 
 /// A top-up or withdrawal. The transfer id is derived from the user and the client's idempotency
-/// key `number`, so the keys of different users cannot collide.
+/// key, so the keys of different users cannot collide.
 fn wallet_transfer(
     user: UserId,
-    number: &Bytes,
+    key: &Bytes,
     fen: i64,
 ) -> Result<ledger::ExternalTransfer, Failure> {
-    let number = decode::id(number)?;
-    let id = derive_id(&[b"wallet", &user.0.to_be_bytes(), &number.to_be_bytes()]);
+    let key = decode::id(key)?;
+    let id = derive_id(&[b"wallet", &user.0.to_be_bytes(), &key.to_be_bytes()]);
     let (id, account) = (TransferId(id), wallet_of(user));
     Ok(ledger::ExternalTransfer { id, account, money: Money::cny(fen), memo: 0 })
 }

@@ -10,7 +10,7 @@ use packets::UserId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::json::{digits, id, id_digits};
+use super::json::{id, id_to_hex, to_hex};
 use super::phone_api::{JsonReply, PhoneQuery};
 use super::request::{JsonBody, QueryParams, admit_user, bearer_token};
 use crate::access::load_shedding::RequestClass;
@@ -50,7 +50,7 @@ fn empty_reply() -> JsonReply {
 
 async fn session_reply(app: &App, session: UserSession) -> JsonReply {
     let name = app.directory.name_of(session.user).await.map_err(after_commit)?;
-    let (user, token) = (id_digits(session.user.0), app.sessions.issue(&session));
+    let (user, token) = (id_to_hex(session.user.0), app.sessions.issue(&session));
     Ok(Json(json!({ "user": user, "name": name, "token": token })))
 }
 
@@ -125,14 +125,14 @@ pub(super) async fn account(
     let (current, now) = (current_session(app, &headers, user)?, app.recent_time()?);
     let sessions = login.sessions.iter().filter(|session| now < session.ends).map(|session| {
         json!({
-            "session": id_digits(session.id), "device": session.device,
+            "session": id_to_hex(session.id), "device": session.device,
             "began_ms": session.began.0, "ends_ms": session.ends.0,
             "is_current": Some(session.id) == current,
         })
     });
     let passkeys = login.passkeys.iter().map(|passkey| {
         json!({
-            "passkey": digits(&passkey.id), "device": passkey.device,
+            "passkey": to_hex(&passkey.id), "device": passkey.device,
             "created_ms": passkey.created.0,
         })
     });
@@ -233,7 +233,7 @@ pub(super) async fn remove_passkey(
     let (_admitted, user) = admit_user(app, &headers, &command.user, RequestClass::Money).await?;
     sign_in::confirm(app, user, &command.password).await?;
     let update = app.logins.update(user, |login, _| {
-        login.passkeys.retain(|passkey| digits(&passkey.id) != command.passkey);
+        login.passkeys.retain(|passkey| to_hex(&passkey.id) != command.passkey);
         Ok(())
     });
     update.await?;

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use sha2::{Digest as _, Sha256};
 
-use super::json::digits;
+use super::json::to_hex;
 
 /// Path and content of a file in `web/`.
 macro_rules! asset {
@@ -77,7 +77,7 @@ const fn headers() -> [(HeaderName, HeaderValue); 4] {
 pub(super) fn router() -> Router {
     ASSETS.iter().fold(Router::new(), |router, &(path, content)| {
         let kind = media_type(path);
-        let tag = format!("\"{}\"", digits(&Sha256::digest(content)));
+        let tag = format!("\"{}\"", to_hex(&Sha256::digest(content)));
         router
             .route(path, get(async move |headers: HeaderMap| serve(&headers, kind, content, &tag)))
     })

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 
-use super::json::{self, ErrorResponse, digits};
+use super::json::{self, ErrorResponse, to_hex};
 use super::phone_api::{PhoneQuery, timeline_chat};
 use super::request::{QueryParams, admit_user, bearer_token};
 use crate::access::load_shedding::RequestClass;
@@ -147,7 +147,7 @@ impl EventStream {
 
 fn digest(state: &str) -> String {
     let hash = Sha256::digest(state.as_bytes());
-    digits(hash.get(..DIGEST_BYTES).unwrap_or_default())
+    to_hex(hash.get(..DIGEST_BYTES).unwrap_or_default())
 }
 
 fn encode(state: &UserState) -> Value {
@@ -160,7 +160,7 @@ fn encode(state: &UserState) -> Value {
         .map(|(at, (item, name))| json::received(&encode_packet::received(at.packet, item, name)));
     let chats = state.chats.iter().map(|(id, chat, newest)| {
         json!({
-            "chat": digits(&id.0.to_be_bytes()), "name": chat.name, "members": chat.members,
+            "chat": to_hex(&id.0.to_be_bytes()), "name": chat.name, "members": chat.members,
             "newest": newest.as_ref().map(packet),
         })
     });

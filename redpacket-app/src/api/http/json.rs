@@ -98,14 +98,14 @@ pub(super) fn id(digits: &str) -> Bytes {
 }
 
 /// Formats an id as 32 hexadecimal digits.
-pub(super) fn id_digits(id: u128) -> String {
-    digits(&id.to_be_bytes())
+pub(super) fn id_to_hex(id: u128) -> String {
+    to_hex(&id.to_be_bytes())
 }
 
-/// The cursor of the next page of a list by id; empty: there is none.
+/// The next page's cursor for a list ordered by id. Empty unless the page is full.
 pub(super) fn next<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
     let last = page.last().filter(|_| page.len() == MAX_PAGE_ITEMS);
-    last.map_or_else(String::new, |last| id_digits(id(last)))
+    last.map_or_else(String::new, |last| id_to_hex(id(last)))
 }
 
 /// The last id of the previous page; `None`: the first page. Refuses: `BadId`.
@@ -114,7 +114,7 @@ pub(super) fn id_cursor(cursor: &str) -> Result<Option<u128>, RequestError> {
 }
 
 /// Formats bytes as hexadecimal digits.
-pub(super) fn digits(bytes: &[u8]) -> String {
+pub(super) fn to_hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
         // Writing to a String cannot fail.
@@ -124,7 +124,7 @@ pub(super) fn digits(bytes: &[u8]) -> String {
 }
 
 /// Parses the hexadecimal digits of a cursor. The service refuses an invalid cursor.
-pub(super) fn bytes_of(digits: &str) -> Bytes {
+pub(super) fn from_hex(digits: &str) -> Bytes {
     let pairs =
         digits.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap_or_default());
     pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap_or_default()).collect()
@@ -158,8 +158,8 @@ pub(super) fn claim(claim: &Claim) -> Value {
         CreditState::Unspecified => "",
     };
     json!({
-        "user": digits(&claim.user), "name": claim.name, "share": claim.share, "fen": claim.fen,
-        "claimed_ms": claim.claimed_ms, "credit": credit, "credit_id": digits(&claim.credit_id),
+        "user": to_hex(&claim.user), "name": claim.name, "share": claim.share, "fen": claim.fen,
+        "claimed_ms": claim.claimed_ms, "credit": credit, "credit_id": to_hex(&claim.credit_id),
     })
 }
 
@@ -172,8 +172,10 @@ pub(super) fn packet(packet: &Packet) -> Value {
         PacketState::Unspecified => "",
     };
     json!({
-        "packet": digits(&packet.packet), "order": digits(&packet.order), "sender": digits(&packet.sender),
-        "sender_name": packet.sender_name, "kind": kind_name(packet.kind()), "chat": digits(&packet.chat),
+        "packet": to_hex(&packet.packet), "order": to_hex(&packet.order),
+        "sender": to_hex(&packet.sender),
+        "sender_name": packet.sender_name, "kind": kind_name(packet.kind()),
+        "chat": to_hex(&packet.chat),
         "total_fen": packet.total_fen, "left_fen": packet.left_fen, "shares": packet.shares,
         "shares_left": packet.shares_left, "greeting": packet.greeting, "cover": packet.cover,
         "has_password": packet.has_password, "state": state, "created_ms": packet.created_ms,
@@ -192,7 +194,7 @@ pub(super) fn details(reply: &GetPacketReply) -> Value {
 pub(super) fn order(order: &OrderReply) -> Value {
     let state = order.state().as_str_name().trim_start_matches("ORDER_STATE_").to_ascii_lowercase();
     json!({
-        "state": state, "packet": digits(&order.packet), "total_fen": order.total_fen,
+        "state": state, "packet": to_hex(&order.packet), "total_fen": order.total_fen,
         "refunded_fen": order.refunded_fen, "paid_ms": order.paid_ms,
     })
 }
@@ -204,7 +206,8 @@ pub(super) fn grab(reply: &GrabReply) -> Value {
 
 pub(super) fn received(received: &Received) -> Value {
     json!({
-        "packet": digits(&received.packet), "sender": digits(&received.sender), "sender_name": received.sender_name,
+        "packet": to_hex(&received.packet), "sender": to_hex(&received.sender),
+        "sender_name": received.sender_name,
         "kind": kind_name(received.kind()), "claim": received.claim.as_ref().map(claim),
         "is_luckiest": received.is_luckiest,
     })
@@ -215,7 +218,7 @@ pub(super) fn year(year: &YearTotals) -> Value {
 }
 
 pub(super) fn timeline(page: &ListPage<TimelineItem>, user: UserId) -> Value {
-    let claim = |claim: &TimelineClaim| json!({ "user": id_digits(claim.user.0), "name": claim.name, "at_ms": claim.at.0 });
+    let claim = |claim: &TimelineClaim| json!({ "user": id_to_hex(claim.user.0), "name": claim.name, "at_ms": claim.at.0 });
     let item = |(cursor, entry): &(ListCursor, TimelineItem)| {
         let TimelineItem { item, sender_name, claims, luckiest } = entry;
         json!({
@@ -227,7 +230,7 @@ pub(super) fn timeline(page: &ListPage<TimelineItem>, user: UserId) -> Value {
         })
     };
     let items: Vec<Value> = page.items.iter().map(item).collect();
-    json!({ "items": items, "next": digits(&wire_cursor(page.next)) })
+    json!({ "items": items, "next": to_hex(&wire_cursor(page.next)) })
 }
 
 pub(super) fn merchant_order(order: &Order) -> Value {
@@ -238,7 +241,7 @@ pub(super) fn merchant_order(order: &Order) -> Value {
         OrderState::Unspecified => "",
     };
     json!({
-        "order": digits(&order.order), "merchant": digits(&order.merchant), "number": order.number,
+        "order": to_hex(&order.order), "merchant": to_hex(&order.merchant), "number": order.number,
         "amount_fen": order.amount_fen, "subject": order.subject, "state": state,
         "placed_ms": order.placed_ms, "ends_ms": order.ends_ms, "paid_ms": order.paid_ms,
         "refunded_fen": order.refunded_fen,
@@ -265,12 +268,12 @@ mod tests {
     #[test]
     fn invalid_ids_become_empty() {
         let digits_of_one = "00000000000000000000000000000001";
-        assert_eq!(digits(&id(digits_of_one)), digits_of_one);
+        assert_eq!(to_hex(&id(digits_of_one)), digits_of_one);
         for invalid in
             ["", "1", "g0000000000000000000000000000001", "000000000000000000000000000000001"]
         {
             assert!(id(invalid).is_empty(), "{invalid}");
         }
-        assert_eq!(bytes_of("00ff10"), Bytes::from_static(&[0, 255, 16]));
+        assert_eq!(from_hex("00ff10"), Bytes::from_static(&[0, 255, 16]));
     }
 }

@@ -20,7 +20,7 @@ use proto::pay::v1::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::json::{self, ErrorResponse, digits, id, id_digits};
+use super::json::{self, ErrorResponse, id, id_to_hex, to_hex};
 use super::phone_api::{JsonReply, with_token};
 use super::request::{JsonBody, QueryParams, bearer_token};
 use crate::api::grpc::{ApiService, decode, encode_pay};
@@ -49,7 +49,7 @@ pub(super) struct MerchantFields {
 /// An order with the link at which it is paid, and the QR code of that link.
 fn order_with_link(app: &App, order: &Order) -> JsonReply {
     let url =
-        app.origin.as_ref().map(|origin| format!("{}/#pay/{}", origin.url, digits(&order.order)));
+        app.origin.as_ref().map(|origin| format!("{}/#pay/{}", origin.url, to_hex(&order.order)));
     let qr_svg = url.as_deref().map(json::qr_svg).transpose()?;
     Ok(Json(json!({ "order": json::merchant_order(order), "pay_url": url, "qr_svg": qr_svg })))
 }
@@ -62,7 +62,7 @@ fn refund_json(refund: &Refund) -> JsonReply {
         MoneyState::Unspecified => "",
     };
     Ok(Json(json!({
-        "order": digits(&refund.order), "refund": refund.refund, "amount_fen": refund.amount_fen,
+        "order": to_hex(&refund.order), "refund": refund.refund, "amount_fen": refund.amount_fen,
         "state": state, "at_ms": refund.at_ms,
     })))
 }
@@ -148,7 +148,7 @@ pub(super) async fn orders(
     let after = json::id_cursor(&fields.cursor)?.map(OrderId);
     let orders = app.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);
-    let next = last.map_or_else(String::new, |last| id_digits(last.id.0));
+    let next = last.map_or_else(String::new, |last| id_to_hex(last.id.0));
     let orders: Vec<Value> =
         orders.iter().map(|order| json::merchant_order(&encode_pay::order(order))).collect();
     Ok(Json(json!({ "orders": orders, "next": next })))
@@ -162,7 +162,7 @@ pub(super) async fn reconciliation(
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;
     let permit =
-        app.reconciliation_files.of(&id_digits(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
+        app.reconciliation_files.of(&id_to_hex(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
     let permit = permit.ok_or(Failure::Busy { after_ms: 1000 })?;
     let file = reconciliation_file(Arc::clone(&app.shards), merchant, &fields.day).await?;
     let file = file.inspect(move |_| {

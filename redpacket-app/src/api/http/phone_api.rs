@@ -1,5 +1,5 @@
-//! The API of the phone page: packets and chats. A call that also exists in gRPC is converted to
-//! that one, so the rules, sessions and admission control are the same.
+//! The API of the phone page: packets and chats. Where a gRPC method exists, the HTTP handler calls
+//! it, so both protocols share rules, sessions and admission control.
 
 use axum::Json;
 use axum::extract::State;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use super::json::{self, ErrorResponse, bytes_of, digits, id};
+use super::json::{self, ErrorResponse, from_hex, id, to_hex};
 use super::request::{JsonBody, QueryParams, admit_user};
 use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{ApiService, convert, decode};
@@ -90,7 +90,7 @@ pub(super) async fn register(
         fund_fen: command.fund_fen,
     };
     let reply = api.register_user(with_token(&headers, request)).await?.into_inner();
-    Ok(Json(json!({ "account": digits(&reply.account), "token": reply.token })))
+    Ok(Json(json!({ "account": to_hex(&reply.account), "token": reply.token })))
 }
 
 pub(super) async fn balance(
@@ -101,7 +101,8 @@ pub(super) async fn balance(
     let request = BalanceRequest { user: id(&query.user) };
     let reply = api.balance(with_token(&headers, request)).await?.into_inner();
     Ok(Json(json!({
-        "balance_fen": reply.balance_fen, "held_fen": reply.held_fen, "pending_fen": reply.pending_fen,
+        "balance_fen": reply.balance_fen, "held_fen": reply.held_fen,
+        "pending_fen": reply.pending_fen,
         "pending_credits": reply.pending_credits,
     })))
 }
@@ -148,9 +149,9 @@ pub(super) async fn send(
     };
     let reply = api.send_packet(with_token(&headers, request)).await?.into_inner();
     let is_sent = reply.state() == OrderState::Sent;
-    Ok(Json(
-        json!({ "packet": digits(&reply.packet), "is_sent": is_sent, "expires_ms": reply.expires_ms }),
-    ))
+    Ok(Json(json!({
+        "packet": to_hex(&reply.packet), "is_sent": is_sent, "expires_ms": reply.expires_ms,
+    })))
 }
 
 pub(super) async fn order(
@@ -204,13 +205,13 @@ pub(super) async fn sent(
 ) -> JsonReply {
     let request = ListSentRequest {
         user: id(&query.user),
-        cursor: bytes_of(&query.cursor),
+        cursor: from_hex(&query.cursor),
         limit: query.limit,
     };
     let reply = api.list_sent(with_token(&headers, request)).await?.into_inner();
     let packets: Vec<Value> = reply.packets.iter().map(json::packet).collect();
     let years: Vec<Value> = reply.years.iter().map(json::year).collect();
-    Ok(Json(json!({ "packets": packets, "next": digits(&reply.next), "years": years })))
+    Ok(Json(json!({ "packets": packets, "next": to_hex(&reply.next), "years": years })))
 }
 
 pub(super) async fn received(
@@ -220,16 +221,17 @@ pub(super) async fn received(
 ) -> JsonReply {
     let request = ListReceivedRequest {
         user: id(&query.user),
-        cursor: bytes_of(&query.cursor),
+        cursor: from_hex(&query.cursor),
         limit: query.limit,
     };
     let reply = api.list_received(with_token(&headers, request)).await?.into_inner();
     let received: Vec<Value> = reply.received.iter().map(json::received).collect();
     let years: Vec<Value> = reply.years.iter().map(json::year).collect();
-    Ok(Json(json!({ "received": received, "next": digits(&reply.next), "years": years })))
+    Ok(Json(json!({ "received": received, "next": to_hex(&reply.next), "years": years })))
 }
 
-/// The chat of a timeline; `None` for `direct`. Refuses: `BadId`, `NotMember`.
+/// Parses the `chat` parameter of a timeline and checks membership. Returns `None` for the value
+/// "direct", which selects the user's direct packets. Refuses: `BadId`, `NotMember`.
 pub(super) async fn timeline_chat(
     app: &App,
     user: UserId,
@@ -250,12 +252,13 @@ pub(super) async fn timeline(
 ) -> JsonReply {
     let app = api.app()?;
     let (_admitted, user) = admit_user(app, &headers, &query.user, RequestClass::List).await?;
-    let page = convert::page(&bytes_of(&query.cursor), query.limit)?;
+    let page = convert::page(&from_hex(&query.cursor), query.limit)?;
     let chat = timeline_chat(app, user, &query.chat).await?;
     Ok(Json(json::timeline(&read_timeline(&app.shards, user, chat, page)?, user)))
 }
 
-/// The name and size of a chat. Its id is the invitation, so any user with the id can read them.
+/// The name and size of a chat. Non-members may read them too: knowing a chat's id counts as an
+/// invitation.
 pub(super) async fn chat(
     State(api): State<ApiService>,
     headers: HeaderMap,
@@ -303,7 +306,7 @@ pub(super) async fn members(
     let next = json::next(&members, |(user, _)| user.0);
     let members: Vec<Value> = members
         .iter()
-        .map(|(user, name)| json!({ "user": json::id_digits(user.0), "name": name }))
+        .map(|(user, name)| json!({ "user": json::id_to_hex(user.0), "name": name }))
         .collect();
     Ok(Json(json!({ "members": members, "next": next })))
 }

@@ -16,7 +16,7 @@ use proto::pay::v1::{
 use serde::Deserialize;
 use serde_json::json;
 
-use super::json::{digits, id, id_digits, merchant_order};
+use super::json::{id, id_to_hex, merchant_order, to_hex};
 use super::phone_api::{JsonReply, with_token};
 use super::request::{JsonBody, QueryParams, admit_user};
 use crate::access::load_shedding::RequestClass;
@@ -88,9 +88,9 @@ pub(super) async fn statement(
         lines.push(json!({
             "number": line.number.0, "kind": kind_name(line), "amount_fen": line.change.0,
             "balance_fen": line.balance.0, "booked_ms": line.entry.at.0,
-            "transfer": digits(&encode_packet::transfer_id(line.entry.key)),
-            "packet": subject.packet.map(|packet| id_digits(packet.bits())).unwrap_or_default(),
-            "order": subject.order.map(|order| id_digits(order.0)).unwrap_or_default(),
+            "transfer": to_hex(&encode_packet::transfer_id(line.entry.key)),
+            "packet": subject.packet.map(|packet| id_to_hex(packet.bits())).unwrap_or_default(),
+            "order": subject.order.map(|order| id_to_hex(order.0)).unwrap_or_default(),
             "order_number": subject.order_number, "title": subject.title,
             "sender_name": subject.sender_name,
         }));
