@@ -131,7 +131,8 @@ mod tests {
             &["the nodes run different versions: 1 on 1, 2; 2 on 3; finish the upgrade"],
         );
         check(|status| status.disk_free_bytes = 9, &["node 3: only 9 % of the disk is free"]);
-        let blocked = "queue orders: 3 messages wait for queue dead since 7 min: the queue is full";
+        let blocked =
+            "queue orders: 3 messages wait for queue dead (7 min so far): the queue is full";
         check(|status| status.blocked = vec![blocked.to_owned()], &[blocked]);
         check(
             |status| status.drained = true,

@@ -2,9 +2,10 @@
 //!
 //! ```text
 //!  main ─> config, serve
-//!  api/grpc ─────┐                              ┌─> directory (name -> group, key pairs) ─┐
-//!  api/cmq_* ────┼─> service (routes, forwards) ┼─> groups of queues (QueueMachine) ──────┼─> replica
-//!  api/console ──┘                              └─> other nodes, by forwarded calls       ┘
+//!  api/grpc ─────┐              ┌─> directory (name -> group, key pairs) ─┐
+//!  api/sqs ──────┼─> service ───┼─> groups of queues (QueueMachine) ──────┼─> replica
+//!  api/cmq_* ────┤              └─> other nodes, by forwarded calls ──────┘
+//!  api/console ──┘
 //!                    push ── POST ──> HTTP subscribers of topics
 //! ```
 //!

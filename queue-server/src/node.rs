@@ -29,7 +29,7 @@ pub(crate) struct Node {
     tls_listeners: Arc<TlsListeners>,
     directory: OnceLock<Group<DirectoryMachine>>,
     queues: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
-    /// Nodes that do not respond, while this node leads the directory.
+    /// See [`Self::replacement_status`].
     replacement_status: RwLock<String>,
 }
 
@@ -71,7 +71,7 @@ impl Node {
     }
 
     /// Opens a group again whenever this node was removed from it, so that it can be added again.
-    pub(crate) async fn reopen_left_group(&self, id: GroupId) {
+    pub(crate) async fn reopen_after_removal(&self, id: GroupId) {
         while let Some(group) = self.group(id) {
             group.wait_removed().await;
             match self.replica.reopen_group(&group).await {

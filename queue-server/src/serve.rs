@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::node_replacement;
 use crate::push;
 use crate::restore::restore;
-use crate::service::{ForwardedCalls, KeyRing, QueueService, read_operator};
+use crate::service::{ForwardedCalls, KeyRing, QueueService, read_operator_key};
 use crate::tls_listeners::TlsListeners;
 
 /// Time for running calls to finish at shutdown.
@@ -109,8 +109,12 @@ pub(crate) async fn serve(
     listeners: Listeners,
     lifetime: Lifetime,
 ) -> Result<(), RunError> {
-    let operator =
-        config.operator_key.as_deref().map(read_operator).transpose().map_err(RunError::Config)?;
+    let operator = config
+        .operator_key
+        .as_deref()
+        .map(read_operator_key)
+        .transpose()
+        .map_err(RunError::Config)?;
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
@@ -150,7 +154,7 @@ pub(crate) async fn serve(
         node.open_groups(&config).await?;
         (1..=config.groups).map(GroupId).for_each(|group| {
             let node = Arc::clone(&node);
-            tokio::spawn(async move { node.reopen_left_group(group).await });
+            tokio::spawn(async move { node.reopen_after_removal(group).await });
         });
         let after =
             Some(Duration::from_secs(config.replace_after_s)).filter(|after| !after.is_zero());

@@ -31,7 +31,7 @@ pub(crate) fn fuzz(bytes: Bytes) {
     for (name, _) in &pairs {
         let _ = (
             params.number(name, &(0..=9)),
-            params.small(name, &(1..=u64::MAX)),
+            params.number_u32(name, &(1..=u64::MAX)),
             params.signed(name),
         );
         let _ = (params.flag(name), params.required(name).is_ok());

@@ -25,8 +25,8 @@ pub(crate) const MIN_COUNTED_RESPONSE_BYTES: usize = 4 * 1024;
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP: bytes of a request's first line and headers. A GET has its parameters there.
 pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 256 * 1024;
-/// SQS, and CMQ over HTTP: bytes of the body of a long poll, which keeps its part of the budget for
-/// bodies while it waits.
+/// SQS, and CMQ over HTTP: bytes of a long poll's request body. The limit is low because the body
+/// counts against the memory budget for the whole wait.
 pub(crate) const MAX_HTTP_LONG_POLL_BYTES: usize = 16 * 1024;
 
 /// gRPC: timeouts for the 24-byte HTTP/2 preface, and for stalled writes.
@@ -68,7 +68,8 @@ pub(crate) const MAX_GRPC_PENDING_RESETS: usize = MAX_GRPC_STREAMS as usize;
 /// Further responses are replaced by an error with an unknown outcome, and received messages are
 /// received again when their leases end.
 pub(crate) const MAX_HTTP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
-/// CMQ over TCP: the same. A connection with further responses is closed.
+/// CMQ over TCP: bytes of responses that their clients have not read yet. A connection is closed if
+/// its response would exceed the limit.
 pub(crate) const MAX_TCP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
 const _: () = assert!(MAX_GRPC_LONG_CALLS + 256 <= MAX_GRPC_STREAMS);

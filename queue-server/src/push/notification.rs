@@ -1,6 +1,7 @@
 //! The headers and the body of the POST to a subscriber, in CMQ's format.
 //!
-//! Source: the CMQ contract's HTTP endpoints: a bare body (SIMPLIFIED), or a JSON object around it.
+//! CMQ defines two formats for HTTP endpoints: the bare message body (SIMPLIFIED), and a JSON
+//! envelope around it.
 //!
 //! Values from the publisher are validated before they become headers.
 
@@ -15,7 +16,7 @@ const TOPIC_OWNER: u64 = 0;
 pub(super) struct Notification {
     pub(super) topic: String,
     pub(super) subscription: String,
-    /// The id that the publisher received.
+    /// The message id that was returned to the publisher.
     pub(super) message: u64,
     pub(super) tags: Vec<String>,
     /// Milliseconds since the Unix epoch.

@@ -68,7 +68,8 @@ pub(crate) async fn run(
     let dispatchers = node.groups().into_iter().map(|group| {
         let (node, mut pusher) = (Arc::clone(&node), pusher(group));
         tokio::spawn(async move {
-            // A group that this node has left is opened again.
+            // If this node is removed from the group, the group is reopened and dispatching
+            // continues with the new handle.
             loop {
                 dispatch(pusher.clone()).await;
                 sleep(POLL_INTERVAL).await;

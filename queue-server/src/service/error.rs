@@ -48,7 +48,7 @@ pub(crate) enum ServiceError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u16)]
 pub(crate) enum ServiceRefusal {
-    /// Detected before anything was proposed, so an earlier attempt may have been applied.
+    /// Detected before this attempt was proposed. An earlier attempt may still have been applied.
     #[error("{}", Refusal::QueueMissing)]
     QueueNotFound = 2,
     #[error("a call waits at most 30 s")]
@@ -135,7 +135,7 @@ impl ServiceError {
         ServiceRefusal::QueueNotFound.because(Refusal::TopicMissing)
     }
 
-    /// The request id of a call belongs to another group than `group`, which holds the queue.
+    /// The queue is in `group`, but the call's request id belongs to a different group.
     pub(crate) fn other_group(group: u32) -> Self {
         let hint = Hint { group: Some(group), ..Hint::default() };
         Self::NotApplied { text: "the request id belongs to another group".to_owned(), hint }

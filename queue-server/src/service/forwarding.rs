@@ -243,8 +243,9 @@ impl QueueService {
         let former = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
             let group = self.node().group(GroupId(id.group))?;
             // Without a local replica, the group's leader checks this.
-            let left = group.with_machine(|machine| machine.migrated_queue_id(name).is_some());
-            left.unwrap_or(true).then_some(group)
+            let has_migrated =
+                group.with_machine(|machine| machine.migrated_queue_id(name).is_some());
+            has_migrated.unwrap_or(true).then_some(group)
         });
         match former {
             Some(group) => Ok(group),
@@ -372,10 +373,11 @@ pub(super) async fn propose_change(
 }
 
 impl QueueService {
-    /// The queue of a call in a group that this node leads, and the call's request id.
+    /// Looks up a queue's id in a group that this node leads, and converts the call's request id to
+    /// the state machine's form.
     ///
     /// Refuses: `QueueNotFound`, after a linearizable read.
-    pub(super) async fn queue_in(
+    pub(super) async fn resolve_ids(
         &self,
         group: &Group<QueueMachine>,
         name: &str,

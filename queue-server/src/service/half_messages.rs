@@ -37,7 +37,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ConfirmHalfRequest,
     ) -> ServiceResult<ConfirmHalfReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let ids = call.ids.iter().copied().map(MessageId).collect();
         let command = Command::Confirm { queue, ids, is_commit: call.commit };
         let results = match propose(group, request, &command).await?.reply {
@@ -97,7 +97,7 @@ impl QueueService {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let status = group.with_machine(|machine| machine.status(queue))?;
         // Each check is counted when it is taken, so no more are taken than fit into the
         // reply.

@@ -59,7 +59,7 @@ impl QueueService {
         let limit = checked_limit(call.limit, MESSAGES_DEFAULT, MAX_MESSAGES)?;
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
-        let (queue, _) = self.queue_in(group, &call.queue, None).await?;
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
         let mut candidates = SearchCandidates::default();
         let mut step = |view: &View<'_, QueueMachine>| {
             let selection = (wanted, &filter);
@@ -89,8 +89,8 @@ impl QueueService {
     pub(super) async fn explain(&self, call: ExplainRequest) -> ServiceResult<ExplainReply> {
         let mut replies = self.each_partition(&call).await?;
         let has_record = |reply: &ExplainReply| reply.message.is_some() || !reply.events.is_empty();
-        let known = replies.iter().position(has_record).unwrap_or(0);
-        Ok(replies.swap_remove(known))
+        let index = replies.iter().position(has_record).unwrap_or(0);
+        Ok(replies.swap_remove(index))
     }
 
     pub(super) async fn explain_in(
@@ -98,14 +98,14 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ExplainRequest,
     ) -> ServiceResult<ExplainReply> {
-        let (queue, _) = self.queue_in(group, &call.queue, None).await?;
-        let (id, home) = (MessageId(call.id), (group.id(), queue));
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
+        let (id, location) = (MessageId(call.id), (group.id(), queue));
         let read = |view: &View<'_, QueueMachine>| -> Result<ExplainReply, StoreFailure> {
             let explained = view.machine.find_message(view.rows, id)?;
             let trace = view.machine.message_trace(view.rows, id)?;
             let complete = explained.is_complete && trace.is_complete;
             // The permission covers only this queue, so messages of other queues are hidden.
-            if !explained.involves(home, id, &trace.events) {
+            if !explained.involves(location, id, &trace.events) {
                 return Ok(ExplainReply { complete, ..ExplainReply::default() });
             }
             let mut message = None;
@@ -147,7 +147,7 @@ impl QueueService {
         };
         let until = TimestampMs(if call.until_ms == 0 { u64::MAX } else { call.until_ms });
         let times = (TimestampMs(call.from_ms), until);
-        let (queue, _) = self.queue_in(group, &call.queue, None).await?;
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
         let read = |view: &View<'_, QueueMachine>| -> Result<ListEventsReply, StoreFailure> {
             let page = view.machine.events(view.rows, queue, times, after, limit)?;
             let events = page.events.iter().map(|event| convert::event(view.machine, event));
@@ -170,7 +170,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: RewindRequest,
     ) -> ServiceResult<RewindReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         if request != RequestId::NONE
             && let Some(Reply::Rewound { messages }) = group.cached_reply(request)
         {
@@ -187,7 +187,7 @@ impl QueueService {
             }
             let (last, has_more) =
                 (rewind_points.last().copied(), rewind_points.len() == MAX_REWIND_POSITIONS);
-            // The first round has the request id; a repeat gets its reply.
+            // Only the first round uses the request id, so a retry gets that round's reply.
             let request = if round == 0 { request } else { RequestId::NONE };
             let command = Command::Rewind { queue, to, positions: rewind_points };
             let rewound = timeout_at(until, propose(group, request, &command)).await;
@@ -207,7 +207,7 @@ impl QueueService {
         Ok(RewindReply { messages })
     }
 
-    /// The partitions share the rate.
+    /// The rate limit is divided among the partitions.
     pub(super) async fn start_redrive(
         &self,
         mut call: StartRedriveRequest,
@@ -222,7 +222,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: StartRedriveRequest,
     ) -> ServiceResult<StartRedriveReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let target = self.address_of(Some(call.target.clone())).await?;
         let options = convert::redrive_options(&call, target)?;
         let command = Command::Topic(TopicCommand::Redrive { queue, options });
@@ -253,7 +253,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: StopRedriveRequest,
     ) -> ServiceResult<StopRedriveReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
         propose_change(group, request, &command).await?;
         Ok(StopRedriveReply {})
@@ -271,7 +271,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: GetRedriveRequest,
     ) -> ServiceResult<GetRedriveReply> {
-        let (queue, _) = self.queue_in(group, &call.queue, None).await?;
+        let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
         let jobs = group
             .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
         let mut jobs = jobs.await?.into_iter();

@@ -1,5 +1,5 @@
-//! The key pairs by which callers are authenticated: those of the directory, the operator's, and
-//! that of a local cluster.
+//! The key pairs that authenticate callers: the pairs stored in the directory, the operator's pair,
+//! and the fixed pair for local clusters.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -29,15 +29,15 @@ pub(crate) struct KeyRing {
 }
 
 impl KeyRing {
-    /// The pairs of the directory, the operator's, and the local one if this is a local cluster.
     /// `calls_per_s` is the rate limit of each pair at this node; 0 = unlimited.
     pub(crate) fn new(
         node: Arc<Node>,
         operator: Option<KeyPair>,
-        has_local: bool,
+        accepts_local_key: bool,
         calls_per_s: u32,
     ) -> Self {
-        let local = has_local.then(|| pair(LOCAL_KEY.0, LOCAL_KEY.1, vec![Grant::everything()]));
+        let local =
+            accepts_local_key.then(|| pair(LOCAL_KEY.0, LOCAL_KEY.1, vec![Grant::everything()]));
         Self {
             directory: Some(node),
             fixed: operator.into_iter().chain(local).collect(),
@@ -59,8 +59,8 @@ impl KeyRing {
         self.rate_limits.of(id)
     }
 
-    /// Calls a function with the key pair that has this id and the current time. `None`: there is
-    /// no such pair.
+    /// Looks up a key pair by its id, and passes it to `inspect` with the time for checking whether
+    /// its previous secret is still valid. `None`: there is no such pair.
     pub(crate) fn with_pair<T>(
         &self,
         id: &str,
@@ -111,7 +111,7 @@ impl KeyRing {
 /// Reads the operator's pair, `AKID… SECRET`, which may do everything.
 ///
 /// Errors: the file cannot be read, it is readable by other users, or it holds something else.
-pub(crate) fn read_operator(file: &Path) -> Result<KeyPair, String> {
+pub(crate) fn read_operator_key(file: &Path) -> Result<KeyPair, String> {
     let failed = |what: String| format!("the operator's key {}: {what}", file.display());
     let mode =
         std::fs::metadata(file).map_err(|error| failed(error.to_string()))?.permissions().mode();
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_proves_a_key_pair_by_its_id_and_one_of_its_secrets() {
+    fn a_caller_authenticates_with_the_current_or_the_previous_secret() {
         let rotated = KeyPair {
             former: Some((Secret::new("old".to_owned()), TimestampMs(1))),
             ..pair("AKIDx", "new", Vec::new())
@@ -193,7 +193,7 @@ mod tests {
             fs::write(&file, text).expect("the file can be written");
             fs::set_permissions(&file, fs::Permissions::from_mode(mode))
                 .expect("its mode can be set");
-            let read = read_operator(&file);
+            let read = read_operator_key(&file);
             assert_eq!(read.is_ok(), is_good, "{text:?} {mode:o}");
             assert!(
                 read.is_err()
@@ -201,6 +201,6 @@ mod tests {
                         && pair.allows(queue_core::Permission::Manage, ""))
             );
         }
-        assert!(read_operator(&folder.path().join("none")).is_err());
+        assert!(read_operator_key(&folder.path().join("none")).is_err());
     }
 }

@@ -89,14 +89,14 @@ impl QueueService {
             return Ok(self.partition_where(&call.queue, 0, is_of_request).await.unwrap_or(0));
         }
         let has_leader = |group: &Group<QueueMachine>| group.leader().is_some();
-        let turn = match call.idempotency_key.as_str() {
+        let fallback = match call.idempotency_key.as_str() {
             "" => self.partition_where(&call.queue, self.next_partition(), has_leader).await,
             key => partition_of_key(key, partitions),
         };
-        let mut shares =
-            messages_by_partition(&call.messages, partitions, turn.unwrap_or(0)).into_keys();
-        let partition = shares.next().unwrap_or(0);
-        if shares.next().is_some() {
+        let mut targets =
+            messages_by_partition(&call.messages, partitions, fallback.unwrap_or(0)).into_keys();
+        let partition = targets.next().unwrap_or(0);
+        if targets.next().is_some() {
             return Err(ServiceRefusal::SeveralPartitions.into());
         }
         Ok(partition)
@@ -107,7 +107,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: SendRequest,
     ) -> ServiceResult<SendReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         self.node().check_disk_space().map_err(ServiceError::not_applied)?;
         self.node().request_counters().count(
             group.id(),
@@ -184,7 +184,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: AckRequest,
     ) -> ServiceResult<AckReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
         let command = Command::Ack { queue, receipts: numbers(&call.receipts) };
         Ok(AckReply { results: propose_settle(group, request, command, &call.receipts).await? })
@@ -195,7 +195,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ExtendRequest,
     ) -> ServiceResult<ExtendReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let lease_ms = match call.lease_ms {
             0 => {
                 let status = group.with_machine(|machine| machine.status(queue))?;
@@ -214,7 +214,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ReleaseRequest,
     ) -> ServiceResult<ReleaseReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let (delay_ms, failed) = (call.delay_ms, call.failed);
         let command =
             Command::Release { queue, receipts: numbers(&call.receipts), delay_ms, failed };
@@ -229,7 +229,7 @@ impl QueueService {
     ) -> ServiceResult<SettleReply> {
         let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
         let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         if call.settlements.iter().any(|it| it.action() != SettleAction::SetLease) {
             self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
         }

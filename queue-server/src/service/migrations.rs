@@ -41,7 +41,7 @@ impl QueueService {
         Ok(CancelMigrationReply {})
     }
 
-    /// The latest migration of a queue, from all groups.
+    /// Queries all groups and returns the latest migration of the queue.
     pub(super) async fn get_migration(
         &self,
         call: GetMigrationRequest,

@@ -1,15 +1,19 @@
 //! The queue service: the operations that all protocols of a node share.
 //!
 //! ```text
-//!  api/grpc ────┐                          ┌─> directory (a copy on every node): group of a queue or topic
-//!  api/cmq_* ───┼─> QueueService::call ────┤
-//!  api/console ─┘   audit log, permission  └─> leader of the group ─┬─ this node: waiters, propose, read
-//!                                                                   └─ another one: the request, forwarded
+//!  api/grpc ────┐                         ┌─> local copy of the directory: name -> group
+//!  api/sqs ─────┼─> QueueService::call ───┤
+//!  api/cmq_* ───┤   audit log, permission └─> group's leader ─┬─ this node: wait, propose, read
+//!  api/console ─┘                                             └─ another node: forward
 //! ```
 //!
 //! Requests and replies are the messages of `proto::queue::v1` and `proto::admin::v1`. A request
 //! for a queue or a topic runs at the leader of its group. The leader's reply or refusal reaches
 //! the caller unchanged.
+//!
+//! A method with the suffix `_in` runs *in* one group, on that group's leader: `send` runs on any
+//! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
+//! `forwarding.rs` maps each request to its `_in` method.
 //!
 //! To add a protocol, add a folder in `api/`. It creates a [`Caller`] with its name
 //! ([`Caller::with_protocol`]), counts the call against the caller's rate limit, translates the
@@ -70,7 +74,7 @@ pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult};
 pub(crate) use self::forwarding::ForwardedCalls;
 #[cfg(test)]
 pub(crate) use self::key_ring::pair;
-pub(crate) use self::key_ring::{KeyRing, LOCAL_KEY, read_operator};
+pub(crate) use self::key_ring::{KeyRing, LOCAL_KEY, read_operator_key};
 pub(crate) use self::name_matching::choose_spelling;
 pub(crate) use self::operations::ServiceOperation;
 pub(crate) use self::permissions::RequiredPermission;

@@ -145,7 +145,7 @@ impl QueueService {
         result
     }
 
-    /// Refuses: `QueueNotFound`. Any permission on the queue is sufficient.
+    /// Checks no permission. Refuses: `QueueNotFound`.
     pub(crate) async fn check_queue_exists(&self, queue: &str) -> ServiceResult<()> {
         self.queue_attributes(queue).await.map(drop)
     }

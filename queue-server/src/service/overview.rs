@@ -32,7 +32,7 @@ fn line(age_ms: u64, blocked: &BlockedMessages) -> String {
         None => format!("queue {name}"),
     };
     let minutes = age_ms / 60_000;
-    format!("{source}: {waiting} messages wait for queue {target} since {minutes} min: {reason}")
+    format!("{source}: {waiting} messages wait for queue {target} ({minutes} min so far): {reason}")
 }
 
 /// The queues of a group, from this node's replica; none if it cannot be read.

@@ -19,7 +19,7 @@ mod tests {
     use super::all;
 
     #[test]
-    fn a_list_is_gathered_to_its_end_and_no_further() {
+    fn all_pages_are_read_and_an_empty_page_ends_the_list() {
         let list: Vec<usize> = (0..10).collect();
         for page in [1, 3, 10, 50] {
             let next = |offset: usize| {

@@ -161,7 +161,7 @@ impl QueueService {
         Ok((items, Bytes::new()))
     }
 
-    /// Refuses: `PartitionsOutOfRange`, and what [`Self::partition`] refuses.
+    /// Refuses: `PartitionsOutOfRange`, and the refusals of [`Self::partition`].
     pub(super) async fn scale_queue(
         &self,
         call: ScaleQueueRequest,
@@ -173,8 +173,8 @@ impl QueueService {
     /// Grows a queue to the given number of partitions; it never shrinks. Returns the Raft group of
     /// each partition.
     ///
-    /// Refuses: `NameInvalid`, `QueueNotFound`, `PartitionsUnusable`, and what creating a queue
-    /// refuses.
+    /// Refuses: `NameInvalid`, `QueueNotFound`, `PartitionsUnusable`, and the refusals of
+    /// `CreateQueue`.
     pub(super) async fn partition(&self, queue: &str, partitions: u32) -> ServiceResult<Vec<u32>> {
         if split_partition_name(queue).1.is_some() {
             return Err(Refusal::NameInvalid.into());
@@ -257,7 +257,7 @@ impl QueueService {
 
     /// Resets the partition count in the directory if it is left over from an interrupted deletion
     /// of a queue with this name.
-    pub(super) async fn forget_leftover_partitions(&self, queue: &str) -> ServiceResult<()> {
+    pub(super) async fn reset_stale_partition_count(&self, queue: &str) -> ServiceResult<()> {
         if self.partitions(queue)? == 1 {
             return Ok(());
         }

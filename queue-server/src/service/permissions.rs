@@ -4,7 +4,7 @@
 //! |---|---|
 //! | send | send, publish, commit and roll back half messages |
 //! | receive | receive, and settle what was received |
-//! | manage | everything else; what concerns all queues, keys or nodes is managed under the name "" |
+//! | manage | everything else; requests about all queues, keys or nodes need it on the name "" |
 //!
 //! A request that routes messages to another queue (dead letters, a subscription, a redrive) needs
 //! the permission to send there, too.
@@ -45,7 +45,7 @@ impl<'a> RequiredPermission<'a> {
         Self::All(vec![(permission, name)])
     }
 
-    /// The permission to manage `name`, and to send to each target; an empty target is none.
+    /// The permission to manage `name`, and to send to each target. Empty targets are ignored.
     fn manage<const N: usize>(name: &'a str, targets: Option<[&'a str; N]>) -> Self {
         let targets = targets.into_iter().flatten().filter(|target| !target.is_empty());
         Self::All([(Manage, name)].into_iter().chain(targets.map(|to| (Send, to))).collect())

@@ -58,7 +58,7 @@ impl QueueService {
         if partitions > 1 {
             self.partition(&queue, partitions).await.map_err(ServiceError::after_change)?;
         } else {
-            self.forget_leftover_partitions(&queue).await.map_err(ServiceError::after_change)?;
+            self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
         }
         Ok(created)
     }
@@ -155,7 +155,7 @@ impl QueueService {
     }
 
     /// The attributes of a queue as its leader has applied them. Unlike `GetQueue` this needs no
-    /// round of Raft and reads no rows, so it may precede every send. It checks no permission.
+    /// quorum round trip and reads no rows, so it may precede every send. It checks no permission.
     ///
     /// Refuses: `QueueNotFound`.
     pub(crate) async fn queue_attributes(&self, queue: &str) -> ServiceResult<QueueAttributes> {
@@ -167,7 +167,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         GetAttributesRequest { queue: name }: GetAttributesRequest,
     ) -> ServiceResult<QueueAttributes> {
-        let (queue, request) = self.queue_in(group, &name, None).await?;
+        let (queue, request) = self.resolve_ids(group, &name, None).await?;
         match group.with_machine(|machine| machine.attributes(queue).cloned())? {
             Some(attributes) => Ok(wire_attributes(&attributes)),
             None => Err(self.queue_missing(group, &name, request).await),
@@ -215,7 +215,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: PurgeQueueRequest,
     ) -> ServiceResult<PurgeQueueReply> {
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         match propose(group, request, &Command::Purge { queue }).await?.reply {
             Reply::Purged { messages } => Ok(PurgeQueueReply { purged: messages }),
             other => Err(other.into()),

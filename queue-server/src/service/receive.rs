@@ -1,7 +1,7 @@
 //! Receive: messages under leases, with a long poll.
 //!
-//! The leader of the queue's group waits, because it applies every message first. A receive that
-//! would find nothing is not proposed.
+//! A long poll waits at the leader of the queue's group, because the leader sees new messages
+//! first. A receive that would find nothing is not proposed.
 
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -124,6 +124,7 @@ struct QueueSource<'a> {
     group: &'a Group<QueueMachine>,
     queue: QueueId,
     request: RequestId,
+    /// An invalid receive is proposed at once, so that the state machine refuses it.
     is_valid: bool,
 }
 
@@ -169,17 +170,17 @@ impl QueueService {
         call: ReceiveRequest,
         partitions: u32,
     ) -> ServiceResult<ReceiveReply> {
-        let from = |partition| ReceiveRequest {
+        let request_for = |partition| ReceiveRequest {
             queue: partition_address(&call.queue, partition),
             ..call.clone()
         };
         if let Some(request) = call.request.filter(|request| request.session != 0) {
             let partition = self.partition_of(&call.queue, request, partitions).await;
-            return self.at_leader(from(partition)).await;
+            return self.at_leader(request_for(partition)).await;
         }
         if !(1..=MAX_MESSAGES_PER_CALL).contains(&(call.max_messages as usize)) {
             // The state machine refuses it.
-            return self.at_leader(from(0)).await;
+            return self.at_leader(request_for(0)).await;
         }
         let wait_ms = match call.wait_ms {
             Some(wait_ms) if wait_ms > MAX_WAIT_MS => {
@@ -189,25 +190,26 @@ impl QueueService {
             None => self.queue_attributes(&call.queue).await?.poll_wait_s.unwrap_or(0) * 1_000,
         };
         let until = Instant::now() + Duration::from_millis(wait_ms.into());
-        let now = |partition| ReceiveRequest { wait_ms: Some(0), ..from(partition) };
+        let without_wait =
+            |partition| ReceiveRequest { wait_ms: Some(0), ..request_for(partition) };
         if let Some(partition) = self.partition_of_repeat(&call, partitions).await? {
-            return self.at_leader(now(partition)).await;
+            return self.at_leader(without_wait(partition)).await;
         }
-        let mut turn = self.next_partition();
-        while let Some(partition) = self.ready_partition(&call.queue, turn, until).await? {
-            let reply = self.at_leader(now(partition)).await?;
+        let mut start = self.next_partition();
+        while let Some(partition) = self.ready_partition(&call.queue, start, until).await? {
+            let reply = self.at_leader(without_wait(partition)).await?;
             if !reply.messages.is_empty() {
                 return Ok(reply);
             }
             if Instant::now() >= until {
                 break;
             }
-            turn = partition + 1;
+            start = partition + 1;
             sleep(REPLICA_LAG_PAUSE).await;
         }
         // The local replicas may lack messages that were committed before this call.
-        for partition in round_robin(partitions, turn) {
-            let reply = self.at_leader(now(partition)).await?;
+        for partition in round_robin(partitions, start) {
+            let reply = self.at_leader(without_wait(partition)).await?;
             if !reply.messages.is_empty() {
                 return Ok(reply);
             }
@@ -239,7 +241,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         FindReceiveRequest { queue, key }: FindReceiveRequest,
     ) -> ServiceResult<bool> {
-        let (queue, _) = self.queue_in(group, &queue, None).await?;
+        let (queue, _) = self.resolve_ids(group, &queue, None).await?;
         is_repeated_receive(group, queue, &key).await
     }
 
@@ -247,16 +249,16 @@ impl QueueService {
     /// ids rotate over the partitions in their group.
     async fn partition_of(&self, queue: &str, request: wire::RequestId, partitions: u32) -> u32 {
         let group = GroupId(request.group);
-        let former = request_id(Some(request), group)
+        let cached = request_id(Some(request), group)
             .ok()
             .and_then(|id| self.node().group(group)?.cached_reply(id));
-        if let Some(Reply::Received { deliveries }) = former
+        if let Some(Reply::Received { deliveries }) = cached
             && let Some(first) = deliveries.first()
         {
             return partition_of_receipt(first.receipt.0, partitions);
         }
-        let turn = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
-        self.partition_where(queue, turn, |group| group.id().0 == request.group).await.unwrap_or(0)
+        let start = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
+        self.partition_where(queue, start, |group| group.id().0 == request.group).await.unwrap_or(0)
     }
 
     /// The first partition, starting at `first`, in a group that satisfies the predicate.
@@ -276,8 +278,8 @@ impl QueueService {
         None
     }
 
-    /// Runs in a task of its own: a waiter must be polled, and the caller's task may be busy
-    /// with other calls.
+    /// Spawns a task for the receive: its waiter must be polled promptly, and the caller's task may
+    /// be busy with other calls.
     pub(super) async fn receive_in(
         &self,
         group: &Group<QueueMachine>,
@@ -310,7 +312,7 @@ impl QueueService {
         if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
-        let (queue, request) = self.queue_in(group, &call.queue, call.request).await?;
+        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
         let count_request =
             |request| self.node().request_counters().count(group.id(), queue.0, request);
@@ -377,7 +379,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         ReturnMessagesRequest { queue, receipts }: ReturnMessagesRequest,
     ) -> ServiceResult<()> {
-        let (queue, _) = self.queue_in(group, &queue, None).await?;
+        let (queue, _) = self.resolve_ids(group, &queue, None).await?;
         return_messages(group, queue, receipts.into_iter().map(DeliveryNumber)).await
     }
 }
@@ -426,7 +428,7 @@ fn messages_to_lease(
 }
 
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
-/// Errors: `Unknown`, because the leases exist.
+/// Errors: always `Unknown`, because the messages are already leased.
 async fn read_messages(
     group: &Group<QueueMachine>,
     queue: QueueId,

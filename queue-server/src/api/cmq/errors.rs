@@ -2,7 +2,7 @@
 //!
 //! Applications compare `code` and `message` literally, so each text is written once, as Tencent
 //! prints it, misspellings included. Source: CMQ documentation 406/5903; the module code of 4460 is
-//! printed nowhere, see `docs/decisions/cmq-protocol.md`.
+//! undocumented, see `docs/decisions/cmq-protocol.md`.
 //!
 //! Invariant: code 6000 means that the outcome is unknown. With any other code nothing was applied.
 
@@ -57,8 +57,8 @@ impl From<CmqCode> for CmqError {
 }
 
 impl CmqError {
-    pub(crate) fn unless(is_valid: bool, error: impl Into<Self>) -> CmqResult<()> {
-        if is_valid { Ok(()) } else { Err(error.into()) }
+    pub(crate) fn ensure(condition: bool, error: impl Into<Self>) -> CmqResult<()> {
+        if condition { Ok(()) } else { Err(error.into()) }
     }
 
     /// The text as clients get it: `(module)text`.

@@ -111,7 +111,7 @@ impl Cmq {
 
     /// Errors: `QUEUE_MISSING`.
     pub(crate) async fn check_exists(&self, queue: &str) -> CmqResult<()> {
-        check_whole_queue(queue)?;
+        check_queue_name(queue)?;
         let found = timeout(RESPONSE_TIMEOUT, self.service.check_queue_exists(queue)).await;
         let found = found.map_err(|_| codes::UNKNOWN)?;
         found.map_err(|error| error_of(&error, NameKind::Queue))
@@ -132,7 +132,7 @@ impl Cmq {
         idempotency_key: &str,
     ) -> CmqResult<Vec<u64>> {
         let OutgoingMessages { queue, bodies, delay_s, is_half } = messages;
-        check_queue(&queue)?;
+        check_queue_or_partition(&queue)?;
         let message = |body| NewMessage {
             body,
             delay_ms: (delay_s > 0).then(|| u64::from(delay_s) * 1_000),
@@ -153,7 +153,7 @@ impl Cmq {
         Poll { queue, count, wait_s, lease_s }: Poll,
         client: Connected,
     ) -> CmqResult<Vec<Message>> {
-        check_queue(&queue)?;
+        check_queue_or_partition(&queue)?;
         let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
         let call = ReceiveRequest {
             queue,
@@ -177,14 +177,14 @@ impl Cmq {
         }
     }
 
-    /// Returns a result for each handle.
+    /// Returns an error for each handle; `None`: the message was deleted.
     pub(crate) async fn delete(
         &self,
         caller: &Caller,
         queue: &str,
         handles: &[u64],
     ) -> CmqResult<Vec<Option<CmqError>>> {
-        check_queue(queue)?;
+        check_queue_or_partition(queue)?;
         let call =
             AckRequest { request: None, queue: queue.to_owned(), receipts: handles.to_vec() };
         let results = self.call(caller, NameKind::Queue, call).await?.results;
@@ -216,7 +216,7 @@ impl Cmq {
         queue: &str,
         decisions: &[(u64, bool)],
     ) -> CmqResult<Vec<Option<CmqError>>> {
-        check_whole_queue(queue)?;
+        check_queue_name(queue)?;
         let mut results = vec![None; decisions.len()];
         let mut is_changed = false;
         for commit in [true, false] {
@@ -296,20 +296,19 @@ fn is_not_transactional(error: &ServiceError) -> bool {
     *error == Refusal::NotTransactional.into()
 }
 
-/// The name of a queue, or the address of a partition.
-fn check_queue(name: &str) -> CmqResult<()> {
-    CmqError::unless(is_queue_name(split_partition_name(name).0), codes::QUEUE_NAME)
+fn check_queue_or_partition(name: &str) -> CmqResult<()> {
+    CmqError::ensure(is_queue_name(split_partition_name(name).0), codes::QUEUE_NAME)
 }
 
-pub(crate) fn check_whole_queue(name: &str) -> CmqResult<()> {
-    CmqError::unless(is_queue_name(name), codes::QUEUE_NAME)
+pub(crate) fn check_queue_name(name: &str) -> CmqResult<()> {
+    CmqError::ensure(is_queue_name(name), codes::QUEUE_NAME)
 }
 
 /// Whether CMQ may create something with this name: at most 64 letters, digits, `-` and `_`, a
 /// letter first. Existing queues and topics with other names can still be used.
 ///
 /// Source: CMQ documentation 406/5832 (letters, digits, `-`). Tencent's Go SDK also accepts `_`.
-pub(crate) fn is_new_name(name: &str) -> bool {
+pub(crate) fn is_valid_new_name(name: &str) -> bool {
     let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
     starts_with_letter && name.len() <= MAX_NAME_CHARS && !name.contains('.') && is_queue_name(name)
 }

@@ -16,12 +16,12 @@ use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation, c
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Action {
     pub(super) name: &'static str,
-    /// Whether running it twice would change something twice.
+    /// Whether it changes state, so that a replayed request must not run again.
     pub(super) is_change: bool,
     /// `None`: any permission.
     permission: Option<Permission>,
     /// The parameter that names the resource to authorize; empty: all resources.
-    pub(super) on: &'static str,
+    pub(super) resource_param: &'static str,
 }
 
 /// A call of an action by an authorized caller.
@@ -42,7 +42,7 @@ macro_rules! actions {
             name: stringify!($name),
             is_change: is_change!($kind),
             permission: permission!($permission),
-            on: $on,
+            resource_param: $on,
         }),*];
 
         impl ActionCall<'_> {
@@ -139,14 +139,14 @@ impl Action {
         idempotency_key: &str,
         client: Connected,
     ) -> CmqResult<Fields> {
-        for name in [self.on].into_iter().chain(self.target()) {
+        for name in [self.resource_param].into_iter().chain(self.target()) {
             let kind = if name == "topicName" { NameKind::Topic } else { NameKind::Queue };
             if let Some(value) = value_mut(&mut pairs, name) {
                 *value = cmq.exact_name(kind, value).await?;
             }
         }
         self.authorize(caller, &Params::new(&pairs))?;
-        if self.on == "topicName" && self.permission == Some(Permission::Manage) {
+        if self.resource_param == "topicName" && self.permission == Some(Permission::Manage) {
             match_subscription(cmq, caller, &mut pairs).await?;
         }
         ActionCall { params: Params::new(&pairs), cmq, caller, idempotency_key, client }
@@ -157,11 +157,15 @@ impl Action {
     /// Checks the permission before the other parameters are read. The TCP SDK requests a route
     /// before it sends and before it receives, so any permission is enough for that.
     pub(super) fn authorize(self, caller: &Caller, params: &Params<'_>) -> CmqResult<()> {
-        let on = if self.on.is_empty() { "" } else { params.required(self.on)? };
+        let resource = if self.resource_param.is_empty() {
+            ""
+        } else {
+            params.required(self.resource_param)?
+        };
         let required = match self.permission {
-            None => RequiredPermission::AnyOn(on),
+            None => RequiredPermission::AnyOn(resource),
             Some(permission) => {
-                let mut needed = vec![(permission, on)];
+                let mut needed = vec![(permission, resource)];
                 // A target queue needs the send permission; a URL needs none.
                 let target = self.target().and_then(|name| params.text(name));
                 let target = target.filter(|target| !target.contains("://"));
@@ -172,8 +176,8 @@ impl Action {
         caller.authorize(&required).map_err(|error| {
             if self.permission == Some(Permission::Manage) && self.is_change {
                 let subject = match params.text("subscriptionName") {
-                    Some(subscription) => format!("{subscription} of {on}"),
-                    None => on.to_owned(),
+                    Some(subscription) => format!("{subscription} of {resource}"),
+                    None => resource.to_owned(),
                 };
                 let audit = AuditEntry::new(caller.name(), self.name, subject);
                 audit.finish::<()>(&Err(error.clone()), None);
@@ -205,7 +209,8 @@ async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter])
     let limit = u32::try_from(MAX_SUBSCRIPTIONS_PER_TOPIC).unwrap_or(u32::MAX);
     let call =
         ListSubscriptionsRequest { topic, search: name.clone(), after: String::new(), limit };
-    // The action reports a missing topic, after the errors of its parameters.
+    // Errors are ignored here: the action reports a missing topic after it has validated its
+    // parameters.
     if let Ok(found) = cmq.call(caller, NameKind::Topic, call).await {
         let names = found.subscriptions.into_iter().map(|found| found.name).collect();
         *name = choose_spelling(name, names).map_err(|error| error_of(&error, NameKind::Topic))?;

@@ -23,13 +23,13 @@ pub(super) fn parse(query: &[u8], body: &[u8]) -> CmqResult<Vec<Parameter>> {
         let at = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
         let (name, value) = part.split_at(at);
         let name = decode(name).ok_or_else(|| codes::UNREADABLE.about("request"))?;
-        CmqError::unless(name.len() <= MAX_PARAM_NAME_BYTES, codes::UNREADABLE.about("request"))?;
+        CmqError::ensure(name.len() <= MAX_PARAM_NAME_BYTES, codes::UNREADABLE.about("request"))?;
         let value = decode(value.strip_prefix(b"=").unwrap_or(value))
             .ok_or_else(|| codes::UNREADABLE.about(&name))?;
         bytes = bytes.saturating_add(name.len()).saturating_add(value.len());
-        CmqError::unless(bytes <= MAX_REQUEST_BYTES, codes::UNREADABLE.about(&name))?;
+        CmqError::ensure(bytes <= MAX_REQUEST_BYTES, codes::UNREADABLE.about(&name))?;
         pairs.push((name, value));
-        CmqError::unless(pairs.len() <= MAX_PARAMS, codes::UNREADABLE.about("request"))?;
+        CmqError::ensure(pairs.len() <= MAX_PARAMS, codes::UNREADABLE.about("request"))?;
     }
     let mut names = BTreeSet::new();
     match pairs.iter().find(|(name, _)| !names.insert(name.as_str())) {

@@ -11,7 +11,7 @@ use super::actions::ActionCall;
 use super::responses::{self, Fields};
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
-    OutgoingMessages, Poll, QUERY_INTERVAL_S, check_whole_queue, codes,
+    OutgoingMessages, Poll, QUERY_INTERVAL_S, check_queue_name, codes,
 };
 
 impl ActionCall<'_> {
@@ -30,8 +30,8 @@ impl ActionCall<'_> {
 
     async fn send(&self, queue: &str, bodies: &[&str]) -> CmqResult<Vec<u64>> {
         let is_half = self.params.flag("transaction")?.unwrap_or(false);
-        // The queue's policy schedules the transaction checks.
-        self.params.small("firstQueryInterval", &QUERY_INTERVAL_S)?;
+        // Validated but unused: the queue's policy schedules the transaction checks.
+        self.params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
         let bodies = checked_bodies(bodies)?;
         let delay = u64::try_from(self.params.signed("delaySeconds")?.unwrap_or(0));
         let delay = delay.ok().filter(|delay| *delay <= MAX_DELAY_S);
@@ -50,7 +50,7 @@ impl ActionCall<'_> {
         let count = count.ok_or_else(|| codes::MISSING_PARAMETER.about("numOfMsg"))?;
         let poll = self.poll(usize::try_from(count).unwrap_or(1))?;
         let received = self.cmq.receive(self.caller, poll, self.client.clone()).await?;
-        CmqError::unless(!received.is_empty(), codes::NO_MESSAGE)?;
+        CmqError::ensure(!received.is_empty(), codes::NO_MESSAGE)?;
         Ok(responses::messages(&received))
     }
 
@@ -94,13 +94,13 @@ impl ActionCall<'_> {
     pub(super) async fn query_transaction(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?.to_owned();
         let checks = self.cmq.transaction_checks(self.caller, &[queue]).await?;
-        CmqError::unless(!checks.is_empty(), codes::NO_MESSAGE)?;
+        CmqError::ensure(!checks.is_empty(), codes::NO_MESSAGE)?;
         Ok(responses::transaction_checks(&checks))
     }
 
     pub(super) async fn describe_message_trace(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
-        check_whole_queue(queue)?;
+        check_queue_name(queue)?;
         let id = message_id(self.params.required("msgId")?)?;
         let explain = ExplainRequest { queue: queue.to_owned(), id };
         Ok(responses::trace(&self.call(NameKind::Queue, explain).await?.events))
@@ -109,14 +109,15 @@ impl ActionCall<'_> {
 
 /// Errors: a body is empty, or they are too large together.
 pub(super) fn checked_bodies(bodies: &[&str]) -> CmqResult<Vec<Bytes>> {
-    CmqError::unless(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
+    CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
     let bytes: usize = bodies.iter().map(|body| body.len()).sum();
     let too_large = if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES };
-    CmqError::unless(bytes <= MAX_BATCH_BYTES, too_large)?;
+    CmqError::ensure(bytes <= MAX_BATCH_BYTES, too_large)?;
     Ok(bodies.iter().map(|body| Bytes::copy_from_slice(body.as_bytes())).collect())
 }
 
-/// The items that failed, if any, with the code for some of them or for all.
+/// Lists the items that failed, if any. The code of the batch is `all` if every item failed,
+/// otherwise `some`.
 fn batch_outcome(
     key: &str,
     ids: &[u64],

@@ -42,7 +42,7 @@ use self::params::Params;
 use self::replay_cache::{MAX_CLOCK_SKEW_S, Replay, ReplayCache, RequestKey};
 use self::responses::Fields;
 use self::signature::Signed;
-pub(crate) use self::signature::is_mac;
+pub(crate) use self::signature::is_valid_hmac;
 use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
 use super::limits::{
@@ -90,7 +90,7 @@ impl CmqHttp {
 
     /// Errors, in this order: method, form, action, size, key, signature, time.
     fn authenticate(&self, parts: &Parts, body: &[u8]) -> CmqResult<SignedCall> {
-        CmqError::unless(
+        CmqError::ensure(
             matches!(parts.method, Method::GET | Method::POST),
             codes::METHOD.about(parts.method.as_str()),
         )?;
@@ -106,7 +106,7 @@ impl CmqHttp {
         }
         let id = params.required("SecretId")?;
         params.required("Signature")?;
-        CmqError::unless(id.starts_with("AKID"), codes::SECRET_ID)?;
+        CmqError::ensure(id.starts_with("AKID"), codes::SECRET_ID)?;
         let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let signed =
             Signed { method: parts.method.as_str(), host, path: parts.uri.path(), pairs: &pairs };
@@ -180,7 +180,7 @@ fn check_time(timestamp_s: u64) -> CmqResult<()> {
     let cause = format!(
         "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCK_SKEW_S} s"
     );
-    CmqError::unless(
+    CmqError::ensure(
         now_s.abs_diff(timestamp_s) <= MAX_CLOCK_SKEW_S,
         codes::SIGNATURE.because(&cause),
     )

@@ -45,8 +45,12 @@ impl<'a> Params<'a> {
         fitting.map(Some).ok_or_else(|| codes::OUT_OF_RANGE.about(name))
     }
 
-    /// As [`Self::number`], in 32 bits.
-    pub(super) fn small(&self, name: &str, range: &RangeInclusive<u64>) -> CmqResult<Option<u32>> {
+    /// As [`Self::number`]; a value above `u32::MAX` is out of range.
+    pub(super) fn number_u32(
+        &self,
+        name: &str,
+        range: &RangeInclusive<u64>,
+    ) -> CmqResult<Option<u32>> {
         let number = self.number(name, range)?;
         number
             .map(|number| u32::try_from(number).map_err(|_| codes::OUT_OF_RANGE.about(name)))
@@ -58,7 +62,7 @@ impl<'a> Params<'a> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let text = text.trim();
         let digits = text.strip_prefix('-').unwrap_or(text);
-        CmqError::unless(
+        CmqError::ensure(
             !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()),
             codes::WRONG_TYPE.about(name),
         )?;
@@ -89,18 +93,18 @@ impl<'a> Params<'a> {
                 subscript.parse::<u32>().ok().filter(|_| is_plain && !subscript.starts_with('+'));
             elements.insert(number.ok_or_else(|| codes::KEY_FORMAT.about(key))?, *value);
         }
-        CmqError::unless(elements.len() <= MAX_BATCH, codes::BATCH_SIZE.about(name))?;
+        CmqError::ensure(elements.len() <= MAX_BATCH, codes::BATCH_SIZE.about(name))?;
         let first = elements.keys().next().copied().unwrap_or(0);
         let is_consecutive =
             first <= 1 && (first..).zip(elements.keys()).all(|(wanted, found)| wanted == *found);
-        CmqError::unless(is_consecutive, codes::NOT_CONSECUTIVE.about(name))?;
+        CmqError::ensure(is_consecutive, codes::NOT_CONSECUTIVE.about(name))?;
         Ok(elements.into_values().collect())
     }
 
-    /// As [`Self::list`], at least one. Errors: none is given.
+    /// As [`Self::list`], but an empty list is an error.
     pub(super) fn required_list(&self, name: &str) -> CmqResult<Vec<&'a str>> {
         let list = self.list(name)?;
-        CmqError::unless(!list.is_empty(), codes::MISSING_PARAMETER.about(name))?;
+        CmqError::ensure(!list.is_empty(), codes::MISSING_PARAMETER.about(name))?;
         Ok(list)
     }
 

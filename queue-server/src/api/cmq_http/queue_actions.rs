@@ -12,8 +12,8 @@ use super::params::PageParameters;
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
     CmqError, CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, QUERY_COUNT, QUERY_INTERVAL_S,
-    RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S, check_whole_queue, codes,
-    is_new_name,
+    RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S, check_queue_name, codes,
+    is_valid_new_name,
 };
 
 /// The latest Unix time to which a queue can be rewound.
@@ -28,13 +28,13 @@ const SERVICE_PAGE_SIZE: u32 = 1_000;
 impl ActionCall<'_> {
     fn queue(&self) -> CmqResult<String> {
         let queue = self.params.required("queueName")?;
-        check_whole_queue(queue)?;
+        check_queue_name(queue)?;
         Ok(queue.to_owned())
     }
 
     pub(super) async fn create_queue(&self) -> CmqResult<Fields> {
         let (queue, attributes) = (self.params.required("queueName")?, self.attributes()?);
-        CmqError::unless(is_new_name(queue), codes::QUEUE_NAME)?;
+        CmqError::ensure(is_valid_new_name(queue), codes::QUEUE_NAME)?;
         let call = CreateQueueRequest {
             queue: queue.to_owned(),
             attributes: Some(attributes),
@@ -70,7 +70,7 @@ impl ActionCall<'_> {
     /// Responds with the new attributes.
     pub(super) async fn set_queue_attributes(&self) -> CmqResult<Fields> {
         let (queue, attributes) = (self.params.required("queueName")?, self.attributes()?);
-        check_whole_queue(queue)?;
+        check_queue_name(queue)?;
         self.set_attributes(queue, attributes).await?;
         let call = GetQueueRequest { queue: queue.to_owned() };
         // The change is already applied, so a failure here is reported as an unknown outcome.
@@ -99,7 +99,7 @@ impl ActionCall<'_> {
         let from_s = self.params.number("startConsumeTime", &(0..=MAX_REWIND_TIMESTAMP_S))?;
         let to_ms =
             from_s.ok_or_else(|| codes::MISSING_PARAMETER.about("startConsumeTime"))? * 1_000;
-        check_whole_queue(queue)?;
+        check_queue_name(queue)?;
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
         self.call(NameKind::Queue, call).await.map(|_| Fields::new())
     }
@@ -144,11 +144,11 @@ impl ActionCall<'_> {
         let params = &self.params;
         Ok(QueueAttributes {
             max_messages: params.number("maxMsgHeapNum", &HEAP_MESSAGES)?,
-            poll_wait_s: params.small("pollingWaitSeconds", &(0..=MAX_POLL_S))?,
-            lease_s: params.small("visibilityTimeout", &VISIBILITY_S)?,
-            max_message_bytes: params.small("maxMsgSize", &MESSAGE_BYTES)?,
-            retention_s: params.small("msgRetentionSeconds", &RETENTION_S)?,
-            rewind_s: params.small("rewindSeconds", &REWIND_S)?,
+            poll_wait_s: params.number_u32("pollingWaitSeconds", &(0..=MAX_POLL_S))?,
+            lease_s: params.number_u32("visibilityTimeout", &VISIBILITY_S)?,
+            max_message_bytes: params.number_u32("maxMsgSize", &MESSAGE_BYTES)?,
+            retention_s: params.number_u32("msgRetentionSeconds", &RETENTION_S)?,
+            rewind_s: params.number_u32("rewindSeconds", &REWIND_S)?,
             dead_letter: self.dead_letter()?,
             transaction: self.transaction()?,
             trace: params.flag("trace")?,
@@ -163,7 +163,7 @@ impl ActionCall<'_> {
             let has_no_policy_parameters = ["policy", "maxReceiveCount", "maxTimeToLive"]
                 .iter()
                 .all(|name| params.text(name).is_none());
-            CmqError::unless(
+            CmqError::ensure(
                 has_no_policy_parameters,
                 codes::MISSING_PARAMETER.about("deadLetterQueueName"),
             )?;
@@ -174,7 +174,7 @@ impl ActionCall<'_> {
             _ => (DeadLetterCount::Age, "maxTimeToLive", TIME_TO_LIVE_S),
         };
         let max_times =
-            params.small(name, &range)?.ok_or_else(|| codes::MISSING_PARAMETER.about(name))?;
+            params.number_u32(name, &range)?.ok_or_else(|| codes::MISSING_PARAMETER.about(name))?;
         let (queue, count) = (queue.to_owned(), count.into());
         Ok(Some(DeadLetterPolicy { queue, count, max_times }))
     }
@@ -182,8 +182,8 @@ impl ActionCall<'_> {
     fn transaction(&self) -> CmqResult<Option<TransactionPolicy>> {
         let params = &self.params;
         let Some(is_on) = params.flag("transaction")? else { return Ok(None) };
-        let first_check_s = params.small("firstQueryInterval", &QUERY_INTERVAL_S)?;
-        let max_checks = params.small("maxQueryCount", &QUERY_COUNT)?;
+        let first_check_s = params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
+        let max_checks = params.number_u32("maxQueryCount", &QUERY_COUNT)?;
         // An interval of 0 removes the policy.
         let first_check_s = if is_on { first_check_s.unwrap_or(DEFAULT_FIRST_CHECK_S) } else { 0 };
         let max_checks = max_checks.unwrap_or(DEFAULT_MAX_CHECKS);

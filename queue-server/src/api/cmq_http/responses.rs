@@ -172,7 +172,8 @@ pub(super) fn subscription(
         RetryStrategy::Backoff => "BACKOFF_RETRY",
         RetryStrategy::ExponentialDecay | RetryStrategy::Unspecified => "EXPONENTIAL_DECAY_RETRY",
     };
-    // A queue always gets the bare body: the SDKs send JSON with every change.
+    // A queue endpoint is always shown as SIMPLIFIED, because the SDKs set the format to JSON with
+    // every update.
     let is_json = protocol == "http" && subscription.format() == ContentFormat::Json;
     let (tags, keys) = match topic.filter() {
         FilterKind::Routing => (Vec::new(), subscription.filters.clone()),

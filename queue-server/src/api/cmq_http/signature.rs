@@ -41,13 +41,13 @@ impl Signed<'_> {
         let is_sha256 = value("SignatureMethod") == Some("HmacSHA256");
         // A legacy of file uploads: the Python and PHP SDKs leave out values that begin with '@'
         // when they post.
-        let has_at =
+        let has_at_values =
             self.method == "POST" && self.pairs.iter().any(|(_, value)| value.starts_with('@'));
-        let texts = [Some(self.text(true)), has_at.then(|| self.text(false))];
+        let texts = [Some(self.text(true)), has_at_values.then(|| self.text(false))];
         let mut signer = None;
         for secret in secrets {
             for text in texts.iter().flatten() {
-                if is_mac(secret, text, &signature, is_sha256) {
+                if is_valid_hmac(secret, text, &signature, is_sha256) {
                     signer = Some(secret);
                 }
             }
@@ -55,9 +55,10 @@ impl Signed<'_> {
         Some((signature, signer?))
     }
 
-    fn text(&self, with_at: bool) -> String {
-        let is_part =
-            |(name, value): &&Parameter| name != SIGNATURE && (with_at || !value.starts_with('@'));
+    fn text(&self, includes_at_values: bool) -> String {
+        let is_part = |(name, value): &&Parameter| {
+            name != SIGNATURE && (includes_at_values || !value.starts_with('@'))
+        };
         let mut pairs: Vec<&Parameter> = self.pairs.iter().filter(is_part).collect();
         pairs.sort_by(|left, right| left.0.as_bytes().cmp(right.0.as_bytes()));
         let mut text = format!("{}{}{}?", self.method, self.host, self.path);
@@ -71,7 +72,12 @@ impl Signed<'_> {
 }
 
 /// Whether `signature` is the HMAC of `text` with `secret`: by SHA-256, or by SHA-1.
-pub(crate) fn is_mac(secret: &Secret, text: &str, signature: &[u8], is_sha256: bool) -> bool {
+pub(crate) fn is_valid_hmac(
+    secret: &Secret,
+    text: &str,
+    signature: &[u8],
+    is_sha256: bool,
+) -> bool {
     let (key, text) = (secret.expose().as_bytes(), text.as_bytes());
     // An HMAC takes keys of any length.
     if is_sha256 {

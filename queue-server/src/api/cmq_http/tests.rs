@@ -475,14 +475,18 @@ async fn a_key_pair_that_calls_too_often_is_throttled_and_its_call_not_applied()
         }
         assert_eq!(answer["code"], 0, "{answer}");
     }
-    panic!("a thousand calls in a second are too many");
+    panic!("none of a thousand calls was throttled");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_action_needs_its_permission() {
     let api = Api::start().await;
     for action in ACTIONS {
-        let on = if action.on.is_empty() { String::new() } else { format!("&{}=zebra", action.on) };
+        let on = if action.resource_param.is_empty() {
+            String::new()
+        } else {
+            format!("&{}=zebra", action.resource_param)
+        };
         let answer = api.call("AKIDsend", &format!("Action={}{on}", action.name)).await;
         let denied = json!({ "code": 4000, "message": "(10461)no cam authentication" });
         assert_eq!(answer, denied, "{}", action.name);
@@ -579,7 +583,7 @@ async fn a_signed_request_is_applied_once_and_only_within_the_clock_skew() {
         assert_eq!((&one["code"], &one), (&json!(0), &two));
         std::mem::swap(&mut api.router, &mut api.other_router);
         assert_eq!(api.send("POST", "/", &body).await, one, "at another node");
-        // The signature does not cover what begins with '@' in a POST.
+        // In a POST, the signature need not cover values that begin with '@'.
         let more = api.send("POST", "/", &format!("{body}&msgTag.1=@more")).await;
         assert_eq!((more, api.visible("q").await), (one, messages), "nonce {nonce}");
     }

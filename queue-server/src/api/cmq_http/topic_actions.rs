@@ -14,7 +14,8 @@ use super::queue_actions::select_page;
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS,
-    MAX_TAG_CHARS, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S, TopicMessages, codes, is_new_name,
+    MAX_TAG_CHARS, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S, TopicMessages, codes,
+    is_valid_new_name,
 };
 
 /// Names of one page that is read from the service.
@@ -30,7 +31,7 @@ struct Filters {
 impl ActionCall<'_> {
     fn topic(&self) -> CmqResult<String> {
         let topic = self.params.required("topicName")?;
-        CmqError::unless(is_queue_name(topic), codes::TOPIC_NAME)?;
+        CmqError::ensure(is_queue_name(topic), codes::TOPIC_NAME)?;
         Ok(topic.to_owned())
     }
 
@@ -38,14 +39,14 @@ impl ActionCall<'_> {
     fn subscription(&self) -> CmqResult<(String, String)> {
         let topic = self.topic()?;
         let name = self.params.required("subscriptionName")?;
-        CmqError::unless(is_queue_name(name), codes::SUBSCRIPTION_NAME)?;
+        CmqError::ensure(is_queue_name(name), codes::SUBSCRIPTION_NAME)?;
         Ok((topic, name.to_owned()))
     }
 
     fn topic_attributes(&self) -> CmqResult<TopicAttributes> {
         Ok(TopicAttributes {
-            max_message_bytes: self.params.small("maxMsgSize", &MESSAGE_BYTES)?,
-            retention_s: self.params.small("msgRetentionSeconds", &TOPIC_RETENTION_S)?,
+            max_message_bytes: self.params.number_u32("maxMsgSize", &MESSAGE_BYTES)?,
+            retention_s: self.params.number_u32("msgRetentionSeconds", &TOPIC_RETENTION_S)?,
             trace: self.params.flag("trace")?,
         })
     }
@@ -56,7 +57,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn create_topic(&self) -> CmqResult<Fields> {
         let topic = self.topic()?;
-        CmqError::unless(is_new_name(&topic), codes::TOPIC_NAME)?;
+        CmqError::ensure(is_valid_new_name(&topic), codes::TOPIC_NAME)?;
         let filter = match self.params.number("filterType", &(1..=2))? {
             Some(2) => FilterKind::Routing,
             _ => FilterKind::Tags,
@@ -131,7 +132,7 @@ impl ActionCall<'_> {
 
     pub(super) async fn subscribe(&self) -> CmqResult<Fields> {
         let (topic, name) = self.subscription()?;
-        CmqError::unless(is_new_name(&name), codes::SUBSCRIPTION_NAME)?;
+        CmqError::ensure(is_valid_new_name(&name), codes::SUBSCRIPTION_NAME)?;
         self.params.required("protocol")?;
         self.params.required("endpoint")?;
         let (mut subscription, filters) = (subscription(&self.params)?, filters(&self.params)?);
@@ -241,7 +242,8 @@ fn subscription(params: &Params<'_>) -> CmqResult<Subscription> {
     };
     let format = match params.text("notifyContentFormat") {
         None => ContentFormat::Unspecified,
-        // For queues, too: the documentation forbids it (10640), yet a Java SDK always sends it.
+        // Also accepted for queue endpoints: the documentation forbids it (10640), yet a Java SDK
+        // always sends it.
         Some("JSON") => ContentFormat::Json,
         Some("SIMPLIFIED") => ContentFormat::Simplified,
         Some(_) => return Err(codes::CONTENT_FORMAT.into()),
@@ -259,7 +261,7 @@ fn filters(params: &Params<'_>) -> CmqResult<Filters> {
     check_tags(&tags, codes::FILTER_TAGS, "filterTag")?;
     // The PHP SDK writes `bindindKey`.
     let binding_keys = [params.list("bindingKey")?, params.list("bindindKey")?].concat();
-    CmqError::unless(binding_keys.len() <= MAX_TAGS, codes::BINDING_KEYS)?;
+    CmqError::ensure(binding_keys.len() <= MAX_TAGS, codes::BINDING_KEYS)?;
     let binding_keys = binding_keys.into_iter().map(|key| checked_key(key, "bindingKey"));
     Ok(Filters { tags, binding_keys: binding_keys.collect::<CmqResult<Vec<String>>>()? })
 }
@@ -273,16 +275,16 @@ fn endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
     };
     match protocol.as_str() {
         "http" => {
-            CmqError::unless(!endpoint.contains(char::is_whitespace), codes::BLANK_URL)?;
+            CmqError::ensure(!endpoint.contains(char::is_whitespace), codes::BLANK_URL)?;
             let host = endpoint
                 .strip_prefix("http://")
                 .filter(|host| !host.is_empty() && !host.starts_with('/'));
             let is_valid = host.is_some() && endpoint.len() <= MAX_ENDPOINT_BYTES;
-            CmqError::unless(is_valid, codes::ENDPOINT)?;
+            CmqError::ensure(is_valid, codes::ENDPOINT)?;
             Ok(Some(Endpoint::Url(endpoint.to_owned())))
         }
         "queue" => {
-            CmqError::unless(is_queue_name(endpoint), codes::ENDPOINT)?;
+            CmqError::ensure(is_queue_name(endpoint), codes::ENDPOINT)?;
             Ok(Some(Endpoint::Queue(endpoint.to_owned())))
         }
         _ => Err(codes::PROTOCOL.into()),
@@ -294,13 +296,13 @@ fn texts(list: Vec<&str>) -> Vec<String> {
 }
 
 fn check_tags(tags: &[String], too_many: CmqCode, name: &str) -> CmqResult<()> {
-    CmqError::unless(tags.len() <= MAX_TAGS, too_many)?;
+    CmqError::ensure(tags.len() <= MAX_TAGS, too_many)?;
     let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
-    CmqError::unless(are_short, codes::OUT_OF_RANGE.about(name))
+    CmqError::ensure(are_short, codes::OUT_OF_RANGE.about(name))
 }
 
 fn checked_key(key: &str, name: &str) -> CmqResult<String> {
-    CmqError::unless(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(name))?;
-    CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
+    CmqError::ensure(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(name))?;
+    CmqError::ensure(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
     Ok(key.to_owned())
 }

@@ -132,7 +132,7 @@ impl ClientCalls {
         let count = count.ok_or_else(|| codes::OUT_OF_RANGE.about("numOfMsg"))?;
         let poll = poll(&queue, count, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
-        CmqError::unless(!received.is_empty(), codes::NO_MESSAGE)?;
+        CmqError::ensure(!received.is_empty(), codes::NO_MESSAGE)?;
         let list = received.iter().map(message).collect();
         Ok(Envelope { batch_pull_rsp: Some(wire::Messages { list }), ..reply_to(request) })
     }
@@ -150,7 +150,7 @@ impl ClientCalls {
         let queue =
             self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
-        CmqError::unless(
+        CmqError::ensure(
             (1..=MAX_BATCH).contains(&handles.len()),
             codes::BATCH_SIZE.about("receiptHandle"),
         )?;
@@ -192,14 +192,14 @@ impl ClientCalls {
     ) -> CmqResult<Envelope> {
         messages.topic = self.authorize(Permission::Send, NameKind::Topic, &messages.topic).await?;
         let TopicMessages { topic, bodies, tags, routing_key: key } = &messages;
-        CmqError::unless(is_queue_name(topic), codes::TOPIC_NAME)?;
+        CmqError::ensure(is_queue_name(topic), codes::TOPIC_NAME)?;
         check_bodies(bodies)?;
-        CmqError::unless(tags.len() <= MAX_TAGS, codes::MESSAGE_TAGS)?;
+        CmqError::ensure(tags.len() <= MAX_TAGS, codes::MESSAGE_TAGS)?;
         let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
-        CmqError::unless(are_short, codes::OUT_OF_RANGE.about("msgTag"))?;
+        CmqError::ensure(are_short, codes::OUT_OF_RANGE.about("msgTag"))?;
         let is_short = key.len() <= MAX_ROUTING_KEY_BYTES;
-        CmqError::unless(is_short, codes::OUT_OF_RANGE.about("routingKey"))?;
-        CmqError::unless(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
+        CmqError::ensure(is_short, codes::OUT_OF_RANGE.about("routingKey"))?;
+        CmqError::ensure(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
         Ok(Envelope {
             msgids: self.cmq.publish(&self.caller, messages).await?,
             ..reply_to(request)
@@ -209,12 +209,12 @@ impl ClientCalls {
     async fn confirm(&self, request: &Envelope) -> CmqResult<Envelope> {
         let confirm = request.confirm.as_ref().ok_or_else(missing)?;
         let queue = self.authorize(Permission::Send, NameKind::Queue, &confirm.queue_name).await?;
-        CmqError::unless(
+        CmqError::ensure(
             (1..=MAX_BATCH).contains(&confirm.item.len()),
             codes::BATCH_SIZE.about("item"),
         )?;
         let are_known = confirm.item.iter().all(|item| matches!(item.state, 1 | 2));
-        CmqError::unless(are_known, codes::OUT_OF_RANGE.about("state"))?;
+        CmqError::ensure(are_known, codes::OUT_OF_RANGE.about("state"))?;
         let decisions: Vec<(u64, bool)> =
             confirm.item.iter().map(|item| (item.msg_id, item.state == 1)).collect();
         let results = self.cmq.confirm(&self.caller, &queue, &decisions).await?;
@@ -240,15 +240,15 @@ fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
 fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult<bool> {
     let is_half = is_transaction == Some(1);
     let is_valid = !is_half || first_check_s.unwrap_or(0) >= 0;
-    CmqError::unless(is_valid, codes::OUT_OF_RANGE.about("firstQueryInterval"))?;
+    CmqError::ensure(is_valid, codes::OUT_OF_RANGE.about("firstQueryInterval"))?;
     Ok(is_half)
 }
 
 fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
-    CmqError::unless((1..=MAX_BATCH).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
-    CmqError::unless(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
+    CmqError::ensure((1..=MAX_BATCH).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
+    CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
     let bytes: usize = bodies.iter().map(Bytes::len).sum();
-    CmqError::unless(
+    CmqError::ensure(
         bytes <= MAX_BATCH_BYTES,
         if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES },
     )
@@ -256,7 +256,7 @@ fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
 
 fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> Poll {
     let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S));
-    // Clients send 0 if none was chosen.
+    // Clients send a lease of 0 to select the queue's default.
     Poll { queue: queue.to_owned(), count, wait_s, lease_s: lease_s.filter(|lease| *lease > 0) }
 }
 

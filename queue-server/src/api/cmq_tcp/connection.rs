@@ -198,7 +198,8 @@ impl Connection {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
                 let mut call = call(request, calls, bytes);
-                // The first poll proposes the command, in the order of the connection.
+                // The first poll proposes the command, so polling here keeps the order of the
+                // requests.
                 match (&mut call).now_or_never() {
                     Some(finished) => return self.finish_call(finished).await,
                     None => self.in_flight.push(call),

@@ -1,4 +1,4 @@
-//! The login of a connection: the client signs its own id and that of its key pair.
+//! The login of a connection: the client signs its client id followed by its key pair's id.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use proto::credentials::Credentials;
 
 use super::wire::Auth;
 use crate::api::cmq::{CmqError, CmqResult, codes};
-use crate::api::cmq_http::is_mac;
+use crate::api::cmq_http::is_valid_hmac;
 use crate::service::{Caller, KeyRing};
 
 /// Bytes of a client's id: an address and a name.
@@ -20,12 +20,12 @@ pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
         return Ok(Caller::keyless("dev").with_protocol("cmq-tcp"));
     }
     let Auth { secret_id, client_id, signature, signature_method } = auth;
-    CmqError::unless(secret_id.starts_with("AKID"), codes::SECRET_ID)?;
-    CmqError::unless(client_id.len() <= MAX_CLIENT_ID_BYTES, codes::SIGNATURE)?;
+    CmqError::ensure(secret_id.starts_with("AKID"), codes::SECRET_ID)?;
+    CmqError::ensure(client_id.len() <= MAX_CLIENT_ID_BYTES, codes::SIGNATURE)?;
     let signature = STANDARD.decode(signature).map_err(|_| codes::SIGNATURE)?;
     let (text, is_sha256) = (format!("{client_id}{secret_id}"), signature_method == "HmacSHA256");
     let credentials = keys.with_pair(secret_id, |pair, now| {
-        let signer = pair.secrets(now).find(|key| is_mac(key, &text, &signature, is_sha256));
+        let signer = pair.secrets(now).find(|key| is_valid_hmac(key, &text, &signature, is_sha256));
         signer.map(|secret| Credentials::new(secret_id, secret.expose()))
     });
     let credentials = credentials.ok_or(codes::NO_SECRET_ID)?.ok_or(codes::SIGNATURE)?;

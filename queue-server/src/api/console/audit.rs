@@ -1,5 +1,5 @@
-//! The audit: whether the replicas of every group have the same content, and whether the money adds
-//! up.
+//! The audit: whether the replicas of every group have the same content, and whether the payment
+//! app's ledger balances.
 
 use std::collections::BTreeMap;
 

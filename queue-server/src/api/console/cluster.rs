@@ -90,7 +90,7 @@ fn node(view: &NodeView) -> Value {
 fn group(views: &[NodeView], id: u32) -> Value {
     let leader = node_view::leader(views, id);
     let committed = leader.map_or(0, |(_, replica)| replica.committed_index);
-    let known = views.iter().find_map(|view| view.replica(id));
+    let any_replica = views.iter().find_map(|view| view.replica(id));
     let replica = |view: &NodeView| {
         let replica = view.replica(id)?;
         Some(json!({
@@ -106,7 +106,7 @@ fn group(views: &[NodeView], id: u32) -> Value {
     };
     json!({
         "group": id,
-        "kind": known.map_or("", |replica| kind_name(replica.kind())),
+        "kind": any_replica.map_or("", |replica| kind_name(replica.kind())),
         "leader": leader.map(|(node, _)| node.to_string()),
         "term": leader.map_or(0, |(_, replica)| replica.term),
         "committed": committed,

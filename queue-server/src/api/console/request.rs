@@ -18,7 +18,7 @@ use crate::api::http::BodyBuffers;
 use crate::config::Config;
 use crate::service::{Caller, KeyRing, QueueService, ServiceError, ServiceOperation};
 
-/// The argument by which a handler gets its request.
+/// The extractor that gives a handler its authenticated request.
 pub(super) type Authenticated = Extension<Arc<ConsoleRequest>>;
 /// The result of a handler.
 pub(super) type JsonResult = Result<Json<Value>, ConsoleError>;
@@ -30,7 +30,7 @@ pub(crate) struct Console {
     keys: Arc<KeyRing>,
     pub(super) buffers: BodyBuffers,
     pub(super) connections: Arc<NodeConnections>,
-    /// Nodes of the payment app, which audit the money.
+    /// Addresses of the payment app's nodes, for the ledger audit.
     pub(super) apps: Vec<String>,
     /// The last snapshot of the cluster.
     pub(super) snapshot: Mutex<Option<(Instant, Arc<Value>)>>,
@@ -74,7 +74,7 @@ impl Console {
 }
 
 impl ConsoleRequest {
-    /// Errors: the key pair was revoked just now.
+    /// Errors: the key pair was revoked after the access check.
     pub(super) fn new(
         console: Arc<Console>,
         credentials: Option<Credentials>,

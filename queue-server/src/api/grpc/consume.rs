@@ -22,7 +22,7 @@ use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceRefusal, ServiceResult, Undelivered,
 };
 
-/// Unused credits on one stream.
+/// Maximum unused credits on one stream. A credit allows the server to send one message.
 const MAX_CREDITS: u32 = 10_000;
 /// How long one receive waits. The key pair is checked again after each receive.
 const RECEIVE_WAIT_MS: u32 = 1_000;

@@ -67,7 +67,8 @@ async fn serve(
             request = requests.next(), if is_open && in_flight.len() <= MAX_CALLS => match request {
                 Some(Ok(request)) => {
                     let mut call = handle_call(Arc::clone(&client), request).boxed();
-                    // The first poll proposes the command: here, in the order of the stream.
+                    // The first poll proposes the command, so polling here keeps the order of the
+                    // stream.
                     match (&mut call).now_or_never() {
                         Some(reply) => {
                             if send(&mut replies, reply).await.is_err() {
@@ -96,7 +97,7 @@ async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) ->
         Err(SendFailure::Disconnected) => Err(()),
         // The leases remain; a retry under the same request id returns the messages.
         Err(SendFailure::NoRoom(reply)) => {
-            let error = ServiceError::unknown("too many responses wait for their clients");
+            let error = ServiceError::unknown("too many responses are unread");
             let outcome = Some(Outcome::Failure(failure_of(&error.into())));
             replies.send(ExchangeReply { outcome, ..reply }, 0).await.map_err(drop)
         }

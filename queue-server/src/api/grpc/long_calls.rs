@@ -45,7 +45,7 @@ impl LongCalls {
             let count = counts.entry(connection).or_default();
             if *count >= self.limit {
                 let text = format!(
-                    "{} receives and streams wait on this connection: open another one",
+                    "this connection already has {} receives and streams; open another one",
                     self.limit
                 );
                 let hint = Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() };

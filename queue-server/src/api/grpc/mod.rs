@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  connection ─> listen ─> authentication ─> services ─┬─> QueueService::call
-//!                                                      ├─> consume    messages on a stream, for credits
+//!                                                      ├─> consume    credit-based message stream
 //!                                                      └─> exchange   many calls on one stream
 //! ```
 

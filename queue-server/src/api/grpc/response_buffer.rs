@@ -63,7 +63,7 @@ pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
     let bytes = first.data_ref().map_or(0, Bytes::len);
     let counted = if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes };
     let Some(permit) = budget.hold(counted) else {
-        return unknown("too many responses wait for their clients", Hint::default()).into_http();
+        return unknown("too many responses are unread", Hint::default()).into_http();
     };
     let buffered = Buffered::new(first, permit);
     let end = (counted > 0).then(|| {

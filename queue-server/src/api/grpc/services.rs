@@ -34,7 +34,7 @@ impl GrpcServices {
     }
 }
 
-/// Implements rpcs by methods of [`QueueService`]; rpcs that need more are written out behind `=>`.
+/// Implements rpcs by methods of [`QueueService`]; rpcs with a handwritten body follow `=>`.
 macro_rules! rpcs {
     (
         $trait:ident

@@ -67,7 +67,7 @@ impl<'a> SqsBatch<'a> {
     }
 }
 
-/// Puts the results of the valid entries between the errors of the invalid ones.
+/// Returns one result per entry, in order: an invalid entry's error, or the next of `results`.
 pub(super) fn merge_results<T>(
     entries: Vec<SqsResult<T>>,
     results: impl IntoIterator<Item = SqsResult<Value>>,

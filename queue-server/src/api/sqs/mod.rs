@@ -81,7 +81,8 @@ pub(crate) struct Sqs {
     unread: Budget,
 }
 
-/// What the encoding of a response depends on. It is completed as the request is decoded.
+/// The properties of a request that determine how its response is encoded. They are filled in as
+/// the request is decoded.
 struct ResponseFormat {
     protocol: SqsProtocol,
     action: String,
@@ -310,7 +311,7 @@ async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -
     if parts.uri.path() != "/" || has_parameter(query, "SecretId") {
         return others.run(Request::from_parts(parts, body)).await;
     }
-    // Only the form shows whether this is CMQ or an unsigned query.
+    // Only the body shows whether this is CMQ or an unsigned query.
     let body = match sqs.unsigned_buffers.read(peer_ip(&parts), body).await {
         Ok(RequestBody { bytes, held, .. }) => {
             let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);

@@ -28,7 +28,8 @@ impl SqsCall<'_> {
         }
         let reason = "Must be between 1 and 500, if provided.";
         let rate = self.params.number("MaxNumberOfMessagesPerSecond", 1..=500, reason)?;
-        // A retry of the SDK finds its own task instead of an error.
+        // The id derives from the idempotency key, so an SDK's retry gets the same task instead of
+        // an error.
         let id = match self.idempotency_key {
             "" => random_uuid(),
             key => uuid_of(key),

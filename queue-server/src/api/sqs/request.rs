@@ -59,7 +59,7 @@ pub(super) fn json_tree(body: &[u8]) -> SqsResult<Map<String, Value>> {
     if body.is_empty() {
         return Ok(Map::new());
     }
-    // A parsed value takes 16 times the memory of its shortest text.
+    // Counted before parsing, because a parsed value can take 16 times the memory of its text.
     if count_json_values(body) > MAX_VALUES {
         return Err(too_many_values());
     }

@@ -59,7 +59,7 @@ impl SqsCall<'_> {
     }
 }
 
-/// A standard queue deletes a message after its visibility timeout too.
+/// A standard queue accepts a delete even after the visibility timeout has expired.
 fn delete_action(queue: &str) -> SettleAction {
     if is_fifo(queue) { SettleAction::Ack } else { SettleAction::AckLate }
 }

@@ -101,7 +101,7 @@ impl<'a> SigV4<'a> {
         let signed_s = parse_timestamp(self.timestamp).ok_or_else(|| {
             incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")
         })?;
-        // Without `x-amz-target` among them, the action of a signed request could be replaced.
+        // If `x-amz-target` were not signed, an attacker could replace the action of a request.
         let needed = [
             ("host", true),
             ("x-amz-date", !self.is_presigned),

@@ -30,7 +30,7 @@ const PAGE_SIZE: u32 = 100;
 /// The header that holds the subject of a message.
 const SUBJECT: &str = "Subject";
 const RAW: &str = "RawMessageDelivery";
-/// Key pairs control access, but Terraform parses the policy of each topic.
+/// Topic policies are not used, but Terraform expects each topic to have a valid one.
 const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[]}"#;
 
 impl SqsCall<'_> {

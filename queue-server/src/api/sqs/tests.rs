@@ -161,7 +161,7 @@ async fn invalid_calls_get_the_status_type_and_code_of_aws() {
     let api = SqsTestApi::start(keys()).await;
     api.ok("CreateQueue", json!({"QueueName": "q"})).await;
     let prefixed = |name: &str| format!("400 {name} AWS.SimpleQueueService.{name}");
-    let same = |status: u16, name: &str| format!("{status} {name} {name}");
+    let unprefixed = |status: u16, name: &str| format!("{status} {name} {name}");
     let invalid = || "400 InvalidParameterValueException InvalidParameterValue".to_owned();
     let missing = || "400 QueueDoesNotExist AWS.SimpleQueueService.NonExistentQueue".to_owned();
     let entry = |id: &str, bytes: usize| json!({"Id": id, "MessageBody": "x".repeat(bytes)});
@@ -184,22 +184,28 @@ async fn invalid_calls_get_the_status_type_and_code_of_aws() {
             ("SendMessage", json!({"MessageBody": null})),
             "400 MissingRequiredParameterException MissingParameter".to_owned(),
         ),
-        (set("Foo"), same(400, "InvalidAttributeName")),
-        (set("DelaySeconds"), same(400, "InvalidAttributeValue")),
-        (("SendMessage", json!({"MessageBody": "\u{ffff}"})), same(400, "InvalidMessageContents")),
-        (("DeleteMessage", json!({"ReceiptHandle": "x"})), same(400, "ReceiptHandleIsInvalid")),
+        (set("Foo"), unprefixed(400, "InvalidAttributeName")),
+        (set("DelaySeconds"), unprefixed(400, "InvalidAttributeValue")),
+        (
+            ("SendMessage", json!({"MessageBody": "\u{ffff}"})),
+            unprefixed(400, "InvalidMessageContents"),
+        ),
+        (
+            ("DeleteMessage", json!({"ReceiptHandle": "x"})),
+            unprefixed(400, "ReceiptHandleIsInvalid"),
+        ),
         (batch(vec![]), prefixed("EmptyBatchRequest")),
         (batch(vec![entry("a", 1); 11]), prefixed("TooManyEntriesInBatchRequest")),
         (batch(vec![entry("a", 1); 2]), prefixed("BatchEntryIdsNotDistinct")),
         (batch(vec![entry("a:", 1)]), prefixed("InvalidBatchEntryId")),
         (batch(vec![entry("a", 1 << 20), entry("b", 1)]), prefixed("BatchRequestTooLong")),
-        (("AddPermission", permission), same(403, "OverLimit")),
+        (("AddPermission", permission), unprefixed(403, "OverLimit")),
         (
             ("ListMessageMoveTasks", json!({"SourceArn": "arn:aws:sqs:r:1:other"})),
-            same(404, "ResourceNotFoundException"),
+            unprefixed(404, "ResourceNotFoundException"),
         ),
         (("Foo", json!({})), "400 UnknownOperationException InvalidAction".to_owned()),
-        (("SendMessage", json!({"MessageBody": []})), same(400, "SerializationException")),
+        (("SendMessage", json!({"MessageBody": []})), unprefixed(400, "SerializationException")),
     ];
     for ((action, mut params), expected) in table {
         if params["QueueUrl"].is_null() {
@@ -304,7 +310,7 @@ async fn a_key_over_its_rate_is_throttled() {
             return assert_eq!(response.error(), "403 RequestThrottled RequestThrottled");
         }
     }
-    panic!("two of a thousand calls come within one second");
+    panic!("none of a thousand calls was throttled");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -366,7 +372,7 @@ async fn unsigned_queries_are_separated_from_cmq_and_served_in_dev_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_for_cmq_counts_until_it_is_read_and_not_against_signed_requests() {
+async fn a_cmq_body_uses_only_the_unsigned_budget_and_releases_it_when_read() {
     let node = TestNode::start().await;
     let sqs = Arc::new(Sqs::new(node.service.clone(), Arc::new(keys()), false));
     let observed = Arc::clone(&sqs);

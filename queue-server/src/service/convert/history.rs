@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_reads_as_it_was_written_and_nothing_else_does() {
+    fn cursors_round_trip_and_invalid_ones_are_refused() {
         let cursors = [
             SearchCursor::Position(7),
             SearchCursor::Delivery(DeliveryNumber(8)),
