@@ -1,4 +1,5 @@
-//! Addresses of queues within and across groups, and why a message cannot enter a queue.
+//! Addresses of queues within and across replication groups, and why a message cannot enter a
+//! queue.
 
 use machine::{GroupId, Layout};
 
@@ -7,10 +8,10 @@ use crate::limits::{GROUP_BITS, MAX_NAME_CHARS};
 use crate::names::is_queue_name;
 use crate::refusal::Refusal;
 
-/// A queue in this group or another one.
+/// A queue in this or another replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct QueueAddress {
-    /// The group of the queue. `None`: the group in which the address is used.
+    /// The replication group of the queue. `None`: the group in which the address is used.
     pub group: Option<GroupId>,
     /// The queue's name.
     pub queue: String,

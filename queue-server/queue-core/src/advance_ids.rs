@@ -1,5 +1,5 @@
-//! Advances the ids of a copy that continues without the latest log entries: after the loss of a
-//! majority, or from a backup.
+//! Advances the id counters of a replica that has lost the latest log entries, because a majority
+//! was lost or a backup was restored.
 //!
 //! Clients may still hold ids and receipts from the lost entries. Each counter skips a fixed
 //! fraction of its remaining numbers, far more than the lost entries can have assigned. Repeated

@@ -14,13 +14,13 @@ pub struct DeliveryAttempts {
 }
 
 impl DeliveryAttempts {
-    /// One more receive at `now`.
+    /// These attempts plus one receive at `now`.
     pub(crate) fn received_at(self, now: TimestampMs) -> Self {
         let first_received = if self.received == 0 { now } else { self.first_received };
         Self { received: self.received.saturating_add(1), first_received, ..self }
     }
 
-    /// Without the last receive.
+    /// These attempts without the last receive.
     pub(crate) fn undo_receive(self) -> Self {
         match self.received.saturating_sub(1) {
             0 => Self::default(),
@@ -28,7 +28,7 @@ impl DeliveryAttempts {
         }
     }
 
-    /// One more failure.
+    /// These attempts plus one failure.
     pub(crate) const fn fail(self) -> Self {
         Self { failed: self.failed.saturating_add(1), ..self }
     }

@@ -23,7 +23,7 @@ use crate::refusal::Refusal;
 /// The attributes of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct Attributes {
-    /// Most messages in the queue: visible, leased and delayed ones together (CMQ: maxMsgHeapNum).
+    /// Maximum of visible, leased, delayed and half messages together (CMQ: maxMsgHeapNum).
     pub max_messages: u64,
     /// How long a receive waits by default. Used by the API servers. Units: seconds.
     pub polling_wait_s: u32,
@@ -41,8 +41,8 @@ pub struct Attributes {
     pub dedup_window_s: u32,
     /// Where messages go that cannot be consumed. `None`: they stay.
     pub dead_letter: Option<DeadLetterPolicy>,
-    /// How undecided half messages are checked with their producers. `None`: the queue accepts
-    /// none.
+    /// How undecided half messages are checked with their producers. `None`: the queue refuses half
+    /// messages.
     pub transaction: Option<TransactionPolicy>,
     /// Whether every event of a message is recorded.
     pub trace: bool,
@@ -52,7 +52,7 @@ pub struct Attributes {
     pub group_batches: bool,
     /// Whether a deduplication id is compared only within its message group.
     pub dedup_per_group: bool,
-    /// Texts that clients store with the queue.
+    /// Key-value pairs that clients store with the queue.
     pub metadata: Metadata,
 }
 
@@ -69,15 +69,14 @@ pub struct TransactionPolicy {
 /// When a message becomes a dead letter, and where it goes.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct DeadLetterPolicy {
-    /// The group of the dead-letter queue. `None`: the group of the queue itself.
+    /// The replication group of the dead-letter queue. `None`: the same as the source queue.
     pub group: Option<GroupId>,
     /// Name of the dead-letter queue.
     pub queue: String,
     /// What is counted.
     pub count: DeadLetterCount,
-    /// The message moves when a delivery ends and the count has reached this. Units: receives or
-    /// failures. For `Age`: seconds since the message became visible, which must be less than the
-    /// retention.
+    /// The number of receives or failures at which a message becomes a dead letter; it moves when
+    /// its delivery ends. For `Age` it is the age in seconds, and must be less than the retention.
     pub limit: u32,
 }
 
@@ -86,7 +85,7 @@ pub struct DeadLetterPolicy {
 pub enum DeadLetterCount {
     /// Receives (CMQ's policy 0).
     Received = 0,
-    /// Releases as failed, and expired leases.
+    /// Failed deliveries: the consumer released the message as failed, or its lease expired.
     Failed = 1,
     /// Seconds since the message became visible (CMQ's policy 1). A leased message moves when its
     /// lease ends.
@@ -126,7 +125,8 @@ pub struct AttributeChanges {
     pub dedup_per_group: Option<bool>,
     /// Keys of [`Attributes::metadata`] to set; `None` removes a key.
     pub metadata: BTreeMap<String, Option<String>>,
-    /// The values that keys of the metadata must have before the change; empty: no such key.
+    /// The values that keys of the metadata must have before the change (compare-and-set). An empty
+    /// value matches a missing key.
     pub expected_metadata: BTreeMap<String, String>,
 }
 
@@ -160,7 +160,7 @@ impl DeadLetterPolicy {
 impl Attributes {
     /// Checks the ranges of most attributes.
     ///
-    /// Refuses, in precedence: from `MaxMessagesOutOfRange` to `DeadLetterLimitOutOfRange`.
+    /// Refuses: `MaxMessagesOutOfRange` through `DeadLetterLimitOutOfRange`, in that order.
     pub fn check(&self) -> Result<(), Refusal> {
         let message_bytes = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
         let age = MIN_DEAD_LETTER_AGE_S..=MAX_DEAD_LETTER_AGE_S;

@@ -1,5 +1,5 @@
-//! The commands of a group of queues. Queues are managed by name, and used by id: a name can be
-//! reused by a later queue, but an id cannot.
+//! The commands of the queue state machine. Queues are managed by name, and used by id: a name can
+//! be reused by a later queue, but an id cannot.
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, TimestampMs};
@@ -11,7 +11,7 @@ use crate::limits::PRIORITY_DEFAULT;
 use crate::message::Header;
 use crate::topic_command::TopicCommand;
 
-/// A command, with its reply and its refusals in precedence.
+/// A command. Each variant documents its reply, and its refusals in order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(size_hint = command_bytes)]
 pub enum Command {
@@ -58,7 +58,7 @@ pub enum Command {
     /// `HeadersOutOfRange`, `SendTooLarge`, `QueueFull`, `TooManyDelayed`, `NumbersExhausted`,
     /// `PriorityOutOfRange`, `TenantOutOfRange`, `MessageGroupOutOfRange`, `DedupIdOutOfRange`,
     /// `TooManyLanes`, `TooManyDedupIds`, `DelayInTransaction`, `NotTransactional`,
-    /// `TooManyHalves`.
+    /// `TooManyHalfMessages`.
     #[layout(tag = 4)]
     Send {
         /// The queue.
@@ -66,8 +66,9 @@ pub enum Command {
         /// The messages in order.
         messages: Vec<NewMessage>,
     },
-    /// Takes leases on ready messages: highest priority first, tenants in turn, and their message
-    /// groups in turn. Reply: `Received`, or `Empty` if none is ready.
+    /// Takes leases on ready messages: highest priority first, then round-robin over tenants, then
+    /// round-robin over each tenant's message groups. Reply: `Received`, or `Empty` if none is
+    /// ready.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`, `TooManyLeased`,
     /// `NumbersExhausted`.
@@ -75,7 +76,7 @@ pub enum Command {
     Receive {
         /// The queue.
         queue: QueueId,
-        /// Most messages to return.
+        /// Maximum number of messages to return.
         count: u32,
         /// Duration of the leases. `None`: the queue's visibility timeout. 0: the messages count as
         /// received, but stay visible. Units: milliseconds.
@@ -171,11 +172,11 @@ pub enum Command {
     TakeTransactionChecks {
         /// The queue.
         queue: QueueId,
-        /// Most checks to return.
+        /// Maximum number of checks to return.
         count: u32,
     },
-    /// Starts to migrate a queue to another group while it is used. Reply: `Done`. Ticks continue
-    /// the migration.
+    /// Starts to migrate a queue to another replication group while it is used. Reply: `Done`.
+    /// Ticks continue the migration.
     ///
     /// Refuses: `NameInvalid`, `QueueMissing`, `TooManyQueues`, `GroupOutOfRange`,
     /// `RedriveRunning`, `QueueMigrated`, `QueueMigrating`, `MigrationToSameGroup`.
@@ -183,7 +184,7 @@ pub enum Command {
     MigrateQueue {
         /// The queue's name.
         name: String,
-        /// The target group.
+        /// The target replication group.
         to: GroupId,
     },
     /// Cancels a migration before its cutover. Reply: `Done`.
@@ -205,7 +206,8 @@ pub enum Command {
         /// The receipts.
         receipts: Vec<DeliveryNumber>,
     },
-    /// As `Send`, unless the queue remembers a send with this key: then the reply is the first one.
+    /// As `Send`, unless the queue remembers a send with this key: then the original reply is
+    /// returned.
     ///
     /// Refuses: as `Send`. If the key is remembered: `IdempotencyKeyReused` if the first send had a
     /// different number of messages.
@@ -228,7 +230,7 @@ pub enum Command {
         queue: QueueId,
         /// The idempotency key, at most 128 bytes.
         key: String,
-        /// Most messages to return.
+        /// Maximum number of messages to return.
         count: u32,
         /// As for `Receive`.
         lease_ms: Option<u64>,
@@ -254,7 +256,7 @@ pub enum Command {
 pub struct Settlement {
     /// Its receipt.
     pub receipt: DeliveryNumber,
-    /// Its message, which is found by this id after the lease has ended.
+    /// The id of the message, used to find it after the lease has ended.
     pub message: MessageId,
     /// What to do.
     pub action: SettleAction,
@@ -266,7 +268,7 @@ pub enum SettleAction {
     /// Acks the message while the lease lasts.
     #[layout(tag = 1)]
     Ack,
-    /// Acks the message also after the lease has ended, unless it is leased again.
+    /// Acks the message even if the lease has ended, unless it is leased again.
     #[layout(tag = 2)]
     AckLate,
     /// The lease ends after this time; 0 releases the message. Units: milliseconds.
@@ -289,8 +291,8 @@ pub struct NewMessage {
     pub priority: u8,
     /// At most 128 bytes; empty: none. Tenants with the same priority are served in turn.
     pub tenant: String,
-    /// Its message group, at most 128 bytes; empty: none. A message of a group is not delivered
-    /// while an earlier one is leased.
+    /// Its message group, at most 128 bytes; empty: none. A message is not delivered while an
+    /// earlier one of its message group is leased.
     pub group: String,
     /// Identifies repeated sends, at most 128 bytes; empty: none. See
     /// [`crate::Attributes::dedup_window_s`].
@@ -316,7 +318,7 @@ impl Default for NewMessage {
 }
 
 fn command_bytes(command: &Command) -> usize {
-    // A message without headers, except for its body.
+    // Estimated size of a message without its headers and body.
     const MESSAGE_BYTES: usize = 64;
     match command {
         Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {

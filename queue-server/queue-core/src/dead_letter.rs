@@ -1,8 +1,9 @@
 //! Dead letters: a message that could not be consumed, or that is too old, moves to the queue of
 //! its dead-letter policy.
 //!
-//! If that queue does not accept it, the message stays: a leased one stays parked, a visible one
-//! stays visible. It is offered again later, and the status of its queue contains the reason.
+//! If that queue does not accept it, the message stays in its source queue: a leased message is
+//! parked (see `leases`), and a visible one stays visible. The move is retried later, and the
+//! status of the source queue shows the reason.
 
 use bytes::Bytes;
 use machine::{Context, GroupId, Rows, TimestampMs};
@@ -28,7 +29,7 @@ pub(crate) struct EndedLease {
     pub(crate) delivery: DeliveryNumber,
     pub(crate) lease: Lease,
     pub(crate) row: MessageRow,
-    /// The body, if the message goes to another group.
+    /// The body, if the message goes to another replication group.
     pub(crate) body: Option<Bytes>,
 }
 
@@ -73,7 +74,7 @@ impl QueueMachine {
         }
     }
 
-    /// Keeps a dead letter in its queue until it is offered again.
+    /// Keeps a dead letter in its queue until the move is retried.
     fn park(
         &mut self,
         now: TimestampMs,
@@ -171,8 +172,8 @@ impl Queue {
         }
     }
 
-    /// When the next visible message becomes a dead letter because of its age, or is offered to a
-    /// blocked dead-letter queue again.
+    /// When the next visible message becomes a dead letter because of its age, or when a blocked
+    /// move is retried.
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.definition.attributes.dead_letter_age_ms()?;
         let oldest = self.lanes.oldest().filter(|_| self.has_transit_capacity(false))?;

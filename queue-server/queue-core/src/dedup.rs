@@ -31,7 +31,7 @@ use crate::queue_machine::QueueMachine;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
 
-/// What identifies a repeat.
+/// Identifies a repeated message or request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub(crate) enum DedupKey {
     /// A deduplication id. `group`: the message group within which it is compared; empty: the whole
@@ -49,7 +49,7 @@ pub(crate) enum DedupKey {
     Publish { topic: TopicId, key: String },
 }
 
-/// The stored result that a repeat returns.
+/// The original result, which is returned again for a repeated message or request.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum FirstResult {
     #[layout(tag = 1)]
@@ -68,13 +68,13 @@ pub(crate) type DedupWindow = (TimestampMs, u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duplicate {
     No,
-    /// Of a message that was sent before, with its sequence number.
+    /// Of a message that was sent before, with its FIFO sequence number.
     OfMessage(MessageId, u64),
     /// Of the message at this index of the same send.
     InBatch(usize),
 }
 
-/// The row under a key.
+/// Row S: looked up by deduplication key.
 #[derive(Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 struct DedupKeyRow {
@@ -82,7 +82,7 @@ struct DedupKeyRow {
     result: FirstResult,
 }
 
-/// The row under a window.
+/// Row U: sorted by the end of the window.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct DedupEntry {

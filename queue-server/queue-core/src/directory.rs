@@ -1,9 +1,9 @@
-//! The directory: which group holds a queue or topic, and which keys may use it. It is the state
-//! machine of the directory group.
+//! The directory: which replication group holds a queue or topic, and which key pairs may use it.
+//! It runs in a replication group of its own.
 //!
 //! A name keeps its location even without a queue of this name, since only its group can decide
 //! whether the queue exists. So neither an interrupted create nor a delete during a create can
-//! leave one name in two groups.
+//! leave one name in two replication groups.
 //!
 //! ```text
 //!  0x20 name of a queue -> group u32 | epoch u64      0x22 key pairs, see `key_pairs`
@@ -28,7 +28,7 @@ use crate::partition_counts::{PartitionCounts, SetPartitions};
 
 const QUEUE_ROW: u8 = 0x20;
 const TOPIC_ROW: u8 = 0x21;
-/// Most names in a directory.
+/// Maximum number of names in a directory.
 const MAX_NAMES: usize = 100_000;
 
 /// The state of the directory. All of it is in memory.

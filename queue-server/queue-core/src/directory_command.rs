@@ -5,7 +5,7 @@ use machine::{GroupId, Layout};
 use crate::key_pairs::{KeyCommand, KeyRefusal};
 use crate::partition_counts::SetPartitions;
 
-/// Most groups that a command may list.
+/// Maximum number of groups that a command may list.
 const MAX_GROUPS: usize = 64;
 
 /// What a name belongs to. A queue and a topic may have the same name, and be in different groups.
@@ -17,7 +17,7 @@ pub enum NameKind {
     Topic = 2,
 }
 
-/// The group of a queue or topic.
+/// The replication group of a queue or topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct QueueLocation {
     /// The group that holds the queue or topic, or will hold it once it is created.
@@ -33,7 +33,7 @@ pub struct AssignLocation {
     pub kind: NameKind,
     /// The name of the queue or topic.
     pub name: String,
-    /// The groups to choose from. The one with the fewest names is chosen.
+    /// The replication groups to choose from. The one with the fewest names is chosen.
     #[layout(max = MAX_GROUPS)]
     pub groups: Vec<GroupId>,
     /// Name of a related queue, such as the dead-letter queue, to use the same group; may be empty.

@@ -9,7 +9,7 @@ use machine::{Key, Layout, TimestampMs};
 
 use crate::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::keys;
-use crate::limits::{MAX_ERASED_EVENTS, MAX_REDRIVE_PICKS};
+use crate::limits::{MAX_ERASED_EVENTS, MAX_REDRIVE_CANDIDATES};
 use crate::migration_batch::MigrationBatch;
 
 /// One item of a tick.
@@ -24,7 +24,7 @@ pub enum DueWork {
         delivery: DeliveryNumber,
         /// The message's position.
         seq: u64,
-        /// Its body, if it is a dead letter for a queue in another group.
+        /// Its body, if it is a dead letter for a queue in another replication group.
         body: Option<Bytes>,
     },
     /// The delay of a sent message has ended, or the queue was purged.
@@ -39,8 +39,8 @@ pub enum DueWork {
         /// The message.
         id: MessageId,
     },
-    /// The message at `seq` and all before it in its lane have outlived the retention. If the
-    /// message has not, only the lane's next due time is updated.
+    /// The message at `seq` and all before it in its lane have outlived the retention. If that
+    /// message has not expired yet, only the lane's next due time is updated.
     #[layout(tag = 3)]
     Expire {
         /// The queue.
@@ -81,8 +81,8 @@ pub enum DueWork {
         /// The message's position.
         seq: u64,
     },
-    /// The first events of a queue are too old or too many. The range may end with an event that is
-    /// kept, which sets the next due time.
+    /// Erases the oldest events of a queue, which exceed the age or count limit. The range may
+    /// include the first event that is kept; its timestamp sets the next due time.
     #[layout(tag = 8)]
     Events {
         /// The queue.
@@ -99,17 +99,17 @@ pub enum DueWork {
         queue: QueueId,
         /// The message's position.
         seq: u64,
-        /// Its body, if the dead-letter queue is in another group.
+        /// Its body, if the dead-letter queue is in another replication group.
         body: Option<Bytes>,
     },
-    /// A message waits in the queue of a subscription that forwards.
+    /// A message of a subscription is ready to be forwarded to the endpoint queue.
     #[layout(tag = 10)]
     Forward {
         /// The queue.
         queue: QueueId,
         /// The message's position.
         seq: u64,
-        /// Its body, if the endpoint is in another group.
+        /// Its body, if the endpoint is in another replication group.
         body: Option<Bytes>,
     },
     /// The next step of a redrive.
@@ -120,7 +120,7 @@ pub enum DueWork {
         /// The messages.
         batch: RedriveBatch,
     },
-    /// The next step of a migration to another group.
+    /// The next step of a migration to another replication group.
     #[layout(tag = 12)]
     Migrate {
         /// The queue that is migrated.
@@ -138,16 +138,16 @@ pub struct RedriveBatch {
     /// The end of the range; `u64::MAX` if there are no more messages.
     pub to: u64,
     /// The messages that match, in the order of positions.
-    #[layout(max = MAX_REDRIVE_PICKS)]
-    pub picks: Vec<RedrivePick>,
+    #[layout(max = MAX_REDRIVE_CANDIDATES)]
+    pub candidates: Vec<RedriveCandidate>,
 }
 
 /// A message that matches the filter of a redrive.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
-pub struct RedrivePick {
+pub struct RedriveCandidate {
     /// Its position.
     pub seq: u64,
-    /// Its body, if it moves to another group.
+    /// Its body, if it moves to another replication group.
     pub body: Option<Bytes>,
 }
 
@@ -185,9 +185,9 @@ impl DueWork {
         match self {
             Self::Redrive { queue, batch } => {
                 batch
-                    .picks
+                    .candidates
                     .iter()
-                    .for_each(|pick| keys::prefetch_message(*queue, pick.seq, prefetch));
+                    .for_each(|candidate| keys::prefetch_message(*queue, candidate.seq, prefetch));
             }
             Self::Delay { queue, epoch, due, id } => {
                 prefetch.push(keys::delayed(*queue, *epoch, *due, *id));

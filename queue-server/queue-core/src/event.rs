@@ -75,7 +75,7 @@ pub struct QueueEvent {
     pub other: Option<QueueId>,
 }
 
-/// An event before it has a number, and its row.
+/// An event without its number. This is also the value of its row.
 #[derive(Clone, Copy, Debug, Layout)]
 #[layout(version = 1)]
 pub(crate) struct NewEvent {

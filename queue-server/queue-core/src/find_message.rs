@@ -1,8 +1,8 @@
 //! Finds a message by its id, whether or not its queue is traced.
 //!
-//! Ids are in memory as runs, so this looks at every run of all queues, starting with the queue
-//! that assigned the id. For a leased message it looks at every lease of its queue. Delayed
-//! messages are rows in the order of time; at most 1,000 of them are read.
+//! There is no index by id, so this scans the in-memory id runs (see `run_map`) of all queues,
+//! starting with the queue that assigned the id. For a leased message it looks at every lease of
+//! its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are read.
 
 use machine::{GroupId, RowSource, StoreFailure};
 
@@ -19,9 +19,10 @@ use crate::search::MessageState;
 /// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageLookup {
-    /// The message. `None`: no queue of this group has it, as far as was searched.
+    /// The message. `None`: it was not found in this replication group; see `is_complete`.
     pub found: Option<LocatedMessage>,
-    /// Whether everything was searched. If not, the message may be one of the later delayed ones.
+    /// Whether everything was searched. If not, the message may be a delayed one beyond the read
+    /// limit.
     pub is_complete: bool,
 }
 
@@ -94,7 +95,7 @@ impl QueueMachine {
         queue: &Queue,
         id: MessageId,
     ) -> Result<Option<LocatedMessage>, StoreFailure> {
-        if let Some(half) = queue.halves.get(id) {
+        if let Some(half) = queue.half_messages.get(id) {
             let half = std::iter::once((id, half.next));
             let message = self.read_half_messages(rows, queue.id, half)?.pop();
             return Ok(message.map(|message| located(queue, PeekState::Half, None, message)));

@@ -22,7 +22,7 @@ use crate::transfer::LeavingMessage;
 pub(crate) struct WaitingMessage {
     pub(crate) seq: u64,
     pub(crate) row: MessageRow,
-    /// The body, if the message goes to another group.
+    /// The body, if the message goes to another replication group.
     pub(crate) body: Option<Bytes>,
 }
 

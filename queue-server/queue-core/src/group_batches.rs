@@ -1,14 +1,14 @@
-//! Group batches: in a queue with this attribute, one receive takes several consecutive messages of
-//! a message group, as the FIFO queues of SQS do.
+//! Group batches (batches of a message group): in a queue with this attribute, one receive takes
+//! several consecutive messages of a message group, as the FIFO queues of SQS do.
 //!
 //! ```text
 //!  one message group:   visible visible │ leased visible leased visible
 //!                       can be received │ wait for the first leased message
 //! ```
 //!
-//! A message is delivered if no earlier one of its group is leased. Each lane stores how many of
-//! its messages can be delivered. The number depends on the lane, its leases and the ready set, so
-//! it is computed after each command, for the lanes that have changed.
+//! A message is delivered if no earlier one of its message group is leased. Each lane stores how
+//! many of its messages can be delivered. The number depends on the lane, its leases and the ready
+//! set, so it is computed after each command, for the lanes that have changed.
 
 use crate::lanes::lane_of;
 use crate::queue::Queue;

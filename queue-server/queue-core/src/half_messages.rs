@@ -43,8 +43,8 @@ pub(crate) struct TransactionOutcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HalfMessages {
     by_id: BTreeMap<MessageId, HalfMessage>,
-    /// Needed because the ids in a migrated queue come from several groups, and do not sort by send
-    /// time.
+    /// Needed because the ids in a migrated queue come from several replication groups, and do not
+    /// sort by send time.
     by_sent: BTreeSet<(TimestampMs, MessageId)>,
     open: BTreeSet<(TimestampMs, MessageId)>,
     exhausted: BTreeSet<(TimestampMs, MessageId)>,

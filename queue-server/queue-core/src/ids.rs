@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Consecutive sends to one queue get consecutive ids, however many queues interleave, so the ids
-//! of a long backlog are one run in memory. A delivery number of a deleted queue never matches one
-//! of its successor of the same name.
+//! of a long backlog are one run in memory. A queue that is deleted and created again never reuses
+//! a delivery number.
 //!
 //! Invariant: no id is used twice.
 
@@ -19,7 +19,7 @@ use crate::limits::{DELIVERY_BITS, GROUP_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct QueueId(pub u32);
 
-/// Id of a topic. Topics and queues draw from one sequence.
+/// Id of a topic. Topics and queues share one counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct TopicId(pub u32);
 

@@ -41,7 +41,7 @@ impl LaneName {
     }
 }
 
-/// The watermarks of a lane. Units: sequence numbers.
+/// The watermarks of a lane. Units: positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct Watermarks {
     /// The next position.
@@ -109,8 +109,8 @@ pub(crate) struct QueueLane {
     /// A deferred lane that waits for the regular one.
     #[layout(skip)]
     pub(crate) is_held: bool,
-    /// Most messages that a receive can take, see `group_batches`. `None`: group batches do not
-    /// apply to this lane.
+    /// Maximum number of messages that a receive can take, see `group_batches`. `None`: group
+    /// batches do not apply to this lane.
     #[layout(skip)]
     pub(crate) max_batch: Option<u64>,
 }

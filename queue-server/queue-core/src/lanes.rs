@@ -2,19 +2,19 @@
 //! stay in order.
 //!
 //! ```text
-//!  sequence number   lane 24 | number in the lane 40
+//!  position   lane 24 | number in the lane 40
 //!
 //!                 floor
 //!   stale           │  visible ..... leased (not ready) ..... visible            next
 //!  ─────────────────┼─────────────────────────────────────────────────────────────┤    one lane
 //! ```
 //!
-//! The lane is part of the sequence number, so ready positions, ids, pages and leases stay plain
-//! sets of numbers, and a queue with one lane costs nothing extra. A purge and the retention drop a
-//! whole backlog at once by raising the floor; the messages below are erased later in small steps.
+//! The lane is part of the position, so ready positions, ids, pages and leases stay plain sets of
+//! numbers, and a queue with one lane costs nothing extra. A purge and the retention drop a whole
+//! backlog at once by raising the floor; the messages below are erased later in small steps.
 //!
 //! Lane 0, the default lane, always exists; its state is in the row of counters. Any other lane is
-//! created with its first message and removed with its last. Numbers are never reused: a new lane
+//! created with its first message and removed with its last. Positions are never reused: a new lane
 //! starts above every removed one.
 //!
 //! Invariant: a message below the floor of its lane never becomes visible again.
@@ -33,17 +33,17 @@ use crate::range_set::RangeSet;
 /// The number of the default lane.
 pub(crate) const DEFAULT_LANE: u32 = 0;
 
-/// The lane of a sequence number.
+/// The lane of a position.
 pub(crate) fn lane_of(seq: u64) -> u32 {
     u32::try_from(seq >> LANE_NUMBER_BITS).unwrap_or(u32::MAX)
 }
 
-/// The first sequence number of a lane.
+/// The first position of a lane.
 pub(crate) fn lane_start(lane: u32) -> u64 {
     u64::from(lane) << LANE_NUMBER_BITS
 }
 
-/// The first sequence number after a lane.
+/// The first position after a lane.
 pub(crate) fn lane_end(lane: u32) -> u64 {
     lane_start(lane).saturating_add(1 << LANE_NUMBER_BITS)
 }
@@ -150,7 +150,7 @@ impl Lanes {
         name.is_default() || self.by_name.contains_key(name)
     }
 
-    /// Whether the lane has a sequence number for a message from another queue. Enough numbers stay
+    /// Whether the lane has a free position for a message from another queue. Enough positions stay
     /// reserved for all messages that can still be sent to this queue directly.
     pub(crate) fn has_numbers_for_transfer(&self, name: &LaneName) -> bool {
         let lane =

@@ -1,7 +1,7 @@
 //! Leases: which deliveries hold which messages until when.
 //!
 //! A lease is held by a consumer, or *parked*: its message was released with a delay, is a dead
-//! letter that waits for its queue, or is in transit to a queue of another group (see
+//! letter that waits for its queue, or is in transit to a queue of another replication group (see
 //! `remote_transfer`). Every lease ends at its deadline; only the receipt of a held one is
 //! accepted.
 //!
@@ -11,7 +11,8 @@
 //!  row of a pack: runs     offset u8 | count u8 | first lease
 //! ```
 //!
-//! The other leases of a run are for the next positions, with the same deadline.
+//! A run stores only its first lease. The others are equal to it, except that their positions and
+//! delivery numbers count up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,7 +24,7 @@ use crate::ids::{DeliveryNumber, QueueId};
 use crate::keys::{self, pack_of, pack_offset, pack_start};
 use crate::packed_messages::check_runs;
 
-/// A message that is not ready for a limited time.
+/// Keeps a message invisible until a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct Lease {
     pub(crate) seq: u64,
@@ -32,7 +33,8 @@ pub(crate) struct Lease {
     /// Time from the receive to the deadline, while a consumer holds it.
     pub(crate) length_ms: u32,
     pub(crate) is_parked: bool,
-    /// The message was sent to another group, which has not answered yet. The lease is parked, too.
+    /// The message was sent to another replication group, which has not answered yet. The lease is
+    /// parked, too.
     pub(crate) is_in_transit: bool,
 }
 
@@ -157,7 +159,7 @@ impl Leases {
     }
 }
 
-/// Leases that differ only by consecutive deliveries and positions.
+/// Leases with consecutive delivery numbers and positions that are otherwise equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 struct LeaseRun {
     offset: u8,

@@ -4,13 +4,23 @@
 //! randomness, I/O or floats: time is a field of the log entry, and rows are read before a command
 //! is applied (the command lists the keys to prefetch).
 //!
+//! Terms:
+//!
+//! - A *replication group* is a set of replicas with one log and one state machine. In comments,
+//!   "group" alone means this. A *message group* is a key that orders messages within a queue, as
+//!   in SQS FIFO queues. *Group batches* and `dedup_per_group` refer to message groups.
+//! - A *position* (`seq` in the code) locates a message within its queue. It is unrelated to the
+//!   *FIFO sequence number* (`sequence`), which clients see on messages of a message group.
+//! - A *half message* is a transactional message that is neither committed nor rolled back yet.
+//! - A *dropped* message is logically deleted. A later tick *erases* its row and body.
+//!
 //! ```text
 //!  Command ──> QueueMachine ──> Queue ──> lanes: ready positions, message ids
 //!                  │              ├─────> leases, delivery attempts, delays
 //!                  │              ├─────> transactions, deduplication ids
 //!                  │              ├─────> retained messages (for a rewind)
 //!                  │              └─────> event log
-//!                  └──> Reply, changed rows (see `keys`), outbox records for other groups
+//!                  └──> Reply, changed rows (see `keys`), outbox records
 //! ```
 //!
 //! | modules | contents |
@@ -20,14 +30,14 @@
 //! | `queue_admin`, `send`, `receive`, `settle`, `purge`, `rewind`, `tick` | commands to queues |
 //! | `dedup`, `group_batches`, `message_attributes`, `metadata` | features of sends, receives and queues |
 //! | `transfer`, `remote_transfer`, `dead_letter`, `forward` | messages that move to another queue |
-//! | `migration`, `migration_*` | queues that move to another group |
+//! | `migration`, `migration_*` | queues that move to another replication group |
 //! | `topic_admin`, `subscribe`, `publish`, `filter`, `retry` | topics and subscriptions |
 //! | `redrive`, `redrive_job` | moves dead letters back |
 //! | `work_finder` | what the next tick has to do |
 //! | `read`, `topic_read`, `peek`, `search`, `find_message`, `message_trace` | reads |
 //! | `queue`, `lane`, `lanes`, `fair_scheduler`, `message_index`, `leases`, `delays` | state in memory |
 //! | `keys`, `rows`, `load`, `packed_messages` | state on disk |
-//! | `directory`, `key_pairs`, `partition_counts` | the state machine of the metadata group |
+//! | `directory`, `key_pairs`, `partition_counts` | the state machine of the directory |
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,
@@ -127,7 +137,7 @@ pub use directory::DirectoryMachine;
 pub use directory_command::{
     AssignLocation, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind, QueueLocation,
 };
-pub use due_work::{DueWork, RedriveBatch, RedrivePick};
+pub use due_work::{DueWork, RedriveBatch, RedriveCandidate};
 pub use event::{EventKind, QueueEvent};
 pub use filter::FilterKind;
 pub use find_message::{LocatedMessage, MessageLookup};

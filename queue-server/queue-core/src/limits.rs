@@ -1,13 +1,13 @@
 //! All limits of the queue state machine, and how they depend on each other. An API may have
 //! stricter ones.
 
-/// Queues of one group: a queue takes about 4 KiB of memory.
+/// Queues of one replication group: a queue takes about 4 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
-/// Topics of one group (CMQ: 1000 per account).
+/// Topics of one replication group (CMQ: 1000 per account).
 pub const MAX_TOPICS: usize = 1_000;
 /// Subscriptions of one topic (CMQ, 2023: 500).
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
-/// Subscriptions of one group: each has a queue.
+/// Subscriptions of one replication group: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
 /// Live queues, queues of subscriptions, and deleted queues that are not erased yet.
 pub const MAX_QUEUE_SLOTS: usize = 2 * (MAX_QUEUES + MAX_SUBSCRIPTIONS);
@@ -19,7 +19,7 @@ pub const MAX_PARTITIONS: u32 = 64;
 pub const QUEUE_ID_BITS: u32 = 20;
 /// Largest queue id.
 pub const MAX_QUEUE_ID: u32 = (1 << QUEUE_ID_BITS) - 1;
-/// Bits of the group in a message id.
+/// Bits of the replication group in a message id.
 pub const GROUP_BITS: u32 = 8;
 /// Bits of the per-queue counter in a message id.
 pub const MESSAGE_BITS: u32 = 36;
@@ -29,12 +29,12 @@ pub const DELIVERY_BITS: u32 = 44;
 /// ids divided by this number: about four billion for the message ids of a queue. Repeated restores
 /// therefore never exhaust the ids.
 pub const ID_SKIP_DIVISOR: u64 = 16;
-/// Bits of a lane in a sequence number.
+/// Bits of the lane in a position.
 pub const LANE_BITS: u32 = 24;
-/// Bits of the number within the lane in a sequence number.
+/// Bits of the number within the lane in a position.
 pub const LANE_NUMBER_BITS: u32 = 40;
 /// Lanes of one queue besides the default ones: tenants and message groups with messages. The
-/// migration of a queue from another group may create more.
+/// migration of a queue from another replication group may create more.
 pub const MAX_LANES_PER_QUEUE: u64 = 100_000;
 /// The same over all queues: about 400 bytes of memory each.
 pub const MAX_LANES: u64 = 500_000;
@@ -138,15 +138,15 @@ pub const REDRIVES_KEPT: usize = 10;
 /// Messages that one item of a redrive reads.
 pub const MAX_REDRIVE_SCAN: usize = 1_024;
 /// Messages that one item of a redrive moves.
-pub const MAX_REDRIVE_PICKS: usize = 64;
+pub const MAX_REDRIVE_CANDIDATES: usize = 64;
 /// Maximum rate of a redrive. Units: messages per second.
 pub const MAX_REDRIVE_RATE: u32 = 100_000;
-/// How often a redrive checks whether other groups have replied.
+/// How often a redrive checks whether other replication groups have replied.
 pub const REDRIVE_POLL_MS: u64 = 1_000;
 /// Delay after which a redrive tries again if its target is missing or full.
 pub const REDRIVE_RETRY_MS: u64 = 5_000;
-/// Outgoing migrations of one group, about 150 bytes each. Finished ones count, since they stay as
-/// redirects to the new group.
+/// Outgoing migrations of one replication group, about 150 bytes each. Finished ones count, since
+/// they stay as redirects to the new group.
 pub const MAX_MIGRATIONS: usize = 10_000;
 /// Messages that one item of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;
@@ -229,10 +229,10 @@ pub const MAX_TICK_EVENT_ERASES: usize = 4;
 pub const MAX_TICK_ERASES: usize = 4;
 /// Messages that one item of a tick erases.
 pub const MAX_ERASED_MESSAGES: usize = 4_096;
-/// Bytes of the bodies that one tick sends to other groups. A larger body is sent alone. Forwarded
-/// and redriven messages, and dead letters by age, use at most half of it.
+/// Bytes of the bodies that one tick sends to other replication groups. A larger body is sent
+/// alone. Forwarded and redriven messages, and dead letters by age, use at most half of it.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
-/// Messages of one queue on their way to other groups. Further ones wait in the queue.
+/// Messages of one queue on their way to other replication groups. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
 /// Delay before retrying a dead letter that the dead-letter queue rejected.
 pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
@@ -268,8 +268,8 @@ const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
 const _: () = assert!(PAGE <= u16::MAX as u64 && MAX_PAGE_PIECES as u64 == PAGE);
 const _: () = assert!(PAGE.is_multiple_of(PACK_SIZE) && PACK_SIZE <= u8::MAX as u64);
 
-// During a migration, each lane may have a deferred twin, and new messages may create up to half of
-// the per-queue limit in addition.
+// During a migration, each lane may have a deferred sibling, and new messages may create up to half
+// of the per-queue limit in addition.
 const _: () = assert!(2 * MAX_LANES_PER_QUEUE + MAX_LANES_PER_QUEUE / 2 <= MAX_LANES);
 
 // Attributes.
@@ -299,7 +299,7 @@ const _: () =
 const _: () = assert!(MAX_TICK_ERASES <= MAX_TICK_ITEMS);
 const _: () = assert!(MAX_TICK_FORWARDS < MAX_TICK_ITEMS && MAX_TICK_REDRIVES < MAX_TICK_ITEMS);
 const _: () = assert!(
-    ROWS_PER_MESSAGE * (MAX_TICK_ITEMS + MAX_TICK_REDRIVES * MAX_REDRIVE_PICKS)
+    ROWS_PER_MESSAGE * (MAX_TICK_ITEMS + MAX_TICK_REDRIVES * MAX_REDRIVE_CANDIDATES)
         <= machine::limits::MAX_ROWS_PER_COMMAND
 );
 const _: () = assert!(

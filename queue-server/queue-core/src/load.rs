@@ -128,11 +128,11 @@ fn load_transactions_and_events(
     rows: &dyn RowSource,
 ) -> Result<(), LoadError> {
     for_each_row(rows, keys::TRANSACTION_CHECK, machine, |queue, id, value| {
-        queue.halves.put(MessageId(id), HalfMessage::from_bytes(value)?);
+        queue.half_messages.put(MessageId(id), HalfMessage::from_bytes(value)?);
         Ok(())
     })?;
     for_each_row(rows, keys::TRANSACTION_OUTCOME, machine, |queue, number, value| {
-        queue.halves.load_outcome(number, TransactionOutcome::from_bytes(value)?);
+        queue.half_messages.load_outcome(number, TransactionOutcome::from_bytes(value)?);
         Ok(())
     })?;
     scan(rows, keys::EVENT_LOG, &mut |mut key, value| {

@@ -6,9 +6,9 @@ use crate::directory_command::QueueLocation;
 
 /// The new location of a queue.
 ///
-/// Two migrations of a queue are reported by two groups, and the later report may arrive first. The
-/// epoch is a timestamp that is later than the start of the migration at its source, so the
-/// location with the greater epoch is the newer one.
+/// Two migrations of a queue are reported by two replication groups, and the later report may
+/// arrive first. The epoch is a timestamp that is later than the start of the migration at its
+/// source, so the location with the greater epoch is the newer one.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct LocationUpdate {

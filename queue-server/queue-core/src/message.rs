@@ -38,13 +38,13 @@ pub struct MessageRow {
     pub priority: u8,
     /// Empty: none. Tenants with the same priority are served in turn.
     pub tenant: String,
-    /// Its message group; empty: none. A message of a group is not delivered while an earlier one
-    /// is leased.
+    /// Its message group; empty: none. A message is not delivered while an earlier one of its
+    /// message group is leased.
     pub group: String,
     /// Its deduplication id, if it has a message group.
     pub dedup_id: String,
-    /// Number of messages that were sent to its first queue, up to this one. 0 unless it has a
-    /// message group.
+    /// Its FIFO sequence number, which is not its position: the number of messages sent to its
+    /// first queue, up to and including this one. 0 if it has no message group.
     pub sequence: u64,
 }
 
@@ -60,7 +60,7 @@ pub struct Header {
 /// Where a message came from, and why. Only the last of several moves is remembered.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct Origin {
-    /// The group of the queue it left.
+    /// The replication group of the queue it left.
     pub group: GroupId,
     /// The queue it left.
     pub queue: QueueId,
@@ -81,7 +81,7 @@ pub struct Origin {
 /// How a message was published. Every subscription has a copy with an id of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct TopicOrigin {
-    /// The topic's name. Consumers in another group cannot look it up by id.
+    /// The topic's name. Consumers in another replication group cannot look it up by id.
     pub topic: String,
     /// The topic.
     pub topic_id: TopicId,

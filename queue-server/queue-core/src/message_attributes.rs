@@ -6,7 +6,7 @@
 //! ```
 //!
 //! They are stored after the body, so rows stay small, and they follow the body to other queues and
-//! groups. The proposer appends them: a stored body has to be a slice of its log entry.
+//! replication groups. The proposer appends them: a stored body has to be a slice of its log entry.
 
 use bytes::Bytes;
 use machine::{Layout, Writer};

@@ -104,9 +104,9 @@ impl QueueMachine {
         Ok((read_events(rows, &found)?, is_complete))
     }
 
-    /// Events of `queue` from the time `from` on and before `before`, at most 128. `next` is that
-    /// of the previous page. A missing queue has none. Errors: the store failed, or a row is
-    /// damaged.
+    /// Events of `queue` from the time `from` on and before `before`, at most 128. `next` is the
+    /// cursor from the previous page. A missing queue has none. Errors: the store failed, or a row
+    /// is damaged.
     pub fn events(
         &self,
         rows: &dyn RowSource,
@@ -175,7 +175,7 @@ fn merge(id: MessageId, own: Vec<QueueEvent>, of_queue: Vec<QueueEvent>) -> Vec<
             state_after_queue_event(state, &event)
         };
         let Some(next) = next else { continue };
-        // A purge deletes retained messages, too, but that is no event of an acked message.
+        // A purge deletes retained messages, too, but the trace of an acked message omits that.
         let is_hidden = event.message.is_none()
             && matches!(state, TracedState::Retained(_))
             && next == TracedState::Gone;

@@ -1,5 +1,5 @@
-//! The metadata of a queue: texts that clients store with it, such as tags and policies. The state
-//! machine does not interpret them.
+//! The metadata of a queue: key-value pairs that clients store with it, such as tags and policies.
+//! The state machine does not interpret them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The state of a queue's migration to another group, as its source and its target store it.
+//! The state of a queue's migration to another replication group, as its source and its target
+//! store it.
 //!
 //! ```text
 //!  source   Requested ──accepted──> DedupIds ──cutover──> Leases ──open──> Backlog ──> Done
@@ -61,7 +62,7 @@ impl MigrationPhase {
     }
 }
 
-/// A migration to another group, and its row.
+/// A migration to another replication group, and its row.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct OutgoingMigration {
@@ -69,7 +70,7 @@ pub struct OutgoingMigration {
     pub queue: QueueId,
     /// The queue's name.
     pub name: String,
-    /// The target group.
+    /// The target replication group.
     pub to: GroupId,
     /// Its progress.
     pub phase: MigrationPhase,
@@ -89,11 +90,12 @@ pub struct OutgoingMigration {
     pub(crate) cursor: DedupWindow,
 }
 
-/// A migration from another group, and its row. It is deleted when all messages have arrived.
+/// A migration from another replication group, and its row. It is deleted when all messages have
+/// arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct IncomingMigration {
-    /// The source group.
+    /// The source replication group.
     pub from: GroupId,
     /// Whether the queue can be used here.
     pub is_open: bool,

@@ -128,7 +128,7 @@ impl WorkFinder<'_> {
             let is_empty = batch.windows.is_empty() && batch.messages.is_empty();
             let ends_phase = match migration.phase {
                 MigrationPhase::DedupIds => batch.is_last_window && queue.in_transit.is_empty(),
-                MigrationPhase::Leases => queue.leases.len() == 0 && queue.halves.len() == 0,
+                MigrationPhase::Leases => queue.leases.len() == 0 && queue.half_messages.len() == 0,
                 _ => queue.count() == 0,
             };
             if !is_empty || ends_phase {
@@ -200,7 +200,7 @@ impl WorkFinder<'_> {
                 return Ok(());
             }
         }
-        for (id, _) in queue.halves.iter_from(MessageId(0)).take(MAX_MIGRATION_MESSAGES) {
+        for (id, _) in queue.half_messages.iter_from(MessageId(0)).take(MAX_MIGRATION_MESSAGES) {
             if !self.add_message(id, batch, |body| MigratingMessage::Half { id, body })? {
                 break;
             }
@@ -208,8 +208,8 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// Adds the leased messages of group batches in the order of their groups, each after the
-    /// visible messages before it. Returns false if the batch or the tick is full.
+    /// Adds the leased messages of group batches in the order of their message groups, each after
+    /// the visible messages before it. Returns false if the batch or the tick is full.
     fn add_group_batches(
         &mut self,
         queue: &Queue,

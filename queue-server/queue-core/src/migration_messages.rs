@@ -21,7 +21,7 @@ use crate::refusal::Refusal;
 use crate::rows::DedupSummary;
 use crate::totals::QueueTotals;
 
-/// A record between the two groups. Tags 1, 10 and 11 are used by
+/// A record between the two replication groups. Tags 1, 10 and 11 are used by
 /// [`crate::outbox_record::OutboxRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum MigrationMessage {

@@ -247,7 +247,7 @@ impl QueueMachine {
             return;
         }
         let Some(queue) = self.queues.get(&id) else { return };
-        let is_settled = queue.leases.len() == 0 && queue.halves.len() == 0;
+        let is_settled = queue.leases.len() == 0 && queue.half_messages.len() == 0;
         let target = migration.target;
         if migration.phase == MigrationPhase::Leases && is_last_window && is_settled {
             let (left, totals) = (queue.count(), queue.counters.totals);
@@ -327,7 +327,7 @@ impl Queue {
                 }
             }
             MigratingMessage::Half { id, .. } => {
-                let half = self.halves.get(id).copied()?;
+                let half = self.half_messages.get(id).copied()?;
                 self.remove_half(id, rows);
                 rows.drop_body(id.body());
                 MigratedState::Half {

@@ -177,8 +177,8 @@ impl QueueMachine {
     /// from the group `from`.
     ///
     /// The source's own transfers come before the record that opens the queue, so they may use any
-    /// free lane. Other groups may use only half of the lanes; the rest is reserved for migrated
-    /// messages.
+    /// free lane. Other replication groups may use only half of the lanes; the rest is reserved for
+    /// migrated messages.
     pub(crate) fn accepts_before_opening(
         &self,
         (from, id): (GroupId, QueueId),

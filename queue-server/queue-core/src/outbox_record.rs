@@ -1,5 +1,5 @@
-//! The records that groups of queues send each other through the outbox. Each is delivered exactly
-//! once.
+//! The records that replication groups send each other through the outbox. Each is delivered
+//! exactly once.
 
 use bytes::Bytes;
 use machine::{DecodeError, Layout, Reader, Writer};
@@ -13,10 +13,10 @@ use crate::remote_transfer::TransferSource;
 /// The tag of [`OutboxRecord::Accepted`].
 pub(crate) const ACCEPTED: u8 = 10;
 
-/// A record from one group of queues to another.
+/// A record from one replication group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) enum OutboxRecord {
-    /// A message for a queue of the other group.
+    /// A message for a queue of the other replication group.
     #[layout(tag = 1)]
     Transfer(Box<TransferRecord>),
     /// These transfers were accepted. More can be appended to an encoded record.
@@ -29,11 +29,11 @@ pub(crate) enum OutboxRecord {
     Migration(MigrationMessage),
 }
 
-/// A message on its way to another group.
+/// A message on its way to another replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct TransferRecord {
     pub(crate) source: TransferSource,
-    /// The queue's id in the other group; 0: found by name.
+    /// The queue's id in the other replication group; 0: found by name.
     pub(crate) id: QueueId,
     pub(crate) name: String,
     pub(crate) row: MessageRow,

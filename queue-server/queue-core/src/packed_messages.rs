@@ -5,8 +5,8 @@
 //!  row of a pack: runs             offset u8 | count u8 | first id | sent u64 | body bytes u32
 //! ```
 //!
-//! Most messages are plain and are consumed soon. With one row for each of them, a third of the
-//! time to apply a command went into rows.
+//! Maximum number of messages are plain and are consumed soon. With one row for each of them, a
+//! third of the time to apply a command went into rows.
 //!
 //! The row of a pack is deleted when the last message of its page is removed. Until then it still
 //! contains messages that are gone.

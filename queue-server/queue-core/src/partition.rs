@@ -1,4 +1,4 @@
-//! Partitions: a partitioned queue consists of several queues in different groups.
+//! Partitions: a partitioned queue consists of several queues in different replication groups.
 //!
 //! ```text
 //!  name      orders            the first partition: the queue that was partitioned

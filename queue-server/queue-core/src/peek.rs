@@ -57,10 +57,10 @@ impl QueueMachine {
         &self,
         rows: &dyn RowSource,
         queue: QueueId,
-        halves: impl Iterator<Item = (MessageId, TimestampMs)>,
+        half_messages: impl Iterator<Item = (MessageId, TimestampMs)>,
     ) -> Result<Vec<MessageView>, StoreFailure> {
         let mut views = Vec::new();
-        for (id, next) in halves {
+        for (id, next) in half_messages {
             let key = keys::half(queue, id);
             let Some(value) = rows.get(&key)? else { continue };
             let message = MessageRow::from_bytes(&value).map_err(|error| row_error(&key, error))?;

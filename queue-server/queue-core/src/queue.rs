@@ -1,4 +1,4 @@
-//! One queue in memory, and the steps of which all commands consist: a message is appended, made
+//! One queue in memory, and the basic operations that all commands use: a message is appended, made
 //! visible again, or removed.
 //!
 //! ```text
@@ -30,8 +30,8 @@ use crate::queue_kind::QueueKind;
 use crate::retained::RetainedMessages;
 use crate::rows::{CountersRow, QueueCounters, QueueDefinition};
 
-/// Lanes of a queue while it is migrated here: half is reserved for messages that have not arrived
-/// yet.
+/// The lane limit of a queue while it is migrated here. The other half of the usual limit is
+/// reserved for messages that have not arrived yet.
 const MAX_ARRIVING_LANES: u64 = MAX_LANES_PER_QUEUE / 2;
 
 /// A queue, live or deleted.
@@ -45,7 +45,8 @@ pub(crate) struct Queue {
     pub(crate) index: MessageIndex,
     pub(crate) open_pack: OpenPack,
     pub(crate) leases: Leases,
-    /// Positions of messages that were sent to another group. Their bodies are not stored here.
+    /// Positions of messages that were sent to another replication group. Their bodies are not
+    /// stored here.
     pub(crate) in_transit: BTreeSet<u64>,
     /// Attempts of ready messages that were received before, by position.
     pub(crate) attempts: BTreeMap<u64, DeliveryAttempts>,
@@ -55,10 +56,11 @@ pub(crate) struct Queue {
     /// The leases in message groups by position, if the queue has group batches.
     pub(crate) batch_leases: BTreeMap<u64, DeliveryNumber>,
     pub(crate) delays: DelayedCounts,
-    pub(crate) halves: HalfMessages,
+    pub(crate) half_messages: HalfMessages,
     pub(crate) retained: RetainedMessages,
     pub(crate) events: EventLog,
-    /// The queue was migrated to another group, which now owns it; the remaining messages follow.
+    /// The queue was migrated to another replication group, which now owns it; the remaining
+    /// messages follow.
     pub(crate) is_cut_over: bool,
     /// Its time in [`crate::QueueMachine::due_queues`].
     pub(crate) indexed_due: Option<TimestampMs>,
@@ -81,7 +83,7 @@ impl Queue {
             redeliveries: BTreeSet::new(),
             batch_leases: BTreeMap::new(),
             delays: DelayedCounts::default(),
-            halves: HalfMessages::default(),
+            half_messages: HalfMessages::default(),
             retained: RetainedMessages::default(),
             events: EventLog::default(),
             is_cut_over: false,
@@ -91,7 +93,7 @@ impl Queue {
 
     /// Messages in the queue: visible, leased, delayed and half.
     pub(crate) fn count(&self) -> u64 {
-        let waiting = self.delays.count().saturating_add(self.halves.len());
+        let waiting = self.delays.count().saturating_add(self.half_messages.len());
         self.lanes.visible().saturating_add(self.leases.len()).saturating_add(waiting)
     }
 
@@ -99,7 +101,7 @@ impl Queue {
     /// its own.
     pub(crate) fn unsettled(&self) -> u64 {
         let attempted = u64::try_from(self.attempts.len()).unwrap_or(u64::MAX);
-        self.leases.len().saturating_add(attempted).saturating_add(self.halves.len())
+        self.leases.len().saturating_add(attempted).saturating_add(self.half_messages.len())
     }
 
     /// Messages that were dropped and have not been erased yet.

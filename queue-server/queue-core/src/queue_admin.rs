@@ -41,8 +41,8 @@ impl QueueMachine {
         Ok(Reply::Created { queue: id })
     }
 
-    /// Assigns the next id. Queues and topics share one sequence, so the ids of their messages
-    /// never collide.
+    /// Assigns the next id. Queues and topics share one counter, so the ids of their messages never
+    /// collide.
     pub(crate) fn assign_id(&mut self, rows: &mut Rows) -> Result<QueueId, Refusal> {
         let id = self.last_queue.next().ok_or(Refusal::NumbersExhausted)?;
         self.last_queue = id;

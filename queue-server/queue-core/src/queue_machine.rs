@@ -1,5 +1,5 @@
-//! The state machine of a group of queues, and how queues are found in it. The commands are in
-//! other files, see `apply`.
+//! The state machine that holds the queues of one replication group, and how queues are found in
+//! it. The commands are in other files, see `apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::refusal::Refusal;
 use crate::subscription::Subscription;
 use crate::topic::Topic;
 
-/// All queues and topics of one group.
+/// All queues and topics of one replication group.
 ///
 /// Invariant: its state is a function of its rows. The rows of messages, and bodies, are not in
 /// memory.
@@ -33,7 +33,7 @@ pub struct QueueMachine {
     pub(crate) redrives: BTreeMap<QueueId, RedriveJob>,
     /// The redrives before the last one, newest first.
     pub(crate) earlier_redrives: BTreeMap<QueueId, Vec<RedriveJob>>,
-    /// Migrations to other groups, by name. A finished one redirects to the new group.
+    /// Migrations to other replication groups, by name. A finished one redirects to the new group.
     pub(crate) outgoing: BTreeMap<String, OutgoingMigration>,
     pub(crate) incoming: BTreeMap<QueueId, IncomingMigration>,
     /// Lanes besides the default ones; sum over all queues.
@@ -45,7 +45,7 @@ pub struct QueueMachine {
     pub(crate) due_queues: BTreeSet<(TimestampMs, QueueId)>,
 }
 
-/// All topics of a group.
+/// All topics of a replication group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topics {
     pub(crate) by_id: BTreeMap<TopicId, Topic>,
@@ -56,7 +56,7 @@ pub(crate) struct Topics {
 }
 
 impl QueueMachine {
-    /// A queue that is neither deleted nor migrated to another group.
+    /// A queue that is neither deleted nor migrated to another replication group.
     pub(crate) fn live(&self, id: QueueId) -> Option<&Queue> {
         self.queues.get(&id).filter(|queue| !queue.definition.is_deleted && !queue.is_cut_over)
     }
@@ -87,7 +87,7 @@ impl QueueMachine {
         }
     }
 
-    /// The migration of the queue `name` if another group owns the queue.
+    /// The migration of the queue `name` if another replication group owns the queue.
     pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
         self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
     }

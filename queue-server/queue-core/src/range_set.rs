@@ -1,10 +1,10 @@
-//! A set of sequence numbers, stored as ranges: ten million consecutive messages need one entry.
+//! A set of numbers, stored as ranges: ten million consecutive positions need one entry.
 //!
 //! Invariant: adjacent ranges are merged, so equal sets have equal maps.
 
 use std::collections::BTreeMap;
 
-/// A set of `u64`. The map leads from the start of each range to its exclusive end.
+/// A set of `u64`. `ranges` maps the start of each range to its exclusive end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RangeSet {
     ranges: BTreeMap<u64, u64>,

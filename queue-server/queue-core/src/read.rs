@@ -43,13 +43,13 @@ pub struct QueueStatus {
     pub totals: QueueTotals,
     /// Why its last dead letter could not move.
     pub dead_letter_blocked: Option<BlockedReason>,
-    /// Dead letters that their queue does not accept. `None`: there are none.
+    /// Dead letters that the dead-letter queue does not accept. `None`: there are none.
     pub blocked_dead_letters: Option<BlockedDeadLetters>,
     /// Its use of memory.
     pub memory: MemoryUsage,
 }
 
-/// Dead letters that their queue does not accept.
+/// Dead letters that the dead-letter queue does not accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockedDeadLetters {
     /// Their number. Visible messages past the age limit do not count, since they can still be
@@ -112,19 +112,20 @@ impl QueueMachine {
         self.redirect(name).map(|migration| migration.to)
     }
 
-    /// The id that the queue `name` had here before it was migrated to another group.
+    /// The id that the queue `name` had here before it was migrated to another replication group.
     #[must_use]
     pub fn migrated_queue_id(&self, name: &str) -> Option<QueueId> {
         self.redirect(name).map(|migration| migration.queue)
     }
 
-    /// Whether the queue was migrated to another group: commands are refused with `QueueMigrated`.
+    /// Whether the queue was migrated to another replication group: commands are refused with
+    /// `QueueMigrated`.
     #[must_use]
     pub fn has_migrated(&self, queue: QueueId) -> bool {
         self.live(queue).is_none() && self.redirect_by_id(queue).is_some()
     }
 
-    /// The last migration of the queue `name` to another group.
+    /// The last migration of the queue `name` to another replication group.
     #[must_use]
     pub fn outgoing_migration(&self, name: &str) -> Option<&OutgoingMigration> {
         self.outgoing.get(stored_name(name))
@@ -169,8 +170,8 @@ impl QueueMachine {
         self.live(queue).map(|queue| &queue.definition.attributes)
     }
 
-    /// Queues of this group, which is `home`, with dead letters for the queue `name` in `group`,
-    /// sorted by name.
+    /// The local queues that have the queue `name` in `group` as their dead-letter queue, sorted by
+    /// name. `home` is this replication group.
     #[must_use]
     pub fn dead_letter_sources(&self, home: GroupId, group: GroupId, name: &str) -> Vec<QueueId> {
         let target = stored_name(name);
@@ -365,7 +366,7 @@ impl QueueMachine {
     pub fn next_transaction_check(&self, queue: QueueId) -> Option<TimestampMs> {
         let queue =
             self.live(queue).filter(|queue| queue.definition.attributes.transaction.is_some())?;
-        queue.halves.next_check()
+        queue.half_messages.next_check()
     }
 }
 
@@ -384,7 +385,7 @@ impl Queue {
             visible: self.lanes.visible(),
             leased: self.leases.held(),
             delayed: self.delays.count().saturating_add(self.leases.parked()),
-            half: self.halves.len(),
+            half: self.half_messages.len(),
             rewindable: self.retained.len(),
             stale: self.stale(),
             arriving: 0,

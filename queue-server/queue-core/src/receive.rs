@@ -17,7 +17,7 @@ use crate::reply::{LeasedMessage, Reply};
 /// The parameters of a receive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceiveOptions {
-    /// Most messages to return.
+    /// Maximum number of messages to return.
     pub(crate) count: usize,
     /// See [`crate::Command::Receive`].
     pub(crate) lease_ms: Option<u64>,

@@ -29,13 +29,14 @@ pub struct RedriveOptions {
     pub to: Option<QueueAddress>,
     /// Which messages are moved.
     pub filter: RedriveFilter,
-    /// Most messages to move. `None`: all that match.
+    /// Maximum number of messages to move. `None`: all that match.
     pub max_messages: Option<u64>,
     /// Messages per second. `None`: not limited.
     pub rate: Option<u32>,
     /// Only count the messages that match.
     pub is_dry_run: bool,
-    /// Chosen by the caller; empty: none. A start with the id of a remembered redrive does nothing.
+    /// Chosen by the caller; empty: none. Starting a redrive with the id of a remembered one does
+    /// nothing.
     pub id: String,
     /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
     pub fail_if_target_missing: bool,
@@ -93,7 +94,8 @@ pub struct RedriveJob {
     pub matched: u64,
     /// Matching messages that were moved.
     pub moved: u64,
-    /// Matching messages that their queue does not accept. They are tried again after all others.
+    /// Matching messages that their target queue does not accept. They are tried again after all
+    /// others.
     pub blocked_messages: u64,
     /// Why the last of them could not move.
     pub blocked: Option<BlockedReason>,
@@ -101,7 +103,7 @@ pub struct RedriveJob {
     pub(crate) cursor: u64,
     /// When the next step is due.
     pub(crate) next: TimestampMs,
-    /// The group of the queue.
+    /// The replication group of the queue.
     pub(crate) home: GroupId,
 }
 
@@ -111,7 +113,7 @@ pub struct RedriveJob {
 pub(crate) struct EarlierRedrives(pub(crate) Vec<RedriveJob>);
 
 impl RedriveOptions {
-    /// Refuses, in precedence: `HeadersOutOfRange`, `GroupOutOfRange`.
+    /// Refuses, in this order: `HeadersOutOfRange`, `GroupOutOfRange`.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let fits = |header: &Header| headers_fit(core::slice::from_ref(header));
         Refusal::HeadersOutOfRange.unless(self.filter.header.as_ref().is_none_or(fits))?;

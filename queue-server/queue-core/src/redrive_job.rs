@@ -8,12 +8,12 @@
 use machine::{Context, Layout, Rows, StoreFailure, TimestampMs};
 
 use crate::address::BlockedReason;
-use crate::due_work::{DueWork, RedriveBatch, RedrivePick, WorkOutcome};
+use crate::due_work::{DueWork, RedriveBatch, RedriveCandidate, WorkOutcome};
 use crate::ids::QueueId;
 use crate::keys;
 use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_REDRIVE_PICKS, MAX_REDRIVE_SCAN, MAX_TICK_REDRIVES, REDRIVE_POLL_MS,
-    REDRIVE_RETRY_MS, REDRIVES_KEPT,
+    MAX_DEDUP_ID_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN, MAX_TICK_REDRIVES,
+    REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
 };
 use crate::message::{MessageRow, Origin};
 use crate::queue::Queue;
@@ -26,7 +26,7 @@ use crate::transfer::LeavingMessage;
 use crate::work_finder::{BodyForTick, WorkFinder};
 
 /// The result for one message.
-enum PickOutcome {
+enum CandidateOutcome {
     /// It was not moved, and the cursor advances.
     Skipped { is_match: bool },
     /// It was moved. Contains the target queue if that is in this group.
@@ -67,23 +67,24 @@ impl WorkFinder<'_> {
         let seqs = queue.visible_from(job.cursor, MAX_REDRIVE_SCAN);
         let is_last = seqs.len() < MAX_REDRIVE_SCAN;
         let end = seqs.last().filter(|_| !is_last).map_or(u64::MAX, |last| last.saturating_add(1));
-        let max_picks = job.left().min(job.options.rate.map_or(u64::MAX, u64::from));
-        let max_picks = usize::try_from(max_picks).unwrap_or(usize::MAX).min(MAX_REDRIVE_PICKS);
-        let mut batch = RedriveBatch { from: job.cursor, to: end, picks: Vec::new() };
+        let max_candidates = job.left().min(job.options.rate.map_or(u64::MAX, u64::from));
+        let max_candidates =
+            usize::try_from(max_candidates).unwrap_or(usize::MAX).min(MAX_REDRIVE_CANDIDATES);
+        let mut batch = RedriveBatch { from: job.cursor, to: end, candidates: Vec::new() };
         let rows = self.machine.messages(self.rows, queue.id, &seqs)?;
         for (seq, row) in seqs.into_iter().zip(rows) {
             let attempts = queue.attempts(seq);
             let Some(row) = row.filter(|row| job.matches(queue.id, row, attempts)) else {
                 continue;
             };
-            if batch.picks.len() >= max_picks {
+            if batch.candidates.len() >= max_candidates {
                 batch.to = seq;
                 break;
             }
             let target = job.target(queue.id, &row).filter(|_| !job.options.is_dry_run);
             let is_remote = target.is_some_and(|target| self.machine.is_remote(target));
             match self.read_body_if(is_remote, row.id)? {
-                BodyForTick::Found(body) => batch.picks.push(RedrivePick { seq, body }),
+                BodyForTick::Found(body) => batch.candidates.push(RedriveCandidate { seq, body }),
                 BodyForTick::Missing => {}
                 BodyForTick::TickFull => {
                     batch.to = seq;
@@ -194,29 +195,29 @@ impl QueueMachine {
         if job.options.to.is_some() || job.cursor == 0 {
             (job.blocked, job.blocked_messages) = (None, 0);
         }
-        for pick in batch.picks {
-            let seq = pick.seq;
+        for candidate in batch.candidates {
+            let seq = candidate.seq;
             if seq < job.cursor || seq >= end {
                 continue;
             }
-            let outcome = self.redrive_one(context, id, (&job, pick), rows);
-            if let PickOutcome::Wait(reason) = outcome {
+            let outcome = self.redrive_one(context, id, (&job, candidate), rows);
+            if let CandidateOutcome::Wait(reason) = outcome {
                 (job.blocked, end) = (reason.or(job.blocked), seq);
                 break;
             }
-            let is_match = !matches!(outcome, PickOutcome::Skipped { is_match: false });
+            let is_match = !matches!(outcome, CandidateOutcome::Skipped { is_match: false });
             job.matched = job.matched.saturating_add(u64::from(is_match));
             match outcome {
-                PickOutcome::Moved(target) => {
+                CandidateOutcome::Moved(target) => {
                     outcomes.extend(target.map(WorkOutcome::Readied));
                     count = count.saturating_add(1);
                     job.moved = job.moved.saturating_add(1);
                 }
-                PickOutcome::Blocked(reason) => {
+                CandidateOutcome::Blocked(reason) => {
                     job.blocked_messages = job.blocked_messages.saturating_add(1);
                     job.blocked = Some(reason);
                 }
-                PickOutcome::Skipped { .. } | PickOutcome::Wait(_) => {}
+                CandidateOutcome::Skipped { .. } | CandidateOutcome::Wait(_) => {}
             }
             job.cursor = seq.saturating_add(1);
         }
@@ -240,7 +241,7 @@ impl QueueMachine {
             .rate
             .and_then(|rate| count.saturating_mul(1_000).checked_div(u64::from(rate)));
         let is_at_end = end == u64::MAX;
-        // Another group may still reject messages in transit.
+        // Another replication group may still reject messages in transit.
         let has_transfers = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
         let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
         let retry_ms = if must_wait { REDRIVE_RETRY_MS } else { 0 };
@@ -261,7 +262,7 @@ impl QueueMachine {
         self.put_redrive(id, job, rows);
     }
 
-    /// Schedules a retry for the message at `seq`, which another group has rejected.
+    /// Schedules a retry for the message at `seq`, which another replication group has rejected.
     pub(crate) fn resume_redrive(
         &mut self,
         now: TimestampMs,
@@ -292,23 +293,23 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         id: QueueId,
-        (job, pick): (&RedriveJob, RedrivePick),
+        (job, candidate): (&RedriveJob, RedriveCandidate),
         rows: &mut Rows,
-    ) -> PickOutcome {
-        let seq = pick.seq;
+    ) -> CandidateOutcome {
+        let seq = candidate.seq;
         let queue = self.live(id).filter(|queue| queue.is_visible(seq));
         let Some((queue, row)) = queue.and_then(|queue| Some((queue, queue.message(seq, rows)?)))
         else {
-            return PickOutcome::Skipped { is_match: false };
+            return CandidateOutcome::Skipped { is_match: false };
         };
         let attempts = queue.attempts(seq);
         let target = job.target(id, &row).filter(|_| job.matches(id, &row, attempts));
-        let Some(target) = target else { return PickOutcome::Skipped { is_match: false } };
+        let Some(target) = target else { return CandidateOutcome::Skipped { is_match: false } };
         if job.options.is_dry_run {
-            return PickOutcome::Skipped { is_match: true };
+            return CandidateOutcome::Skipped { is_match: true };
         }
         if job.left() == 0 {
-            return PickOutcome::Wait(None);
+            return CandidateOutcome::Wait(None);
         }
         let origin = row
             .origin
@@ -317,18 +318,18 @@ impl QueueMachine {
         let redriven = origin.redriven.saturating_add(1);
         let origin = Some(Origin { redriven, is_redriven: true, ..origin });
         let row = MessageRow { origin, ..row.clone() };
-        let route = match self.route(&target, &row, pick.body.as_ref()) {
+        let route = match self.route(&target, &row, candidate.body.as_ref()) {
             Ok(Some(route)) => route,
-            Ok(None) => return PickOutcome::Wait(None),
-            Err(reason) if job.options.to.is_none() => return PickOutcome::Blocked(reason),
-            Err(reason) => return PickOutcome::Wait(Some(reason)),
+            Ok(None) => return CandidateOutcome::Wait(None),
+            Err(reason) if job.options.to.is_none() => return CandidateOutcome::Blocked(reason),
+            Err(reason) => return CandidateOutcome::Wait(Some(reason)),
         };
         let cause = TransferCause::Redrive;
         let message = LeavingMessage { queue: id, seq, lease: None, row, cause };
         match self.transfer(context, message, route, rows) {
-            WorkOutcome::Readied(target) => PickOutcome::Moved(Some(target)),
-            WorkOutcome::Done => PickOutcome::Moved(None),
-            WorkOutcome::NotDue => PickOutcome::Wait(None),
+            WorkOutcome::Readied(target) => CandidateOutcome::Moved(Some(target)),
+            WorkOutcome::Done => CandidateOutcome::Moved(None),
+            WorkOutcome::NotDue => CandidateOutcome::Wait(None),
         }
     }
 }

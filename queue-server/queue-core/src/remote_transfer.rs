@@ -1,4 +1,4 @@
-//! Transfers to queues of other groups.
+//! Transfers to queues of other replication groups.
 //!
 //! ```text
 //!  own queue: visible or leased ──> in transit ──record──> other group ──accepted──> removed
@@ -6,9 +6,10 @@
 //!                  └────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The message keeps its position until the other group has answered: its queue still counts it,
-//! records the reason if it cannot move, and uses the current policy for the next attempt. The body
-//! is stored in one group at a time; it travels with the record and comes back with a rejection.
+//! The message keeps its position until the other replication group has answered: its queue still
+//! counts it, records the reason if it cannot move, and uses the current policy for the next
+//! attempt. The body is stored in one group at a time; it travels with the record and comes back
+//! with a rejection.
 //!
 //! While the target rejects messages, only one is sent at a time.
 
@@ -38,7 +39,7 @@ pub(crate) enum TransferCause {
     Redrive,
 }
 
-/// The source queue and position of a message in transit.
+/// The source queue and lease of a message in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct TransferSource {
     pub(crate) group: GroupId,
@@ -88,8 +89,8 @@ impl QueueMachine {
         rows.post(to, OutboxRecord::Rejected { source, reason, body }.to_bytes());
     }
 
-    /// Removes a message that another group has accepted. One that is not in transit any more has
-    /// expired, or its queue was deleted.
+    /// Removes a message that another replication group has accepted. One that is not in transit
+    /// any more has expired, or its queue was deleted.
     pub(crate) fn finish_transfer(
         &mut self,
         context: &Context,
@@ -100,7 +101,7 @@ impl QueueMachine {
         self.forget_if_erased(source.queue, rows);
     }
 
-    /// Takes back a message that another group has rejected.
+    /// Takes back a message that another replication group has rejected.
     pub(crate) fn undo_transfer(
         &mut self,
         context: &Context,
@@ -118,8 +119,8 @@ impl QueueMachine {
         }
     }
 
-    /// Whether a dead letter of `queue` may be sent to another group now. A queue that is being
-    /// migrated sends none, since the migration waits for the messages in transit.
+    /// Whether a dead letter of `queue` may be sent to another replication group now. A queue that
+    /// is being migrated sends none, since the migration waits for the messages in transit.
     pub(crate) fn can_transfer_from(&self, queue: &Queue) -> bool {
         queue.has_transit_capacity(queue.counters.dead_letter_blocked.is_some())
             && !self.is_migrating_away(queue.id)

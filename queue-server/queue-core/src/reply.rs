@@ -1,5 +1,5 @@
-//! The replies of a group of queues. A receive returns positions, not bodies: the API server reads
-//! the bodies afterwards, so they do not pass through the log a second time.
+//! The replies of the queue state machine. A receive returns positions, not bodies: the API server
+//! reads the bodies afterwards, so they do not pass through the log a second time.
 
 use machine::{Layout, TimestampMs};
 
@@ -27,12 +27,13 @@ pub enum Reply {
     Sent {
         /// Their ids, in the order of the send.
         ids: Vec<MessageId>,
-        /// The position of the first message that has one; 0: none has.
+        /// The position of the first message that became visible at once; 0 if none did.
         first_seq: u64,
         /// Indexes of duplicates. They were not stored, and have the ids of the messages that they
         /// repeat.
         duplicates: Vec<u32>,
-        /// Their [`crate::MessageRow::sequence`]s; empty if none has one.
+        /// The FIFO sequence number of each message, see [`crate::MessageRow::sequence`]. Empty if
+        /// no message has one.
         sequences: Vec<u64>,
     },
     /// Messages were leased; never empty.
@@ -67,8 +68,8 @@ pub enum Reply {
     /// The tick was applied.
     #[layout(tag = 9)]
     Ticked {
-        /// Items that were still due.
-        moved: u32,
+        /// Number of items that were applied. The others were not due.
+        applied: u32,
         /// Queues in which messages became ready.
         readied: Vec<QueueId>,
     },

@@ -57,7 +57,7 @@ pub(crate) struct CountersRow {
 pub(crate) struct QueueCounters {
     pub(crate) next_message: u64,
     pub(crate) next_delivery: u64,
-    /// When a message that is too old is offered to a blocked dead-letter queue again.
+    /// When to retry moving messages past the age limit to a blocked dead-letter queue.
     pub(crate) age_retry_at: TimestampMs,
     /// Number of purges that dropped delayed messages.
     pub(crate) delay_epoch: u32,

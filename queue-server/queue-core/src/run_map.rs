@@ -1,5 +1,4 @@
-//! A map from positions (sequence numbers) to message ids, stored as runs in which both increase by
-//! one.
+//! A map from positions to message ids, stored as runs in which both increase by one.
 //!
 //! Consecutively sent messages have consecutive ids, so most queues need one entry. An ack deletes
 //! the body by the message id, which the map gives without reading a row.
@@ -19,7 +18,7 @@ pub(crate) struct MessageRun {
     pub(crate) count: u64,
 }
 
-/// Message ids by sequence number.
+/// Message ids by position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunMap {
     runs: BTreeMap<u64, MessageRun>,

@@ -38,9 +38,9 @@ pub struct SearchFilter {
     pub origin: Option<String>,
     /// It is a dead letter for this reason.
     pub reason: Option<DeadLetterCount>,
-    /// It has this tenant; an empty name: none.
+    /// It has this tenant. An empty name matches messages without a tenant.
     pub tenant: Option<String>,
-    /// It has this message group; an empty name: none.
+    /// It has this message group. An empty name matches messages without one.
     pub group: Option<String>,
     /// Its body contains these bytes, at most 256. A longer value matches nothing.
     pub body_contains: Option<Bytes>,
@@ -82,7 +82,7 @@ pub struct SearchPage {
     pub next: Option<SearchCursor>,
 }
 
-/// A message with a position, before its row is read.
+/// The in-memory state of a message: its position, its attempts, and the deadline of its lease.
 pub(crate) type MessageState = (u64, DeliveryAttempts, Option<TimestampMs>);
 
 impl SearchCandidates {
@@ -192,11 +192,11 @@ impl QueueMachine {
                     Some(SearchCursor::Half(id)) => id.plus(1),
                     _ => MessageId(0),
                 };
-                let halves = queue.halves.iter_from(first).take(max_rows);
+                let half_messages = queue.half_messages.iter_from(first).take(max_rows);
                 let views = self.read_half_messages(
                     rows,
                     queue.id,
-                    halves.map(|(id, half)| (id, half.next)),
+                    half_messages.map(|(id, half)| (id, half.next)),
                 )?;
                 let cursor = |view: &MessageView| SearchCursor::Half(view.message.id);
                 Ok(views.into_iter().map(|view| (cursor(&view), Some(view))).collect())

@@ -96,8 +96,8 @@ impl Queue {
         Ok(Reply::Sent { ids, first_seq, duplicates, sequences })
     }
 
-    /// Stores a message. Returns its id and its sequence number. `first_seq` is set to its position
-    /// if it is the first with one.
+    /// Stores a message. Returns its id and its FIFO sequence number. If it is the first of the
+    /// send to become visible at once, `first_seq` is set to its position.
     fn store(
         &mut self,
         context: &Context,
@@ -233,14 +233,14 @@ impl Queue {
 
     fn check_half_messages(&self, messages: &[&NewMessage], room: u64) -> Result<(), Refusal> {
         let is_transactional = self.definition.attributes.transaction.is_some();
-        let halves = messages.iter().filter(|message| message.is_half).count();
-        let halves = u64::try_from(halves).unwrap_or(u64::MAX);
+        let half_count = messages.iter().filter(|message| message.is_half).count();
+        let half_count = u64::try_from(half_count).unwrap_or(u64::MAX);
         Refusal::DelayInTransaction.unless(
             !is_transactional || messages.iter().all(|message| self.delay_ms(message) == 0),
         )?;
-        Refusal::NotTransactional.unless(halves == 0 || is_transactional)?;
-        let room = room.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.halves.len()));
-        Refusal::TooManyHalves.unless(halves <= room)
+        Refusal::NotTransactional.unless(half_count == 0 || is_transactional)?;
+        let room = room.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.half_messages.len()));
+        Refusal::TooManyHalfMessages.unless(half_count <= room)
     }
 
     fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {

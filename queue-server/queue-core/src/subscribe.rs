@@ -151,7 +151,8 @@ impl QueueMachine {
         Ok((topic, queue))
     }
 
-    /// Refuses: `DeadLetterQueueMissing`. Queues of other groups cannot be checked here.
+    /// Refuses: `DeadLetterQueueMissing`. Queues of other replication groups cannot be checked
+    /// here.
     fn check_dead_letter_address(&self, address: Option<&QueueAddress>) -> Result<(), Refusal> {
         let exists = |address: &QueueAddress| {
             address.group.is_some() || self.queue_id(&address.queue).is_some()
@@ -160,7 +161,7 @@ impl QueueMachine {
             .unless(address.is_none_or(|address| address.is_valid() && exists(address)))
     }
 
-    /// Refuses: `EndpointQueueMissing`. Queues of other groups cannot be checked here.
+    /// Refuses: `EndpointQueueMissing`. Queues of other replication groups cannot be checked here.
     fn check_endpoint(&self, endpoint: &SubscriptionEndpoint) -> Result<(), Refusal> {
         let SubscriptionEndpoint::Queue(address) = endpoint else { return Ok(()) };
         Refusal::EndpointQueueMissing

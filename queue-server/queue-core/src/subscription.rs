@@ -126,7 +126,7 @@ impl SubscriptionAttributes {
         Self { endpoint, dead_letter, ..self }
     }
 
-    /// Refuses, in precedence: `TagsOutOfRange` or `BindingKeysOutOfRange`, `EndpointInvalid`.
+    /// Refuses, in this order: `TagsOutOfRange` or `BindingKeysOutOfRange`, `EndpointInvalid`.
     pub(crate) fn check(&self, kind: FilterKind) -> Result<(), Refusal> {
         kind.check(&self.filters)?;
         Refusal::EndpointInvalid.unless(match &self.endpoint {

@@ -1,5 +1,5 @@
-//! Applies a tick: expired leases and delays end, dead letters change queues, old messages expire,
-//! dropped ones are erased.
+//! Applies a tick: ends expired leases and delays, moves dead letters, drops messages that have
+//! outlived the retention, and erases dropped messages.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::CountOutOfRange.unless((1..=MAX_TICK_ITEMS).contains(&items.len()))?;
-        let mut moved: u32 = 0;
+        let mut applied: u32 = 0;
         let mut readied = BTreeSet::new();
         for item in items {
             let outcomes = match item {
@@ -51,9 +51,9 @@ impl QueueMachine {
                 }
             }
             let has_changed = outcomes.iter().any(|it| !matches!(it, WorkOutcome::NotDue));
-            moved = moved.saturating_add(u32::from(has_changed));
+            applied = applied.saturating_add(u32::from(has_changed));
         }
-        Ok(Reply::Ticked { moved, readied: readied.into_iter().collect() })
+        Ok(Reply::Ticked { applied, readied: readied.into_iter().collect() })
     }
 
     /// Applies any item but a redrive.

@@ -85,7 +85,7 @@ impl Default for TopicAttributes {
 }
 
 impl TopicAttributes {
-    /// Refuses, in precedence: `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`.
+    /// Refuses, in this order: `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`.
     pub fn check(&self) -> Result<(), Refusal> {
         let message_bytes = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
         Refusal::MaxMessageBytesOutOfRange

@@ -10,7 +10,8 @@ use crate::redrive::RedriveOptions;
 use crate::subscription::{SubscriptionAttributes, SubscriptionChanges};
 use crate::topic::{TopicAttributes, TopicChanges};
 
-/// A command for topics or redrives, with its reply and its refusals in precedence.
+/// A command for topics or redrives. Each variant documents its reply, and its refusals in order of
+/// precedence.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum TopicCommand {
     /// Creates a topic. Reply: `TopicCreated`.
@@ -115,11 +116,11 @@ pub enum TopicCommand {
     StopRedrive {
         /// The queue.
         queue: QueueId,
-        /// The id of the redrive; empty: the one that runs.
+        /// The id of the redrive; empty: the running one.
         id: String,
     },
     /// As `Publish`, unless a publish to the topic with this key is remembered: then the reply has
-    /// the first ids. The oldest subscription holds the key, and forgets it when it is deleted.
+    /// the original ids. The oldest subscription holds the key, and forgets it when it is deleted.
     ///
     /// Refuses: `DedupIdOutOfRange`, `TooManyDedupIds`, then as `Publish`. If the key is
     /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.

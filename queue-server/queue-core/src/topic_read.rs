@@ -100,7 +100,7 @@ impl QueueMachine {
         self.topics.names.get(name).copied()
     }
 
-    /// Topics with `search` in their names, without the first `offset`.
+    /// Topics with `search` in their names, skipping the first `offset`.
     #[must_use]
     pub fn topics(&self, search: &str, offset: usize, limit: usize) -> TopicList {
         let found: Vec<TopicId> = self
@@ -115,7 +115,7 @@ impl QueueMachine {
         TopicList { total: found.len(), topics: page.filter_map(named).collect() }
     }
 
-    /// Subscriptions of a topic with `search` in their names, without the first `offset`.
+    /// Subscriptions of a topic with `search` in their names, skipping the first `offset`.
     #[must_use]
     pub fn subscriptions(
         &self,

@@ -42,19 +42,19 @@ impl Queue {
 
     pub(crate) fn put_half(&mut self, id: MessageId, half: HalfMessage, rows: &mut Rows) {
         rows.put(keys::transaction_check(self.id, id), half.to_bytes());
-        self.halves.put(id, half);
+        self.half_messages.put(id, half);
     }
 
     pub(crate) fn remove_half(&mut self, id: MessageId, rows: &mut Rows) {
         rows.delete(keys::half(self.id, id));
         rows.delete(keys::transaction_check(self.id, id));
-        if let Some(half) = self.halves.remove(id) {
+        if let Some(half) = self.half_messages.remove(id) {
             self.lanes.release_reservation(half.lane);
         }
     }
 
     fn remember_outcome(&mut self, outcome: TransactionOutcome, rows: &mut Rows) {
-        let (number, dropped) = self.halves.add_outcome(outcome);
+        let (number, dropped) = self.half_messages.add_outcome(outcome);
         rows.put(keys::transaction_outcome(self.id, number), outcome.to_bytes());
         if let Some(number) = dropped {
             rows.delete(keys::transaction_outcome(self.id, number));
@@ -87,13 +87,13 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<(), Refusal> {
         let TransactionOutcome { id, is_commit } = outcome;
-        if let Some(former) = self.halves.outcome(id) {
+        if let Some(former) = self.half_messages.outcome(id) {
             return Refusal::HalfSettled.unless(former == is_commit);
         }
         let count = id.count_in(context.group, self.id);
         let was_sent = count.is_some_and(|count| (1..self.counters.next_message).contains(&count));
-        // A message of a migrated queue has an id from another group.
-        let half = self.halves.get(id).copied();
+        // A message of a migrated queue has an id from another replication group.
+        let half = self.half_messages.get(id).copied();
         Refusal::HalfUnknown.unless(was_sent || half.is_some())?;
         let half = half.ok_or(Refusal::HalfSettled)?;
         Refusal::HalfSettled.unless(!self.is_half_expired(&half, context.now))?;
@@ -122,10 +122,10 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let policy = self.definition.attributes.transaction.ok_or(Refusal::NotTransactional)?;
-        let due: Vec<MessageId> = self.halves.due_checks(now).take(count).collect();
+        let due: Vec<MessageId> = self.half_messages.due_checks(now).take(count).collect();
         let mut checks = Vec::with_capacity(due.len());
         for id in due {
-            let half = self.halves.get(id).copied();
+            let half = self.half_messages.get(id).copied();
             let Some(half) = half.filter(|half| !self.is_half_expired(half, now)) else { continue };
             let count = half.checks.saturating_add(1);
             let next = now.plus(check_interval_ms(policy.first_check_s, count));
@@ -149,7 +149,7 @@ impl Queue {
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let half = self.halves.get(id).copied();
+        let half = self.half_messages.get(id).copied();
         let Some(half) = half.filter(|half| self.is_half_expired(half, now)) else {
             return WorkOutcome::NotDue;
         };
@@ -167,7 +167,8 @@ impl Queue {
 
     /// Drops all half messages. Returns their number.
     pub(crate) fn drop_half_messages(&mut self, rows: &mut Rows) -> u64 {
-        let ids: Vec<MessageId> = self.halves.iter_from(MessageId(0)).map(|(id, _)| id).collect();
+        let ids: Vec<MessageId> =
+            self.half_messages.iter_from(MessageId(0)).map(|(id, _)| id).collect();
         for id in &ids {
             self.remove_half(*id, rows);
             rows.drop_body(id.body());
@@ -177,7 +178,7 @@ impl Queue {
 
     /// Forgets the outcomes of half messages when the queue is deleted.
     pub(crate) fn forget_outcomes(&mut self, rows: &mut Rows) {
-        for number in self.halves.clear_outcomes() {
+        for number in self.half_messages.clear_outcomes() {
             rows.delete(keys::transaction_outcome(self.id, number));
         }
     }

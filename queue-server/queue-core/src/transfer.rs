@@ -173,7 +173,7 @@ impl QueueMachine {
         });
     }
 
-    /// Accepts or rejects a message from another group, and answers the sender.
+    /// Accepts or rejects a message from another replication group, and answers the sender.
     pub(crate) fn handle_transfer(
         &mut self,
         context: &Context,
@@ -185,7 +185,7 @@ impl QueueMachine {
         let local = self.local_queue(&target);
         if let Some(migration) = self.redirect(&record.name).filter(|_| local.is_none()) {
             let to = Destination { group: migration.to, stream: outbox_stream(&record.name) };
-            // The id is not valid in the other group.
+            // The id is not valid in the other replication group.
             let record = TransferRecord { id: QueueId::default(), ..record };
             rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
             return;

@@ -1,8 +1,7 @@
 //! Finds due work: on the leader, the items of the next tick.
 //!
-//! Queues are visited in the order of what has been due longest. Erasing comes last, so that a
-//! large purge never delays a lease or a delayed message. A tick that is lost or repeated does no
-//! harm.
+//! The queue that has been due longest is visited first. Erasing comes last, so that a large purge
+//! never delays a lease or a delayed message. A tick that is lost or repeated does no harm.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +61,7 @@ pub(crate) fn find_due_work(
     Ok(finder.items)
 }
 
-/// The next tick while it is built.
+/// Builds the next tick.
 pub(crate) struct WorkFinder<'a> {
     pub(crate) machine: &'a QueueMachine,
     pub(crate) rows: &'a dyn RowSource,
@@ -93,8 +92,9 @@ impl WorkFinder<'_> {
         Ok(BodyForTick::Found(body))
     }
 
-    /// Reads the body of a message only if it goes to another group. Such messages use at most half
-    /// of the bytes of a tick, so that they do not delay expired leases and migrations.
+    /// Reads the body of a message only if it goes to another replication group. Such messages use
+    /// at most half of the bytes of a tick, so that they do not delay expired leases and
+    /// migrations.
     pub(crate) fn read_body_if(
         &mut self,
         is_remote: bool,
@@ -157,7 +157,7 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// Whether the message of an expired lease is a dead letter for another group.
+    /// Whether the message of an expired lease is a dead letter for another replication group.
     fn is_remote_dead_letter(&self, queue: &Queue, lease: &Lease) -> Result<bool, StoreFailure> {
         if lease.is_in_transit || !self.has_remote_dead_letter_queue(queue) {
             return Ok(false);
@@ -260,7 +260,8 @@ impl WorkFinder<'_> {
     }
 
     fn add_half_messages(&mut self, queue: &Queue) {
-        let expired = queue.halves.expired(queue.definition.attributes.retention_ms(), self.now);
+        let expired =
+            queue.half_messages.expired(queue.definition.attributes.retention_ms(), self.now);
         let items = expired.map(|id| DueWork::HalfMessage { queue: queue.id, id });
         let room = self.room();
         self.items.extend(items.take(room));
@@ -423,7 +424,7 @@ impl Queue {
         let timers = [
             self.leases.first_deadline(),
             self.delays.first(),
-            self.halves.next_expiry(attributes.retention_ms()),
+            self.half_messages.next_expiry(attributes.retention_ms()),
             self.next_forward(),
             self.lanes.oldest().map(|oldest| oldest.plus(attributes.retention_ms())),
             self.next_dead_letter_by_age(),

@@ -322,7 +322,7 @@ const fn code_of_machine(refusal: Refusal) -> Code {
         | Refusal::NumbersExhausted
         | Refusal::TooManyLanes
         | Refusal::TooManyDedupIds
-        | Refusal::TooManyHalves
+        | Refusal::TooManyHalfMessages
         | Refusal::TooMuchMetadata
         | Refusal::TooManyTopics
         | Refusal::TooManySubscriptions => Code::ResourceExhausted,

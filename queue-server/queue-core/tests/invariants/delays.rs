@@ -101,12 +101,12 @@ fn early_tick_ends_no_delay() {
         .expect("rows can be read")
         .expect("the delay has ended then");
     test.pass(4_999);
-    assert_eq!(test.run(&tick), Reply::Ticked { moved: 0, readied: vec![] });
+    assert_eq!(test.run(&tick), Reply::Ticked { applied: 0, readied: vec![] });
     test.pass(1);
-    assert_eq!(test.run(&tick), Reply::Ticked { moved: 1, readied: vec![queue] });
+    assert_eq!(test.run(&tick), Reply::Ticked { applied: 1, readied: vec![queue] });
     assert_eq!(
         test.run(&tick),
-        Reply::Ticked { moved: 0, readied: vec![] },
+        Reply::Ticked { applied: 0, readied: vec![] },
         "a repeated item does nothing"
     );
 }

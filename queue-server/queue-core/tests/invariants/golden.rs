@@ -281,7 +281,7 @@ fn format_of_replies_is_stable() {
             Reply::TransactionChecks { checks: vec![transaction_check] },
             "0b0000000100000020000000010000000000000001000000020000000000000003",
         ),
-        (Reply::Ticked { moved: 4, readied: vec![queue] }, "09000000040000000100000002"),
+        (Reply::Ticked { applied: 4, readied: vec![queue] }, "09000000040000000100000002"),
     ]);
 }
 

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use machine::{GroupId, TimestampMs};
 use queue_core::{
     Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, FilterKind, Header, MessageId,
-    NotifyFormat, Publication, QueueAddress, QueueId, RedriveBatch, RedriveFilter, RedriveOptions,
-    RedrivePick, Reply, RetryStrategy, Secret, SubscriptionAttributes, SubscriptionChanges,
-    SubscriptionEndpoint, TopicAttributes, TopicChanges, TopicCommand, TopicId,
+    NotifyFormat, Publication, QueueAddress, QueueId, RedriveBatch, RedriveCandidate,
+    RedriveFilter, RedriveOptions, Reply, RetryStrategy, Secret, SubscriptionAttributes,
+    SubscriptionChanges, SubscriptionEndpoint, TopicAttributes, TopicChanges, TopicCommand,
+    TopicId,
 };
 
 use crate::golden::{check, hex};
@@ -105,8 +106,10 @@ fn format_of_topic_commands_is_stable() {
 fn format_of_topic_replies_and_items_is_stable() {
     let (queue, delivery) = (QueueId(2), DeliveryNumber(0x2000_0000_0001));
     let body = Bytes::from_static(b"hi");
-    let picks =
-        vec![RedrivePick { seq: 7, body: None }, RedrivePick { seq: 8, body: Some(body.clone()) }];
+    let candidates = vec![
+        RedriveCandidate { seq: 7, body: None },
+        RedriveCandidate { seq: 8, body: Some(body.clone()) },
+    ];
     check(&[
         (Reply::TopicCreated { topic: TopicId(5) }, "0c00000005"),
         (Reply::Subscribed { queue }, "0d00000002"),
@@ -126,7 +129,7 @@ fn format_of_topic_replies_and_items_is_stable() {
             "0a00000002000000000000000701000000026869",
         ),
         (
-            DueWork::Redrive { queue, batch: RedriveBatch { from: 1, to: u64::MAX, picks } },
+            DueWork::Redrive { queue, batch: RedriveBatch { from: 1, to: u64::MAX, candidates } },
             "0b000000020000000000000001ffffffffffffffff00000002000000000000000700000000000000000801000000026869",
         ),
     ]);

@@ -5,7 +5,7 @@ use queue_core::{AttributeChanges, Attributes, Command, NewMessage, QueueId, Rep
 use crate::migrations::{FAR, settle, start};
 use crate::test_group::{TestGroup, message};
 
-/// The first letter of each body is its message group. Returns their sequence numbers.
+/// The first letter of each body is its message group. Returns their FIFO sequence numbers.
 fn send(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) -> Vec<u64> {
     let new = |body: &&'static str| NewMessage { group: body[..1].to_owned(), ..message(body, 0) };
     match test.run(&Command::Send { queue, messages: bodies.iter().map(new).collect() }) {
@@ -22,7 +22,7 @@ fn queue_of(bodies: &[&'static str]) -> (TestGroup, QueueId) {
 }
 
 #[test]
-fn receive_takes_a_batch_of_one_group_and_then_of_the_next() {
+fn receive_takes_a_batch_of_one_message_group_and_then_of_the_next() {
     let (mut test, queue) = queue_of(&["a1", "b1", "a2", "b2", "a3", "b3", "c1"]);
     assert_eq!(test.machine().ready(queue), Some(7));
     assert_eq!(test.take(queue, 5, 1_000), ["a1", "a2", "a3", "b1", "b2"]);
@@ -45,7 +45,7 @@ fn only_messages_before_the_first_leased_one_are_delivered_again() {
 }
 
 #[test]
-fn purged_message_does_not_block_its_group() {
+fn purged_message_does_not_block_its_message_group() {
     let (mut test, queue) = queue_of(&["a1", "a2"]);
     test.receive(queue, 1, 60_000);
     test.run(&Command::Purge { queue });
@@ -54,7 +54,7 @@ fn purged_message_does_not_block_its_group() {
 }
 
 #[test]
-fn shorter_default_delay_keeps_the_order_of_a_group() {
+fn shorter_default_delay_keeps_the_order_of_a_message_group() {
     let (mut test, queue) = queue_of(&["c1"]);
     test.set(AttributeChanges { delay_s: Some(5), ..AttributeChanges::default() });
     send(&mut test, queue, &["a1"]);
@@ -80,7 +80,7 @@ fn partly_returned_batch_keeps_its_order_through_a_migration() {
     start(&mut near, FAR);
     settle(&mut near, &mut there);
     let queue = there.machine().queue_id("orders").expect("it has migrated");
-    assert_eq!(send(&mut there, queue, &["a6"]), [6], "sequence numbers continue");
+    assert_eq!(send(&mut there, queue, &["a6"]), [6], "FIFO sequence numbers continue");
     assert_eq!(there.counts(queue), (3, 3, 0));
     there.pass(1_000);
     there.tick();

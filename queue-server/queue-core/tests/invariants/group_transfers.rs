@@ -1,5 +1,5 @@
-//! Transfers between groups: every message arrives once, and waits with a reason while it is
-//! rejected, also when outbox records are delivered repeatedly or their acknowledgements are lost.
+//! Transfers between replication groups. Every message arrives once, even if outbox records are
+//! repeated or their acknowledgements are lost. A rejected message waits, and the reason is shown.
 
 use bytes::Bytes;
 use machine::{
@@ -376,7 +376,7 @@ fn message_is_not_transferred_without_its_whole_body() {
     };
     for item in [item(None), item(Some("poiso")), item(Some(""))] {
         let reply = near.run(&Command::Tick { items: vec![item] });
-        assert_eq!(reply, Reply::Ticked { moved: 0, readied: vec![] });
+        assert_eq!(reply, Reply::Ticked { applied: 0, readied: vec![] });
     }
     assert_eq!((near.counts(queue), in_transit(&near)), ((0, 0, 1), 0));
     near.run(&Command::Tick { items: vec![item(Some("poison"))] });

@@ -69,7 +69,7 @@ fn committed_message_is_ordered_by_its_commit() {
     send(&mut test, queue, vec![of("plain", (4, "", ""))]);
     assert_eq!(test.take(queue, 1, 60_000), ["first"]);
     decide(&mut test, queue, &ids[..1], true);
-    assert_eq!(test.take(queue, 9, 60_000), ["plain"], "an earlier message of the group is leased");
+    assert_eq!(test.take(queue, 9, 60_000), ["plain"], "the message group is blocked by a lease");
     test.pass(60_000);
     test.tick();
     assert_eq!(consume(&mut test, queue), ["first", "half", "plain"]);
@@ -123,7 +123,7 @@ fn rewound_message_group_keeps_its_order() {
         [sent, vec![of("urgent", (9, "", "")), of("tenant", (4, "t", ""))]].concat(),
     );
     let (first, second) = (test.receive(queue, 1, 60_000), test.receive(queue, 9, 60_000));
-    assert_eq!((first.len(), second.len()), (1, 2), "of the group one, of all others all");
+    assert_eq!((first.len(), second.len()), (1, 2), "one of the message group, all others");
     test.ack(queue, &[first[0].receipt, second[0].receipt, second[1].receipt]);
     let out = loop {
         let delivery = test.receive(queue, 1, 60_000).pop().expect("the message group continues");
@@ -135,7 +135,7 @@ fn rewound_message_group_keeps_its_order() {
     assert_eq!(lanes(&test, queue), 3, "a retained message keeps its lane");
     let kept = test.status(queue).counts.rewindable;
     assert_eq!((kept, rewind_all(&mut test, queue)), (4, 4));
-    // 3 is leased, so no other message of its group can be received.
+    // 3 is leased, so no other message of its message group can be received.
     assert_eq!(consume(&mut test, queue), ["urgent", "tenant"]);
     test.release(queue, out.receipt, 0, false);
     assert_eq!(consume(&mut test, queue), ["1", "2", "3", "4"]);

@@ -111,7 +111,7 @@ fn tick_does_not_end_an_extended_lease() {
     test.pass(999);
     test.run(&Command::Extend { queue, receipts: vec![receipt], lease_ms: 10_000 });
     test.pass(1);
-    assert_eq!(test.run(&tick), Reply::Ticked { moved: 0, readied: vec![] });
+    assert_eq!(test.run(&tick), Reply::Ticked { applied: 0, readied: vec![] });
     assert_eq!(test.counts(queue), (0, 1, 0));
 }
 
@@ -203,5 +203,5 @@ fn tick_with_a_wrong_position_does_nothing() {
         seq: delivery.seq + 1,
         body: None,
     }];
-    assert_eq!(test.run(&Command::Tick { items }), Reply::Ticked { moved: 0, readied: vec![] });
+    assert_eq!(test.run(&Command::Tick { items }), Reply::Ticked { applied: 0, readied: vec![] });
 }

@@ -136,8 +136,9 @@ fn rewind_after_a_late_ack_is_traced() {
 fn half_messages_and_blocked_dead_letters_are_traced() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 9 });
     let (mut test, queue) = TestGroup::with_queue(Attributes { transaction, ..traced() });
-    let halves = vec![NewMessage { is_half: true, ..message("x", 0) }; 2];
-    let Reply::Sent { ids, .. } = test.run(&Command::Send { queue, messages: halves }) else {
+    let half_messages = vec![NewMessage { is_half: true, ..message("x", 0) }; 2];
+    let Reply::Sent { ids, .. } = test.run(&Command::Send { queue, messages: half_messages })
+    else {
         panic!("it is sent")
     };
     test.pass(1_000);

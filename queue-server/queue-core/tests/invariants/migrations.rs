@@ -299,14 +299,14 @@ fn full_incoming_queue_does_not_block_its_migration() {
     until(&mut near, &mut there, MigrationPhase::Backlog);
     carry(&mut near, &mut there, 1 << 20, true);
     let target = here(&there);
-    // Full of messages that wait for earlier ones of their group.
+    // Full of messages that wait for earlier ones of their message group.
     send(&mut there, target, vec![grouped("3"), grouped("4")]);
     let dead = near.receive(source, 1, 60_000)[0];
     assert_eq!(near.release(source, dead.receipt, 0, true), released());
     let (delivery, seq, body) = (dead.receipt, dead.seq, Some(Bytes::from_static(b"letter")));
     let letter =
         Command::Tick { items: vec![DueWork::Lease { queue: source, delivery, seq, body }] };
-    assert_eq!(near.run(&letter), Reply::Ticked { moved: 1, readied: vec![] }, "it moves first");
+    assert_eq!(near.run(&letter), Reply::Ticked { applied: 1, readied: vec![] }, "it moves first");
     settle(&mut near, &mut there);
     assert_eq!(
         (phase(&near), there.machine().incoming_migration(target)),

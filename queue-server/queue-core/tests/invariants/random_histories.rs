@@ -26,7 +26,7 @@ struct History {
     commands: Vec<(TimestampMs, Command)>,
     prepared: Option<Command>,
     /// Half messages that were sent.
-    halves: Vec<MessageId>,
+    half_messages: Vec<MessageId>,
     rewind: Option<(String, Command)>,
     topic: TopicId,
 }
@@ -36,9 +36,18 @@ impl History {
     /// pushed. One of the pushed ones has no dead-letter queue.
     fn new() -> Self {
         let (test, model) = (TestGroup::new(), Model::default());
-        let (receipts, commands, halves, topic) = (Vec::new(), Vec::new(), Vec::new(), TopicId(0));
-        let mut history =
-            Self { test, model, receipts, commands, prepared: None, halves, rewind: None, topic };
+        let (receipts, commands, half_messages, topic) =
+            (Vec::new(), Vec::new(), Vec::new(), TopicId(0));
+        let mut history = Self {
+            test,
+            model,
+            receipts,
+            commands,
+            prepared: None,
+            half_messages,
+            rewind: None,
+            topic,
+        };
         let attributes = TopicAttributes { retention_s: 60, ..TopicAttributes::default() };
         let reply = history
             .run(Command::Topic(TopicCommand::Create { name: "news".to_owned(), attributes }));
@@ -120,8 +129,9 @@ impl History {
                 let reply = history
                     .run(Command::Send { queue: history.id(at), messages: messages.clone() });
                 if let Reply::Sent { ids, .. } = &reply {
-                    let halves = ids.iter().zip(messages).filter(|(_, message)| message.is_half);
-                    history.halves.extend(halves.map(|(id, _)| *id));
+                    let half_messages =
+                        ids.iter().zip(messages).filter(|(_, message)| message.is_half);
+                    history.half_messages.extend(half_messages.map(|(id, _)| *id));
                 }
                 (reply, history.model.send(at, messages, now))
             }),
@@ -193,7 +203,7 @@ impl History {
             Step::Settle(pick, action) => self.settle(*pick, *action),
             Step::Confirm(name, picks, is_commit) => self.on(*name, |history, at| {
                 let picked = |pick: &usize| {
-                    history.halves.iter().rev().nth(*pick).copied().unwrap_or_default()
+                    history.half_messages.iter().rev().nth(*pick).copied().unwrap_or_default()
                 };
                 let (ids, is_commit): (Vec<_>, _) =
                     (picks.iter().map(picked).collect(), *is_commit);
@@ -413,12 +423,12 @@ impl History {
         for item in items {
             let before = self.redrive_status();
             let reply = self.run(Command::Tick { items: vec![item.clone()] });
-            let Reply::Ticked { moved, .. } = reply else {
+            let Reply::Ticked { applied, .. } = reply else {
                 panic!("a tick is not refused: {reply:?}")
             };
-            all += moved;
+            all += applied;
             if let DueWork::Redrive { batch, .. } = item {
-                let places: Vec<u64> = batch.picks.iter().map(|pick| pick.seq).collect();
+                let places: Vec<u64> = batch.candidates.iter().map(|it| it.seq).collect();
                 self.apply_redrive(before, &places);
             } else {
                 self.model.move_due(item, self.test.now);

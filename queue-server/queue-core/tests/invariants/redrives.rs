@@ -262,7 +262,7 @@ fn stopped_redrive_moves_nothing_and_another_can_start() {
     let late = late.expect("rows can be read").expect("it is due again");
     assert_eq!(test.topic(TopicCommand::StopRedrive { queue, id: String::new() }), Reply::Done);
     test.pass(1_000);
-    assert_eq!(test.run(&late), Reply::Ticked { moved: 0, readied: vec![] });
+    assert_eq!(test.run(&late), Reply::Ticked { applied: 0, readied: vec![] });
     assert_eq!((job(&test, queue).state, job(&test, queue).moved), (RedriveState::Stopped, 4));
     start(&mut test, queue, order(Some("other")));
     test.tick();
@@ -379,7 +379,7 @@ fn redrive_checks_the_filter_again() {
     let Some(DueWork::Redrive { batch, .. }) = items.first_mut() else {
         panic!("the job is due: {items:?}")
     };
-    batch.picks = (1..4).map(|seq| queue_core::RedrivePick { seq, body: None }).collect();
+    batch.candidates = (1..4).map(|seq| queue_core::RedriveCandidate { seq, body: None }).collect();
     let command = Command::Tick { items };
     assert_eq!(Command::from_bytes(&command.to_bytes()).as_ref(), Ok(&command));
     test.run(&command);

@@ -76,7 +76,7 @@ pub(crate) struct Queue {
     decided: BTreeMap<MessageId, bool>,
     /// Dead letters by age are not sent again before this.
     age_retry_at: TimestampMs,
-    /// By lane: messages that are acked below are not retained.
+    /// By lane: messages below this position are not retained when they are acked.
     done_floors: BTreeMap<Order, u64>,
     /// Lanes of visible messages that were dropped and are not erased yet.
     stale: BTreeSet<Order>,
@@ -84,7 +84,7 @@ pub(crate) struct Queue {
     stale_done: BTreeSet<Order>,
     lanes: Lanes,
     /// By message group, if that counts, and deduplication id: until when, the message, and its
-    /// sequence number.
+    /// FIFO sequence number.
     seen: BTreeMap<(String, String), (TimestampMs, MessageId, u64)>,
     /// By idempotency key: until when, and the reply.
     sends: BTreeMap<String, (TimestampMs, Reply)>,
@@ -183,7 +183,7 @@ impl Queue {
         is_deduplicated.then(|| (group.to_owned(), message.dedup_id.clone()))
     }
 
-    /// The message that was sent with the same deduplication id, and its sequence number.
+    /// The message that was sent with the same deduplication id, and its FIFO sequence number.
     fn former(&self, message: &NewMessage, now: TimestampMs) -> Option<(MessageId, u64)> {
         let seen = self.seen.get(&self.dedup_key(message)?).filter(|(until, ..)| now < *until);
         seen.map(|(_, id, sequence)| (*id, *sequence))

@@ -450,7 +450,7 @@ fn half_messages_are_refused_in_precedence() {
     let table = [
         (send(transactional_queue, vec![half(1)]), Refusal::DelayInTransaction),
         (send(transactional_queue, vec![message("x", 1)]), Refusal::DelayInTransaction),
-        (send(transactional_queue, vec![half(0)]), Refusal::TooManyHalves),
+        (send(transactional_queue, vec![half(0)]), Refusal::TooManyHalfMessages),
         (send(plain, vec![half(0)]), Refusal::NotTransactional),
         (send(plain, vec![half(1)]), Refusal::NotTransactional),
         (confirm(NOWHERE, 0), Refusal::CountOutOfRange),

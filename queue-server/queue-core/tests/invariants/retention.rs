@@ -103,7 +103,7 @@ fn expiry_checks_the_age_again() {
     test.release(queue, receipt, 0, false);
     assert_eq!(
         test.run(&tick),
-        Reply::Ticked { moved: 0, readied: vec![] },
+        Reply::Ticked { applied: 0, readied: vec![] },
         "the old message is the first again"
     );
     assert_eq!(test.machine().next_due(), Some(test.now));

@@ -19,7 +19,7 @@ pub(crate) const GROUP: GroupId = GroupId(7);
 /// The time at which a test starts.
 pub(crate) const START: TimestampMs = TimestampMs(1_700_000_000_000);
 
-/// One group of queues.
+/// The queue state machine of one replication group.
 pub(crate) struct TestGroup {
     pub(crate) store: MemoryStore,
     pub(crate) host: Host<QueueMachine>,
@@ -113,11 +113,11 @@ impl TestGroup {
         while let Some(command) =
             self.machine().due(&self.store, self.now).expect("rows in memory can be read")
         {
-            let Reply::Ticked { moved, .. } = self.run(&command) else {
+            let Reply::Ticked { applied, .. } = self.run(&command) else {
                 panic!("a tick is not refused")
             };
-            assert!(moved > 0, "a due item does something: {command:?}");
-            all += moved;
+            assert!(applied > 0, "a due item does something: {command:?}");
+            all += applied;
         }
         all
     }

@@ -16,7 +16,11 @@ fn transactional_queue(first_check_s: u32, max_checks: u32) -> (TestGroup, Queue
     TestGroup::with_queue(Attributes { transaction, ..Attributes::default() })
 }
 
-fn halves(test: &mut TestGroup, queue: QueueId, bodies: &[&'static str]) -> Vec<MessageId> {
+fn send_half_messages(
+    test: &mut TestGroup,
+    queue: QueueId,
+    bodies: &[&'static str],
+) -> Vec<MessageId> {
     let messages =
         bodies.iter().map(|body| NewMessage { is_half: true, ..message(body, 0) }).collect();
     let reply = test.run(&Command::Send { queue, messages });
@@ -48,7 +52,7 @@ fn ask(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<TransactionCheck
 #[test]
 fn half_message_is_visible_after_its_commit() {
     let (mut test, queue) = transactional_queue(5, 3);
-    let ids = halves(&mut test, queue, &["first", "second", "never"]);
+    let ids = send_half_messages(&mut test, queue, &["first", "second", "never"]);
     assert_eq!((test.counts(queue), test.status(queue).counts.half), ((0, 0, 0), 3));
     assert!(!test.machine().has_ready(queue));
     test.send(queue, &[("plain", 0)]);
@@ -73,7 +77,7 @@ fn half_message_is_visible_after_its_commit() {
 fn decision_can_be_repeated_but_not_changed() {
     use Refusal::{HalfSettled, HalfUnknown};
     let (mut test, queue) = transactional_queue(5, 3);
-    let ids = halves(&mut test, queue, &["a", "b"]);
+    let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     let plain = test.send(queue, &[("plain", 0)])[0];
     let other = test.create("other", Attributes::default());
     let foreign = test.send(other, &[("x", 0)])[0];
@@ -98,7 +102,7 @@ fn queue_remembers_a_limited_number_of_decisions() {
     let (mut test, queue) = transactional_queue(5, 3);
     let mut all = Vec::new();
     for _ in 0..=MAX_TRANSACTION_OUTCOMES.div_ceil(128) {
-        let ids = halves(&mut test, queue, &["x"; 128]);
+        let ids = send_half_messages(&mut test, queue, &["x"; 128]);
         assert!(confirm(&mut test, queue, &ids, false).iter().all(Option::is_none));
         all.extend(ids);
     }
@@ -122,7 +126,7 @@ fn queue_remembers_a_limited_number_of_decisions() {
 #[test]
 fn transaction_checks_are_repeated_in_doubling_intervals() {
     let (mut test, queue) = transactional_queue(5, 3);
-    let ids = halves(&mut test, queue, &["a", "b"]);
+    let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     assert_eq!(ask(&mut test, queue, 9), []);
     assert_eq!(test.machine().next_transaction_check(queue), Some(START.plus(5_000)));
     test.pass(5_000);
@@ -158,7 +162,7 @@ fn transaction_checks_are_repeated_in_doubling_intervals() {
 #[test]
 fn interval_between_transaction_checks_is_limited() {
     let (mut test, queue) = transactional_queue(3_600, 100);
-    halves(&mut test, queue, &["a"]);
+    send_half_messages(&mut test, queue, &["a"]);
     for _ in 0..5 {
         let next = test.machine().next_transaction_check(queue).expect("it has a check");
         assert_eq!(next.since(test.now), MAX_CHECK_INTERVAL_MS);
@@ -172,7 +176,7 @@ fn retention_purge_and_deletion_drop_half_messages() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let attributes = Attributes { transaction, retention_s: 60, ..Attributes::default() };
     let (mut test, queue) = TestGroup::with_queue(attributes);
-    let ids = halves(&mut test, queue, &["a", "b"]);
+    let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     test.pass(59_999);
     assert_eq!((test.machine().next_due(), test.tick()), (Some(START.plus(60_000)), 0));
     test.pass(1);
@@ -180,11 +184,11 @@ fn retention_purge_and_deletion_drop_half_messages() {
     assert_eq!((test.status(queue).totals.expired, test.store.bodies().count()), (2, 0));
     assert_eq!(confirm(&mut test, queue, &ids, true), [Some(Refusal::HalfSettled); 2]);
 
-    halves(&mut test, queue, &["c", "d"]);
+    send_half_messages(&mut test, queue, &["c", "d"]);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 2 });
     assert_eq!((test.status(queue).counts.half, test.store.bodies().count()), (0, 0));
 
-    halves(&mut test, queue, &["e"]);
+    send_half_messages(&mut test, queue, &["e"]);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
     assert_eq!(test.remains(), 0);
@@ -195,7 +199,7 @@ fn half_messages_count_as_messages() {
     let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
     let (mut test, queue) =
         TestGroup::with_queue(Attributes { max_messages: 2, transaction, ..Attributes::default() });
-    let ids = halves(&mut test, queue, &["a", "b"]);
+    let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     let more = Command::Send { queue, messages: vec![message("c", 0)] };
     assert_eq!(test.run(&more), Reply::Refused(Refusal::QueueFull));
     assert_eq!(
@@ -209,7 +213,7 @@ fn half_messages_count_as_messages() {
 #[test]
 fn half_messages_can_be_decided_without_the_policy() {
     let (mut test, queue) = transactional_queue(5, 3);
-    let ids = halves(&mut test, queue, &["a"]);
+    let ids = send_half_messages(&mut test, queue, &["a"]);
     let changes = AttributeChanges { transaction: Some(None), ..AttributeChanges::default() };
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
     assert_eq!(test.machine().next_transaction_check(queue), None);
@@ -230,14 +234,14 @@ fn queue_has_a_limited_number_of_half_messages() {
         test.run_fast(&Command::Send { queue, messages: vec![half.clone(); 100] });
     }
     let more = Command::Send { queue, messages: vec![message("plain", 0), half] };
-    assert_eq!(test.run(&more), Reply::Refused(Refusal::TooManyHalves));
+    assert_eq!(test.run(&more), Reply::Refused(Refusal::TooManyHalfMessages));
     test.send(queue, &[("plain", 0)]);
 }
 
 #[test]
 fn half_messages_can_be_peeked() {
     let (mut test, queue) = transactional_queue(5, 3);
-    let ids = halves(&mut test, queue, &["a", "b", "c"]);
+    let ids = send_half_messages(&mut test, queue, &["a", "b", "c"]);
     let peeked = test.peek(queue, PeekState::Half)[1..].to_vec();
     let seen: Vec<_> = peeked.iter().map(|peeked| (peeked.message.id, peeked.until)).collect();
     assert_eq!(seen, [(ids[1], Some(START.plus(5_000))), (ids[2], Some(START.plus(5_000)))]);

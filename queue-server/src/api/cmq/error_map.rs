@@ -70,7 +70,7 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::BodyTooLarge => codes::MESSAGE_SIZE.into(),
         Refusal::SendTooLarge | Refusal::PublishTooLarge => codes::BATCH_BYTES.into(),
         Refusal::QueueFull | Refusal::NumbersExhausted => codes::QUEUE_FULL.into(),
-        Refusal::TooManyDelayed | Refusal::TooManyLeased | Refusal::TooManyHalves => {
+        Refusal::TooManyDelayed | Refusal::TooManyLeased | Refusal::TooManyHalfMessages => {
             codes::TOO_MANY_UNACKED.into()
         }
         Refusal::StaleReceipt => codes::STALE_HANDLE.into(),
