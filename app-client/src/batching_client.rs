@@ -25,7 +25,8 @@ struct QueuedTransfer {
     reply: oneshot::Sender<Result<TransferReceipt, CallError>>,
 }
 
-/// Books single transfers. Clones share their calls; the background task ends with the last clone.
+/// Books single transfers. Clones share batches; the background task ends when the last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct BatchingClient {
     queue: mpsc::Sender<QueuedTransfer>,

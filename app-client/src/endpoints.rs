@@ -64,9 +64,9 @@ impl Endpoints {
         self.endpoints.iter().map(|(address, _)| address.as_str())
     }
 
-    /// Repeats a call until the server replies or refuses, or until `timeout` has passed or would
-    /// pass during the next pause. `attempt` must send the same ids each time. If the future is
-    /// dropped, the outcome is unknown.
+    /// Repeats a call until the server replies or refuses, or until too little of `timeout` is left
+    /// for another attempt. `attempt` must send the same ids each time. If the future is dropped,
+    /// the outcome is unknown.
     pub async fn call<R, A, F>(&self, timeout: Duration, attempt: A) -> Result<R, CallError>
     where
         A: Fn(Channel) -> F,
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusal_after_a_failed_connection_is_certain() {
+    async fn failed_connection_does_not_count_as_possibly_applied() {
         let (endpoints, attempts) = (endpoints(), AtomicUsize::new(0));
         let result = endpoints.call(TIMEOUT, |channel| {
             let is_first = attempts.fetch_add(1, Ordering::Relaxed) == 0;

@@ -15,7 +15,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::transfer::Id;
 
 const COUNTER_BITS: u32 = 16;
-/// A new block starts after this time, so that ids stay close to those of other generators.
+/// Maximum age of a block (a run of consecutive ids), so that the ids of all generators stay
+/// roughly in time order.
 const BLOCK_MS: u64 = 1_000;
 
 /// One generator is enough for a program. Ids of different generators do not collide.
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn full_block_is_followed_by_the_next_one_at_the_same_time() {
+    fn full_block_rolls_over_even_if_the_clock_does_not_advance() {
         let ids = ids_at(&IdGenerator::default(), std::iter::repeat_n(7_000, 3 << COUNTER_BITS));
         assert!(ids.is_sorted_by(|one, other| one < other));
         let blocks: std::collections::BTreeSet<u128> = ids.iter().map(|id| id >> 80).collect();

@@ -50,7 +50,7 @@ pub enum BackupError {
         /// Path of the file.
         path: PathBuf,
     },
-    /// The backup contains other groups than the cluster.
+    /// The backup's groups differ from the cluster's.
     #[error(
         "the backup contains {found} of the {kind} server, but this cluster is configured with {expected}"
     )]

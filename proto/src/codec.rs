@@ -49,7 +49,7 @@ where
     }
 }
 
-/// Refuses calls that would need far more memory than their size: an empty message has 2 bytes on
+/// Rejects requests that would need far more memory when decoded: an empty message takes 2 bytes on
 /// the wire and 150 in memory.
 #[derive(Debug)]
 pub struct BoundedDecoder<U>(ProstDecoder<U>);
@@ -64,8 +64,10 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
             (TypeId::of::<PublishRequest>(), 1),
             (TypeId::of::<ExchangeRequest>(), 2),
         ];
-        let depth =
-            levels.into_iter().find(|(of, _)| *of == TypeId::of::<U>()).map(|(_, depth)| depth);
+        let depth = levels
+            .into_iter()
+            .find(|(type_id, _)| *type_id == TypeId::of::<U>())
+            .map(|(_, depth)| depth);
         if depth.is_some_and(|depth| count_fields(buffer.chunk(), depth) > MAX_FIELDS) {
             return Err(Status::invalid_argument("the call holds too many messages"));
         }

@@ -1,5 +1,4 @@
-//! Limits that clients and servers must agree on. They must not be lowered while two releases run
-//! together.
+//! Limits that clients and servers must agree on. They must not be lowered in a rolling upgrade.
 
 /// Messages in one Send or Receive, and receipts in one Ack, Extend or Release.
 pub const MAX_MESSAGES_PER_CALL: usize = 128;

@@ -62,8 +62,9 @@ const fn mix_bits(bits: u64) -> u64 {
     bits ^ bits >> 31
 }
 
-/// Indexes of messages by partition. Messages without a key join the first message that has one, so
-/// that a send is split as rarely as possible. If no message has a key, all go to partition `next`.
+/// Indexes of messages by partition. Messages without a key go to the partition of the first
+/// message with a key, so that a send is split as rarely as possible. If no message has a key, all
+/// go to partition `next`.
 #[must_use]
 pub fn messages_by_partition(
     messages: &[NewMessage],
@@ -99,25 +100,25 @@ pub fn receipts_by_partition(receipts: &[u64], partitions: u32) -> BTreeMap<u32,
 
 /// Adds up the partitions of each queue, in the order of their first appearance.
 #[must_use]
-pub fn sum_partitions(lines: Vec<QueueOverview>) -> Vec<QueueOverview> {
+pub fn sum_partitions(overviews: Vec<QueueOverview>) -> Vec<QueueOverview> {
     let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
     let mut sums: Vec<QueueOverview> = Vec::new();
-    for line in lines {
-        let name = queue_of(&line.queue).to_owned();
+    for overview in overviews {
+        let name = queue_of(&overview.queue).to_owned();
         let Some(sum) = indexes.get(&name).and_then(|index| sums.get_mut(*index)) else {
             indexes.insert(name, sums.len());
-            sums.push(QueueOverview { queue: queue_of(&line.queue).to_owned(), ..line });
+            sums.push(QueueOverview { queue: queue_of(&overview.queue).to_owned(), ..overview });
             continue;
         };
         sum.partitions = sum.partitions.max(1) + 1;
-        sum.visible += line.visible;
-        sum.leased += line.leased;
-        sum.delayed += line.delayed;
-        sum.oldest_ms = sum.oldest_ms.max(line.oldest_ms);
-        sum.sent += line.sent;
-        sum.acked += line.acked;
-        sum.redelivered += line.redelivered;
-        sum.dead_lettered += line.dead_lettered;
+        sum.visible += overview.visible;
+        sum.leased += overview.leased;
+        sum.delayed += overview.delayed;
+        sum.oldest_ms = sum.oldest_ms.max(overview.oldest_ms);
+        sum.sent += overview.sent;
+        sum.acked += overview.acked;
+        sum.redelivered += overview.redelivered;
+        sum.dead_lettered += overview.dead_lettered;
     }
     sums
 }
@@ -162,9 +163,9 @@ mod tests {
                 counts[partition_of_message(&message(&format!("user-{key}"), ""), partitions)
                     .expect("it has a key") as usize] += 1;
             }
-            let (least, most) = (6_400 / partitions / 2, 6_400 / partitions * 3 / 2);
+            let (min, max) = (6_400 / partitions / 2, 6_400 / partitions * 3 / 2);
             assert!(
-                counts.iter().all(|count| (least..=most).contains(count)),
+                counts.iter().all(|count| (min..=max).contains(count)),
                 "{partitions}: {counts:?}"
             );
         }
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_send_stays_whole_unless_its_messages_belong_to_several_partitions() {
+    fn a_send_is_split_only_if_its_keys_map_to_several_partitions() {
         let (unkeyed, keyed, other) = (message("", ""), message("a", ""), message("order-1", ""));
         let table = [
             (vec![unkeyed.clone(), unkeyed.clone()], BTreeMap::from([(1, vec![0, 1])])),
@@ -214,18 +215,18 @@ mod tests {
 
     #[test]
     fn the_counts_of_partitions_are_added_up() {
-        let line = |queue: &str, sent, oldest_ms| QueueOverview {
+        let overview = |queue: &str, sent, oldest_ms| QueueOverview {
             queue: queue.to_owned(),
             sent,
             oldest_ms,
             ..QueueOverview::default()
         };
         let sums = sum_partitions(vec![
-            line("a", 1, 5),
-            line("a.fifo", 7, 1),
-            line("b.1", 2, 9),
-            line("b", 3, 1),
-            line("b.2", 4, 1),
+            overview("a", 1, 5),
+            overview("a.fifo", 7, 1),
+            overview("b.1", 2, 9),
+            overview("b", 3, 1),
+            overview("b.2", 4, 1),
         ]);
         let shown: Vec<_> = sums
             .iter()

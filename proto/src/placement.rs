@@ -360,9 +360,9 @@ mod tests {
                     "{members:?}"
                 );
                 let load = |node: &u64| members.iter().filter(|nodes| nodes.contains(node)).count();
-                let (most, least) = (nodes.iter().map(load).max(), nodes.iter().map(load).min());
+                let (max, min) = (nodes.iter().map(load).max(), nodes.iter().map(load).min());
                 assert!(
-                    most <= least.map(|least| least + 1),
+                    max <= min.map(|min| min + 1),
                     "{count} nodes, {groups} groups: {members:?}"
                 );
             }

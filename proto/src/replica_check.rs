@@ -178,8 +178,8 @@ fn groups(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
             .find_map(|(node, state)| Some(format!("node {node}: {}", state.as_ref().err()?)));
         return Err(reason.unwrap_or_else(|| "no nodes given".to_owned()));
     }
-    let here = up().flat_map(|status| &status.groups).map(|replica| replica.group);
-    Ok(here.chain(up().flat_map(|status| &status.remote_groups).copied()).collect())
+    let local = up().flat_map(|status| &status.groups).map(|replica| replica.group);
+    Ok(local.chain(up().flat_map(|status| &status.remote_groups).copied()).collect())
 }
 
 /// The replicas of a group.
@@ -255,9 +255,9 @@ async fn hashes(
     let index =
         leader.pause_writes(PauseWritesRequest { group, timeout_ms }).await?.into_inner().index;
     let streams = for_each_node(members, |member| async move {
-        let streams =
+        let stream =
             timeout(pause_timeout, start_hash(BackupsClient::new(member), group, index)).await;
-        streams.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
+        stream.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
     });
     let streams = streams.await;
     // Resumed even after errors. Each member has confirmed its index, so it does not matter whether

@@ -94,7 +94,7 @@ impl Client {
     }
 
     /// The same client with the rest of the timeout of a call that began at `began`.
-    pub(crate) fn since(&self, began: Instant) -> Self {
+    pub(crate) fn with_remaining_timeout(&self, began: Instant) -> Self {
         self.with_timeout(self.timeout.saturating_sub(began.elapsed()))
     }
 
@@ -227,8 +227,8 @@ impl Client {
         &self.state
     }
 
-    /// The number of partitions. Errors: the queue cannot be located. A repeated call assumes one
-    /// partition instead, because it goes to the group of its request id.
+    /// The number of partitions. Errors: the queue cannot be located. A repeated call ignores that
+    /// error and assumes one partition, because it goes to the group of its request id.
     pub(crate) async fn partitions(&self, queue: &str) -> Result<u32, Error> {
         let partitions =
             ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;
@@ -241,7 +241,7 @@ impl Client {
     }
 
     /// The same client without a request id to repeat.
-    pub(crate) fn repeating_none(&self) -> Self {
+    pub(crate) fn without_repeat(&self) -> Self {
         Self { repeats: None, ..self.clone() }
     }
 

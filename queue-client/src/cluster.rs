@@ -29,7 +29,7 @@ pub(crate) struct Cluster {
     config: ClientConfig,
     topology: Mutex<Topology>,
     /// Notified when a leader is found.
-    found: Notify,
+    leader_found: Notify,
 }
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ struct Topology {
     /// For each group, a lock that serializes the search for its leader. It holds the time of the
     /// next try.
     searches: BTreeMap<u32, Arc<tokio::sync::Mutex<Instant>>>,
-    turn: usize,
+    next_index: usize,
 }
 
 impl Cluster {
@@ -57,8 +57,12 @@ impl Cluster {
         }
         let (leaders, suspects, searches) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let topology =
-            Topology { configured: nodes.len(), nodes, leaders, suspects, searches, turn: 0 };
-        Ok(Self { config: config.clone(), topology: Mutex::new(topology), found: Notify::new() })
+            Topology { configured: nodes.len(), nodes, leaders, suspects, searches, next_index: 0 };
+        Ok(Self {
+            config: config.clone(),
+            topology: Mutex::new(topology),
+            leader_found: Notify::new(),
+        })
     }
 
     /// Number of known nodes.
@@ -66,8 +70,8 @@ impl Cluster {
         self.topology.lock().nodes.len()
     }
 
-    /// The leader of `group` if known; otherwise, when this call's turn to search has come, the
-    /// next node that has not failed.
+    /// The leader of `group` if it is known. Otherwise waits for this call's turn to search, and
+    /// returns the next node that has not failed.
     pub(crate) async fn pick(&self, group: Option<u32>) -> Arc<Node> {
         let Some(group) = group else { return self.topology.lock().next() };
         let search = {
@@ -98,7 +102,7 @@ impl Cluster {
     /// Waits until the leader of `group` is known.
     pub(crate) async fn wait_for_leader(&self, group: u32) {
         loop {
-            let mut found = std::pin::pin!(self.found.notified());
+            let mut found = std::pin::pin!(self.leader_found.notified());
             // Registers before the check, so that no notification is missed.
             found.as_mut().enable();
             if self.has_leader(group) {
@@ -116,7 +120,7 @@ impl Cluster {
             topology.leaders.insert(group, Arc::clone(node));
             topology.searches.remove(&group);
             drop(topology);
-            self.found.notify_waiters();
+            self.leader_found.notify_waiters();
         }
     }
 
@@ -136,7 +140,7 @@ impl Cluster {
             topology.leaders.insert(group, leader);
             topology.searches.remove(&group);
             drop(topology);
-            self.found.notify_waiters();
+            self.leader_found.notify_waiters();
         } else if topology.leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
             topology.leaders.remove(&group);
         }
@@ -167,10 +171,11 @@ impl Topology {
     /// The next node in turn; a failed one only if all have failed.
     fn next(&mut self) -> Arc<Node> {
         let count = self.nodes.len();
-        let is_available =
-            |step: &usize| !self.is_suspected(self.nodes[(self.turn + step) % count].address());
-        let index = (self.turn + (0..count).find(is_available).unwrap_or(0)) % count;
-        self.turn = index + 1;
+        let is_available = |step: &usize| {
+            !self.is_suspected(self.nodes[(self.next_index + step) % count].address())
+        };
+        let index = (self.next_index + (0..count).find(is_available).unwrap_or(0)) % count;
+        self.next_index = index + 1;
         Arc::clone(&self.nodes[index])
     }
 

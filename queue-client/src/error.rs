@@ -22,9 +22,9 @@ pub enum Error {
         reason: String,
     },
     /// The call may have been applied. [`crate::Client::repeating`] repeats it safely under the
-    /// same request id. A call without an id of its own cannot be repeated: a message that a
-    /// producer sent in a batch, or a call to several partitions. A message with a `dedup_id` can
-    /// be sent again.
+    /// same request id. That is not possible for a message that a producer sent in a batch, or for
+    /// a call to several partitions: they have no request id of their own. A message with a
+    /// `dedup_id` can be sent again.
     #[error("unknown (request {} of session {} of group {}): {reason}", request.sequence, request.session, request.group)]
     Unknown {
         /// The request id; session 0: none.

@@ -20,7 +20,7 @@ pub const MAX_CALL_BYTES: usize = wire::MAX_WIRE_BYTES - 64;
 pub const MAX_SEND_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
 /// A producer ends a batch before it exceeds this; larger messages are sent alone. The server
 /// limits its log entries to the same size.
-pub const SEND_BYTES_SOFT: usize = 1024 * 1024;
+pub const SOFT_MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// Messages that may wait in a producer before `submit` waits.
 pub const MAX_PRODUCER_MESSAGES: usize = 8192;
 /// Bytes of message bodies that may wait or be in flight in a producer before `submit` waits.
@@ -32,7 +32,7 @@ pub const MAX_RECEIVE_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
 pub const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Shortest wait of a consumer's receive call, to avoid polling an empty queue in a loop.
 pub const MIN_CONSUMER_WAIT: Duration = Duration::from_secs(1);
-/// A wait that ends at most this much early counts as complete, to allow for clock drift.
+/// A long poll that returns early by less than this counts as complete, to allow for clock drift.
 pub const POLL_SLACK: Duration = Duration::from_millis(20);
 
 /// First pause before a node is tried again.
@@ -60,7 +60,7 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 const _: () = assert!(STREAM_BACKLOG <= wire::SESSION_WINDOW);
 const _: () = assert!(wire::MAX_BODY_BYTES_PER_CALL < MAX_CALL_BYTES);
-const _: () = assert!(SEND_BYTES_SOFT <= wire::MAX_BODY_BYTES_PER_CALL);
+const _: () = assert!(SOFT_MAX_BATCH_BYTES <= wire::MAX_BODY_BYTES_PER_CALL);
 const _: () = assert!(wire::MAX_BODY_BYTES_PER_CALL <= MAX_PRODUCER_BYTES as usize);
 const _: () = assert!(LEADER_SEARCH_INTERVAL.as_millis() < BACKOFF_FIRST.as_millis());
 const _: () = assert!(MAX_SEND_MESSAGES <= MAX_PRODUCER_MESSAGES);

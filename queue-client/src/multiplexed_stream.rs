@@ -25,7 +25,7 @@ use crate::limits::{MAX_CALL_BYTES, STREAM_BACKLOG};
 #[derive(Debug)]
 pub(crate) struct MultiplexedStream {
     calls: mpsc::Sender<ExchangeRequest>,
-    waiting: Arc<PendingCalls>,
+    pending: Arc<PendingCalls>,
 }
 
 impl MultiplexedStream {
@@ -33,14 +33,14 @@ impl MultiplexedStream {
     pub(crate) async fn open(mut client: QueueClient<Authorized>) -> Result<Self, Status> {
         let (calls, backlog) = mpsc::channel(STREAM_BACKLOG);
         let replies = client.exchange(ReceiverStream::new(backlog)).await?.into_inner();
-        let waiting = Arc::new(PendingCalls::default());
-        tokio::spawn(read(replies, Arc::clone(&waiting)));
-        Ok(Self { calls, waiting })
+        let pending = Arc::new(PendingCalls::default());
+        tokio::spawn(read_replies(replies, Arc::clone(&pending)));
+        Ok(Self { calls, pending })
     }
 
     /// Whether the stream has ended.
     pub(crate) fn is_broken(&self) -> bool {
-        self.waiting.0.lock().is_broken
+        self.pending.0.lock().is_broken
     }
 
     /// Makes a call and waits for its reply until `until`.
@@ -52,10 +52,10 @@ impl MultiplexedStream {
                 "the call is too large",
             ));
         }
-        let Some((correlation, answer)) = self.waiting.register() else {
+        let Some((correlation, answer)) = self.pending.register() else {
             return Err(outcome::not_applied("the stream has ended", Hint::default()));
         };
-        let _registration = Registration { waiting: &self.waiting, correlation };
+        let _registration = Registration { pending: &self.pending, correlation };
         // Messages carry their trace in headers.
         let traceparent = if matches!(call, Call::Send(_)) { None } else { traces::traceparent() };
         let traceparent = traceparent.unwrap_or_default();
@@ -83,7 +83,7 @@ struct PendingCalls(Mutex<CallTable>);
 
 #[derive(Debug, Default)]
 struct CallTable {
-    last: u64,
+    last_correlation: u64,
     open: HashMap<u64, oneshot::Sender<Result<Reply, Status>>>,
     is_broken: bool,
 }
@@ -95,14 +95,14 @@ impl PendingCalls {
         if calls.is_broken {
             return None;
         }
-        calls.last += 1;
-        let correlation = calls.last;
+        calls.last_correlation += 1;
+        let correlation = calls.last_correlation;
         let (sender, receiver) = oneshot::channel();
         calls.open.insert(correlation, sender);
         Some((correlation, receiver))
     }
 
-    fn answer(&self, reply: ExchangeReply) {
+    fn complete(&self, reply: ExchangeReply) {
         let waiter = self.0.lock().open.remove(&reply.correlation);
         let (Some(waiter), Some(answer)) = (waiter, reply.outcome) else { return };
         // The caller may have given up.
@@ -110,7 +110,7 @@ impl PendingCalls {
     }
 
     /// The stream has ended. Calls that were sent may have been applied.
-    fn end(&self, reason: &str) {
+    fn fail_all(&self, reason: &str) {
         let open = {
             let mut calls = self.0.lock();
             calls.is_broken = true;
@@ -124,23 +124,23 @@ impl PendingCalls {
 
 /// Unregisters a call when its caller is gone.
 struct Registration<'a> {
-    waiting: &'a PendingCalls,
+    pending: &'a PendingCalls,
     correlation: u64,
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.waiting.0.lock().open.remove(&self.correlation);
+        self.pending.0.lock().open.remove(&self.correlation);
     }
 }
 
 /// Delivers replies until the stream ends.
-async fn read(mut replies: Streaming<ExchangeReply>, waiting: Arc<PendingCalls>) {
+async fn read_replies(mut replies: Streaming<ExchangeReply>, pending: Arc<PendingCalls>) {
     loop {
         match replies.message().await {
-            Ok(Some(reply)) => waiting.answer(reply),
-            Ok(None) => return waiting.end("the node ended the stream"),
-            Err(status) => return waiting.end(status.message()),
+            Ok(Some(reply)) => pending.complete(reply),
+            Ok(None) => return pending.fail_all("the node ended the stream"),
+            Err(status) => return pending.fail_all(status.message()),
         }
     }
 }

@@ -107,7 +107,7 @@ impl Client {
         }
         let by_partition = receipts_by_partition(receipts, partitions);
         // Settling is idempotent. A repeated request id applies only if there is a single call.
-        let client = if by_partition.len() == 1 { self.clone() } else { self.repeating_none() };
+        let client = if by_partition.len() == 1 { self.clone() } else { self.without_repeat() };
         let (client, make) = (&client, &make);
         let calls = by_partition.into_iter().map(|(partition, indexes)| async move {
             let address = partition_address(queue, partition);
@@ -232,7 +232,7 @@ impl Client {
         result
     }
 
-    /// A partition that has messages, by the view of some node; waits for one. `None`: there is
+    /// A partition that has messages, according to any one node; waits for one. `None`: there is
     /// none, or no node answered.
     async fn find_ready(
         &self,

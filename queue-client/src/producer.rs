@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::Error;
 use crate::limits::{
-    MAX_PRODUCER_BYTES, MAX_PRODUCER_MESSAGES, MAX_SEND_MESSAGES, SEND_BYTES_SOFT,
+    MAX_PRODUCER_BYTES, MAX_PRODUCER_MESSAGES, MAX_SEND_MESSAGES, SOFT_MAX_BATCH_BYTES,
 };
 
 /// Settings of a [`Producer`].
@@ -162,7 +162,7 @@ async fn send_batches(
         while batch.len() < MAX_SEND_MESSAGES {
             let Ok(next) = messages.try_recv() else { break };
             bytes += next.message.body.len();
-            if bytes > SEND_BYTES_SOFT || ordered_permit.is_none() && is_ordered(&next) {
+            if bytes > SOFT_MAX_BATCH_BYTES || ordered_permit.is_none() && is_ordered(&next) {
                 carried_over = Some(next);
                 break;
             }
@@ -204,12 +204,12 @@ impl BatchSender {
     async fn send_to_partition(&self, batch: Vec<PendingMessage>) {
         let messages = batch.iter().map(|pending| pending.message.clone()).collect();
         match self.client.send(&self.queue, messages).await {
-            // The queue refuses a whole batch for one invalid message. Each is sent alone, within
-            // the timeout of one call.
+            // The queue refuses a whole batch for one invalid message. So each message is retried
+            // alone; together they get one call timeout.
             Err(Error::Refused { .. }) if batch.len() > 1 => {
                 let began = Instant::now();
                 for pending in batch {
-                    let client = self.client.since(began);
+                    let client = self.client.with_remaining_timeout(began);
                     let result = client.send(&self.queue, vec![pending.message.clone()]).await;
                     send_results(vec![pending], &result);
                 }

@@ -228,8 +228,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         };
         if result.is_none() {
             let (now, options) = (Instant::now(), &mut self.options);
-            // Allow just enough time to find another leader: received messages are redelivered when
-            // their leases expire.
+            // Allow one more attempt timeout to fetch messages that were already leased. If that
+            // fails, they are redelivered when their leases expire.
             let until = now + self.state.config.attempt_timeout;
             (options.cancel, options.wait_until, options.deadline) =
                 (None, now, options.deadline.min(until));
@@ -253,8 +253,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         }
         let mut hint = match outcome_of(status) {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
-                // The former group confirms that no attempt under this id was applied. The call
-                // gets a new id in the new group.
+                // The old group confirms that no attempt under this id was applied. The call gets a
+                // new id in the new group.
                 (self.in_doubt, self.request, self.permit) = (false, None, None);
                 if let Some((kind, name)) = self.target.name() {
                     self.state.invalidate_route(kind, name);
@@ -273,8 +273,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
             // If an earlier attempt is in doubt, only a refusal by the state machine is the outcome
             // of the call: it is the reply stored under the id. Refusals by the API layer or the
-            // directory concern this attempt only. A node of another release may compute another
-            // digest of the same request.
+            // directory concern this attempt only. So does `REQUEST_ID_REUSED`: a node of another
+            // release may compute a different digest of the same request.
             Outcome::Refused { number }
                 if self.in_doubt && (number >= API_REFUSALS || number == REQUEST_ID_REUSED) =>
             {
@@ -290,12 +290,12 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
         };
         if hint == Hint::default() && Instant::now() < self.options.deadline {
-            // A failure without hints comes from the connection, not from a response.
+            // A failure without hints is taken for a connection failure.
             self.state.cluster.suspect(node);
         }
         // If the outcome is in doubt, only the group of the request id can resolve it.
         if hint.group.is_some() && hint.group != group && !self.in_doubt {
-            self.change_group(hint.group);
+            self.follow_group_redirect(hint.group);
         } else if let Some(group) = group
             && !self.state.cluster.record_failure(group, node, hint.leader.as_deref())
         {
@@ -306,7 +306,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
 
     /// Handles a redirect to another group. A queue or topic is located again; other calls go to
     /// the group in the hint.
-    fn change_group(&mut self, group: Option<u32>) {
+    fn follow_group_redirect(&mut self, group: Option<u32>) {
         match (self.target.name(), group) {
             (Some((kind, name)), _) => self.state.invalidate_route(kind, name),
             (None, Some(group)) => self.target = CallTarget::Group(group),

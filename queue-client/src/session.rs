@@ -34,36 +34,36 @@ pub(crate) struct Session {
     group: u32,
     id: u64,
     window: Mutex<Window>,
-    room: Notify,
+    sequence_freed: Notify,
 }
 
 impl Session {
     pub(crate) const fn new(group: u32, id: u64) -> Self {
-        Self { group, id, window: Mutex::new(Window::new()), room: Notify::const_new() }
+        Self { group, id, window: Mutex::new(Window::new()), sequence_freed: Notify::const_new() }
     }
 
     /// Takes the next sequence number; waits while the window is full. Each freed number wakes one
-    /// waiter, which wakes the next if there is room for two.
+    /// waiter, which wakes the next if another number is free.
     async fn next_sequence(&self) -> u64 {
         loop {
             {
                 let mut window = self.window.lock();
-                if let Some(sequence) = window.open() {
+                if let Some(sequence) = window.acquire() {
                     if window.has_room() {
-                        self.room.notify_one();
+                        self.sequence_freed.notify_one();
                     }
                     return sequence;
                 }
             }
-            self.room.notified().await;
+            self.sequence_freed.notified().await;
         }
     }
 
-    fn close(&self, sequence: u64) {
+    fn release(&self, sequence: u64) {
         let mut window = self.window.lock();
-        window.close(sequence);
+        window.release(sequence);
         if window.has_room() {
-            self.room.notify_one();
+            self.sequence_freed.notify_one();
         }
     }
 }
@@ -98,7 +98,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.session.close(self.sequence);
+        self.session.release(self.sequence);
         if self.is_poll {
             let mut idle = self.group.idle_polls.lock();
             if idle.len() < MAX_IDLE_POLL_SESSIONS {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn older_sessions_are_dropped_with_a_forgotten_one() {
+    async fn an_evicted_poll_session_drops_the_idle_ones_too() {
         let group = Arc::new(GroupSessions::default());
         let poll = |id| group.permit(SessionKind::Poll, Arc::new(Session::new(1, id)));
         drop([poll(1).await, poll(2).await]);

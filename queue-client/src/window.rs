@@ -25,7 +25,7 @@ impl Window {
     }
 
     /// Takes the next number; `None` while the window is full.
-    pub(crate) fn open(&mut self) -> Option<u64> {
+    pub(crate) fn acquire(&mut self) -> Option<u64> {
         if !self.has_room() {
             return None;
         }
@@ -36,7 +36,7 @@ impl Window {
     }
 
     /// Releases a number: its reply is no longer needed.
-    pub(crate) fn close(&mut self, sequence: u64) {
+    pub(crate) fn release(&mut self, sequence: u64) {
         self.unanswered.remove(&sequence);
     }
 }
@@ -46,31 +46,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_rise_from_1() {
+    fn sequence_numbers_start_at_1() {
         let mut window = Window::new();
-        assert_eq!([window.open(), window.open(), window.open()], [Some(1), Some(2), Some(3)]);
+        assert_eq!(
+            [window.acquire(), window.acquire(), window.acquire()],
+            [Some(1), Some(2), Some(3)]
+        );
     }
 
     #[test]
     fn span_counts_from_the_lowest_unanswered_number() {
         let mut window = Window::new();
         for sequence in 1..=SESSION_SPAN {
-            assert_eq!(window.open(), Some(sequence));
+            assert_eq!(window.acquire(), Some(sequence));
         }
         for answered in 2..=SESSION_SPAN {
-            window.close(answered);
-            assert_eq!(window.open(), None, "number 1 is unanswered");
+            window.release(answered);
+            assert_eq!(window.acquire(), None, "number 1 is unanswered");
         }
-        window.close(1);
-        assert_eq!(window.open(), Some(SESSION_SPAN + 1));
+        window.release(1);
+        assert_eq!(window.acquire(), Some(SESSION_SPAN + 1));
     }
 
     #[test]
     fn a_number_is_never_used_twice() {
         let mut window = Window::new();
         for sequence in 1..=3 * SESSION_SPAN {
-            assert_eq!(window.open(), Some(sequence));
-            window.close(sequence);
+            assert_eq!(window.acquire(), Some(sequence));
+            window.release(sequence);
         }
     }
 }

@@ -120,7 +120,7 @@ pub(crate) async fn serve(
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    tracing::debug!(descriptors = tls::descriptors(), "limit of open files");
+    tracing::debug!(descriptors = tls::raise_open_file_limit(), "limit of open files");
     let Listeners { grpc, http, tcp } = listeners;
     let replica = Arc::new(RaftNode::open(replica_config(&config, &tls_listeners))?);
     if let Some(backup) = &config.restore {

@@ -270,10 +270,12 @@ const RESERVED_DESCRIPTORS: usize = 1_024;
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// No timeout for the first bytes: [`HTTP_HEADER_TIMEOUT`] covers them.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: None, stall: WRITE_STALL_TIMEOUT };
+    ConnectionTimeouts { first_bytes: None, stall: WRITE_STALL_TIMEOUT };
 /// The preface of HTTP/2 must arrive within this time.
-pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts =
-    ConnectionTimeouts { first: Some((24, Duration::from_secs(10))), stall: WRITE_STALL_TIMEOUT };
+pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
+    first_bytes: Some((24, Duration::from_secs(10))),
+    stall: WRITE_STALL_TIMEOUT,
+};
 /// Timeout for the headers of an HTTP request, counted from the end of the previous one. It closes
 /// idle connections too.
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(20);

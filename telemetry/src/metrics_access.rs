@@ -1,8 +1,7 @@
 //! Authentication for `/metrics`, which shares its listener with SQS clients and phones.
 //!
-//! Prometheus has a token of its own, because key pairs, certificates and the credentials of
-//! programs allow more than reading. The peer's address is not used: behind a proxy, all requests
-//! come from loopback.
+//! Prometheus uses a separate token, because all other credentials grant more than read access to
+//! the metrics. The peer's address is not used: behind a proxy, all requests come from loopback.
 
 use std::fmt;
 use std::hint::black_box;

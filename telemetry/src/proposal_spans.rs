@@ -1,8 +1,8 @@
 //! Spans for a command on its way through Raft.
 //!
-//! They are recorded afterwards, with explicit times: one fsync serves many requests, and a receive
-//! finds its traces only in the messages that it returns. `tracing` cannot backdate spans, so these
-//! use the OpenTelemetry API directly.
+//! They are recorded afterwards, with explicit times: one fsync serves many requests, and the trace
+//! ids of a receive are known only once it has its messages. `tracing` cannot backdate spans, so
+//! these use the OpenTelemetry API directly.
 
 use std::ops::Range;
 use std::time::Instant;

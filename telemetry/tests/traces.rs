@@ -58,7 +58,7 @@ fn start(otlp: Option<String>, otlp_share: f64) {
 
 /// A process has only one subscriber, so the test `name` runs itself again in a child process.
 /// Returns true in that child.
-fn is_own_process(name: &str) -> bool {
+fn rerun_in_child_process(name: &str) -> bool {
     const CHILD: &str = "TERCET_TEST_CHILD";
     if std::env::var_os(CHILD).is_some() {
         return true;
@@ -78,7 +78,7 @@ fn closed_port() -> Option<String> {
 
 #[tokio::test]
 async fn without_a_collector_spans_allocate_nothing() {
-    if !is_own_process("without_a_collector_spans_allocate_nothing") {
+    if !rerun_in_child_process("without_a_collector_spans_allocate_nothing") {
         return;
     }
     start(None, 1.0);
@@ -95,8 +95,8 @@ async fn without_a_collector_spans_allocate_nothing() {
 }
 
 #[tokio::test]
-async fn sampling_follows_the_caller_or_else_the_share() {
-    if !is_own_process("sampling_follows_the_caller_or_else_the_share") {
+async fn sampling_follows_the_traceparent_or_else_the_configured_ratio() {
+    if !rerun_in_child_process("sampling_follows_the_traceparent_or_else_the_configured_ratio") {
         return;
     }
     start(closed_port(), 0.5);
@@ -119,7 +119,7 @@ async fn sampling_follows_the_caller_or_else_the_share() {
 
 #[tokio::test]
 async fn a_collector_that_is_down_only_loses_spans() {
-    if !is_own_process("a_collector_that_is_down_only_loses_spans") {
+    if !rerun_in_child_process("a_collector_that_is_down_only_loses_spans") {
         return;
     }
     start(closed_port(), 1.0);

@@ -22,9 +22,9 @@ const HEADER_BYTES: u8 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyError {
     /// The byte budget is exhausted.
-    NoRoom,
+    BudgetExhausted,
     /// The body did not arrive in time.
-    Late,
+    TimedOut,
 }
 
 /// Limits of a request body.
@@ -37,7 +37,7 @@ pub struct BodyLimits {
     /// Whether the client sends a stream.
     pub is_stream: bool,
     /// Creates the status that the caller receives.
-    pub answer: fn(BodyError) -> Status,
+    pub to_status: fn(BodyError) -> Status,
 }
 
 /// A body with limits.
@@ -47,7 +47,7 @@ pub struct LimitedBody<B> {
     limits: BodyLimits,
     permit: BudgetPermit,
     arriving: PartialMessage,
-    end: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 /// The message that is still arriving.
@@ -93,18 +93,18 @@ impl PartialMessage {
 impl<B> LimitedBody<B> {
     /// Limits `body`.
     pub fn new(body: B, limits: BodyLimits) -> Self {
-        let permit = BudgetPermit::none(&limits.budget);
-        Self { body, limits, permit, arriving: PartialMessage::default(), end: None }
+        let permit = BudgetPermit::empty(&limits.budget);
+        Self { body, limits, permit, arriving: PartialMessage::default(), deadline: None }
     }
 
     /// Whether the deadline has passed.
-    fn is_late(&mut self, context: &mut Context<'_>) -> bool {
+    fn is_timed_out(&mut self, context: &mut Context<'_>) -> bool {
         if self.limits.is_stream && self.arriving.bytes == 0 {
             return false;
         }
         let within = self.limits.within;
-        let end = self.end.get_or_insert_with(|| Box::pin(sleep(within)));
-        end.as_mut().poll(context).is_ready()
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(within)));
+        deadline.as_mut().poll(context).is_ready()
     }
 }
 
@@ -120,8 +120,8 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
         let arriving = self.arriving.bytes;
         self.permit.shrink_to(arriving);
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Pending if self.is_late(context) => {
-                return Poll::Ready(Some(Err((self.limits.answer)(BodyError::Late))));
+            Poll::Pending if self.is_timed_out(context) => {
+                return Poll::Ready(Some(Err((self.limits.to_status)(BodyError::TimedOut))));
             }
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Some(Ok(frame))) => frame,
@@ -132,10 +132,10 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
         };
         if let Some(data) = frame.data_ref() {
             if !self.permit.grow(data.len()) {
-                return Poll::Ready(Some(Err((self.limits.answer)(BodyError::NoRoom))));
+                return Poll::Ready(Some(Err((self.limits.to_status)(BodyError::BudgetExhausted))));
             }
             if self.arriving.advance(data) && self.limits.is_stream {
-                self.end = None;
+                self.deadline = None;
             }
         }
         Poll::Ready(Some(Ok(frame)))
@@ -178,13 +178,13 @@ mod tests {
     }
 
     fn limited(budget: &Budget, is_stream: bool, pieces: &[Vec<u8>]) -> LimitedBody<Pieces> {
-        let answer = |fault| match fault {
-            BodyError::NoRoom => Status::unavailable("no room"),
-            BodyError::Late => Status::deadline_exceeded("late"),
+        let to_status = |error| match error {
+            BodyError::BudgetExhausted => Status::unavailable("budget exhausted"),
+            BodyError::TimedOut => Status::deadline_exceeded("timed out"),
         };
         let (budget, within) = (budget.clone(), Duration::from_secs(10));
         let pieces = pieces.iter().rev().cloned().map(Bytes::from).collect();
-        LimitedBody::new(Pieces(pieces), BodyLimits { budget, within, is_stream, answer })
+        LimitedBody::new(Pieces(pieces), BodyLimits { budget, within, is_stream, to_status })
     }
 
     /// The length of the next frame, or the code with which the body fails.
@@ -216,7 +216,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_call_and_each_message_of_a_stream_have_a_deadline() {
         let budget = Budget::new(100);
-        let late = Err(tonic::Code::DeadlineExceeded);
+        let timed_out = Err(tonic::Code::DeadlineExceeded);
         for (what, is_stream, pieces) in [
             ("a call without a byte", false, &[][..]),
             ("half a call", false, &[part(50, 20)]),
@@ -227,7 +227,7 @@ mod tests {
             for _ in pieces {
                 assert!(read(&mut body).await.is_ok(), "{what}");
             }
-            assert_eq!(read(&mut body).await, late, "{what}");
+            assert_eq!(read(&mut body).await, timed_out, "{what}");
         }
         let mut idle = limited(&budget, true, &[part(20, 20)]);
         assert!(read(&mut idle).await.is_ok());

@@ -56,8 +56,8 @@ impl Budget {
     }
 
     fn take(&self, bytes: usize) -> bool {
-        let more = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.max_bytes);
-        let is_taken = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
+        let add = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.max_bytes);
+        let is_taken = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if is_taken && self.whole.as_ref().is_some_and(|whole| !whole.take(bytes)) {
             self.held.fetch_sub(bytes, Ordering::Relaxed);
             return false;
@@ -76,7 +76,7 @@ impl Budget {
 impl BudgetPermit {
     /// An empty permit.
     #[must_use]
-    pub fn none(budget: &Budget) -> Self {
+    pub fn empty(budget: &Budget) -> Self {
         Self { budget: budget.clone(), bytes: 0 }
     }
 

@@ -110,10 +110,9 @@ impl CertReloader {
         allows_anonymous: bool,
     ) -> Option<Arc<ServerConfig>> {
         let configs = self.configs();
-        let found = configs
-            .servers
-            .iter()
-            .find(|(of, open, _)| *of == protocol && *open == allows_anonymous);
+        let found = configs.servers.iter().find(|(candidate, anonymous, _)| {
+            *candidate == protocol && *anonymous == allows_anonymous
+        });
         found.map(|(_, _, config)| Arc::clone(config))
     }
 

@@ -54,7 +54,7 @@ pub struct ConnectionPermit {
 /// Open connections, oldest first.
 #[derive(Debug, Default)]
 struct Connections {
-    last: u64,
+    last_id: u64,
     open: BTreeMap<u64, OpenConnection>,
 }
 
@@ -91,7 +91,7 @@ impl ConnectionLimiter {
     /// `name` is the listener's name in logs.
     #[must_use]
     pub fn new(name: &'static str, limits: &ConnectionLimits) -> Self {
-        let permits = Arc::new(Semaphore::new(max_connections(limits, descriptors())));
+        let permits = Arc::new(Semaphore::new(max_connections(limits, raise_open_file_limit())));
         let per_ip = PerIpLimiter::new(limits.max_per_address, limits.is_loopback_counted);
         Self { name, permits, per_ip, connections: Arc::default(), evicts: false }
     }
@@ -113,7 +113,7 @@ impl ConnectionLimiter {
                     continue;
                 }
             };
-            let Some(ip_permit) = self.enter(peer.ip()) else { continue };
+            let Some(ip_permit) = self.acquire_ip_permit(peer.ip()) else { continue };
             let permit = match Arc::clone(&self.permits).try_acquire_owned() {
                 Ok(permit) => permit,
                 Err(_) => {
@@ -141,8 +141,8 @@ impl ConnectionLimiter {
         let (evict, evicted) = oneshot::channel();
         let is_authenticated = Arc::<AtomicBool>::default();
         let mut connections = self.connections.lock();
-        connections.last += 1;
-        let id = connections.last;
+        connections.last_id += 1;
+        let id = connections.last_id;
         let open = OpenConnection {
             client: client_key(address),
             is_authenticated: Arc::clone(&is_authenticated),
@@ -159,7 +159,7 @@ impl ConnectionLimiter {
         }
     }
 
-    fn enter(&self, address: IpAddr) -> Option<PerIpPermit> {
+    fn acquire_ip_permit(&self, address: IpAddr) -> Option<PerIpPermit> {
         let ip_permit = self
             .per_ip
             .enter(address)
@@ -173,7 +173,7 @@ impl ConnectionLimiter {
 
 /// Raises the limit of open files to the allowed maximum and returns it.
 #[must_use]
-pub fn descriptors() -> usize {
+pub fn raise_open_file_limit() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -191,8 +191,11 @@ fn max_connections(limits: &ConnectionLimits, descriptors: usize) -> usize {
     let left = descriptors
         .saturating_sub(limits.reserved_descriptors)
         .max(limits.reserved_descriptors / 4);
-    let (own, all) = limits.share;
-    left.saturating_mul(own).checked_div(all).unwrap_or(left).clamp(1, limits.max_connections)
+    let (numerator, denominator) = limits.share;
+    left.saturating_mul(numerator)
+        .checked_div(denominator)
+        .unwrap_or(left)
+        .clamp(1, limits.max_connections)
 }
 
 #[cfg(test)]

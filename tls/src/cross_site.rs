@@ -17,18 +17,18 @@ use http::{HeaderMap, Method, Request, Uri};
 #[must_use]
 pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
     let headers = request.headers();
-    if !is_own_host(text(headers, "host")) {
+    if !is_own_host(header_text(headers, "host")) {
         return Some(
             "Host must be localhost or a loopback address; behind a proxy, start the server with --plain",
         );
     }
-    let is_own = match text(headers, "sec-fetch-site") {
+    let is_own = match header_text(headers, "sec-fetch-site") {
         "" => is_own_origin(headers),
         "same-origin" | "none" => true,
-        // A link may open a page, but not carry parameters.
+        // A link from another site is allowed if it has no query string.
         _ => {
             request.method() == Method::GET
-                && text(headers, "sec-fetch-mode") == "navigate"
+                && header_text(headers, "sec-fetch-mode") == "navigate"
                 && request.uri().query().is_none()
         }
     };
@@ -45,13 +45,13 @@ pub fn is_own_host(host: &str) -> bool {
 }
 
 fn is_own_origin(headers: &HeaderMap) -> bool {
-    let origin = text(headers, "origin");
+    let origin = header_text(headers, "origin");
     let uri = origin.parse::<Uri>().ok();
     let authority = uri.as_ref().and_then(Uri::authority).map(Authority::as_str);
-    origin.is_empty() || authority == Some(text(headers, "host"))
+    origin.is_empty() || authority == Some(header_text(headers, "host"))
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 

@@ -33,7 +33,9 @@ pub use budget::{Budget, BudgetPermit, SharedBudget};
 pub use cert_files::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE};
 pub use cert_name::CertName;
 pub use cert_reloader::{CertReloader, CertStatus};
-pub use connection_limiter::{ConnectionLimiter, ConnectionLimits, ConnectionPermit, descriptors};
+pub use connection_limiter::{
+    ConnectionLimiter, ConnectionLimits, ConnectionPermit, raise_open_file_limit,
+};
 pub use connector::Connector;
 pub use cross_site::{cross_site, is_own_host};
 pub use error::TlsError;

@@ -48,7 +48,7 @@ pub fn check_listeners(listeners: &[Listener], flags: &ListenerFlags<'_>) -> Res
         return Err(if *allows_plain {
             format!(
                 "{flag} listens on {address}, beyond loopback, without TLS: give certificates with \
-                 --tls, or --plain for a trusted network or a proxy that ends TLS"
+                 --tls, or --plain for a trusted network or a proxy that terminates TLS"
             )
         } else {
             format!(

@@ -44,7 +44,7 @@ pub struct PeerInfo {
 
 impl PeerInfo {
     /// Marks the connection as authenticated.
-    pub fn authenticated(&self) {
+    pub fn set_authenticated(&self) {
         self.is_authenticated.store(true, Ordering::Relaxed);
     }
 }

@@ -24,7 +24,7 @@ use crate::write_timeout::WriteTimeout;
 pub struct ConnectionTimeouts {
     /// How many bytes a new connection must send, and within what time. `None`: the protocol has a
     /// timeout of its own.
-    pub first: Option<(usize, Duration)>,
+    pub first_bytes: Option<(usize, Duration)>,
     /// Time after which a blocked write fails.
     pub stall: Duration,
 }
@@ -34,7 +34,7 @@ pub struct ConnectionTimeouts {
 pub struct ServerConnection {
     stream: PeerStream,
     /// How many of the first bytes have not arrived yet, and their deadline.
-    first: Option<(usize, Pin<Box<Sleep>>)>,
+    first_bytes: Option<(usize, Pin<Box<Sleep>>)>,
     stall: WriteTimeout,
     permit: ConnectionPermit,
     is_evicted: bool,
@@ -48,8 +48,15 @@ impl ServerConnection {
         permit: ConnectionPermit,
         timeouts: &ConnectionTimeouts,
     ) -> Self {
-        let first = timeouts.first.map(|(bytes, within)| (bytes, Box::pin(sleep(within))));
-        Self { stream, first, stall: WriteTimeout::new(timeouts.stall), permit, is_evicted: false }
+        let first_bytes =
+            timeouts.first_bytes.map(|(bytes, within)| (bytes, Box::pin(sleep(within))));
+        Self {
+            stream,
+            first_bytes,
+            stall: WriteTimeout::new(timeouts.stall),
+            permit,
+            is_evicted: false,
+        }
     }
 
     /// The other end of the connection.
@@ -72,13 +79,13 @@ impl AsyncRead for ServerConnection {
         }
         let before = buffer.filled().len();
         let outcome = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if let Some((missing, end)) = &mut self.first {
-            if outcome.is_pending() && end.as_mut().poll(context).is_ready() {
+        if let Some((missing, deadline)) = &mut self.first_bytes {
+            if outcome.is_pending() && deadline.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Err(Error::from(ErrorKind::TimedOut)));
             }
             *missing = missing.saturating_sub(buffer.filled().len().saturating_sub(before));
             if *missing == 0 {
-                self.first = None;
+                self.first_bytes = None;
             }
         }
         outcome

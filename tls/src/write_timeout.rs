@@ -12,14 +12,14 @@ use tokio::time::{Sleep, sleep};
 #[derive(Debug)]
 pub struct WriteTimeout {
     timeout: Duration,
-    end: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl WriteTimeout {
     /// `timeout`: time after which a blocked write fails.
     #[must_use]
     pub const fn new(timeout: Duration) -> Self {
-        Self { timeout, end: None }
+        Self { timeout, deadline: None }
     }
 
     /// Returns the outcome of a write, or a timeout if it has been pending for too long.
@@ -29,12 +29,12 @@ impl WriteTimeout {
         context: &mut Context<'_>,
     ) -> Poll<Result<T, Error>> {
         if outcome.is_ready() {
-            self.end = None;
+            self.deadline = None;
             return outcome;
         }
         let timeout = self.timeout;
-        let end = self.end.get_or_insert_with(|| Box::pin(sleep(timeout)));
-        ready!(end.as_mut().poll(context));
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        ready!(deadline.as_mut().poll(context));
         Poll::Ready(Err(Error::from(ErrorKind::TimedOut)))
     }
 }

@@ -17,7 +17,7 @@ use crate::fake::{
 };
 
 /// Long enough for a call on loopback, short enough to wait out.
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 fn redirect_to(leader: &str) -> Status {
     outcome::not_applied(
@@ -105,7 +105,8 @@ async fn an_unresponsive_leader_is_replaced_by_the_next_node() {
 async fn a_refused_connection_means_not_applied() {
     let mut dead = Node::start();
     dead.kill();
-    let error = in_time(client(&[&dead]).with_timeout(SHORT).send("q", vec![message(1)])).await;
+    let error =
+        in_time(client(&[&dead]).with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
     assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
 
     let node = Node::start();
@@ -124,7 +125,7 @@ async fn a_leader_that_refuses_connections_means_not_applied() {
             node.script(call, Scripted::Fail(redirect_to(&dead.name())));
         }
     }
-    let client = client(&[&node]).with_timeout(SHORT);
+    let client = client(&[&node]).with_timeout(SHORT_TIMEOUT);
     assert_not_applied(|| async { client.purge_queue("q").await.map(drop) }).await;
     assert_not_applied(|| async { client.send("q", vec![message(1)]).await.map(drop) }).await;
 }
@@ -178,7 +179,7 @@ async fn a_timeout_is_unknown_and_can_be_repeated() {
     let node = Node::start();
     node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
-    let error = in_time(client.with_timeout(SHORT).send("q", vec![message(1)])).await;
+    let error = in_time(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
     let request = unknown(error.expect_err("the call times out"));
     assert_eq!(node.calls("Send")[0].request, request);
 
@@ -193,7 +194,7 @@ async fn a_timeout_is_unknown_and_can_be_repeated() {
 async fn a_repeat_without_a_reachable_node_stays_unknown() {
     let mut node = Node::start();
     node.script("Send", Scripted::Hang);
-    let client = client(&[&node]).with_timeout(SHORT);
+    let client = client(&[&node]).with_timeout(SHORT_TIMEOUT);
     let request =
         unknown(in_time(client.send("q", vec![message(1)])).await.expect_err("the call times out"));
     node.kill();
@@ -205,7 +206,7 @@ async fn a_repeat_without_a_reachable_node_stays_unknown() {
 async fn a_call_fails_over_after_the_attempt_timeout() {
     let (silent, next) = (Node::start(), Node::start());
     let mut config = ClientConfig::new([silent.name(), next.name()]);
-    config.attempt_timeout = SHORT;
+    config.attempt_timeout = SHORT_TIMEOUT;
     let client = Client::new(config).expect("create the client");
     silent.script("Send", Scripted::Hang);
     silent.script("Send", Scripted::Hang);
@@ -218,7 +219,7 @@ async fn a_call_fails_over_after_the_attempt_timeout() {
 async fn a_silent_node_is_skipped_despite_redirects_to_it() {
     let (silent, next) = (Node::start(), Node::start());
     let mut config = ClientConfig::new([silent.name(), next.name()]);
-    config.attempt_timeout = SHORT;
+    config.attempt_timeout = SHORT_TIMEOUT;
     let client = Client::new(config).expect("create the client");
     silent.script("Send", Scripted::Hang);
     next.script("OpenSession", Scripted::Fail(redirect_to(&silent.name())));
@@ -241,16 +242,17 @@ async fn only_one_call_searches_for_a_leader() {
     }
     let mut calls = JoinSet::new();
     for _ in 0..CALLS {
-        let client = client.with_timeout(SHORT);
+        let client = client.with_timeout(SHORT_TIMEOUT);
         calls.spawn(async move { client.send("q", vec![message(1)]).await });
     }
     while let Some(call) = in_time(calls.join_next()).await {
         // A call in flight at the deadline is unknown.
         call.expect("join the task").expect_err("there is no leader");
     }
-    // Each call once at the former leader, then one call at a time.
+    // Each call tries the old leader once; after that only one call at a time searches.
     let limit = CALLS
-        + usize::try_from(SHORT.as_millis() / LEADER_SEARCH_INTERVAL.as_millis()).expect("fits");
+        + usize::try_from(SHORT_TIMEOUT.as_millis() / LEADER_SEARCH_INTERVAL.as_millis())
+            .expect("fits");
     let recorded = node.calls("Send").len() - 1;
     assert!(recorded <= 2 * limit, "{recorded} attempts for {CALLS} calls, expected about {limit}");
 }
@@ -344,7 +346,7 @@ async fn an_unknown_deletion_is_repeated_in_the_same_group() {
 }
 
 #[tokio::test]
-async fn only_the_first_group_resolves_an_unknown_call() {
+async fn only_the_group_of_the_request_id_resolves_an_unknown_call() {
     let node = Node::start();
     let client = client(&[&node]);
     in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
@@ -380,7 +382,7 @@ async fn a_repeat_goes_to_its_group_after_the_queue_has_migrated() {
     let node = Node::start();
     let client = client(&[&node]);
     node.script("Send", Scripted::Hang);
-    let error = in_time(client.with_timeout(SHORT).send("q", vec![message(1)])).await;
+    let error = in_time(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
     let request = unknown(error.expect_err("the call times out"));
     *node.state.group.lock() = 2;
     node.script(
@@ -404,7 +406,7 @@ async fn an_unanswered_deletion_can_be_repeated() {
     );
     node.script("DeleteQueue", Scripted::Fail(other_group));
     node.script("DeleteQueue", Scripted::Hang);
-    let error = in_time(client.with_timeout(4 * SHORT).delete_queue("q")).await;
+    let error = in_time(client.with_timeout(4 * SHORT_TIMEOUT).delete_queue("q")).await;
     let request = unknown(error.expect_err("the call times out"));
     in_time(client.repeating(request).delete_queue("q")).await.expect("the retry succeeds");
     assert_eq!(
@@ -418,7 +420,7 @@ async fn retry_after_is_respected_while_others_succeed() {
     let node = Node::start();
     let client = client(&[&node]);
     in_time(client.send("q", vec![message(1)])).await.expect("send");
-    let later = Hint { retry_after: Some(SHORT), ..Hint::default() };
+    let later = Hint { retry_after: Some(SHORT_TIMEOUT), ..Hint::default() };
     node.script("Send", Scripted::Fail(outcome::not_applied("overloaded", later)));
     let started = Instant::now();
     let rejected = tokio::spawn({
@@ -430,14 +432,14 @@ async fn retry_after_is_respected_while_others_succeed() {
         in_time(client.send("q", vec![message(1)])).await.expect("send");
     }
     rejected.await.expect("join the task").expect("the retry succeeds");
-    assert!(started.elapsed() >= SHORT);
+    assert!(started.elapsed() >= SHORT_TIMEOUT);
 }
 
 #[tokio::test]
 async fn a_short_deadline_does_not_mark_the_leader_as_failed() {
     let (leader, follower) = (Node::start(), Node::start());
     for call in ["OpenSession", "Send"] {
-        // More than a client can try while it skips a failed node.
+        // Enough redirects to outlast the time for which a failed node is skipped.
         for _ in 0..1000 {
             follower.script(call, Scripted::Fail(redirect_to(&leader.name())));
         }
@@ -445,7 +447,7 @@ async fn a_short_deadline_does_not_mark_the_leader_as_failed() {
     let client = client(&[&leader, &follower]);
     in_time(client.send("q", vec![message(1)])).await.expect("send");
     leader.script("Send", Scripted::Hang);
-    in_time(client.with_timeout(SHORT).send("q", vec![message(1)]))
+    in_time(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)]))
         .await
         .expect_err("the call times out");
     in_time(client.send("q", vec![message(1)])).await.expect("send");
@@ -583,8 +585,8 @@ async fn every_request_reaches_the_node() {
     in_time(client.peek("q", MessageState::Visible, b"", 1)).await.expect("peek");
     let results = in_time(client.ack("q", &[1, 2])).await.expect("ack");
     assert_eq!(results.iter().map(|result| result.receipt).collect::<Vec<_>>(), [1, 2]);
-    in_time(client.extend("q", &[3], SHORT)).await.expect("extend");
-    in_time(client.release("q", &[4], Release { delay: SHORT, failed: true }))
+    in_time(client.extend("q", &[3], SHORT_TIMEOUT)).await.expect("extend");
+    in_time(client.release("q", &[4], Release { delay: SHORT_TIMEOUT, failed: true }))
         .await
         .expect("release");
     assert_eq!(node.calls("Release")[0].delay_ms, 300);
@@ -606,7 +608,7 @@ async fn connect_requires_a_responding_node() {
     let mut config = ClientConfig::new([node.name()]);
     in_time(Client::connect(config.clone())).await.expect("connect");
     node.kill();
-    config.call_timeout = SHORT;
+    config.call_timeout = SHORT_TIMEOUT;
     let error = in_time(Client::connect(config)).await;
     assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
     assert!(matches!(Client::new(ClientConfig::new([""; 0])), Err(Error::NotApplied { .. })));

@@ -90,12 +90,12 @@ async fn a_partly_applied_send_is_unknown() {
 async fn a_producer_splits_batches_by_partition() {
     let node = node();
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
-    let mut tickets = Vec::new();
+    let mut submissions = Vec::new();
     for group in ["order-1", "a", "order-1", "a", "order-3"] {
-        tickets.push(in_time(producer.submit(of_group(group))).await.expect("submit"));
+        submissions.push(in_time(producer.submit(of_group(group))).await.expect("submit"));
     }
-    for ticket in tickets {
-        in_time(ticket.sent()).await.expect("send");
+    for submission in submissions {
+        in_time(submission.sent()).await.expect("send");
     }
     let partitions: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
     assert_eq!(partitions, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));

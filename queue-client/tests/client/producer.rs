@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use proto::limits::MAX_MESSAGES_PER_CALL;
 use proto::outcome::{self, Hint};
-use queue_client::limits::{MAX_PRODUCER_BYTES, SEND_BYTES_SOFT};
+use queue_client::limits::{MAX_PRODUCER_BYTES, SOFT_MAX_BATCH_BYTES};
 use queue_client::{Error, NewMessage, Producer, ProducerConfig, SendResult};
 use tokio::sync::Notify;
 
@@ -15,7 +15,7 @@ use crate::fake::{Node, Scripted, client, in_time, message, unknown};
 
 const SEQUENTIAL: ProducerConfig = ProducerConfig { max_sends: 1 };
 /// Long enough for a call on loopback, short enough to wait out.
-const SHORT: Duration = Duration::from_millis(500);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A producer with its first send call delayed until the notification.
 async fn blocked_producer(node: &Node) -> (Producer, Arc<Notify>, SendResult) {
@@ -35,14 +35,14 @@ fn sizes(node: &Node) -> Vec<u64> {
 async fn messages_submitted_during_a_send_share_the_next_one() {
     let node = Node::start();
     let (producer, go, first) = blocked_producer(&node).await;
-    let mut tickets = vec![first];
+    let mut submissions = vec![first];
     for _ in 0..300 {
-        tickets.push(producer.submit(message(1)).await.expect("submit"));
+        submissions.push(producer.submit(message(1)).await.expect("submit"));
     }
     go.notify_one();
     let mut ids = Vec::new();
-    for ticket in tickets {
-        ids.push(in_time(ticket.sent()).await.expect("send").id);
+    for submission in submissions {
+        ids.push(in_time(submission.sent()).await.expect("send").id);
     }
     let full = MAX_MESSAGES_PER_CALL as u64;
     assert_eq!(sizes(&node), [1, full, full, 300 - 2 * full]);
@@ -53,13 +53,15 @@ async fn messages_submitted_during_a_send_share_the_next_one() {
 async fn batches_are_limited_in_bytes() {
     let node = Node::start();
     let (producer, go, first) = blocked_producer(&node).await;
-    let mut tickets = vec![first];
-    for bytes in [SEND_BYTES_SOFT / 2, SEND_BYTES_SOFT / 2, 1, SEND_BYTES_SOFT + 1, 1] {
-        tickets.push(producer.submit(message(bytes)).await.expect("submit"));
+    let mut submissions = vec![first];
+    for bytes in
+        [SOFT_MAX_BATCH_BYTES / 2, SOFT_MAX_BATCH_BYTES / 2, 1, SOFT_MAX_BATCH_BYTES + 1, 1]
+    {
+        submissions.push(producer.submit(message(bytes)).await.expect("submit"));
     }
     go.notify_one();
-    for ticket in tickets {
-        in_time(ticket.sent()).await.expect("send");
+    for submission in submissions {
+        in_time(submission.sent()).await.expect("send");
     }
     assert_eq!(sizes(&node), [1, 2, 1, 1, 1]);
 }
@@ -69,16 +71,16 @@ async fn full_producer_makes_its_senders_wait() {
     let node = Node::start();
     let (producer, go, first) = blocked_producer(&node).await;
     let large = MAX_PRODUCER_BYTES as usize / 8;
-    let mut tickets = vec![first];
+    let mut submissions = vec![first];
     for _ in 0..7 {
-        tickets.push(producer.submit(message(large)).await.expect("submit"));
+        submissions.push(producer.submit(message(large)).await.expect("submit"));
     }
     let mut eighth = Box::pin(producer.submit(message(large)));
     assert!(eighth.as_mut().now_or_never().is_none(), "the producer is full, so submit must wait");
     go.notify_one();
-    tickets.push(in_time(eighth).await.expect("submit once there is room"));
-    for ticket in tickets {
-        in_time(ticket.sent()).await.expect("send");
+    submissions.push(in_time(eighth).await.expect("submit once there is room"));
+    for submission in submissions {
+        in_time(submission.sent()).await.expect("send");
     }
 }
 
@@ -86,15 +88,15 @@ async fn full_producer_makes_its_senders_wait() {
 async fn an_invalid_message_does_not_fail_its_batch() {
     let node = Node::start();
     let (producer, go, first) = blocked_producer(&node).await;
-    let mut tickets = Vec::new();
+    let mut submissions = Vec::new();
     for bytes in [1, 0, 1] {
-        tickets.push(producer.submit(message(bytes)).await.expect("submit"));
+        submissions.push(producer.submit(message(bytes)).await.expect("submit"));
     }
     go.notify_one();
     in_time(first.sent()).await.expect("send");
     let mut results = Vec::new();
-    for ticket in tickets {
-        results.push(in_time(ticket.sent()).await);
+    for submission in submissions {
+        results.push(in_time(submission.sent()).await);
     }
     assert!(
         matches!(&results[..], [Ok(_), Err(Error::Refused { number: 8, .. }), Ok(_)]),
@@ -111,16 +113,16 @@ async fn messages_of_a_refused_batch_share_one_timeout() {
     for behaviour in [Scripted::After(Arc::clone(&go)), Scripted::After(released), Scripted::Hang] {
         node.script("Send", behaviour);
     }
-    let producer = Producer::new(&client(&[&node]).with_timeout(SHORT), "q", SEQUENTIAL);
-    let mut tickets = Vec::new();
+    let producer = Producer::new(&client(&[&node]).with_timeout(SHORT_TIMEOUT), "q", SEQUENTIAL);
+    let mut submissions = Vec::new();
     for bytes in [1, 1, 0, 1] {
-        tickets.push(producer.submit(message(bytes)).await.expect("submit"));
+        submissions.push(producer.submit(message(bytes)).await.expect("submit"));
         // The first message is sent alone.
         node.wait_for_calls("Send", 1).await;
     }
     go.notify_one();
-    for ticket in tickets.into_iter().skip(1) {
-        in_time(ticket.sent()).await.expect_err("the batch has timed out");
+    for submission in submissions.into_iter().skip(1) {
+        in_time(submission.sent()).await.expect_err("the batch has timed out");
     }
     assert_eq!(sizes(&node), [1, 3, 1]);
 }
@@ -128,17 +130,17 @@ async fn messages_of_a_refused_batch_share_one_timeout() {
 #[tokio::test]
 async fn messages_of_a_group_are_not_reordered() {
     let node = Node::start();
-    let later = Hint { retry_after: Some(SHORT), ..Hint::default() };
+    let later = Hint { retry_after: Some(SHORT_TIMEOUT), ..Hint::default() };
     node.script("Send", Scripted::Fail(outcome::not_applied("overloaded", later)));
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
-    let mut tickets = Vec::new();
+    let mut submissions = Vec::new();
     for _ in 0..2 {
         let message = NewMessage { group: "a".to_owned(), ..message(1) };
-        tickets.push(producer.submit(message).await.expect("submit"));
+        submissions.push(producer.submit(message).await.expect("submit"));
         node.wait_for_calls("Send", 1).await;
     }
-    for ticket in tickets {
-        in_time(ticket.sent()).await.expect("send");
+    for submission in submissions {
+        in_time(submission.sent()).await.expect("send");
     }
     let sends = node.calls("Send");
     assert_eq!((sends.len(), &sends[0]), (3, &sends[1]));
@@ -151,16 +153,16 @@ async fn repeating_a_batched_message_never_returns_the_result_of_another() {
     node.script("Send", Scripted::After(Arc::clone(&go)));
     node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
-    let producer = Producer::new(&client.with_timeout(SHORT), "q", SEQUENTIAL);
-    let mut tickets = Vec::new();
+    let producer = Producer::new(&client.with_timeout(SHORT_TIMEOUT), "q", SEQUENTIAL);
+    let mut submissions = Vec::new();
     for _ in 0..3 {
-        tickets.push(producer.submit(message(1)).await.expect("submit"));
+        submissions.push(producer.submit(message(1)).await.expect("submit"));
         // The first message is sent alone.
         node.wait_for_calls("Send", 1).await;
     }
     go.notify_one();
-    for ticket in tickets.into_iter().skip(1) {
-        let request = unknown(in_time(ticket.sent()).await.expect_err("the call times out"));
+    for submission in submissions.into_iter().skip(1) {
+        let request = unknown(in_time(submission.sent()).await.expect_err("the call times out"));
         let again = in_time(client.repeating(request).send("q", vec![message(1)])).await;
         assert!(
             matches!(again, Err(Error::Unknown { .. })),

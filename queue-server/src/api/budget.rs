@@ -17,8 +17,8 @@ fn retry_later(text: &str) -> Status {
 /// The error for a request body that exceeded its budget or its deadline.
 pub(super) fn body_error_status(fault: BodyError) -> Status {
     retry_later(match fault {
-        BodyError::NoRoom => "too many request bytes are in progress; retry later",
-        BodyError::Late => "the request did not arrive in time",
+        BodyError::BudgetExhausted => "too many request bytes are in progress; retry later",
+        BodyError::TimedOut => "the request did not arrive in time",
     })
 }
 
@@ -40,9 +40,11 @@ mod tests {
         let held = budget.hold(60);
         assert!(reserve_response(&budget, 40).is_ok());
         let Err(refused) = reserve_response(&budget, 41) else { panic!("there is no room") };
-        for refused in
-            [refused, body_error_status(BodyError::NoRoom), body_error_status(BodyError::Late)]
-        {
+        for refused in [
+            refused,
+            body_error_status(BodyError::BudgetExhausted),
+            body_error_status(BodyError::TimedOut),
+        ] {
             let outcome = outcome_of(&refused);
             assert!(
                 matches!(outcome, Outcome::NotApplied(Hint { retry_after: Some(_), .. })),

@@ -38,16 +38,16 @@ impl PaymentPasswords {
     pub(crate) async fn set(
         &self,
         user: UserId,
-        former: &str,
+        current_password: &str,
         password: &str,
     ) -> Result<(), Failure> {
         check_strength(password)?;
         let stored = self.stored(user, Duration::ZERO).await?;
-        self.verify_if_set(user, stored.as_ref(), former).await?;
+        self.verify_if_set(user, stored.as_ref(), current_password).await?;
         self.replace(user, stored.as_ref(), password).await
     }
 
-    /// Sets the password without the former one, and ends a lockout. The caller has checked the
+    /// Sets the password without the current one, and ends a lockout. The caller has checked the
     /// recovery code. Refuses: `PasswordWeak`, `PasswordCommon`.
     pub(crate) async fn reset(&self, user: UserId, password: &str) -> Result<(), Failure> {
         check_strength(password)?;

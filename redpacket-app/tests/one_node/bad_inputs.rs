@@ -14,7 +14,7 @@ use proto::pay::v1::merchants_client::MerchantsClient;
 use proto::pay::v1::wallet_client::WalletClient;
 use proto::pay::v1::{
     CloseOrderRequest, PayOrderRequest, PlaceOrderRequest, RefundOrderRequest,
-    RegisterMerchantRequest, SetPayPasswordRequest, TakeOutRequest,
+    RegisterMerchantRequest, SetPayPasswordRequest, WithdrawRequest,
 };
 use serde_json::{Value, json};
 use tonic::transport::Channel;
@@ -342,7 +342,7 @@ async fn invalid_payment_requests_are_refused_without_effect() {
     ] {
         let set = SetPayPasswordRequest {
             user: id(SENDER),
-            former: String::new(),
+            current_password: String::new(),
             password: password.to_owned(),
         };
         refused(wallet.set_pay_password(set).await, number, "a weak password");
@@ -350,7 +350,7 @@ async fn invalid_payment_requests_are_refused_without_effect() {
     for user in [SENDER, RECIPIENT] {
         let set = SetPayPasswordRequest {
             user: id(user),
-            former: String::new(),
+            current_password: String::new(),
             password: PASSWORD.to_owned(),
         };
         wallet.set_pay_password(set).await.expect("set");
@@ -362,13 +362,13 @@ async fn invalid_payment_requests_are_refused_without_effect() {
     );
     refused(wallet.pay_order(pay(SENDER, &id(77), PASSWORD)).await, 21_044, "no order");
     refused(wallet.pay_order(pay(RECIPIENT, &order, PASSWORD)).await, 21_034, "more than there is");
-    let out = TakeOutRequest {
+    let out = WithdrawRequest {
         user: id(RECIPIENT),
         id: id(5),
         amount_fen: 10_000,
         password: PASSWORD.to_owned(),
     };
-    refused(wallet.take_out(out).await, 21_034, "more than there is");
+    refused(wallet.withdraw(out).await, 21_034, "more than there is");
     let close =
         CloseOrderRequest { merchant: id(0x51), order: order.clone(), number: String::new() };
     merchants.close_order(keyed(&keys[0], close)).await.expect("closed");

@@ -106,8 +106,11 @@ async fn paid_order_is_visible_only_to_its_payer() {
             RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen: 1_000 };
         phone.register_user(request).await.expect("registered");
     }
-    let set =
-        SetPayPasswordRequest { user: id(1), former: String::new(), password: PASSWORD.to_owned() };
+    let set = SetPayPasswordRequest {
+        user: id(1),
+        current_password: String::new(),
+        password: PASSWORD.to_owned(),
+    };
     wallet.set_pay_password(set).await.expect("set");
     let key = register(&mut merchants, 0x51, false).await.key;
     let mut orders = Vec::new();

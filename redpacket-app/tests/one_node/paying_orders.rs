@@ -80,8 +80,9 @@ fn changing_the_payment_password_counts_as_an_attempt() {
     const NEXT: &str = "246802";
     let node = Node::start(&["--open-registration"]);
     node.register(1, 0);
-    let set = |former: &str, password: &str| {
-        let change = json!({ "user": http_api::id(1), "former": former, "password": password });
+    let set = |current: &str, password: &str| {
+        let change =
+            json!({ "user": http_api::id(1), "current_password": current, "password": password });
         node.post("/api/pay-password", &change, None)
     };
     assert_eq!(set("", PASSWORD).status, 200);
@@ -89,7 +90,7 @@ fn changing_the_payment_password_counts_as_an_attempt() {
         assert_eq!(set("000000", NEXT).refusal(), (403, 20_025));
     }
     assert_eq!(set(PASSWORD, NEXT).status, 200, "one guess was left");
-    assert_eq!(set("", PASSWORD).refusal(), (403, 20_029), "the former one is needed");
+    assert_eq!(set("", PASSWORD).refusal(), (403, 20_029), "the current one is needed");
     assert_eq!(set(PASSWORD, NEXT).refusal(), (403, 20_025), "the new one is not tried, too");
     for _ in 1..GUESSES {
         assert_eq!(set("000000", PASSWORD).refusal(), (403, 20_025));
@@ -160,7 +161,7 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     phone.register_user(register).await.expect("registered");
     let set = SetPayPasswordRequest {
         user: id(PAYER),
-        former: String::new(),
+        current_password: String::new(),
         password: PASSWORD.to_owned(),
     };
     wallet.set_pay_password(set).await.expect("set");

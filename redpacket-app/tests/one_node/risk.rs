@@ -90,7 +90,7 @@ impl Fixture {
         phone.register_user(register).await.expect("registered");
         let set = SetPayPasswordRequest {
             user: id(PAYER),
-            former: String::new(),
+            current_password: String::new(),
             password: PASSWORD.to_owned(),
         };
         wallet.set_pay_password(set).await.expect("set");

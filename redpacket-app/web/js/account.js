@@ -198,11 +198,12 @@ export function ChangePassword() {
 
 export function PayPassword({ args: [mode] }) {
   const { data: account, error } = useAccount();
-  async function submit({ former, recovery_code, password, repeated }) {
+  async function submit({ current_password, recovery_code, password, repeated }) {
     if (password !== repeated) throw new InputError(t("pinsDiffer"));
     if (recovery_code)
       await post("/api/account/pay-password", { recovery_code, pay_password: password });
-    else await post("/api/pay-password", { former: former ?? password, password });
+    else
+      await post("/api/pay-password", { current_password: current_password ?? password, password });
     showToast(t("payPasswordSet"));
     navigate("me");
   }
@@ -210,7 +211,7 @@ export function PayPassword({ args: [mode] }) {
     mode === "reset"
       ? html`<${Field} label=${t("recoveryCode")} name="recovery_code" required />`
       : html`
-          <${PinField} label=${t("currentPin")} name="former" />
+          <${PinField} label=${t("currentPin")} name="current_password" />
           <a class="link" href="#pay-password/reset">${t("forgotPin")}</a>
         `;
   return html`

@@ -56,7 +56,7 @@ const TYPES = {
   },
   withdraw: {
     send: ({ id, fen }, password) =>
-      call("/api/take-out", { id, amount_fen: fen, password }).then(() => "withdrawn"),
+      call("/api/withdraw", { id, amount_fen: fen, password }).then(() => "withdrawn"),
   },
 };
 
@@ -177,8 +177,8 @@ export function PaymentSheet({ payment }) {
       if (!hasPin) {
         setNewPin({ first: "", isSet: false });
         if (pin !== newPin.first) throw new InputError(t("pinsDiffer"));
-        // With `former`, a repeat after a lost reply succeeds too.
-        await post("/api/pay-password", { former: pin, password: pin });
+        // With `current_password`, a repeat after a lost reply succeeds too.
+        await post("/api/pay-password", { current_password: pin, password: pin });
         setNewPin({ first: "", isSet: true });
       }
       await send({ ...payment, source }, pin);

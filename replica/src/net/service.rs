@@ -65,7 +65,7 @@ impl ReplicationService {
             ),
         };
         if peer.is_some() {
-            info.authenticated();
+            info.set_authenticated();
         }
         peer.ok_or_else(|| {
             // Not a warning, or any client could fill the log.
@@ -97,7 +97,7 @@ where
             budget: self.bodies.of(&peer.number().to_string()),
             within: MESSAGE_TIMEOUT,
             is_stream: request.uri().path() == APPEND,
-            answer: body_error,
+            to_status: body_error,
         };
         self.handler.call(request.map(|body| LimitedBody::new(body, limits)))
     }
@@ -109,9 +109,9 @@ impl NamedService for ReplicationService {
 
 fn body_error(error: BodyError) -> Status {
     match error {
-        BodyError::NoRoom => {
+        BodyError::BudgetExhausted => {
             Status::resource_exhausted("too many bytes from this node are in flight")
         }
-        BodyError::Late => Status::deadline_exceeded("the message did not arrive in time"),
+        BodyError::TimedOut => Status::deadline_exceeded("the message did not arrive in time"),
     }
 }

@@ -19,7 +19,7 @@ use proto::pay::v1::wallet_client::WalletClient;
 use proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, OrderState,
     PayOrderReply, PayOrderRequest, PlaceOrderRequest, Refund, RefundOrderRequest,
-    RegisterMerchantRequest, SetPayPasswordRequest, TakeOutRequest, TopUpRequest,
+    RegisterMerchantRequest, SetPayPasswordRequest, TopUpRequest, WithdrawRequest,
 };
 use serde_json::Value;
 use sha2::Sha256;
@@ -118,10 +118,15 @@ impl App {
         reply.await.expect("register");
     }
 
-    async fn set_password(&self, user: u128, former: &str, password: &str) -> Result<(), u16> {
+    async fn set_password(
+        &self,
+        user: u128,
+        current_password: &str,
+        password: &str,
+    ) -> Result<(), u16> {
         let request = SetPayPasswordRequest {
             user: id(user),
-            former: former.to_owned(),
+            current_password: current_password.to_owned(),
             password: password.to_owned(),
         };
         let reply = self.call(|node| {
@@ -283,7 +288,7 @@ async fn check_wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
         "the old password still works"
     );
     let top_up = TopUpRequest { user: id(ann), id: id(77), amount_fen: 500 };
-    let take_out = TakeOutRequest {
+    let withdrawal = WithdrawRequest {
         user: id(ann),
         id: id(78),
         amount_fen: 500,
@@ -296,8 +301,8 @@ async fn check_wallets(app: &App, [ann, ben]: [u128; 2], order: &Bytes) {
         });
         topped_up.await.expect("top up");
         let withdrawn = app.call(|node| {
-            let request = take_out.clone();
-            async move { WalletClient::new(node).take_out(request).await }
+            let request = withdrawal.clone();
+            async move { WalletClient::new(node).withdraw(request).await }
         });
         withdrawn.await.expect("withdraw");
     }

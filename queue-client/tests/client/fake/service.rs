@@ -74,8 +74,8 @@ impl NodeState {
     /// Messages of a queue or partition; a repeated request gets the same ones.
     fn take(&self, queue: &str, request: RequestId, max_messages: usize) -> Vec<Message> {
         let mut received = self.received.lock();
-        if let Some(former) = received.get(&(request.session, request.sequence)) {
-            return former.clone();
+        if let Some(earlier) = received.get(&(request.session, request.sequence)) {
+            return earlier.clone();
         }
         let mut messages = self.messages.lock();
         let mut taken = Vec::new();
@@ -99,7 +99,7 @@ impl NodeState {
         recorded.queue.clone_from(&call.queue);
         recorded.delay_ms = call.wait_ms().into();
         self.run_script(recorded).await?;
-        if self.loses_race() {
+        if self.take_empty_poll() {
             return Ok(ReceiveReply::default());
         }
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms().into());
@@ -116,11 +116,11 @@ impl NodeState {
         }
     }
 
-    fn loses_race(&self) -> bool {
+    fn take_empty_poll(&self) -> bool {
         let mut empty_polls = self.empty_polls.lock();
-        let loses_race = *empty_polls > 0;
+        let is_empty = *empty_polls > 0;
         *empty_polls = empty_polls.saturating_sub(1);
-        loses_race
+        is_empty
     }
 
     /// Whether the message is in this queue or partition.
@@ -244,10 +244,10 @@ impl Partitions for Fake {
             let partitions = *self.state.partitions.lock();
             let first = {
                 let messages = self.state.messages.lock();
-                let parts_with = messages
+                let non_empty = messages
                     .iter()
                     .map(|message| partition_of_receipt(message.receipt, partitions));
-                parts_with.min_by_key(|partition| {
+                non_empty.min_by_key(|partition| {
                     (partition + partitions - call.first % partitions) % partitions
                 })
             };

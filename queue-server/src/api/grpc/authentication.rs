@@ -121,7 +121,7 @@ pub(super) fn response_budget<T>(request: &Request<T>) -> Result<Budget, Status>
 fn limit_body(request: HttpRequest, budget: Budget) -> HttpRequest {
     let is_stream = STREAMS.contains(&request.uri().path());
     let limits =
-        BodyLimits { budget, within: GRPC_BODY_TIMEOUT, is_stream, answer: body_error_status };
+        BodyLimits { budget, within: GRPC_BODY_TIMEOUT, is_stream, to_status: body_error_status };
     request.map(|body| axum::body::Body::new(LimitedBody::new(body, limits)))
 }
 
@@ -142,7 +142,7 @@ pub(super) async fn authenticate(
         Err(error) => return Status::from(error).into_http(),
     };
     if let Some(connection) = connection {
-        connection.authenticated();
+        connection.set_authenticated();
     }
     let bodies = &authentication.bodies;
     let budget = if caller.has_key() { bodies.of(caller.name()) } else { bodies.whole() };

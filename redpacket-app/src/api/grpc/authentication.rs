@@ -138,7 +138,7 @@ impl Authentication {
             }
         };
         checked.map_err(packet_status)?;
-        peer.authenticated();
+        peer.set_authenticated();
         Ok(())
     }
 
@@ -191,15 +191,15 @@ pub(super) async fn authenticate(
         budget: authentication.budget(access, peer.names.first(), address),
         within: GRPC_BODY_TIMEOUT,
         is_stream: false,
-        answer: body_error,
+        to_status: body_error,
     };
     next.run(request.map(|body| Body::new(LimitedBody::new(body, limits)))).await
 }
 
 fn body_error(fault: BodyError) -> Status {
     let text = match fault {
-        BodyError::NoRoom => "too many large requests at once; retry later",
-        BodyError::Late => "the request did not arrive in time",
+        BodyError::BudgetExhausted => "too many large requests at once; retry later",
+        BodyError::TimedOut => "the request did not arrive in time",
     };
     not_applied(text, Hint { retry_after: Some(GRPC_RETRY_AFTER), ..Hint::default() })
 }

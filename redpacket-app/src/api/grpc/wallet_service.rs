@@ -6,7 +6,7 @@ use packets::UserId;
 use proto::pay::v1::wallet_server::Wallet;
 use proto::pay::v1::{
     PayOrderReply, PayOrderRequest, SetPayPasswordReply, SetPayPasswordRequest, ShowOrderReply,
-    ShowOrderRequest, TakeOutReply, TakeOutRequest, TopUpReply, TopUpRequest,
+    ShowOrderRequest, TopUpReply, TopUpRequest, WithdrawReply, WithdrawRequest,
 };
 use tonic::Request;
 
@@ -28,8 +28,13 @@ impl Wallet for ApiService {
         let app = self.app()?;
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        let SetPayPasswordRequest { former, password, .. } = request.get_ref();
-        reply(app.passwords.set(user, former, password).await.map(|()| SetPayPasswordReply {}))
+        let SetPayPasswordRequest { current_password, password, .. } = request.get_ref();
+        reply(
+            app.passwords
+                .set(user, current_password, password)
+                .await
+                .map(|()| SetPayPasswordReply {}),
+        )
     }
 
     async fn show_order(&self, request: Request<ShowOrderRequest>) -> Reply<ShowOrderReply> {
@@ -53,11 +58,11 @@ impl Wallet for ApiService {
         reply(top_up(app, user, &request).await)
     }
 
-    async fn take_out(&self, request: Request<TakeOutRequest>) -> Reply<TakeOutReply> {
+    async fn withdraw(&self, request: Request<WithdrawRequest>) -> Reply<WithdrawReply> {
         let app = self.app()?;
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        reply(take_out(app, user, request.get_ref()).await)
+        reply(withdraw(app, user, request.get_ref()).await)
     }
 }
 
@@ -102,17 +107,17 @@ async fn top_up(
     }
 }
 
-async fn take_out(
+async fn withdraw(
     app: &App,
     user: UserId,
-    request: &TakeOutRequest,
-) -> Result<TakeOutReply, Failure> {
-    let withdraw = wallet_transfer(user, &request.id, request.amount_fen)?;
+    request: &WithdrawRequest,
+) -> Result<WithdrawReply, Failure> {
+    let transfer = wallet_transfer(user, &request.id, request.amount_fen)?;
     app.passwords.check(user, &request.password).await?;
     let spender = (wallet_of(user), request.amount_fen);
     let pending = &app.packet_opener.pending;
-    match pending.spend(&app.accounts, spender, Operation::Withdraw(withdraw)).await?.single()? {
-        Effect::Booked(_) => Ok(TakeOutReply {}),
+    match pending.spend(&app.accounts, spender, Operation::Withdraw(transfer)).await?.single()? {
+        Effect::Booked(_) => Ok(WithdrawReply {}),
         other => Err(unexpected(&other)),
     }
 }

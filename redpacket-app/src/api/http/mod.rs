@@ -95,7 +95,7 @@ fn calls() -> Vec<(&'static str, &'static str, MethodRouter<ApiService>)> {
         ("post", "/api/pay", post(wallet_api::pay)),
         ("post", "/api/pay-password", post(wallet_api::set_password)),
         ("post", "/api/top-up", post(wallet_api::top_up)),
-        ("post", "/api/take-out", post(wallet_api::take_out)),
+        ("post", "/api/withdraw", post(wallet_api::withdraw)),
         ("get", "/api/settings", get(account_api::settings)),
         ("post", "/api/sign-up", FormAction::SignUp.route()),
         ("post", "/api/sign-in", FormAction::SignIn.route()),

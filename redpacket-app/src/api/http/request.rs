@@ -56,7 +56,7 @@ pub(super) async fn authenticate(
     authentication.check(access, &parts.headers, &peer)?;
     // The budget is keyed by the client's address: a certificate here is usually a proxy's.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
-    let mut permit = BudgetPermit::none(&authentication.budget(access, None, client));
+    let mut permit = BudgetPermit::empty(&authentication.budget(access, None, client));
     let Ok(body) = timeout(HTTP_BODY_TIMEOUT, read_body(body, &mut permit)).await else {
         return Err(not_applied("the request did not arrive in time", Hint::default()).into());
     };
@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test]
     async fn body_is_limited_by_its_size_and_by_the_budget() {
         let budget = Budget::new(MAX_REQUEST_BYTES + 10);
-        let (mut first, mut second) = (BudgetPermit::none(&budget), BudgetPermit::none(&budget));
+        let (mut first, mut second) = (BudgetPermit::empty(&budget), BudgetPermit::empty(&budget));
         let body = |bytes: usize| Body::from(vec![b' '; bytes]);
         let too_large = read_body(body(MAX_REQUEST_BYTES + 1), &mut first).await;
         assert_eq!(too_large, Err(RequestError::BodyTooLarge.into()));

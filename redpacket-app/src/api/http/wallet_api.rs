@@ -10,8 +10,8 @@ use machine::TimestampMs;
 use packets::limits::MAX_PAGE_ITEMS;
 use proto::pay::v1::wallet_server::Wallet as _;
 use proto::pay::v1::{
-    MoneyState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest, TakeOutRequest,
-    TopUpRequest,
+    MoneyState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest, TopUpRequest,
+    WithdrawRequest,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -40,7 +40,7 @@ pub(super) struct WalletCommand {
     order: String,
     id: String,
     amount_fen: i64,
-    former: String,
+    current_password: String,
     password: String,
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn set_password(
 ) -> JsonReply {
     let request = SetPayPasswordRequest {
         user: id(&command.user),
-        former: command.former,
+        current_password: command.current_password,
         password: command.password,
     };
     api.set_pay_password(with_token(&headers, request)).await?;
@@ -158,17 +158,17 @@ pub(super) async fn top_up(
     Ok(Json(json!({})))
 }
 
-pub(super) async fn take_out(
+pub(super) async fn withdraw(
     State(api): State<ApiService>,
     headers: HeaderMap,
     JsonBody(command): JsonBody<WalletCommand>,
 ) -> JsonReply {
-    let request = TakeOutRequest {
+    let request = WithdrawRequest {
         user: id(&command.user),
         id: id(&command.id),
         amount_fen: command.amount_fen,
         password: command.password,
     };
-    api.take_out(with_token(&headers, request)).await?;
+    api.withdraw(with_token(&headers, request)).await?;
     Ok(Json(json!({})))
 }
