@@ -1,7 +1,8 @@
 //! The audit of a group: reads all rows and reports violated invariants.
 //!
-//! It also returns a summary of each packet, for the comparison with the ledger: the escrow account
-//! of a packet must hold the unclaimed, uncredited and not yet refunded amounts.
+//! It also returns a summary of each packet, for the comparison with the ledger: each packet has an
+//! escrow account there, which holds its money until it is paid out. The balance must equal the
+//! unclaimed amount, plus the credits and the refund that are not booked yet.
 
 use machine::{Layout, LoadError, RowSource, prefix_end};
 
@@ -21,7 +22,7 @@ pub enum Invariant {
     Sums,
     /// Lists and indexes match the packets and claims.
     Lists,
-    /// The luckiest user of a packet has its largest share.
+    /// The user recorded as the luckiest of a packet is the one with the largest share.
     Luckiest,
 }
 
@@ -107,7 +108,7 @@ pub fn audit(
     visit: &mut dyn FnMut(&PacketSummary),
 ) -> Result<AuditReport, LoadError> {
     let mut report = AuditReport::default();
-    let mut luckiest = 0_u64;
+    let mut luckiest_rows = 0_u64;
     let end = prefix_end(&[rows::PACKET]);
     let mut from = vec![rows::PACKET];
     loop {
@@ -120,11 +121,11 @@ pub fn audit(
         from = rows::after(&rows::packet(*last));
         for (id, packet) in page {
             let Some(progress) = rows::read(source, &rows::progress(id))? else {
-                report.check(Some(id), false, (Invariant::Sums, "the packet has no progress"));
+                report.check(Some(id), false, (Invariant::Sums, "the packet has no progress row"));
                 continue;
             };
             let view = PacketView { id, packet, progress, shares: shares(source, id)? };
-            luckiest = luckiest.saturating_add(u64::from(view.luckiest().is_some()));
+            luckiest_rows = luckiest_rows.saturating_add(u64::from(view.luckiest().is_some()));
             invariants::check_packet(&mut report, &view);
             invariants::check_claims(&mut report, source, &view)?;
             invariants::check_indexes(&mut report, source, &view)?;
@@ -133,7 +134,7 @@ pub fn audit(
         }
     }
     invariants::check_users(&mut report, source)?;
-    invariants::check_row_counts(&mut report, source, luckiest)?;
+    invariants::check_row_counts(&mut report, source, luckiest_rows)?;
     let stored = rows::read::<PacketCounts>(source, &rows::counts())?.unwrap_or_default();
     let is_equal = stored == report.counts;
     report.check(None, is_equal, (Invariant::Sums, "the stored counts differ from the rows"));

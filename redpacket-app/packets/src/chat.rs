@@ -1,7 +1,7 @@
 //! Chats. The members of a chat see its packets and can open them.
 //!
-//! Like users, chats are copied to every group. Members cannot leave: otherwise, the reply to a
-//! repeated open could change.
+//! Like users, chats are copied to every group. Members cannot leave a chat, so a user that is
+//! allowed to open a packet stays allowed when the request is repeated.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};

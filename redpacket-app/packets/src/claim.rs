@@ -1,7 +1,8 @@
 //! Claimed shares, and the state of their credits.
 //!
-//! A claimed share has two rows: the claim (by user) never changes and answers a repeated open; the
-//! share (by number) has the state of the credit.
+//! A claimed share has two rows. The [`Claim`] is keyed by packet and user. It never changes, and
+//! provides the reply if the user opens the packet again. The [`Share`] is keyed by packet and
+//! share number. It has the state of the credit, the transfer of the share to the user's account.
 //!
 //! ```text
 //!  Waiting ──MarkQueued──> Queued ──MarkCredited──> CreditedFromQueue
@@ -101,7 +102,8 @@ pub struct Credit {
     pub fen: Fen,
     /// When the share was claimed.
     pub claimed: TimestampMs,
-    /// The payer of the packet. The escrow account is in the payer's group.
+    /// The account that paid for the packet. The packet's escrow account is in the same ledger
+    /// group.
     pub payer: AccountId,
     /// The user with this share.
     pub user: UserId,
@@ -128,7 +130,8 @@ pub struct Refund {
     pub fen: Fen,
     /// When the packet ended.
     pub ended: TimestampMs,
-    /// The whole payment is refunded, because its packet was never created.
+    /// True if the payment is undone as a whole, because the packet that it paid for was never
+    /// created. False for the refund of an expired packet.
     pub is_undone: bool,
 }
 

@@ -22,8 +22,9 @@ pub struct OpenPacket {
     pub packet: PacketId,
     /// The user opening it.
     pub user: UserId,
-    /// The chat of the packet, as returned by [`crate::read::grab`]. The command needs it to
-    /// declare the row of the user's membership.
+    /// The chat of the packet, as returned by [`crate::read::grab`]. A command must name the rows
+    /// that it reads before it is applied, and the key of the user's membership row contains the
+    /// chat.
     pub chat: Option<ChatId>,
     /// The hash of the password that the user entered.
     pub password: Option<PacketPasswordHash>,
@@ -82,8 +83,8 @@ pub enum Command {
         /// The user.
         user: UserId,
     },
-    /// Creates a paid packet. Refuses: `AlreadyExists`; `GreetingTooLong` to `SenderIsRecipient`
-    /// for its terms; `UserUnknown`, `ChatUnknown`, `NotMember`.
+    /// Creates a packet after it was paid for. Refuses: `AlreadyExists`; the refusals of
+    /// [`crate::check_terms`]; `UserUnknown`, `ChatUnknown`, `NotMember`.
     #[layout(tag = 4)]
     CreatePacket {
         /// The packet.
@@ -180,7 +181,7 @@ impl Command {
             }
             Self::PutLogin { user, login } => {
                 keys.extend([rows::user(*user), rows::login(*user)]);
-                // A longer username is refused before its row is read.
+                // A username above the limit is refused before its row is read.
                 if login.username.len() <= MAX_NAME_BYTES {
                     keys.push(rows::username(&login.username));
                 }
@@ -203,7 +204,7 @@ fn create_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<Key>) {
     }
     match &terms.kind {
         PacketType::Direct { recipient } => keys.push(rows::user(*recipient)),
-        // A longer list is refused before any membership is read.
+        // A list of more than `MAX_SHARES` users is refused before any membership is read.
         PacketType::Exclusive { chat, users } => {
             keys.extend(
                 users.iter().take(usize::from(MAX_SHARES)).map(|user| rows::member(*chat, *user)),

@@ -1,4 +1,5 @@
-//! Counts and amounts of a group, the only state in memory.
+//! Totals over all users, chats and packets of a group. They are the only state that the state
+//! machine keeps in memory.
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
 
@@ -11,7 +12,7 @@ use crate::fen::Fen;
 pub struct PacketAmounts {
     /// All packets ever created.
     pub sent: Fen,
-    /// Unclaimed, in live packets.
+    /// The unclaimed money in live packets: those that are neither sold out nor closed.
     pub left: Fen,
     /// All claimed shares.
     pub claimed: Fen,
@@ -70,6 +71,7 @@ impl PacketCounts {
         self.live = self.live.saturating_sub(1);
     }
 
+    /// Counts a packet that was closed. Its unclaimed money becomes a pending refund.
     pub(crate) fn close(&mut self, refund: Fen) {
         self.live = self.live.saturating_sub(1);
         self.refunds = self.refunds.saturating_add(1);
@@ -77,6 +79,7 @@ impl PacketCounts {
         self.fen.refunding = self.fen.refunding.plus(refund);
     }
 
+    /// Counts a pending refund that the ledger has booked.
     pub(crate) fn refund(&mut self, fen: Fen) {
         self.refunds = self.refunds.saturating_sub(1);
         self.fen.refunding = self.fen.refunding.minus(fen);

@@ -1,11 +1,12 @@
 //! Creation of packets, and refunds of payments without a packet.
 //!
-//! The sender pays first. The ledger's outbox record of the payment, which is delivered at least
-//! once, then triggers the creation. Servers call [`check_terms`] before the payment, because a
-//! refusal here means that the payment must be refunded.
+//! The sender pays first. The ledger writes a record of the payment to its outbox. That record is
+//! delivered at least once, and triggers the creation of the packet. Servers call [`check_terms`]
+//! before the payment, because a refusal here means that the payment must be refunded.
 //!
-//! If the record was lost, [`refund_orphaned_payment`] creates a closed packet in its place. Should
-//! the record arrive after all, it finds that packet, so the payment is used only once.
+//! If the record was lost, [`refund_orphaned_payment`] creates a closed packet under the id of the
+//! missing one, and the payment is refunded. If the record arrives later, its creation is refused
+//! because the id is in use. So a payment is never both refunded and given away.
 
 use bytes::Bytes;
 use machine::Layout;
@@ -77,8 +78,8 @@ fn check_total(total: Fen, shares: u16, is_lucky: bool) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Creates a packet. Refuses: `AlreadyExists`; as [`check_terms`]; `UserUnknown`, `ChatUnknown`,
-/// `NotMember`.
+/// Creates a packet. Refuses: `AlreadyExists`; the refusals of [`check_terms`]; `UserUnknown`,
+/// `ChatUnknown`, `NotMember`.
 pub(crate) fn create(
     context: &mut CommandContext<'_>,
     id: PacketId,

@@ -1,7 +1,8 @@
 //! The amount of a share, decided when the packet is opened.
 //!
-//! The state of a packet is therefore only the number of shares and the amount that are left. The
-//! expected value of a share is the remaining amount divided by the remaining shares.
+//! Shares are not calculated in advance, so a packet stores no list of them. The next share depends
+//! only on the remaining amount, the number of remaining shares and a random seed. The expected
+//! value of a share is the remaining amount divided by the remaining shares.
 
 use crate::fen::Fen;
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
@@ -28,7 +29,7 @@ impl SplitMix {
     /// samples are rejected.
     const fn up_to(&mut self, max: u64) -> u64 {
         let mask = match max.checked_ilog2() {
-            Some(top) => u64::MAX >> 63_u32.saturating_sub(top),
+            Some(highest_bit) => u64::MAX >> 63_u32.saturating_sub(highest_bit),
             None => 0,
         };
         loop {
@@ -42,25 +43,28 @@ impl SplitMix {
 
 /// The minimum and maximum of the next share, if `left` is divided into `shares` shares.
 ///
-/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN`, the same holds after the share is
-/// taken.
+/// A share is at most twice the mean, so that early and late users can expect about the same
+/// amount. Both bounds also leave an amount that can be divided into the remaining shares.
+///
+/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN` holds before the share is taken, it
+/// also holds for the amount and the shares that remain.
 #[must_use]
 pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
     let count = i64::from(shares).max(1);
-    let others = count.saturating_sub(1);
-    if others == 0 {
+    let later_shares = count.saturating_sub(1);
+    if later_shares == 0 {
         return (left, left);
     }
-    let min = left.0.saturating_sub(others.saturating_mul(MAX_SHARE_FEN)).max(MIN_SHARE_FEN);
+    let min = left.0.saturating_sub(later_shares.saturating_mul(MAX_SHARE_FEN)).max(MIN_SHARE_FEN);
     let twice_mean = left.0.saturating_mul(2).checked_div(count).unwrap_or(left.0);
     let max = twice_mean
-        .min(left.0.saturating_sub(others.saturating_mul(MIN_SHARE_FEN)))
+        .min(left.0.saturating_sub(later_shares.saturating_mul(MIN_SHARE_FEN)))
         .min(MAX_SHARE_FEN);
     (Fen(min), Fen(max))
 }
 
-/// The next share of a packet with random shares: uniform within [`bounds`]. The last share is the
-/// rest.
+/// The next share of a packet with random shares: uniform within [`bounds`]. The last share gets
+/// the whole remaining amount.
 #[must_use]
 pub fn draw_lucky(left: Fen, shares: u16, seed: u64) -> Fen {
     let (min, max) = bounds(left, shares);

@@ -1,8 +1,9 @@
 //! Expiry: closes packets and records their refunds.
 //!
-//! Two triggers close a packet: the leader's `Tick`, which reads the index of expiry times, and a
-//! delayed message that names one packet. Both compare the expiry with the time of their log entry,
-//! as an open does.
+//! Two commands close a packet. The leader proposes a `Tick` for the packets that are due in the
+//! index of expiry times. A delayed message in the queue triggers `CloseExpired` for one packet.
+//! Both commands compare the expiry with the time of their log entry, as `OpenPacket` does, so all
+//! three agree on whether a packet has expired.
 
 use bytes::Bytes;
 use machine::{Layout, LoadError, RowSource, StoreFailure, TimestampMs};
@@ -29,8 +30,8 @@ pub(crate) fn tick(context: &mut CommandContext<'_>, packets: &[PacketId]) -> Re
     Reply::Closed(refunds)
 }
 
-/// Closes an expired packet, if it has not ended, and returns its refund. Refuses: `PacketUnknown`,
-/// `NotDue`.
+/// Closes an expired packet and returns its refund. A packet that is already sold out or closed is
+/// not changed. Refuses: `PacketUnknown`, `NotDue`.
 pub(crate) fn close_expired(
     context: &mut CommandContext<'_>,
     id: PacketId,

@@ -10,8 +10,7 @@ impl Fen {
     /// No money.
     pub const ZERO: Self = Self(0);
 
-    /// The sum. Invariant: it fits into 63 bits, which hold the totals of more than 10^12 packets
-    /// of the maximum amount.
+    /// The sum. Panics on overflow, which would take more than 10^12 packets of the maximum amount.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         let sum = self.0.checked_add(other.0);
@@ -19,7 +18,7 @@ impl Fen {
         Self(sum.unwrap_or(i64::MAX))
     }
 
-    /// The difference. Invariant: it fits into 63 bits.
+    /// The difference. Panics on overflow.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         let difference = self.0.checked_sub(other.0);

@@ -34,7 +34,8 @@ pub struct AccountId(pub u128);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct TransferId(pub u128);
 
-/// The bits of a packet's id that distinguish its transfers.
+/// The lowest byte of an id. It is zero in a packet id. In a transfer id, it is the number of the
+/// share, or 0xff for the refund.
 const TRANSFER_BITS: u128 = 0xff;
 
 /// A red packet. Invariant: the lowest byte is zero.
@@ -48,8 +49,9 @@ impl PacketId {
         Self(bits & !TRANSFER_BITS)
     }
 
-    /// The packet paid by `order`. If the ids of two orders differ in the lowest byte only, the
-    /// second packet is refused.
+    /// The packet paid by `order`. Its id is the order id with the lowest byte set to zero. Two
+    /// orders that differ only in that byte get the same packet id, so the creation of the second
+    /// packet is refused.
     #[must_use]
     pub const fn of_order(order: OrderId) -> Self {
         Self::new(order.0)
@@ -84,10 +86,11 @@ pub const fn refund_id(packet: PacketId) -> TransferId {
     TransferId(packet.0 | TRANSFER_BITS)
 }
 
-/// The group of `groups` (in any order) that holds `packet`. `groups` must not be empty.
+/// The Raft group that stores `packet`. `groups` lists all packet groups in any order, and must not
+/// be empty.
 ///
-/// When a group is added, packets move only to that group. Source: rendezvous hashing (Thaler,
-/// Ravishankar 1996).
+/// If a group is added, each packet either keeps its group or is assigned to the new one. Source:
+/// rendezvous hashing (Thaler, Ravishankar 1996).
 #[must_use]
 pub fn group_for(packet: PacketId, groups: &[GroupId]) -> GroupId {
     let best = groups.iter().copied().max_by_key(|group| (weight(packet, *group), *group));

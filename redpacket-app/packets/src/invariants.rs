@@ -112,9 +112,9 @@ pub(crate) fn check_indexes(
         expected.push((rows::listed(rows::RECEIVED, share.user.0, share.claimed, id), true));
         expected.push((rows::uncredited(share.since, id, number), !share.is_credited()));
     }
-    let (keys, exist): (Vec<Key>, Vec<bool>) = expected.into_iter().unzip();
+    let (keys, should_exist): (Vec<Key>, Vec<bool>) = expected.into_iter().unzip();
     let rows_found = source.get_many(&keys)?;
-    let holds = rows_found.iter().zip(exist).all(|(row, exists)| row.is_some() == exists);
+    let holds = rows_found.iter().zip(should_exist).all(|(row, exists)| row.is_some() == exists);
     let what = "a list or index does not match the packet";
     report.check(Some(id), holds, (Invariant::Lists, what));
     let order = source.get(&rows::order(terms.order))?;
@@ -129,10 +129,11 @@ pub(crate) fn check_users(
     source: &dyn RowSource,
 ) -> Result<(), LoadError> {
     let (mut sent, mut received) = ((0_u64, Fen::ZERO), (0_u64, Fen::ZERO));
-    let mut is_complete = true;
+    let mut has_all_years = true;
     let users = visit_rows(source, rows::USER, from_slice::<User>, &mut |user| {
-        // A user with the maximum number of years may have lost the totals of older ones.
-        is_complete = is_complete && user.years.len() < MAX_YEARS;
+        // Totals are kept for `MAX_YEARS` years. If a user has that many, older totals may have
+        // been deleted, and the sums cannot be compared.
+        has_all_years = has_all_years && user.years.len() < MAX_YEARS;
         for year in user.years.values() {
             sent = (sent.0.saturating_add(year.sent), sent.1.plus(year.sent_fen));
             received =
@@ -149,7 +150,7 @@ pub(crate) fn check_users(
     let is_equal = sent == (counts.packets, counts.fen.sent)
         && received == (counts.claims, counts.fen.claimed);
     let what = "the totals of the users differ from the packets and claims";
-    report.check(None, is_equal || !is_complete, (Invariant::Sums, what));
+    report.check(None, is_equal || !has_all_years, (Invariant::Sums, what));
     for (tag, what) in [
         (rows::MEMBER, "the member counts of the chats differ from the members"),
         (rows::CHAT_OF, "the users' lists of chats differ from the members"),
@@ -183,10 +184,10 @@ pub(crate) fn check_row_counts(
         let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };
         report.check(None, row_count(source, tag)? == count, (invariant, what));
     }
-    let shown =
+    let recipient_list_rows =
         row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has an extra row";
-    report.check(None, shown == counts.packets, (Invariant::Lists, what));
+    report.check(None, recipient_list_rows == counts.packets, (Invariant::Lists, what));
     Ok(())
 }
 

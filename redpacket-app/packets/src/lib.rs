@@ -1,8 +1,12 @@
 //! The deterministic state machine of one Raft group of red packets, with users, logins and chats.
 //!
+//! A red packet is an amount of money that is divided into shares. A user opens the packet to claim
+//! one share. The transfer of a share to the user's account is called a credit. Money that is
+//! unclaimed when the packet expires is refunded to the payer.
+//!
 //! Each packet lives in one group. Its shares are assigned in log order, without locks. The state
-//! machine does not move money: it records that a credit or a refund is due, the ledger books it,
-//! and a later command marks it as booked.
+//! machine does not move money: it records that a credit or a refund is due, the ledger books the
+//! transfer, and a later command marks it as booked.
 //!
 //! ```text
 //!  CreatePacket ──> Live ──OpenPacket──> share: Waiting ──> Queued ──> Credited

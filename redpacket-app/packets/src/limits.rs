@@ -1,5 +1,5 @@
-//! The limits of packets, users and chats. They are constants, because they decide replies: all
-//! replicas must use the same values.
+//! The limits of packets, users and chats. They are not configurable: the reply to a command
+//! depends on them, so all replicas must use the same values.
 
 /// Minimum of a share in fen.
 pub const MIN_SHARE_FEN: i64 = 1;
@@ -7,7 +7,7 @@ pub const MIN_SHARE_FEN: i64 = 1;
 pub const MAX_SHARE_FEN: i64 = 20_000;
 /// Maximum number of shares of a packet.
 pub const MAX_SHARES: u16 = 100;
-/// Maximum of a packet in fen.
+/// Maximum total amount of a packet in fen.
 pub const MAX_TOTAL_FEN: i64 = MAX_SHARE_FEN * MAX_SHARES as i64;
 /// Maximum bytes of a greeting (UTF-8).
 pub const MAX_GREETING_BYTES: usize = 128;
@@ -35,7 +35,7 @@ pub const MAX_PAGE_ITEMS: usize = 100;
 pub const MAX_SWEEP_ITEMS: usize = 1024;
 /// Number of years for which a user has totals. The oldest year is deleted first.
 pub const MAX_YEARS: usize = 32;
-/// Time zone of the yearly totals: China, UTC+8.
+/// Offset from UTC of the time zone in which yearly totals are counted: China, UTC+8.
 pub const YEAR_ZONE_MS: u64 = 8 * 3_600_000;
 
 /// Maximum number of ended packets in a result cache.

@@ -11,7 +11,7 @@ use crate::limits::MAX_PAGE_ITEMS;
 use crate::packet::{Packet, PacketProgress};
 use crate::rows::{self, ScanDirection};
 
-/// A position in a list: after the item of this packet.
+/// The position of an item in a list. The next page begins after this item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub struct ListCursor {
     /// The time of the item.
@@ -120,7 +120,7 @@ pub fn received(
     Ok(ListPage { items: cursors.into_iter().zip(items).collect(), next })
 }
 
-/// Members of `chat` after `after`, by id.
+/// Members of `chat` in the order of their ids, starting after the user `after`.
 pub fn members(
     source: &dyn RowSource,
     chat: ChatId,
@@ -131,7 +131,7 @@ pub fn members(
     ids(source, &rows::prefix(rows::MEMBER, chat.0), after, limit)
 }
 
-/// Chats of `user` after `after`, by id.
+/// Chats of `user` in the order of their ids, starting after the chat `after`.
 pub fn chats_of(
     source: &dyn RowSource,
     user: UserId,
@@ -166,7 +166,7 @@ fn packet_items(
     Ok(items.map(|(packet, progress)| PacketItem { packet, progress }).collect())
 }
 
-/// The positions of a page, and the position of the next page.
+/// The cursors of the items on one page, and the cursor for the next page, if there is one.
 fn page(
     source: &dyn RowSource,
     prefix: &Key,
@@ -178,7 +178,7 @@ fn page(
         Some(cursor) => [prefix.as_ref(), &cursor.to_bytes()].concat(),
         None => prefix_end(prefix),
     };
-    // One more item shows whether there is a next page.
+    // Read one item more than the limit, to find out whether there is a next page.
     let count = limit.saturating_add(1);
     let mut cursors =
         rows::scan(source, (prefix, &end), ScanDirection::Backward, count, |key, _| {

@@ -1,7 +1,8 @@
 //! Logins: the credentials and sessions of a user.
 //!
 //! The servers hash and verify credentials. The state machine only replaces a login by
-//! compare-and-swap on its revision, and keeps usernames unique. All logins are in the first group.
+//! compare-and-swap on its revision, and keeps usernames unique. All logins are stored in the first
+//! packet group, so that one group can check that a username is unique.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};
@@ -19,10 +20,11 @@ use crate::rows;
 pub struct Login {
     /// Number of writes so far.
     pub revision: u64,
-    /// The name for signing in. It never changes. Empty if a program registered the user; then only
-    /// a program can start a session.
+    /// The name for signing in. It never changes. It is empty if another program registered the
+    /// user through the API. Such a user cannot sign in by name; a program must start the user's
+    /// sessions.
     pub username: String,
-    /// Hash of the password, in the format of the servers.
+    /// Hash of the password. Opaque to the state machine.
     pub password_hash: Bytes,
     /// Hash of the recovery code.
     pub recovery_hash: [u8; 32],
@@ -37,9 +39,9 @@ pub struct Login {
 pub struct Passkey {
     /// The credential id.
     pub id: Bytes,
-    /// The public key, in the format of the servers.
+    /// The public key. Opaque to the state machine.
     pub public_key: Bytes,
-    /// The signature counter and flags, in the format of the servers.
+    /// The signature counter and flags. Opaque to the state machine.
     pub state: Bytes,
     /// The device on which it was created.
     pub device: String,

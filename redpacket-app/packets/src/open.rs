@@ -1,7 +1,8 @@
 //! Opening a packet: decides the amount of a share and records the claim.
 //!
-//! The claim and its entry in the index of uncredited shares are written together, so every claimed
-//! share is credited in the end.
+//! The claim and its entry in the index of uncredited shares are written atomically. The leader
+//! scans that index (see `sweep`), so every claimed share is eventually credited, even after a
+//! crash.
 
 use bytes::Bytes;
 use machine::Layout;

@@ -80,7 +80,8 @@ impl PacketType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct PacketPasswordHash(pub [u8; 32]);
 
-/// The terms of a packet. A repeated create must have the same terms.
+/// The terms of a packet: everything that is fixed when it is sent. A repeated `CreatePacket` must
+/// have the same terms.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct PacketTerms {
     /// The payment.
@@ -89,9 +90,9 @@ pub struct PacketTerms {
     pub sender: UserId,
     /// The account that paid, and that receives the refund.
     pub payer: AccountId,
-    /// The recipients, and how it is divided.
+    /// The recipients, and how the total is divided.
     pub kind: PacketType,
-    /// The amount, 1 to 20,000 fen for each share.
+    /// The amount of the whole packet: between 1 and 20,000 fen times the number of shares.
     pub total: Fen,
     /// Number of shares, 1 to 100.
     pub shares: u16,
@@ -200,7 +201,8 @@ impl PacketProgress {
 
     /// Checks that a share can be claimed at `now`. Refuses: `SoldOut`, `Expired`.
     ///
-    /// Invariant: both refusals are final, because a packet that is sold out never expires.
+    /// Invariant: once a packet returns one of these refusals, it always returns the same one.
+    /// `SoldOut` is checked first, so it does not turn into `Expired` later.
     pub fn check_available(&self, packet: &Packet, now: TimestampMs) -> Result<(), Refusal> {
         if self.phase == PacketPhase::SoldOut {
             return Err(Refusal::SoldOut);
@@ -225,7 +227,7 @@ impl PacketProgress {
             self.largest = Some(LargestShare { share: self.taken, fen, user });
         }
         if self.shares_left(packet) == 0 {
-            assert!(self.left == Fen::ZERO, "the last share has the rest");
+            assert!(self.left == Fen::ZERO, "the last share must take all remaining money");
             self.phase = PacketPhase::SoldOut;
             self.ended = now;
         }

@@ -59,7 +59,7 @@ impl PacketView {
     }
 }
 
-/// The packets of a user in one year and one group.
+/// Statistics of a user for one year, over the packets of one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct YearView {
     /// Counts and amounts.
@@ -186,8 +186,8 @@ pub fn chat(source: &dyn RowSource, id: ChatId) -> Result<Option<Chat>, LoadErro
     rows::read(source, &rows::chat(id))
 }
 
-/// The packets of a user in `year`. Reads a row for each packet in which the user had the largest
-/// share.
+/// The statistics of a user for `year`. Reads a row for each packet in which the user had the
+/// largest share.
 pub fn year(source: &dyn RowSource, id: UserId, year: u16) -> Result<YearView, LoadError> {
     let totals =
         user(source, id)?.and_then(|user| user.years.get(&year).copied()).unwrap_or_default();

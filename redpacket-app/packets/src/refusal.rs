@@ -1,6 +1,7 @@
 //! Refusals of a group of packets. A refused command changed nothing.
 //!
-//! Invariant: numbers never change. They are also the order of the checks.
+//! Invariant: the number of a refusal never changes. A command checks for refusals in the order of
+//! their numbers.
 
 use machine::{DecodeError, Layout, Reader, Writer};
 
@@ -80,9 +81,9 @@ refusals! {
     NotRecipient = 18, "the packet is for other users";
     /// The password is missing or wrong.
     WrongPassword = 19, "the password is wrong";
-    /// All shares are claimed. Final.
+    /// All shares are claimed. A retry gets the same refusal.
     SoldOut = 20, "all shares are claimed";
-    /// The packet expired with shares left. Final.
+    /// The packet expired with shares left. A retry gets the same refusal.
     Expired = 21, "the packet has expired";
     /// The packet has not expired yet.
     NotDue = 22, "the packet has not expired yet";

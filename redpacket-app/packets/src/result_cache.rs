@@ -1,4 +1,5 @@
-//! A cache of final results, so that repeated and late opens need no log entry.
+//! A cache of the results of opening a packet that can never change. With it, a repeated open, or
+//! an open of a packet that has ended, needs no log entry.
 //!
 //! A popular packet gets hundreds of opens within a second. All but the first few are refused, and
 //! these refusals are final. The cache is not replicated; after a miss, the open goes through the
@@ -50,6 +51,7 @@ impl<K: Ord + Copy, V> BoundedMap<K, V> {
 #[derive(Debug)]
 struct EndedPacket {
     refusal: Refusal,
+    /// The users with a share. The refusal does not apply to them.
     holders: BTreeSet<UserId>,
 }
 
@@ -90,8 +92,9 @@ impl ResultCache {
         self.claims.insert((credit.packet, credit.user), *credit);
     }
 
-    /// Adds an ended packet, unless `refusal` is not final. `holders` are all users with a share;
-    /// they must be read after the refusal.
+    /// Adds an ended packet, unless `refusal` is not final. `holders` are all users with a share.
+    /// The caller must read them after it got the refusal: an earlier list could miss a user, and
+    /// the cache would then refuse a user that has a share.
     pub fn insert_ended(
         &mut self,
         packet: PacketId,

@@ -1,6 +1,8 @@
 //! Keys of all rows, and functions to read rows.
 //!
-//! Each line has the tag in hexadecimal, the parts of the key, and the value or the purpose.
+//! Each item of the table has the tag (the first byte of the key, in hexadecimal), the other parts
+//! of the key, and the type of the value. For an index row, it has the purpose of the index
+//! instead.
 //!
 //! ```text
 //!  10 user          User             30 expiry packet             live packets
@@ -46,8 +48,8 @@ pub(crate) const OF_CHAT: u8 = 0x43;
 pub(crate) const LUCKIEST: u8 = 0x44;
 pub(crate) const COUNTS: u8 = 0x50;
 
-/// The id of the user, chat or packet in the key of a row. `None` for orders, usernames, indexes
-/// by time and counts.
+/// The id of the user, chat or packet that follows the tag in the key of a row. `None` for orders,
+/// usernames, indexes by time and counts.
 #[must_use]
 pub fn id_of_row(key: &[u8]) -> Option<u128> {
     match key.split_first()? {
@@ -165,7 +167,8 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Reads a declared row while a command is applied. Invariant: rows of this state machine decode.
+/// Reads a row while a command is applied. The command must have declared the key in
+/// `Command::keys`. Panics if the row does not decode.
 pub(crate) fn get<T: Layout>(rows: &Rows, key: &[u8]) -> Option<T> {
     let decoded = T::from_bytes(rows.get(key)?);
     assert!(decoded.is_ok(), "a row of a packet group does not decode");

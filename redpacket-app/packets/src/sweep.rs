@@ -1,7 +1,9 @@
-//! Periodic reads of the leader: credits that are not in the queue, and pending refunds.
+//! Sweeps: periodic scans by the leader for credits and refunds that the ledger has not booked.
 //!
-//! The leader queues these credits and books these refunds until they are marked as booked.
-//! Repetitions are harmless, because the ledger books each transfer id once.
+//! A credit normally reaches the ledger through a message queue, but a server can crash before it
+//! sends the message. The leader therefore sends overdue credits to the queue, and pending refunds
+//! directly to the ledger. It repeats this until they are marked as booked. Repetitions are
+//! harmless, because the ledger books each transfer id once.
 
 use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
@@ -22,8 +24,8 @@ pub struct UncreditedCursor {
     share: u16,
 }
 
-/// Credits that are not booked and were claimed or last queued at `older_than` or earlier, oldest
-/// first.
+/// Credits that are not booked and have waited since `older_than` or longer, oldest first. The wait
+/// begins with the claim, and begins again each time the credit is marked as queued.
 ///
 /// Mark them as queued after queueing them, otherwise the next sweep returns them again.
 pub fn uncredited(
@@ -37,9 +39,9 @@ pub fn uncredited(
 /// Scans up to `limit` uncredited shares after the cursor `after`, and returns the credits that
 /// were never queued. Also returns the next cursor, or `None` if no share was read.
 ///
-/// While the ledger is unavailable, most uncredited shares are in the queue. With the cursor, each
-/// is read only once. New entries of the index always come last, because log time does not
-/// decrease.
+/// While the ledger is unavailable, the index fills with shares that are already queued. The cursor
+/// saves reading them again in every sweep. It misses no share that is claimed later: the index is
+/// ordered by the time of the log entry, which never decreases.
 pub fn unqueued(
     source: &dyn RowSource,
     after: Option<UncreditedCursor>,

@@ -1,7 +1,8 @@
 //! Users, with totals per calendar year.
 //!
-//! Servers copy each user from the first group to the others, so that a packet can be opened within
-//! one group. The totals of a group cover its own packets; servers add them up.
+//! Servers copy each user from the first packet group to all other packet groups. So opening a
+//! packet needs only the group that stores the packet. Each copy of a user counts only the packets
+//! of its own group, and servers add up the totals of all copies.
 
 use std::collections::BTreeMap;
 
@@ -102,8 +103,8 @@ const DAY_MS: u64 = 86_400_000;
 const CYCLE_DAYS: u64 = 146_097;
 /// Days from 1 March of the year 0 to 1 January 1970.
 const EPOCH_DAYS: u64 = 719_468;
-/// The day of 1 January in a year that begins on 1 March.
-const JANUARY: u64 = 306;
+/// Days from 1 March to the following 1 January.
+const MARCH_TO_JANUARY_DAYS: u64 = 306;
 
 /// The year of `at` in China.
 ///
@@ -113,14 +114,15 @@ pub fn year_of(at: TimestampMs) -> u16 {
     let days = (at.plus(YEAR_ZONE_MS).0 / DAY_MS).saturating_add(EPOCH_DAYS);
     let (cycle, day) = (days / CYCLE_DAYS, days % CYCLE_DAYS);
     // Years begin on 1 March here, so a leap day is the last day of its year.
-    let leaps = (day / 1_460).saturating_add(day / 146_096).saturating_sub(day / 36_524);
-    let year = day.saturating_sub(leaps) / 365;
-    let before = year.saturating_mul(365).saturating_add(year / 4).saturating_sub(year / 100);
-    let day_of_year = day.saturating_sub(before);
+    let leap_days = (day / 1_460).saturating_add(day / 146_096).saturating_sub(day / 36_524);
+    let year = day.saturating_sub(leap_days) / 365;
+    let days_before_year =
+        year.saturating_mul(365).saturating_add(year / 4).saturating_sub(year / 100);
+    let day_of_year = day.saturating_sub(days_before_year);
     let year = cycle
         .saturating_mul(400)
         .saturating_add(year)
-        .saturating_add(u64::from(day_of_year >= JANUARY));
+        .saturating_add(u64::from(day_of_year >= MARCH_TO_JANUARY_DAYS));
     u16::try_from(year).unwrap_or(u16::MAX)
 }
 

@@ -94,7 +94,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
 
     /// The key range that holds most of the rows, if its keys are numbered consecutively.
     ///
-    /// Invariant: this never changes, or stores would not find their existing rows.
+    /// Invariant: this never changes. It decides how rows are stored, so existing rows would not be
+    /// found after a change.
     const DENSE_KEYS: Option<DenseKeyRange> = None;
 
     /// The feature level that introduced `command`. A group with a lower level rejects the command.
@@ -107,8 +108,11 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Loads the state machine from its rows.
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError>;
 
-    /// Declares the rows that `command` may read, whatever other commands of the batch do before
-    /// it. They are read from the store with one call for the whole batch.
+    /// Declares the rows that `command` may read. They are read from the store with one call for
+    /// the whole batch.
+    ///
+    /// This is called before any command of the batch is applied. The keys must therefore be
+    /// sufficient even if earlier commands of the batch change the state.
     fn keys(&self, command: &Self::Command, keys: &mut Vec<Key>);
 
     /// Applies a command. Always ends with a reply, for any input.
@@ -135,8 +139,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
         Err("this state machine accepts no records".to_owned())
     }
 
-    /// Returns a command for a bounded number of the timers that have expired at `now`, or `None`.
-    /// Only the leader calls this. `apply` checks the timers again at the time of the entry.
+    /// Returns a command that handles timers that have expired at `now`, or `None` if there are
+    /// none. One command covers a limited number of timers. Only the leader calls this, and
+    /// proposes the command. `apply` checks the timers again at the time of the entry.
     fn due(
         &self,
         rows: &dyn RowSource,

@@ -1,8 +1,10 @@
 //! Finds rows in the order in which commands declared their keys.
 //!
 //! A state machine mostly reads rows in the order in which [`crate::Machine::keys`] declared them.
-//! So the next declared keys are compared first, and the hash index is searched only if they
-//! differ.
+//! So a look-up first compares the wanted key with the next few declared keys. It searches the hash
+//! index only if none of them matches.
+//!
+//! The example shows two transfers. Each declares its id, its payer and its payee.
 //!
 //! ```text
 //!  declared:   id 1, payer, payee, id 2, payer, …
@@ -12,8 +14,8 @@
 
 use std::cell::Cell;
 
-/// How many of the next declared keys are compared. A rejected command does not read all keys that
-/// it declared.
+/// How many of the next declared keys are compared. It is more than one, because a rejected command
+/// skips some of the keys that it declared.
 const LOOKAHEAD: usize = 3;
 /// After this many misses in a row, the state machine is assumed to read in another order, and only
 /// the hash index is used.
@@ -23,6 +25,7 @@ const MAX_MISSES: u8 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct DeclaredKeys {
     positions: Vec<u32>,
+    /// Index into `positions` of the key that is expected next. `usize::MAX` after too many misses.
     next: Cell<usize>,
     misses: Cell<u8>,
 }
@@ -32,7 +35,8 @@ impl DeclaredKeys {
         Self { positions, next: Cell::new(0), misses: Cell::new(0) }
     }
 
-    /// The position for which `is_wanted` is true, if it is among the next declared ones.
+    /// Tests the positions of the next [`LOOKAHEAD`] declared keys, and returns the first one for
+    /// which `is_wanted` is true. The next search begins after that key.
     pub(crate) fn find_next(&self, is_wanted: impl Fn(usize) -> bool) -> Option<usize> {
         let next = self.next.get();
         let ahead = self.positions.get(next..)?.iter().take(LOOKAHEAD).zip(next..);

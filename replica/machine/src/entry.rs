@@ -30,8 +30,8 @@ pub struct RequestId {
     /// A session that was opened with [`SystemCommand::OpenSession`]. 0: none, the command is
     /// applied each time that it is sent.
     pub session: u64,
-    /// The number of the request in its session, from 1. Gaps are smaller than the session's
-    /// window.
+    /// The number of the request in its session, from 1. Requests can arrive out of order, as long
+    /// as they stay within [`crate::limits::SESSION_WINDOW`].
     pub sequence: u64,
     /// The caller. Other callers cannot use the session.
     pub owner: u64,
@@ -40,8 +40,8 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// For commands that have ids of their own, such as transfers, or that can safely be applied
-    /// twice.
+    /// No request id, and so no check for duplicates. It is for commands that have ids of their
+    /// own, such as transfers, or that can safely be applied twice.
     pub const NONE: Self = Self { session: 0, sequence: 0, owner: 0, digest: 0 };
     const MAX_BYTES: usize = 4 * 8;
 
@@ -97,8 +97,8 @@ pub enum SystemCommand {
         source: GroupId,
         /// Their stream.
         stream: OutboxStream,
-        /// The outbox epoch of the source. A lower one than before is rejected; a higher one
-        /// restarts the sequence numbers.
+        /// The outbox epoch of the source. If it is lower than in an earlier delivery, the records
+        /// are rejected. If it is higher, the sequence numbers restart at 1.
         epoch: u64,
         /// Sequence number of the first record.
         first: u64,
@@ -131,8 +131,8 @@ pub enum SystemCommand {
 /// Collects commands for an entry.
 #[derive(Debug, Default)]
 pub struct EntryWriter {
-    /// Encoded only in [`Self::finish`]: the size of the entry is known then, and nothing is copied
-    /// twice.
+    /// The request id, kind and bytes of each command. They are copied into the entry only in
+    /// [`Self::finish`], where its size is known, so the buffer never has to grow.
     commands: Vec<(RequestId, u8, Bytes)>,
     /// Encoded size of `commands`.
     bytes: usize,

@@ -2,14 +2,15 @@
 //!
 //! A batch declares tens of thousands of rows, with many duplicates, and looks up each several
 //! times. A binary search needs about a dozen key comparisons; the index usually needs one. Clients
-//! choose parts of the keys and could force collisions in a standard hash table. So this index
-//! limits its probes, and the caller then falls back to a binary search.
+//! choose parts of the keys and could force collisions in a standard hash table. So a look-up in
+//! this index probes only a few slots. If they all hold other keys, the caller falls back to a
+//! binary search.
 
 use crate::declared_keys::DeclaredKeys;
 use crate::key::{Key, key_hash, key_head};
 
-/// Open addressing with linear probing. The length is a power of two, and at least half of the
-/// slots are [`VACANT`].
+/// Maps a key to its position in a separate list of keys. Uses open addressing with linear probing.
+/// The length is a power of two, and at least half of the slots are [`VACANT`].
 #[derive(Debug, Default)]
 pub(crate) struct HashIndex(Vec<u32>);
 

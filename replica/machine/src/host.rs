@@ -51,7 +51,8 @@ pub enum HaltReason {
     Unreadable(DecodeError),
     /// The state machine panicked with this message.
     Panicked(String),
-    /// The entry skips this earlier one, but this replica has applied it.
+    /// The entry is a [`SystemCommand::Skip`] for the earlier entry with this index, but this
+    /// replica has already applied that earlier entry.
     SkipsApplied(LogIndex),
 }
 
@@ -379,7 +380,8 @@ impl<M: Machine> Host<M> {
                 self.outbox.acknowledge(target, upto, rows);
                 Answer::Reply(Bytes::new())
             }
-            // The entry was skipped before this one was decoded.
+            // Nothing is left to do: `decode_entry` has checked that `Host::skip` was already
+            // called for the skipped entry.
             SystemCommand::Skip { .. } => Answer::Reply(Bytes::new()),
             SystemCommand::SetFeatureLevel { level } => {
                 if level > self.feature_level {

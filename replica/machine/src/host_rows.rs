@@ -14,35 +14,37 @@ pub(crate) const REPLIES: u8 = 0x02;
 pub(crate) const OUTBOX_STREAM: u8 = 0x04;
 pub(crate) const INBOX_STREAM: u8 = 0x05;
 
-/// The key of a row of the host. Invariant: all first bytes are below 0x10.
+/// The key of a row of the host. The comment of each variant names the value of the row.
+///
+/// Invariant: the first byte is below 0x10. Higher bytes belong to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(size_hint = key_bytes)]
 pub(crate) enum HostKey {
-    /// -> `session::SessionRow`
+    /// A client session. Value: `session::SessionRow`.
     #[layout(tag = SESSION)]
     Session { id: u64 },
-    /// The replies to a session's commands in one entry -> list of `session::CachedReply`
+    /// The replies to a session's commands in one entry. Value: a list of `session::CachedReply`.
     #[layout(tag = REPLIES)]
     Replies { session: u64, index: LogIndex },
-    /// A record that its target has not acknowledged -> its bytes
+    /// A record that its target has not acknowledged. Value: the bytes of the record.
     #[layout(tag = 0x03)]
     OutboxRecord { target: Destination, sequence: u64 },
-    /// -> `outbox::SendPosition`
+    /// A stream to another group. Value: `outbox::SendPosition`.
     #[layout(tag = OUTBOX_STREAM)]
     OutboxStream { target: Destination },
-    /// -> `outbox::ReceivePosition`
+    /// A stream from another group. Value: `outbox::ReceivePosition`.
     #[layout(tag = INBOX_STREAM)]
     InboxStream { source: Destination },
-    /// -> u64; missing: 1
+    /// The epoch of the outbox. Value: `u64`. Without this row, the epoch is 1.
     #[layout(tag = 0x06)]
     OutboxEpoch,
-    /// The time of the last applied entry -> `TimestampMs`
+    /// The time of the last applied entry. Value: `TimestampMs`.
     #[layout(tag = 0x07)]
     Time,
-    /// -> `FeatureLevel`; missing: the first level
+    /// Value: the group's `FeatureLevel`. Without this row, the group has the first level.
     #[layout(tag = 0x08)]
     FeatureLevel,
-    /// -> list of `LogIndex`; missing: none
+    /// The entries that an operator has skipped, if any. Value: a list of `LogIndex`.
     #[layout(tag = 0x09)]
     SkippedEntries,
 }
@@ -71,7 +73,8 @@ impl HostKey {
     }
 }
 
-/// Decodes all rows with keys that begin with `first_byte`, in key order.
+/// Decodes all rows with keys that begin with `first_byte`, in key order. `visit` gets the key, the
+/// value, and the encoded size of the value in bytes.
 pub(crate) fn load_all<V: Layout>(
     rows: &dyn RowSource,
     first_byte: u8,

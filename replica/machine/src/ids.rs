@@ -29,8 +29,9 @@ impl TimestampMs {
 
 /// The version of the formats that a release can read: commands, rows, records and messages.
 ///
-/// Each group has a level too, the lowest of its members. It rises when the last member is
-/// upgraded. New commands and row formats are used only from their level on.
+/// Each group has a level too, which all of its members support. It rises when the last member is
+/// upgraded. A new command or row format is used only after the group has reached the level that
+/// introduced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub struct FeatureLevel(pub u32);
 
@@ -66,7 +67,8 @@ impl GroupId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct OutboxStream(pub u16);
 
-/// The other end of a stream: the target in an outbox, the source in an inbox.
+/// A stream and the remote group at its other end. In an outbox, that group is the target of the
+/// records. In an inbox, it is their source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct Destination {
     /// The other group.

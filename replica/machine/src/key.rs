@@ -36,8 +36,9 @@ impl Borrow<[u8]> for SortKey {
     }
 }
 
-/// The range of keys that has most of a state machine's rows. They are numbered consecutively, and
-/// new rows come last. The store packs neighbours of this range into one record.
+/// The range of keys that has most of a state machine's rows. Its keys are numbered consecutively,
+/// so new rows are appended at the end. The store packs several adjacent rows of this range into
+/// one stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DenseKeyRange {
     /// The first byte of each key.
@@ -66,7 +67,8 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    // All bytes were 0xff. No key is longer than 1 KiB.
+    // All bytes were 0xff, so the prefix cannot be incremented. Keys have at most 1 KiB, so this
+    // serves as the end of all keys.
     vec![0xff; 1024]
 }
 
@@ -82,7 +84,7 @@ pub(crate) fn key_head(key: &[u8]) -> u128 {
     u128::from_be_bytes(head)
 }
 
-/// A 64-bit hash. Its upper 32 bits are the best mixed.
+/// A 64-bit hash. If fewer bits are needed, use the upper ones: they are distributed more evenly.
 ///
 /// It is the same on all nodes and in all releases, because sessions store digests made with it. It
 /// is not cryptographic: a caller that chooses the bytes can produce collisions.

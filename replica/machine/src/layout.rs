@@ -1,8 +1,9 @@
 //! The binary format of commands, replies and rows.
 //!
-//! `#[derive(Layout)]` implements it for most types. Golden tests fix the bytes, which must not
-//! change when a library does. Integers are big-endian, so keys sort like their numbers. Byte
-//! strings and lists begin with a u32 length.
+//! `#[derive(Layout)]` implements it for most types. No serialization library is used, because the
+//! stored bytes must not change with the version of a library. Golden tests check the bytes.
+//! Integers are big-endian, so keys sort like their numbers. Byte strings and lists begin with a
+//! u32 length.
 //!
 //! Invariant: decoding never panics, and its allocations are bounded by the size of the input.
 
@@ -160,7 +161,8 @@ impl<T: Layout> Layout for Vec<T> {
         out.list(self);
     }
 
-    /// The input bounds the length. `#[layout(max = …)]` on a field sets a lower limit.
+    /// The number of elements is limited only by the size of the input. `#[layout(max = …)]` on a
+    /// field sets an explicit maximum.
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         input.list(usize::MAX)
     }
@@ -416,7 +418,8 @@ impl Reader {
     /// The next `N` bytes.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        // A slice of shared bytes would update a reference count for each small number.
+        // Copies the bytes. Slicing the shared buffer would update its reference count for every
+        // integer that is decoded.
         let array = *self.0.first_chunk::<N>().ok_or(DecodeError::Short)?;
         self.0.advance(N);
         Ok(array)
@@ -478,7 +481,8 @@ impl Reader {
     /// A UTF-8 string with a u32 length.
     pub fn str(&mut self) -> Result<String, DecodeError> {
         let count = usize::try_from(self.u32()?).map_err(|_| DecodeError::Short)?;
-        // Read without slicing the shared bytes first: most texts of a message are empty.
+        // Borrows the bytes instead of slicing the shared buffer. That is cheaper, and most strings
+        // in a message are empty.
         let raw = self.0.get(..count).ok_or(DecodeError::Short)?;
         let text =
             core::str::from_utf8(raw).map(str::to_owned).map_err(|_| DecodeError::Invalid("UTF-8"));

@@ -4,6 +4,9 @@
 //! them in Raft groups. This crate defines what both sides share: rows, log entries, client
 //! sessions, and the outbox that carries records from one group to another.
 //!
+//! A row is a key-value pair. The payload of a queue message is stored apart from the rows, and is
+//! called a body. A [`Host`] wraps one state machine and applies log entries to it.
+//!
 //! Everything here is deterministic. It uses no clock, randomness, IO or hash order.
 //!
 //! ```text

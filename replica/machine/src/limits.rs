@@ -4,20 +4,21 @@
 pub const MAX_COMMANDS_PER_ENTRY: usize = 4096;
 /// Bytes of one command, message bodies included: 16 messages of 1 MiB and their headers.
 pub const MAX_COMMAND_BYTES: usize = 17 * 1024 * 1024;
-/// An entry takes no further command once it has this many bytes. A larger command gets an entry of
-/// its own.
+/// Commands are added to an entry only while it stays within this size. A single command that is
+/// larger gets an entry of its own.
 pub const ENTRY_SOFT_LIMIT_BYTES: usize = 1024 * 1024;
-/// Rows that one command may declare.
+/// Rows that one command may declare for reading in [`crate::Machine::keys`].
 pub const MAX_ROWS_PER_COMMAND: usize = 65_536;
 
 /// Replies cached for each session. A client can have this many requests in flight.
 pub const SESSION_WINDOW: usize = 1024;
 /// Sessions of one group. One caller can use at most half of them, see `session`.
 pub const MAX_SESSIONS: usize = 100_000;
-/// A session that was idle for this long can be replaced when the table is full.
+/// A session that was idle for this long can be replaced when a caller cannot open another session
+/// otherwise.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
-/// Bytes of the cached replies of all sessions of a group. Above this limit, the least recently
-/// used session of the caller with the most bytes is evicted.
+/// Bytes of the cached replies of all sessions of a group. Above this limit, the caller with the
+/// most cached bytes loses its least recently used session.
 pub const MAX_SESSION_REPLY_BYTES: usize = 64 * 1024 * 1024;
 /// Bytes added to the size of each cached reply, for the row key and the in-memory index.
 pub const SESSION_REPLY_OVERHEAD_BYTES: usize = 64;

@@ -29,8 +29,8 @@ impl MemoryStore {
         Self { rows: BTreeMap::from([row]), bodies: BTreeMap::new() }
     }
 
-    /// Commits the changes of a batch. Panics if a row was added that exists already, which is a
-    /// bug of the state machine.
+    /// Commits the changes of a batch. Panics if [`Rows::add`] was called for a row that already
+    /// exists, which is a bug of the state machine.
     pub fn commit(&mut self, changes: &Rows) {
         for key in changes.added() {
             assert!(!self.rows.contains_key(key), "an added row already exists: {key:?}");

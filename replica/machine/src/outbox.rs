@@ -1,13 +1,14 @@
 //! The outbox and the inbox of a group: records from one group to another, applied exactly once.
 //!
 //! A state machine posts a record in the same entry as its cause. The outbox keeps the record until
-//! the target group has applied it. The records of each stream have consecutive sequence numbers,
-//! and the target stores the last one that it applied, so a record that is sent again is not
-//! applied again. A record that the target rejects stays in the outbox, and delays only its own
-//! stream.
+//! the target group has applied it. Records for a target are sent in ordered streams, and have
+//! consecutive sequence numbers within their stream. The target stores the last applied number of
+//! each stream in its inbox, and ignores a record that it has already applied. A record that the
+//! target rejects stays in the outbox, and delays only its own stream.
 //!
-//! Each source has an epoch, which is incremented when the source is restored from a copy. Sequence
-//! numbers then restart at 1, and the target rejects records of older epochs.
+//! Each source group has an epoch, which is incremented when the group is restored from a copy,
+//! such as a backup. Sequence numbers then restart at 1, and the target rejects records of older
+//! epochs.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ pub struct DeliveryReply {
     /// The last sequence number that the target has applied. The source can delete the records up
     /// to it.
     pub applied: u64,
-    /// Why the record after `applied` was rejected, if there was one.
+    /// Why the record after `applied` was rejected. `None`: no record was rejected.
     pub refused: Option<String>,
 }
 
@@ -179,8 +180,8 @@ impl Inbox {
         Ok(inbox)
     }
 
-    /// The last applied sequence number of a stream, 0 if there is none. `None`: `epoch` is
-    /// outdated.
+    /// The last sequence number of a stream that was applied in `epoch`, or 0 if no record was
+    /// applied yet. Returns `None` if the source group has already used a newer epoch.
     pub(crate) fn last_applied(&self, source: Destination, epoch: u64) -> Option<u64> {
         if self.epochs.get(&source.group).is_some_and(|newest| epoch < *newest) {
             return None;
@@ -205,8 +206,8 @@ impl Inbox {
 }
 
 /// The row changes that begin a new epoch, for a group that was restored from a copy. Pending
-/// records are renumbered from 1. Their targets apply all of them, even those that they applied in
-/// the old epoch.
+/// records are renumbered from 1. A target cannot recognize them under their new numbers, so it
+/// applies a pending record again if it has already applied it in the old epoch.
 pub fn restart_outbox(rows: &dyn RowSource) -> Result<Rows, LoadError> {
     let outbox = Outbox::load(rows)?;
     let mut changes = Rows::default();

@@ -5,8 +5,9 @@
 //!                                           ├─ get: changes first, then loaded rows
 //!  put / delete ──────────────────> changes ┘       └─ after the batch: one write batch
 //! ```
-//! `apply` never reads from the store, so it neither waits nor fails. Reading a row that the
-//! command did not declare is a bug, and panics.
+//! Each command declares the keys that it may read, and these rows are loaded before the batch is
+//! applied. So `apply` never reads from the store, and neither waits nor fails. Reading a row that
+//! the command did not declare is a bug, and panics.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +61,7 @@ pub trait RowSource {
     /// A message body.
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure>;
 
-    /// Message bodies, in the order of `bodies`. Neighbours are read together.
+    /// Message bodies, in the order of `bodies`. A store can read adjacent bodies with one access.
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
         bodies.iter().map(|body| self.body(*body)).collect()
     }
@@ -83,7 +84,7 @@ pub struct RowChange {
     /// The new value. `None`: the row is deleted.
     pub value: Option<Bytes>,
     /// True if the row is known not to have existed before the batch. If such a row is deleted
-    /// before it reaches the store, it needs no tombstone.
+    /// again before it is flushed to disk, it needs no tombstone.
     pub is_new: bool,
 }
 
@@ -92,6 +93,7 @@ pub struct RowChange {
 struct DeclaredRow {
     key: Key,
     loaded: Option<Bytes>,
+    /// `None`: unchanged. `Some(None)`: deleted. `Some(Some(value))`: written.
     change: Option<Option<Bytes>>,
 }
 
@@ -100,8 +102,8 @@ impl DeclaredRow {
         Self { key, loaded, change: None }
     }
 
-    /// The change to commit. `None`: there is none, or the row was created and deleted in the
-    /// batch.
+    /// The change to commit; `Some(None)` is a deletion. Returns `None` if the row is unchanged, or
+    /// was both created and deleted in this batch.
     fn changed(&self) -> Option<Option<&Bytes>> {
         self.change
             .as_ref()
@@ -137,10 +139,11 @@ pub struct Rows {
     /// again in the same batch.
     dropped_bodies: BTreeSet<BodyRef>,
     kept_bodies: BTreeMap<BodyRef, Bytes>,
+    /// Records for other groups. The host moves them to the outbox after each command.
     posts: Vec<(Destination, Bytes)>,
     /// Encoded values share large buffers, which saves thousands of allocations.
     value_buffer: Writer,
-    /// New rows with their keys, see [`NEW_ROWS_BUFFER_BYTES`].
+    /// A shared buffer for the keys and values of new rows, see [`NEW_ROWS_BUFFER_BYTES`].
     new_row_buffer: Writer,
 }
 
@@ -177,7 +180,8 @@ impl Rows {
     }
 
     /// The index of `key` among the declared rows, for [`Self::get_at`], [`Self::encode_at`] and
-    /// [`Self::write_at`]. It saves further look-ups.
+    /// [`Self::write_at`]. With the index, a row can be read and written without looking up its key
+    /// again.
     #[must_use]
     pub fn index_of(&self, key: &[u8]) -> Option<usize> {
         if self.declared.is_empty() {
@@ -210,7 +214,7 @@ impl Rows {
         self.write_at(index, |out| value.encode(out));
     }
 
-    /// Like [`Self::encode_at`], for bytes that `write` appends.
+    /// Like [`Self::encode_at`], but the value is the bytes that `write` appends to the writer.
     pub fn write_at(&mut self, index: usize, write: impl FnOnce(&mut Writer)) {
         let out = self.value_buffer();
         write(out);
@@ -228,7 +232,8 @@ impl Rows {
         self.set(key, value);
     }
 
-    /// Encodes `value` into a temporary buffer, for digests and the like.
+    /// Encodes `value` into a temporary buffer and passes the bytes to `read`, for example to
+    /// calculate a digest. No row is changed.
     pub fn with_encoded<T>(&mut self, value: &impl Layout, read: impl FnOnce(&[u8]) -> T) -> T {
         let out = self.value_buffer();
         value.encode(out);
@@ -285,7 +290,8 @@ impl Rows {
             return;
         }
         match self.written.entry(key.into()) {
-            // It was deleted in this batch, and the store may have it.
+            // The row was deleted earlier in this batch. `is_new` keeps its value, because the
+            // store may still have the old row.
             Entry::Occupied(mut row) => row.get_mut().value = Some(value),
             Entry::Vacant(free) => {
                 free.insert(WrittenRow { value: Some(value), is_new: true });

@@ -1,15 +1,18 @@
 //! Client sessions: a repeated request gets its first reply, and is not applied again.
 //!
 //! A session keeps the replies to its last [`SESSION_WINDOW`] requests as rows. Older requests, and
-//! requests of unknown sessions, are rejected. A repeat must have the digest of the first request.
+//! requests of unknown sessions, are rejected. A repeat must have the same contents as the first
+//! request, which is checked by comparing their digests.
 //!
-//! A session belongs to the caller that opened it; other callers cannot use it. Callers share the
+//! A caller is an identity that the server has authenticated, and can have many sessions. A session
+//! belongs to the caller that opened it, its owner; other callers cannot use it. Callers share the
 //! session table: a caller can open a session while it owns fewer sessions than the table has free
 //! slots (the dynamic threshold of shared switch buffers, Choudhury and Hahne 1998). So one caller
 //! gets at most half of the table, which leaves room for others.
 //!
 //! All replies to a session within one entry share a row, because a busy session has many commands
-//! in each entry. The row is deleted when its last reply leaves the window.
+//! in each entry. The row is deleted when none of its replies is among the last [`SESSION_WINDOW`]
+//! any more, that is, when its last reply leaves the window.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,10 +75,11 @@ struct SessionRow {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SessionState {
     row: SessionRow,
-    /// For each cached reply, by sequence number: the log index in the key of its row.
+    /// Maps the sequence number of each cached reply to the log entry of its request. The index of
+    /// that entry identifies the row with the reply.
     replies: BTreeMap<u64, LogIndex>,
     reply_rows: BTreeMap<LogIndex, ReplyRow>,
-    /// Sum over `reply_rows`.
+    /// The sum of the bytes of all `reply_rows`.
     reply_bytes: usize,
 }
 
@@ -155,13 +159,13 @@ impl SessionTable {
         now: TimestampMs,
         rows: &mut Rows,
     ) -> Result<(), SessionRefusal> {
-        // The random id is in use. The existing session keeps its owner, so requests of another
-        // caller are refused, and that caller opens a new session.
+        // The random id may already be in use. The existing session then keeps its owner. If the
+        // new caller is a different one, its requests are refused, and it opens another session.
         if self.sessions.contains_key(&id) {
             return Ok(());
         }
-        let own = self.callers.get(&owner).map_or(0, |caller| caller.by_last_use.len());
-        if own >= MAX_SESSIONS.saturating_sub(self.sessions.len()) {
+        let owned_sessions = self.callers.get(&owner).map_or(0, |caller| caller.by_last_use.len());
+        if owned_sessions >= MAX_SESSIONS.saturating_sub(self.sessions.len()) {
             let oldest = self.callers.values().filter_map(|it| it.by_last_use.first()).min();
             let idle = oldest.filter(|(used, _)| now.since(*used) >= SESSION_IDLE_MS);
             let Some((_, oldest)) = idle.copied() else {
@@ -224,7 +228,8 @@ impl SessionTable {
         now: TimestampMs,
     ) {
         let Some(session) = self.sessions.get_mut(&request.session) else { return };
-        // All commands of an entry have the same time.
+        // All commands of an entry have the same time, so this runs at most once per entry and
+        // session.
         if session.row.last_used != now {
             let by_last_use = &mut self.callers.entry(session.row.owner).or_default().by_last_use;
             by_last_use.remove(&(session.row.last_used, request.session));
@@ -264,7 +269,8 @@ impl SessionTable {
             HostKey::Session { id: *id }.put(&session.row, rows);
         }
         while self.reply_bytes > MAX_SESSION_REPLY_BYTES {
-            // The least recently used session of the caller with the most bytes.
+            // Evict the least recently used session of the caller with the most cached bytes. A
+            // session that was used in this entry is not evicted.
             let candidates = self.callers.values().filter_map(|caller| {
                 let (_, oldest) = caller.by_last_use.first()?;
                 (!unsaved.contains_key(oldest)).then_some((caller.reply_bytes, *oldest))
@@ -293,7 +299,8 @@ impl SessionTable {
 }
 
 impl SessionState {
-    /// Removes the oldest reply from the window. Returns the bytes of its row, if that was deleted.
+    /// Removes the oldest reply from the window. If it was the last reply of its row, deletes the
+    /// row and returns the freed bytes. Otherwise returns 0.
     fn drop_oldest_reply(&mut self, id: u64, rows: &mut Rows) -> usize {
         let Some((oldest, index)) = self.replies.pop_first() else { return 0 };
         self.row.window_start = oldest.saturating_add(1);

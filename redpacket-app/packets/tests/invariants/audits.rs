@@ -58,14 +58,15 @@ fn a_lost_row_is_found() {
 fn an_additional_row_is_found() {
     let rows = rows(&group());
     for (key, value) in &rows {
-        let mut another = key.to_vec();
-        // The second byte is in the upper half of an id or a time, where all tests have zeros.
-        match another.get_mut(1) {
+        let mut extra_key = key.to_vec();
+        // The second byte of a key is the highest byte of an id or a time. It is zero in all rows
+        // of this test, so changing it gives a key that does not exist yet.
+        match extra_key.get_mut(1) {
             Some(byte) => *byte ^= 0x40,
             None => continue,
         }
         let mut broken = rows.clone();
-        broken.insert(another.into(), value.clone());
+        broken.insert(extra_key.into(), value.clone());
         assert!(!is_clean(&broken), "with a row like {key:02x?}");
     }
 }

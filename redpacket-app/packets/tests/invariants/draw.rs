@@ -8,14 +8,18 @@ use proptest::prelude::*;
 fn draw_all(total: i64, shares: u16, seed: u64) -> Vec<i64> {
     let mut left = Fen(total);
     let mut drawn = Vec::new();
-    for rest in (1..=shares).rev() {
-        let fen = draw_lucky(left, rest, seed.wrapping_mul(31).wrapping_add(u64::from(rest)));
-        let (min, max) = bounds(left, rest);
-        assert!(min <= fen && fen <= max, "{fen} of {left} for {rest}");
+    for shares_left in (1..=shares).rev() {
+        let fen = draw_lucky(
+            left,
+            shares_left,
+            seed.wrapping_mul(31).wrapping_add(u64::from(shares_left)),
+        );
+        let (min, max) = bounds(left, shares_left);
+        assert!(min <= fen && fen <= max, "{fen} of {left} for {shares_left}");
         left = left.minus(fen);
         drawn.push(fen.0);
     }
-    assert_eq!(left, Fen::ZERO, "the last share has the rest");
+    assert_eq!(left, Fen::ZERO, "the last share takes all remaining money");
     drawn
 }
 
@@ -23,11 +27,11 @@ proptest! {
     #[test]
     fn every_share_is_within_the_limits(
         shares in 1..=MAX_SHARES,
-        part in 0_i64..=1_000_000,
+        millionths in 0_i64..=1_000_000,
         seed: u64,
     ) {
         let (min, max) = (i64::from(shares), i64::from(shares) * MAX_SHARE_FEN);
-        let total = min + (max - min) * part / 1_000_000;
+        let total = min + (max - min) * millionths / 1_000_000;
         let drawn = draw_all(total, shares, seed);
         prop_assert_eq!(drawn.iter().sum::<i64>(), total);
         prop_assert!(drawn.iter().all(|fen| (1..=MAX_SHARE_FEN).contains(fen)));
@@ -36,7 +40,7 @@ proptest! {
 }
 
 #[test]
-fn bounds_leave_a_valid_rest_for_the_other_shares() {
+fn bounds_leave_a_valid_amount_for_the_remaining_shares() {
     let table = [
         // left, shares, min, max
         (100, 10, 1, 20),
@@ -99,8 +103,8 @@ fn every_share_has_the_same_mean() {
 #[test]
 fn equal_shares_are_equal() {
     let mut left = Fen(700);
-    for rest in (1..=7).rev() {
-        assert_eq!(draw_equal(left, rest), Fen(100));
+    for shares_left in (1..=7).rev() {
+        assert_eq!(draw_equal(left, shares_left), Fen(100));
         left = left.minus(Fen(100));
     }
     assert_eq!(left, Fen::ZERO);

@@ -21,7 +21,7 @@ fn only_the_next_revision_replaces_a_login() {
 }
 
 #[test]
-fn a_username_belongs_to_one_user_and_an_empty_one_to_nobody() {
+fn usernames_are_unique_unless_empty() {
     let mut group = TestGroup::with_users(3);
     assert_eq!(group.run(&put_login(1, login("ann", 1))), Reply::Done);
     assert_eq!(group.expect_refusal(&put_login(2, login("ann", 1))), Refusal::UsernameTaken);

@@ -1,5 +1,6 @@
-//! A simple model of a group: lists without rows and indexes. It takes the amount of a share from
-//! the reply and checks that it is possible.
+//! A simple model of a group that uses plain collections instead of rows and indexes. It does not
+//! predict the amount of a share: it takes the amount from the reply and checks that it is
+//! possible.
 
 use std::collections::BTreeSet;
 

@@ -21,14 +21,14 @@ fn packet() -> impl Strategy<Value = PacketId> {
 }
 
 fn any_terms() -> impl Strategy<Value = PacketTerms> {
-    let whole = (1_u128..=5, 1_i64..=9, 1_u16..=4, 1_u64..=400);
-    (whole, 0_u8..4).prop_map(|((number, each, shares, lifetime_ms), kind)| {
-        let total = each * i64::from(shares);
+    let numbers = (1_u128..=5, 1_i64..=9, 1_u16..=4, 1_u64..=400);
+    (numbers, 0_u8..4).prop_map(|((number, share_fen, shares, lifetime_ms), kind)| {
+        let total = share_fen * i64::from(shares);
         let terms = match kind {
             0 => direct(number, 2 + number % 3, total),
-            1 => exclusive(number, &[2, 3], 2 * each),
+            1 => exclusive(number, &[2, 3], 2 * share_fen),
             2 => terms(number, PacketType::GroupEqual { chat: CHAT }, total, shares),
-            _ => lucky(number, total + each % 3, shares),
+            _ => lucky(number, total + share_fen % 3, shares),
         };
         PacketTerms { lifetime_ms, ..terms }
     })

@@ -1,4 +1,4 @@
-//! [`Rows`] behaves like a plain map, however rows are found in it.
+//! [`Rows`] behaves like a plain map, with each of its methods for reading and writing.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ enum RowOperation {
     Delete(Vec<u8>),
 }
 
-/// Short keys of few bytes, so that many are equal, and long ones.
+/// Keys made of few different byte values, so that many are equal. Some are short, and some are
+/// about as long as the 16 bytes that `SortKey` compares first.
 fn keys() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![prop::collection::vec(0_u8..3, 0..4), prop::collection::vec(0_u8..2, 15..18)]
 }
@@ -37,18 +38,19 @@ proptest! {
     #[test]
     fn rows_change_like_a_map(
         loaded in prop::collection::btree_map(keys(), prop::option::of(any::<u8>()), 0..60),
-        others in prop::collection::btree_set(keys(), 0..20),
+        unread in prop::collection::btree_set(keys(), 0..20),
         changes in prop::collection::vec(changes(), 0..60),
     ) {
         let value = |byte: u8| Bytes::from(vec![byte]);
         let loaded = loaded.into_iter().map(|(key, row)| (Key::from(key), row.map(value)));
         let loaded: RowsModel = loaded.collect();
         // Rows in the store that were not read for the batch.
-        let others = others.into_iter().map(|key| (Key::from(key), Some(value(0))));
-        let others: RowsModel = others.filter(|(key, _)| !loaded.contains_key(key)).collect();
-        let store = others.into_iter().chain(loaded.clone());
+        let unread = unread.into_iter().map(|key| (Key::from(key), Some(value(0))));
+        let unread: RowsModel = unread.filter(|(key, _)| !loaded.contains_key(key)).collect();
+        let store = unread.into_iter().chain(loaded.clone());
         let store: RowsModel = store.filter(|(_, row)| row.is_some()).collect();
-        let (mut rows, mut seen, mut now) = (Rows::new(loaded.clone()), loaded, store.clone());
+        let mut rows = Rows::new(loaded.clone());
+        let (mut readable, mut expected_store) = (loaded, store.clone());
         for change in changes {
             let (key, row) = match change {
                 RowOperation::Put(key, byte) => {
@@ -70,7 +72,7 @@ proptest! {
                     (key, Some(written.to_bytes()))
                 }
                 RowOperation::Toggle(key, byte)
-                    if now.get(key.as_slice()).is_none_or(Option::is_none) =>
+                    if expected_store.get(key.as_slice()).is_none_or(Option::is_none) =>
                 {
                     rows.add(Key::from(key.clone()), value(byte));
                     (key, Some(value(byte)))
@@ -80,9 +82,9 @@ proptest! {
                     (key, None)
                 }
             };
-            seen.insert(Key::from(key.clone()), row.clone());
-            now.insert(Key::from(key), row);
-            for (key, row) in &seen {
+            readable.insert(Key::from(key.clone()), row.clone());
+            expected_store.insert(Key::from(key), row);
+            for (key, row) in &readable {
                 prop_assert_eq!(rows.get(key), row.as_ref());
             }
         }
@@ -94,32 +96,32 @@ proptest! {
             let key = change.key.key();
             prop_assert_eq!(changes.get(key), Some(&change.value), "both lists are equal");
             let is_old = !change.is_new;
-            prop_assert!(is_old || !store.contains_key(key), "the store had no new row");
+            prop_assert!(is_old || !store.contains_key(key), "new rows are not in the store");
             prop_assert!(is_old || change.value.is_some(), "a new row has a value");
             after.insert(change.key.key().clone(), change.value);
         }
-        now.retain(|_, row| row.is_some());
+        expected_store.retain(|_, row| row.is_some());
         after.retain(|_, row| row.is_some());
-        prop_assert_eq!(after, now);
+        prop_assert_eq!(after, expected_store);
     }
 }
 
 #[test]
-fn rows_in_a_shared_buffer_change_like_others() {
-    let (mut shared, mut own) = (Rows::default(), Rows::default());
+fn shared_buffers_give_the_same_changes_as_separate_allocations() {
+    let (mut shared, mut separate) = (Rows::default(), Rows::default());
     for number in 0..200_u64 {
         let (key, value) = (number.to_be_bytes(), TimestampMs(number));
         shared.encode_new(&key, &value);
-        own.add(Key::copy_from_slice(&key), value.to_bytes());
+        separate.add(Key::copy_from_slice(&key), value.to_bytes());
         // Delete some of them, and some rows that only the store has.
-        for gone in [number, number + 1_000].into_iter().filter(|number| number % 3 == 0) {
-            shared.remove(&gone.to_be_bytes());
-            own.delete(Key::copy_from_slice(&gone.to_be_bytes()));
+        for deleted in [number, number + 1_000].into_iter().filter(|number| number % 3 == 0) {
+            shared.remove(&deleted.to_be_bytes());
+            separate.delete(Key::copy_from_slice(&deleted.to_be_bytes()));
         }
-        assert_eq!(shared.get(&key), own.get(&key));
+        assert_eq!(shared.get(&key), separate.get(&key));
     }
     let changes = |rows: Rows| rows.into_changes().0.collect::<Vec<_>>();
-    assert_eq!(changes(shared), changes(own));
+    assert_eq!(changes(shared), changes(separate));
 }
 
 #[test]

@@ -136,14 +136,15 @@ fn replies_of_one_entry_share_a_row_until_the_last_leaves_the_window() {
 }
 
 #[test]
-fn rows_kept_alive_by_single_replies_do_not_evict_other_sessions() {
+fn a_session_that_retains_many_reply_rows_does_not_evict_other_sessions() {
     let mut host = TestHost::new();
     let (quiet, greedy) = (open(&mut host, 1), open(&mut host, 1));
     let first = add(&mut host, quiet, 1);
-    // Each entry has one reply that stays in the window, and as many others as possible.
-    let (many, high) = (4_095_u64, 1_u64 << 40);
+    // Each entry is full of requests. One of them has a very high sequence number, so its reply
+    // stays in the window and keeps the entry's whole row of replies from being deleted.
+    let (low_per_entry, high) = (4_095_u64, 1_u64 << 40);
     for round in 0..200 {
-        let low = round * many + 1..=(round + 1) * many;
+        let low = round * low_per_entry + 1..=(round + 1) * low_per_entry;
         let requests = low.chain([high + round]).map(|sequence| id(greedy, sequence));
         let commands: Vec<_> =
             requests.map(|request| (request, command(CounterCommand::Add(1)))).collect();
@@ -185,7 +186,7 @@ fn unknown_session_is_refused() {
 /// Opens many sessions and returns the last answer.
 fn open_many(host: &mut TestHost, owner: u64, ids: std::ops::Range<u64>) -> Answer {
     let openings: Vec<_> = ids.map(|id| open_session(id, owner)).collect();
-    let entries: Vec<_> = openings.chunks(4_000).map(|some| entry(2, some)).collect();
+    let entries: Vec<_> = openings.chunks(4_000).map(|chunk| entry(2, chunk)).collect();
     let answers = host.apply_batch(&entries).answers;
     answers.into_iter().flatten().next_back().expect("each command has an answer")
 }
@@ -272,7 +273,7 @@ fn reused_request_id_is_refused() {
 }
 
 #[test]
-fn replies_of_one_caller_evict_no_session_of_others() {
+fn replies_of_one_caller_do_not_evict_sessions_of_other_callers() {
     let mut host = TestHost::new();
     let session = open(&mut host, 1);
     let first = add(&mut host, session, 1);
