@@ -22,7 +22,7 @@ pub struct QueueAddress {
 pub(crate) struct TransferTarget<'a> {
     /// `None`: this group.
     pub(crate) group: Option<GroupId>,
-    /// Looked up before the name, unless it is 0.
+    /// The id of the queue; 0: unknown. The name is used only if no live queue has this id.
     pub(crate) id: QueueId,
     pub(crate) name: &'a str,
 }

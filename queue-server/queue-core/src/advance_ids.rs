@@ -15,14 +15,15 @@ use crate::partition::last_delivery;
 use crate::rows::{CountersRow, MachineRow};
 use crate::topic::TopicCounters;
 
-/// The largest message count of a queue or topic.
+/// The largest value of the counter from which a queue or topic builds its message ids.
 const LAST_MESSAGE: u64 = (1 << MESSAGE_BITS) - 1;
 
 /// Writes the advanced counters to `changes`. Errors: the store failed, or a row is damaged or was
 /// written by a newer release.
 pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
-    // Queues that were created in lost entries may be created again. The upper half of the ids is
-    // not used: receipts of such queues would look like those of a partition.
+    // The lost entries may have assigned queue ids, too. The counter advances only within the lower
+    // half of the ids: a higher id would set the top bit of receipts, which marks the receipt of a
+    // partition.
     let last_queue = advance(machine_row(rows)?.last_queue.0.into(), u64::from(MAX_QUEUE_ID >> 1));
     let last_queue = QueueId(u32::try_from(last_queue).unwrap_or(MAX_QUEUE_ID));
     changes.put(keys::machine(), MachineRow { last_queue }.to_bytes());
@@ -47,7 +48,7 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
     })
 }
 
-/// A delivery count above every one that the lost entries may have assigned.
+/// Advances a delivery counter past every value that the lost entries may have used.
 pub(crate) const fn advance_deliveries(count: u64) -> u64 {
     advance(count, last_delivery(count))
 }

@@ -120,8 +120,8 @@ pub struct AttributeChanges {
     pub delay_s: Option<u32>,
     /// See [`Attributes::group_batches`].
     pub group_batches: Option<bool>,
-    /// See [`Attributes::dedup_per_group`]. Ids that were sent before are not compared with later
-    /// ones.
+    /// See [`Attributes::dedup_per_group`]. A message that is sent after the change may not be
+    /// recognized as a duplicate of one that was sent before.
     pub dedup_per_group: Option<bool>,
     /// Keys of [`Attributes::metadata`] to set; `None` removes a key.
     pub metadata: BTreeMap<String, Option<String>>,

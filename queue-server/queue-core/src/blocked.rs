@@ -39,10 +39,10 @@ impl QueueMachine {
 
     fn blocked_dead_letters(&self, queue: &Queue) -> Option<BlockedMessages> {
         let reason = queue.counters.dead_letter_blocked?;
-        let letters = queue.blocked_dead_letters();
+        let blocked = queue.blocked_dead_letters();
         let target = queue.definition.attributes.dead_letter.as_ref()?.queue.clone();
         let (topic, name) = self.topic_and_name(queue);
-        let (since, waiting) = (letters.since, letters.waiting);
+        let (since, waiting) = (blocked.since, blocked.waiting);
         Some(BlockedMessages { topic, name, target, reason, since, waiting })
     }
 

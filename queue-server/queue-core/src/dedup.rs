@@ -6,12 +6,16 @@
 //!  row U queue until number ──> key, first result     in the order of time, for ticks and migrations
 //! ```
 //!
-//! A window of a day can contain millions of keys, so they are rows. Memory holds their count, and
-//! when the next one may expire. Windows are numbered, so a purge forgets all deduplication ids at
-//! once. It keeps idempotency keys: a repeated send must not bring back a purged message.
+//! A *window* is the time for which one key is remembered. A queue can remember millions of keys,
+//! so they are stored in rows. Memory holds only their count, and when the next one may expire.
+//!
+//! Each window gets the next number of its queue. A purge stores the current number, and
+//! deduplication ids with lower numbers are ignored from then on. Idempotency keys survive a purge,
+//! because a repeated send must not bring back a purged message.
 //!
 //! For a publish, row S is stored under the topic's id, so its key can be computed from the command
-//! alone. Row U belongs to the queue of one subscription, and the ticks of that queue delete both.
+//! alone. Row U belongs to the queue of the topic's oldest subscription, and the ticks of that
+//! queue delete both rows.
 
 use std::collections::BTreeMap;
 
@@ -121,8 +125,9 @@ pub(crate) fn publish_row_key(topic: TopicId, key: &str) -> Option<Key> {
 
 /// The reply to an earlier publish with this key. Invariant: its row was prefetched.
 ///
-/// The key stays valid until a tick deletes it, even after its window has ended. Otherwise a new
-/// window could replace one that belongs to another subscription's queue.
+/// The key stays valid until a tick deletes it, even after its window has ended. Otherwise the key
+/// could be stored again for another subscription while the first one still has its row U. The tick
+/// for that old row would then delete the new key.
 pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Reply> {
     match read(&publish_row_key(topic, key)?, rows)?.result {
         FirstResult::Send(reply) => Some(reply),
@@ -205,8 +210,9 @@ impl Queue {
 
     /// Remembers a result from `now` on. Invariant: the row of the key was prefetched.
     ///
-    /// An idempotency key is kept at least as long as a deduplication id. A migration sends windows
-    /// in the order of their ends, and would miss a new one that ends before those it has sent.
+    /// An idempotency key is kept at least as long as a deduplication id, so that new windows end
+    /// after older ones. A migration relies on this: it copies windows in the order in which they
+    /// end, and would miss a new window that ends before those already copied.
     pub(crate) fn remember(&mut self, entry: DedupEntry, now: TimestampMs, rows: &mut Rows) {
         let window_s = self.definition.attributes.dedup_window_s;
         let window_s = match entry.key {
@@ -240,7 +246,8 @@ impl Queue {
         Some(self.counters.dedup_ids).filter(|ids| ids.count > 0).map(|ids| ids.next_expiry)
     }
 
-    /// Deletes a key after its window has ended. If it has not, only the next due time is updated.
+    /// Deletes a key if its window has ended. Otherwise stores the end of the window as the time at
+    /// which a tick looks at the keys again.
     fn end_window(
         &mut self,
         window: DedupWindow,
@@ -279,8 +286,8 @@ fn read(key: &[u8], rows: &Rows) -> Option<DedupKeyRow> {
 }
 
 impl QueueMachine {
-    /// Whether a receive with this idempotency key may be a repeat. Then it is worth a log entry
-    /// even if no message is ready.
+    /// Whether a receive with this idempotency key may be a repeat. If so, the caller must propose
+    /// it even if no message is ready, because it may return the messages of the first receive.
     ///
     /// Errors: the store failed, or the row is damaged.
     pub fn is_repeated_receive(

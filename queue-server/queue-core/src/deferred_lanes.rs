@@ -1,4 +1,6 @@
-//! Deferred lanes keep the order of message groups while a queue is migrated here.
+//! Deferred lanes keep the order of message groups while a queue is migrated to this replication
+//! group. Clients already send here while older messages are still arriving from the source. So new
+//! messages wait in a second, *deferred* lane of their message group.
 //!
 //! ```text
 //!   sent before the migration ──outbox──> regular lane    served first
@@ -20,8 +22,8 @@ impl Lanes {
         self.deferred_lanes().into_iter().for_each(|lane| self.update_held(lane));
     }
 
-    /// The lane for a new message: the deferred one while earlier messages arrive, and as long as
-    /// it exists.
+    /// The lane for a new message. A message of a message group goes to the deferred lane while
+    /// older messages are still arriving, and afterwards for as long as the deferred lane exists.
     pub(crate) fn lane_for_new(&self, name: LaneName) -> LaneName {
         if name.group.is_empty() {
             return name;
@@ -35,8 +37,9 @@ impl Lanes {
         name.is_deferred && (self.is_arriving || self.exists(&name.sibling(false)))
     }
 
-    /// Whether a deferred lane waits for `lane`, or may do so soon. Acked messages must not keep
-    /// such a lane alive.
+    /// Whether a deferred lane waits for `lane`, or may do so soon. Acked messages of `lane` are
+    /// then not retained for a rewind: they would keep `lane` from being removed, and the deferred
+    /// lane is served only after that.
     pub(crate) fn blocks_deferred_lane(&self, lane: u32) -> bool {
         self.get(lane).is_some_and(|it| {
             let is_regular = !it.name.group.is_empty() && !it.name.is_deferred;
@@ -44,7 +47,8 @@ impl Lanes {
         })
     }
 
-    /// Enables a deferred lane when the regular one is gone.
+    /// Recomputes whether a deferred lane has to wait. It is served once all older messages have
+    /// arrived and the regular lane is removed.
     pub(crate) fn update_held(&mut self, lane: u32) {
         let Some(is_held) = self.get(lane).map(|lane| self.must_wait(&lane.name)) else { return };
         self.set_held(lane, is_held);

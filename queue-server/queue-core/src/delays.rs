@@ -3,8 +3,9 @@
 //! A delay can last 400 days, and a queue can hold a million delayed messages. So the messages stay
 //! on disk, and memory holds only a count for each span: a time bucket of about a second.
 //!
-//! A purge starts a new epoch and forgets the spans at once. The row of a span from an old epoch is
-//! deleted when the first of its messages is erased.
+//! The key of a delayed message contains an *epoch*. A purge drops all delayed messages at once by
+//! starting a new epoch and forgetting the spans. The row of a span from an old epoch is deleted
+//! when the first of its messages is erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 

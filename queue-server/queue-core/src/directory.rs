@@ -1,9 +1,10 @@
 //! The directory: which replication group holds a queue or topic, and which key pairs may use it.
 //! It runs in a replication group of its own.
 //!
-//! A name keeps its location even without a queue of this name, since only its group can decide
-//! whether the queue exists. So neither an interrupted create nor a delete during a create can
-//! leave one name in two replication groups.
+//! The directory does not know whether a queue exists; only the queue's replication group does. So
+//! a name keeps its location for ever, even if its queue is deleted or was never created. This way,
+//! an interrupted create, or a delete during a create, cannot put one name into two replication
+//! groups.
 //!
 //! ```text
 //!  0x20 name of a queue -> group u32 | epoch u64      0x22 key pairs, see `key_pairs`
@@ -63,8 +64,8 @@ impl DirectoryMachine {
         mixed.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
     }
 
-    /// The number of partitions of the queue `name`: 1, unless it is partitioned. The address of a
-    /// partition has 1, too.
+    /// The number of partitions of the queue `name`: 1, unless it is partitioned. The result is
+    /// also 1 if `name` addresses a single partition, such as `orders.1`.
     #[must_use]
     pub fn partitions(&self, name: &str) -> u32 {
         self.partitions.get(name)

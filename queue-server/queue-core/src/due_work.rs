@@ -32,15 +32,17 @@ pub enum DueWork {
     Delay {
         /// The queue.
         queue: QueueId,
-        /// Number of purges before the message was sent.
+        /// The delay epoch in which the message was sent. A purge of delayed messages starts a new
+        /// one.
         epoch: u32,
         /// When the delay ends.
         due: TimestampMs,
         /// The message.
         id: MessageId,
     },
-    /// The message at `seq` and all before it in its lane have outlived the retention. If that
-    /// message has not expired yet, only the lane's next due time is updated.
+    /// The message at `seq` and all before it in its lane have outlived the retention. The leader
+    /// also lists the first message that has not expired. That item drops nothing, and only sets
+    /// when a tick visits the lane next.
     #[layout(tag = 3)]
     Expire {
         /// The queue.
@@ -54,8 +56,8 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
-    /// The window of a deduplication id has ended. If it has not, only the next due time is
-    /// updated.
+    /// The window of a deduplication id has ended. The leader also lists the first window that has
+    /// not ended. That item deletes nothing, and only sets when a tick looks at the windows next.
     #[layout(tag = 5)]
     DedupWindow {
         /// The queue.

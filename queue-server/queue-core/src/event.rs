@@ -32,13 +32,13 @@ pub enum EventKind {
     Redriven = 11,
     /// Acked. Detail: 1 if it is kept for a rewind, else 0.
     Acked = 12,
-    /// Made visible again by a rewind. For the whole queue: all retained messages of a lane from
-    /// the position in the detail on.
+    /// Made visible again by a rewind. Recorded for the whole queue. Detail: a position; the
+    /// retained messages of its lane were restored from there on.
     Rewound = 13,
     /// Purged. For the whole queue: all visible, delayed and half messages.
     Purged = 14,
-    /// Outlived the retention. For the whole queue: all visible messages of a lane below the
-    /// position in the detail.
+    /// Outlived the retention. If it is recorded for the whole queue, the detail is a position, and
+    /// the visible messages below it in its lane have expired.
     Expired = 15,
     /// Sent as a half message. Detail: when the first transaction check is due.
     HalfSent = 16,
@@ -50,7 +50,7 @@ pub enum EventKind {
     Checked = 19,
     /// Rolled back because no transaction check was answered.
     HalfExpired = 20,
-    /// Sent again, and not stored twice. Belongs to the stored message.
+    /// Sent again, and not stored twice. The event is recorded for the original message.
     Duplicate = 21,
     /// Could not move to its dead-letter queue. Detail: when it is tried again.
     DeadLetterBlocked = 22,

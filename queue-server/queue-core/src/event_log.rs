@@ -6,8 +6,9 @@
 //!  (gone)  │  (dropped)  │        readable          │      dropped events are erased in steps
 //! ```
 //!
-//! Raising the floor drops the oldest event at once when the limit is exceeded, and memory holds no
-//! event.
+//! Events below the *floor* are dropped: they cannot be read any more, and later ticks erase their
+//! rows. When a queue has too many events, the floor is raised. Memory holds only these numbers,
+//! not the events.
 
 use machine::{Layout, Rows, TimestampMs};
 

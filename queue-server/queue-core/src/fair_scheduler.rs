@@ -31,7 +31,8 @@ pub(crate) type ServiceKey = (Rank, u64, Arc<str>, u64, u32);
 /// The order in which the lanes of a queue are served.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FairScheduler {
-    /// Boxed: a node of the map has room for eleven values, and most queues have one tenant.
+    /// Boxed to save memory: a `BTreeMap` allocates room for eleven values at once, and most queues
+    /// have one tenant.
     tenants: BTreeMap<(Rank, Arc<str>), Box<TenantLanes>>,
     /// Tenants with a lane that can be served now, in the order of service.
     ready: BTreeSet<(Rank, u64, Arc<str>)>,
@@ -89,8 +90,9 @@ impl FairScheduler {
         });
     }
 
-    /// Removes a lane that is not ready. A tenant's service time is stored in the row of one of its
-    /// lanes. If that was this lane, returns another lane to store it in, and the time.
+    /// Removes a lane that is not ready. A tenant has no row, so its service time is stored in the
+    /// row of one of its lanes. If the removed lane held it, returns another lane of the tenant and
+    /// the time, which the caller stores there.
     pub(crate) fn remove(
         &mut self,
         lane: u32,

@@ -66,8 +66,8 @@ fn words(key: &str) -> Vec<&str> {
 }
 
 /// Matches a binding key word by word. After each word, `matched[n]` is true if the key so far
-/// matches the first `n` words of the routing key. The time is limited by the product of both
-/// numbers of words.
+/// matches the first `n` words of the routing key. This needs no backtracking: the cost is the
+/// number of words in the binding key times the number of words in the routing key.
 fn key_matches(binding: &str, routing: &str) -> bool {
     let words = words(routing);
     let mut matched: Vec<bool> =

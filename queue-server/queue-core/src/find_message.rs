@@ -45,8 +45,8 @@ impl MessageLookup {
     /// Whether the message `id` is related to `queue` of the group `home`: it was sent to the
     /// queue, is in it, came from it, or has an event in it. `events` is the trace of the message.
     ///
-    /// A lookup searches all queues of the group, while the caller may have a permission on one of
-    /// them only.
+    /// This is for permission checks: a lookup searches all queues of the group, but the caller may
+    /// have a permission on only one of them.
     #[must_use]
     pub fn involves(
         &self,

@@ -7,14 +7,15 @@
 //! ```
 //!
 //! A message is delivered if no earlier one of its message group is leased. Each lane stores how
-//! many of its messages can be delivered. The number depends on the lane, its leases and the ready
-//! set, so it is computed after each command, for the lanes that have changed.
+//! many of its messages can be delivered. That number is recomputed after each command for the
+//! lanes that have changed.
 
 use crate::lanes::lane_of;
 use crate::queue::Queue;
 
 impl Queue {
-    /// Applies the attribute after it was set or loaded. A change scans every lane and lease.
+    /// Updates the lanes after the attribute `group_batches` was set or loaded. If its value has
+    /// changed, this scans every lane and lease.
     pub(crate) fn apply_group_batches(&mut self) {
         let is_on = self.definition.attributes.group_batches;
         if is_on == self.lanes.has_batches() {

@@ -1,4 +1,5 @@
-//! The half messages of a queue in memory: when each is checked, and the outcome of the last ones.
+//! The half messages of a queue in memory: when each is checked next, and whether recently decided
+//! ones were committed or rolled back. A check is a request to the producer to decide.
 //!
 //! ```text
 //!             open ──check──> open ... ──last check──> exhausted ──no answer──> rolled back
@@ -6,8 +7,9 @@
 //!                 └──roll back──> gone <───────────────────┘
 //! ```
 //!
-//! They are in memory because the command that takes the due checks cannot list in advance the rows
-//! to prefetch. Their number is limited, and their messages stay on disk.
+//! This state is in memory because `TakeTransactionChecks` does not name its messages, so their
+//! rows could not be prefetched. The number of half messages is limited, and their headers and
+//! bodies stay on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,8 +124,8 @@ impl HalfMessages {
         self.outcome_by_id.get(&id).copied()
     }
 
-    /// Remembers an outcome. Returns its number, and that of the oldest one if it was dropped to
-    /// make room.
+    /// Remembers an outcome. Outcomes are numbered, and only a limited number is kept. Returns the
+    /// number of the new outcome, and the number of the oldest outcome if that was evicted.
     pub(crate) fn add_outcome(&mut self, outcome: TransactionOutcome) -> (u64, Option<u64>) {
         let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
         self.load_outcome(number, outcome);

@@ -5,9 +5,9 @@
 //!  delivery number  queue 20 | the queue's own count 44        of a partition: see `partition`
 //! ```
 //!
-//! Consecutive sends to one queue get consecutive ids, however many queues interleave, so the ids
-//! of a long backlog are one run in memory. A queue that is deleted and created again never reuses
-//! a delivery number.
+//! Each queue has its own counter, so its messages get consecutive ids even if sends to other
+//! queues come in between. Memory can then hold the ids of a long backlog as a single range (see
+//! `run_map`). A queue that is deleted and created again never reuses a delivery number.
 //!
 //! Invariant: no id is used twice.
 

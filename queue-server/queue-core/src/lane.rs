@@ -59,14 +59,14 @@ impl Watermarks {
         Self { next, purged_below: 0, expired_below: 0, oldest: None }
     }
 
-    /// No message below this position is visible.
+    /// The floor of the lane: messages below this position were purged or have expired.
     pub(crate) fn floor(&self) -> u64 {
         self.purged_below.max(self.expired_below)
     }
 }
 
-/// A message that is at least as old as every visible one of its lane. It bounds when the next
-/// message expires.
+/// A lower bound for the position and the enqueue time of the visible messages of a lane. The
+/// message itself may be gone. No message of the lane expires earlier than this one would.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub(crate) struct OldestMessage {
     pub(crate) seq: u64,
@@ -78,8 +78,8 @@ pub(crate) struct OldestMessage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub(crate) struct ServiceTime {
     pub(crate) lane: u64,
-    /// When its tenant was served, as stored in this lane. The tenant's service time is the maximum
-    /// over its lanes.
+    /// When the lane's tenant was last served. The value may be outdated: the tenant's actual
+    /// service time is the maximum of this field over all its lanes.
     pub(crate) tenant: u64,
 }
 
@@ -92,21 +92,21 @@ pub(crate) struct QueueLane {
     pub(crate) served: ServiceTime,
     /// Delayed and half messages that will be appended. Not counted for the default lane.
     pub(crate) expected: u64,
-    /// When the last of the delayed ones is due; 0: there is none.
+    /// When the last delayed message of the lane is due; 0: there is none.
     pub(crate) last_due: TimestampMs,
-    /// Messages in any state.
+    /// Messages that have a position in the lane: visible, leased, retained or stale.
     #[layout(skip)]
     pub(crate) present: u64,
     /// Ready messages at or above the floor.
     #[layout(skip)]
     pub(crate) visible: u64,
-    /// Ready messages below the floor.
+    /// Messages below the floor that were dropped and are not erased yet.
     #[layout(skip)]
     pub(crate) stale: u64,
     /// Messages under a lease.
     #[layout(skip)]
     pub(crate) leased: u64,
-    /// A deferred lane that waits for the regular one.
+    /// Whether this is a deferred lane that cannot be served yet, see `deferred_lanes`.
     #[layout(skip)]
     pub(crate) is_held: bool,
     /// Maximum number of messages that a receive can take, see `group_batches`. `None`: group

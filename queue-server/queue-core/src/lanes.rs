@@ -10,12 +10,15 @@
 //! ```
 //!
 //! The lane is part of the position, so ready positions, ids, pages and leases stay plain sets of
-//! numbers, and a queue with one lane costs nothing extra. A purge and the retention drop a whole
-//! backlog at once by raising the floor; the messages below are erased later in small steps.
+//! numbers, and a queue with one lane costs nothing extra. Each lane has a *floor*, a position
+//! below which all messages count as deleted. A purge or the retention drops a whole backlog at
+//! once by raising the floor. The messages below it are *stale*, and later ticks erase them in
+//! small steps.
 //!
 //! Lane 0, the default lane, always exists; its state is in the row of counters. Any other lane is
-//! created with its first message and removed with its last. Positions are never reused: a new lane
-//! starts above every removed one.
+//! created with its first message and removed with its last. Lane numbers are reused, but positions
+//! are not: within a new lane, numbering starts above the highest number that any removed lane has
+//! used.
 //!
 //! Invariant: a message below the floor of its lane never becomes visible again.
 
@@ -51,9 +54,10 @@ pub(crate) fn lane_end(lane: u32) -> u64 {
 /// All lanes of one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lanes {
-    /// Boxed: a node of the map has room for eleven values, and most queues have one lane.
+    /// Boxed to save memory: a `BTreeMap` allocates room for eleven values at once, and most queues
+    /// have one lane.
     lanes: BTreeMap<u32, Box<QueueLane>>,
-    /// Without the default lane.
+    /// Lane numbers by name, for all lanes except the default one.
     by_name: BTreeMap<LaneName, u32>,
     /// Lane numbers in use, without that of the default lane.
     used: RangeSet,
@@ -65,7 +69,8 @@ pub(crate) struct Lanes {
     visible: u64,
     ready: u64,
     stale: u64,
-    /// The first number of a new lane; higher than every number in a removed lane.
+    /// The number of the first message in a new lane. It is higher than the number of any message
+    /// in a removed lane.
     new_lane_start: u64,
     /// The queue is being migrated here, and earlier messages have not arrived yet.
     pub(crate) is_arriving: bool,
@@ -132,7 +137,7 @@ impl Lanes {
         self.scheduler.in_order()
     }
 
-    /// The sort key of a lane in that order. `None`: it cannot be served.
+    /// The sort key of a lane in the order of service. `None`: it cannot be served.
     pub(crate) fn service_key(&self, lane: u32) -> Option<ServiceKey> {
         let it = self.get(lane)?;
         self.scheduler.service_key(lane, &it.name, it.summary().served?)
@@ -180,7 +185,7 @@ impl Lanes {
         self.get(lane).map_or(u64::MAX, |it| it.marks.floor().max(lane_start(lane)))
     }
 
-    /// The first number of a new lane, without the lane bits.
+    /// The position of the first message in a new lane, without the bits of the lane number.
     pub(crate) const fn new_lane_start(&self) -> u64 {
         self.new_lane_start
     }
@@ -345,7 +350,8 @@ impl Lanes {
         self.change(lane_of(oldest.seq), |lane| lane.marks.oldest = Some(oldest));
     }
 
-    /// Raises the floor of a lane above `dropped` visible messages.
+    /// Raises the floor of a lane by calling `raise`. `dropped` is the number of visible messages
+    /// that become stale as a result.
     pub(crate) fn raise_floor(
         &mut self,
         lane: u32,

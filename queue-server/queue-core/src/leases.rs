@@ -2,10 +2,10 @@
 //!
 //! A lease is held by a consumer, or *parked*: its message was released with a delay, is a dead
 //! letter that waits for its queue, or is in transit to a queue of another replication group (see
-//! `remote_transfer`). Every lease ends at its deadline; only the receipt of a held one is
-//! accepted.
+//! `remote_transfer`). Both kinds end at their deadline. A receipt is valid only while a consumer
+//! holds the lease, not while it is parked.
 //!
-//! Leases of neighbouring deliveries share a row:
+//! The leases of up to 32 consecutive delivery numbers share a row, which is called a pack:
 //!
 //! ```text
 //!  row of a pack: runs     offset u8 | count u8 | first lease

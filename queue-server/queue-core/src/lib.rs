@@ -11,8 +11,15 @@
 //!   in SQS FIFO queues. *Group batches* and `dedup_per_group` refer to message groups.
 //! - A *position* (`seq` in the code) locates a message within its queue. It is unrelated to the
 //!   *FIFO sequence number* (`sequence`), which clients see on messages of a message group.
+//! - A *lane* is an ordered list of the messages of a queue that have the same priority, tenant and
+//!   message group. Most queues have only the default lane. See `lanes`.
+//! - A *tick* is a command that the leader proposes for work that depends on time, such as expired
+//!   leases.
+//! - A *retained* message was acked, and is kept so that a *rewind* can deliver it again.
+//! - An *unsettled* message was received and not acked, or is a half message.
 //! - A *half message* is a transactional message that is neither committed nor rolled back yet.
-//! - A *dropped* message is logically deleted. A later tick *erases* its row and body.
+//! - A *dropped* message is logically deleted. A later tick *erases* its row and body. Until then
+//!   it is *stale*.
 //!
 //! ```text
 //!  Command ──> QueueMachine ──> Queue ──> lanes: ready positions, message ids

@@ -36,7 +36,7 @@ pub const LANE_NUMBER_BITS: u32 = 40;
 /// Lanes of one queue besides the default ones: tenants and message groups with messages. The
 /// migration of a queue from another replication group may create more.
 pub const MAX_LANES_PER_QUEUE: u64 = 100_000;
-/// The same over all queues: about 400 bytes of memory each.
+/// Lanes of all queues of a replication group together: about 400 bytes of memory each.
 pub const MAX_LANES: u64 = 500_000;
 /// The highest priority; 0 is the lowest.
 pub const MAX_PRIORITY: u8 = 9;
@@ -87,7 +87,8 @@ pub const MAX_METADATA_KEYS: usize = 256;
 pub const MAX_METADATA_KEY_BYTES: usize = 1_024;
 /// Bytes of the keys and values in the metadata of one queue.
 pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
-/// The same over all queues; it is in memory. The migration of a queue may exceed it.
+/// Bytes of the metadata of all queues of a replication group, which is held in memory. A queue
+/// that is migrated here is accepted even if it exceeds this limit.
 pub const MAX_METADATA_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum and default of a topic's `retention_s` (CMQ: one day).
 pub const MAX_TOPIC_RETENTION_S: u32 = 86_400;
@@ -178,9 +179,11 @@ pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 pub const MAX_DELAYED_PER_QUEUE: u64 = 1_000_000;
 /// Messages of one queue that were received and are not acked: leased, or ready again.
 pub const MAX_UNSETTLED_PER_QUEUE: u64 = 200_000;
-/// The same over all queues: about 150 bytes of memory each.
+/// Unsettled messages of all queues of a replication group together: about 150 bytes of memory
+/// each.
 pub const MAX_UNSETTLED: u64 = 2_000_000;
-/// Half messages of one queue. They count as unsettled, too, which limits them over all queues.
+/// Half messages of one queue. They also count towards `MAX_UNSETTLED`, which limits their number
+/// over all queues.
 pub const MAX_HALF_MESSAGES_PER_QUEUE: u64 = 10_000;
 /// Longest time between two checks of a half message.
 pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
@@ -229,8 +232,9 @@ pub const MAX_TICK_EVENT_ERASES: usize = 4;
 pub const MAX_TICK_ERASES: usize = 4;
 /// Messages that one item of a tick erases.
 pub const MAX_ERASED_MESSAGES: usize = 4_096;
-/// Bytes of the bodies that one tick sends to other replication groups. A larger body is sent
-/// alone. Forwarded and redriven messages, and dead letters by age, use at most half of it.
+/// Bytes of the bodies that one tick sends to other replication groups. The last body may exceed
+/// the limit. Forwarded and redriven messages, and dead letters by age, are added only while less
+/// than half of the limit is used.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
 /// Messages of one queue on their way to other replication groups. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
@@ -309,8 +313,8 @@ const _: () = assert!(
             as u64
         <= machine::limits::MAX_ROWS_PER_COMMAND as u64
 );
-// A tick stops after the body that exceeds its limit, so it contains at most one more. Forwarded
-// messages are counted separately.
+// The bodies in a tick exceed `MAX_TICK_BYTES` by at most one body. The limit applies twice: once
+// to redrives and migrations, and once to all other items.
 const _: () = assert!(
     2 * (MAX_TICK_BYTES + MAX_MESSAGE_BYTES_UPPER_BOUND as usize)
         + MAX_TICK_ITEMS * MESSAGE_FRAME_BYTES

@@ -1,5 +1,5 @@
-//! Rebuilds the state machine from its rows. Messages and bodies are not read: for 4096 messages
-//! there is one row of ranges and one of ids.
+//! Rebuilds the state machine from its rows. It does not read every message or any body. Each page
+//! of 4096 messages is summarized in two rows: its ready positions and its message ids.
 
 use bytes::Bytes;
 use machine::{DecodeError, Key, Layout, LoadError, Reader, RowSource, StoreFailure, prefix_end};

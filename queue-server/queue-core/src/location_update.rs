@@ -6,9 +6,9 @@ use crate::directory_command::QueueLocation;
 
 /// The new location of a queue.
 ///
-/// Two migrations of a queue are reported by two replication groups, and the later report may
-/// arrive first. The epoch is a timestamp that is later than the start of the migration at its
-/// source, so the location with the greater epoch is the newer one.
+/// If a queue migrates twice, two different replication groups report its location, and the later
+/// report may arrive first. The directory keeps the location with the greater epoch. The epoch is a
+/// timestamp that the target chooses to be later than the start of the migration.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct LocationUpdate {

@@ -7,13 +7,14 @@
 //!
 //! A batch rewrites only the pages it changed, and a restart reads a few bytes for 4096 messages.
 //!
-//! Plain messages are packed: neighbours share a row (see `packed_messages`). Which
-//! ones are packed must be known without reading a row, since an ack deletes the row of its
-//! message. A page stores one value if its messages are all alike, as in nearly all pages, else one
-//! bit for each message.
+//! Plain messages are packed: neighbours share a row (see `packed_messages`). An ack deletes the
+//! row of its message unless the message is packed, and an ack reads no rows. So the index records
+//! which messages are packed. In nearly all pages either all or none are, and one value is enough.
+//! Other pages have a bitmap.
 //!
-//! Ready does not mean visible: a message below the floor of its lane is ready until it is erased
-//! (see `lanes`).
+//! In this index, *ready* means neither leased nor retained. That includes messages that were
+//! purged or have expired, and so are not visible, until they are erased (see the floor in
+//! `lanes`).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +53,8 @@ struct PageSummary {
 /// A message that was removed from its position.
 pub(crate) struct RemovedMessage {
     pub(crate) id: MessageId,
-    /// The packs of the page, if this was its last message and they have rows.
+    /// The packs whose rows the caller has to delete. Empty unless this was the last message of its
+    /// page.
     pub(crate) packs: Vec<u64>,
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct MessageIndex {
     ids: RunMap,
     /// Pages with messages.
     pages: BTreeMap<u64, PageSummary>,
-    /// Of pages with [`Packing::Some`].
+    /// The bitmaps of the pages with [`Packing::Some`].
     bitmaps: BTreeMap<u64, PackedBitmap>,
     dirty_ready: BTreeSet<u64>,
     dirty_ids: BTreeSet<u64>,
@@ -278,7 +280,7 @@ impl MessageIndex {
         self.ids.get(seq).is_some() && !self.ready.contains(seq)
     }
 
-    /// Counts `count` messages of a page.
+    /// Adds `count` loaded messages to the message count of a page.
     pub(crate) fn load_present(&mut self, page: u64, count: u64) {
         let summary = self.pages.entry(page).or_default();
         summary.count = summary.count.saturating_add(u16::try_from(count).unwrap_or(u16::MAX));

@@ -76,14 +76,14 @@ impl QueueMachine {
     }
 
     /// The events in the index from the key `from` on: those of one message, or those of `queue` as
-    /// a whole. Also returns whether these are all.
+    /// a whole. The flag is false if the read limit cut the list short.
     fn read_indexed(
         &self,
         rows: &dyn RowSource,
         from: &[u8],
         queue: Option<QueueId>,
     ) -> Result<(Vec<QueueEvent>, bool), StoreFailure> {
-        // One message in all queues, or one queue.
+        // The key prefix to scan: 9 bytes select a message id, and 13 bytes also select the queue.
         let prefix = from.get(..if queue.is_some() { 13 } else { 9 }).unwrap_or(from);
         let (mut found, mut failure, mut is_complete) = (Vec::new(), None, true);
         rows.scan(from, &prefix_end(prefix), &mut |key, _| {
@@ -243,9 +243,10 @@ fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<Tra
     }
 }
 
-/// Joins the events of several queues. They follow the message from queue to queue; where its path
-/// was not recorded, they are ordered by time. A duplicate is placed by its time only, since the
-/// message itself may be elsewhere.
+/// Joins the events of several queues. The result follows the message from queue to queue. Where no
+/// event names the next queue, events are ordered by time. A `Duplicate` event is ordered by its
+/// time only: it is recorded in the queue that got the repeated send, which the original message
+/// may have left already.
 fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<QueueEvent> {
     let mut events: Vec<QueueEvent> = Vec::new();
     let mut current: Option<QueueId> = None;

@@ -8,7 +8,8 @@ use machine::{DecodeError, Layout, Reader, Writer};
 
 use crate::limits::{MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_KEY_BYTES, MAX_METADATA_KEYS};
 
-/// Keys and their values. Clones share them, since attributes are cloned for every receive.
+/// Keys and their values. The map is behind an `Arc`, because the attributes of a queue are cloned
+/// for every receive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     entries: Arc<BTreeMap<String, String>>,

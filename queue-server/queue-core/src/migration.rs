@@ -3,12 +3,14 @@
 //!
 //! ```text
 //!  source   Requested ──accepted──> DedupIds ──cutover──> Leases ──open──> Backlog ──> Done
-//!             ├── rejected ──> Rejected     │ from the cutover on, the source decides nothing
+//!             ├── rejected ──> Rejected     │ from the cutover on, the target owns the queue
 //!             └── cancelled ─> Cancelled <──┘ until the cutover
 //!  target           created ────────────────────────────> open ──────────────────> complete
 //! ```
 //!
-//! A finished migration redirects to the new group until a queue with this name is migrated back.
+//! The *cutover* is the point at which the source stops serving the queue and the migration can no
+//! longer be cancelled. A finished migration stays as a redirect to the new group, until a queue
+//! with this name is migrated back.
 
 use machine::{GroupId, Layout, TimestampMs};
 

@@ -22,7 +22,7 @@ use crate::work_finder::{BodyForTick, WorkFinder};
 pub struct MigrationBatch {
     /// Number of earlier steps.
     pub step: u64,
-    /// Whether no deduplication window follows these.
+    /// Whether `windows` ends with the last deduplication window that has to be sent.
     pub is_last_window: bool,
     /// The keys of deduplication windows, in order.
     #[layout(max = MAX_MIGRATION_DEDUP_IDS)]
@@ -46,7 +46,7 @@ pub enum MigratingMessage {
     /// A delayed message.
     #[layout(tag = 2)]
     Delayed {
-        /// Number of purges before it was sent.
+        /// The delay epoch in which it was sent. A purge of delayed messages starts a new one.
         epoch: u32,
         /// When its delay ends.
         due: TimestampMs,
@@ -208,8 +208,9 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// Adds the leased messages of group batches in the order of their message groups, each after
-    /// the visible messages before it. Returns false if the batch or the tick is full.
+    /// Adds the leased messages of message groups, if the queue has group batches. Visible messages
+    /// that precede a leased one in its message group are added before it, so that the target
+    /// appends them in the same order. Returns false if the batch or the tick is full.
     fn add_group_batches(
         &mut self,
         queue: &Queue,

@@ -81,7 +81,8 @@ impl QueueMachine {
         Ok(Reply::Done)
     }
 
-    /// The index of the log entry, or the next free number: an entry may start several migrations.
+    /// A number that identifies a new migration: the index of the log entry, or the next free
+    /// number after it, because one entry may start several migrations.
     fn next_migration_number(&self, context: &Context) -> u64 {
         let is_free = |number: &u64| self.outgoing.values().all(|it| it.number != *number);
         (context.index.0..).find(is_free).unwrap_or(context.index.0)
@@ -112,7 +113,8 @@ impl QueueMachine {
     }
 
     fn cancel(&mut self, now: TimestampMs, migration: OutgoingMigration, rows: &mut Rows) {
-        // If the target has not answered yet, its queue is cancelled when it does.
+        // In the phase `Requested`, the id of the target's queue is not known yet. Then
+        // `on_target_created` sends the cancellation.
         if migration.phase == MigrationPhase::DedupIds {
             send(&migration, MigrationMessage::Cancel { target: migration.target }, rows);
         }
@@ -218,8 +220,9 @@ impl QueueMachine {
     /// Removes from the batch the deduplication windows that end later than a new window would.
     /// They are sent after the cutover.
     ///
-    /// Windows are sent in the order of their ends. If `dedup_window_s` was reduced, a new window
-    /// may end before older ones and would be skipped.
+    /// Windows are sent in the order in which they end, and a cursor marks the last one sent. If
+    /// `dedup_window_s` was reduced, a new window may end before older ones. If the cursor had
+    /// passed those, the new window would never be sent.
     fn postpone_windows(&self, migration: &OutgoingMigration, batch: &mut MigrationBatch) {
         let Some(queue) = self.queues.get(&migration.queue) else { return };
         let next = queue.earliest_window_end(migration.changed);

@@ -1,8 +1,8 @@
 //! The target of a migration: creates the queue, stores what arrives, and opens the queue.
 //!
-//! The name resolves to the queue only once it is open, which requires all leases, half messages
-//! and deduplication ids. New messages of a message group then wait in a deferred lane until all
-//! messages have arrived (see `deferred_lanes`).
+//! Clients can use the queue once it is *open*. It is opened after all leases, half messages and
+//! deduplication ids have arrived. New messages of a message group then wait in a deferred lane
+//! until all messages have arrived (see `deferred_lanes`).
 
 use machine::{Context, Destination, GroupId, Layout, Rows, TimestampMs};
 
@@ -82,8 +82,8 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<QueueId, Refusal> {
         Refusal::QueueExists.unless(self.queue_id(&request.name).is_none())?;
-        // A former queue of this name may still be migrating away; its state must not be removed
-        // with the redirect.
+        // An earlier queue with this name may still be migrating away from here. Opening the new
+        // queue would delete the record of that migration, which is stored by name.
         let former = self.outgoing.get(stored_name(&request.name));
         Refusal::QueueMigrating.unless(former.is_none_or(|it| !it.phase.is_running()))?;
         let has_room = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
@@ -120,7 +120,8 @@ impl QueueMachine {
         }
     }
 
-    /// After a purge, messages that have not arrived yet are dropped, too: they were sent before.
+    /// Records a purge during an incoming migration. Messages that are still on their way were sent
+    /// before the purge, so they are dropped when they arrive.
     pub(crate) fn note_purge(&mut self, id: QueueId, rows: &mut Rows) {
         if let Some(migration) = self.incoming.get(&id).copied() {
             self.put_incoming(id, IncomingMigration { is_purged: true, ..migration }, rows);
@@ -176,9 +177,9 @@ impl QueueMachine {
     /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
     /// from the group `from`.
     ///
-    /// The source's own transfers come before the record that opens the queue, so they may use any
-    /// free lane. Other replication groups may use only half of the lanes; the rest is reserved for
-    /// migrated messages.
+    /// A transfer from the source of the migration precedes the record that opens the queue in the
+    /// same outbox stream, so it may use any free lane. Other replication groups may use only half
+    /// of the lanes; the rest is reserved for migrated messages.
     pub(crate) fn accepts_before_opening(
         &self,
         (from, id): (GroupId, QueueId),
@@ -191,8 +192,9 @@ impl QueueMachine {
 
     /// Whether a queue accepts a message from the source of its migration even if it is full.
     ///
-    /// A rejected message would delay the migrated ones behind it in the same stream. And the queue
-    /// may be full of messages in deferred lanes, which wait for the migrated ones.
+    /// There are two reasons. A rejection would delay the migrated messages that follow in the same
+    /// outbox stream. Also, the queue may be full of messages in deferred lanes, which cannot be
+    /// consumed until the migrated messages have arrived.
     pub(crate) fn accepts_from_migration_source(
         &self,
         (from, id): (GroupId, QueueId),
@@ -233,9 +235,9 @@ impl QueueMachine {
 impl Queue {
     /// Whether there is a lane for a migrated message, or one can be created.
     ///
-    /// The limit is higher than usual: no lane is removed before the queue is open, and no deferred
-    /// one before all messages have arrived. A message that waited for one of them would block the
-    /// migration.
+    /// The limit per queue does not apply here, because waiting for a free lane could block the
+    /// migration for ever: no lane is removed before the queue is open, and no deferred lane is
+    /// removed before all messages have arrived.
     fn has_lane_for_migrated(&self, row: &MessageRow, room: u64) -> bool {
         let has_room = room > 0 && self.lanes.count() < MAX_LANES;
         has_room

@@ -1,15 +1,17 @@
-//! Packed messages: neighbours in the default lane share a row if they have nothing but a body.
+//! Packed messages: consecutive messages of the default lane share one row, a *pack*, if they are
+//! *plain*: they have a body, but no headers, attributes or delay.
 //!
 //! ```text
 //!  positions of the default lane   │ 32 │ 32 │ 32 │ ...              a pack each
 //!  row of a pack: runs             offset u8 | count u8 | first id | sent u64 | body bytes u32
 //! ```
 //!
-//! Maximum number of messages are plain and are consumed soon. With one row for each of them, a
-//! third of the time to apply a command went into rows.
+//! Most messages are plain and are consumed soon. With one row for each of them, a third of the
+//! time to apply a command was spent on rows.
 //!
-//! The row of a pack is deleted when the last message of its page is removed. Until then it still
-//! contains messages that are gone.
+//! The row of a pack is not rewritten when a message is removed. It is deleted together with the
+//! other packs of its page (4096 positions, see `message_index`), once that page has no message
+//! left.
 
 use machine::{DecodeError, Layout, Rows, TimestampMs};
 
@@ -84,7 +86,7 @@ impl MessagePack {
 
 /// The pack of the next position, which is not full yet.
 ///
-/// Invariant: between batches, its row has the same contents.
+/// Invariant: after each batch of log entries, the stored row equals this copy in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OpenPack {
     number: u64,

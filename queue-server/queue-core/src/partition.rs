@@ -7,10 +7,11 @@
 //!  receipt   1 | partition 6 | day 13 | count 44        of every partition but the first
 //! ```
 //!
-//! An ack contains only the receipt, so the receipt has to identify the partition; queue ids are
-//! assigned by each group on its own. The receipt also contains the day of creation, and the count
-//! starts at a value derived from the time of day. So the receipts of a recreated partition are
-//! higher than all those of its predecessor.
+//! An ack contains only the receipt, so the receipt has to identify the partition. The queue id
+//! cannot do that, because each replication group assigns its own ids, and two partitions may have
+//! the same. The receipt also contains the day of creation, and the count starts at a value derived
+//! from the time of day. So the receipts of a recreated partition are higher than all those of its
+//! predecessor.
 
 use machine::TimestampMs;
 
@@ -23,8 +24,8 @@ const DAY_BITS: u32 = 13;
 const DAY_MS: u64 = 86_400_000;
 /// Upper bound for the deliveries of one queue in a millisecond.
 const DELIVERIES_PER_MS: u64 = 10_000;
-/// The count of a partition starts above this. A lower count means that it has overflowed into the
-/// day.
+/// The 44-bit count in a partition's receipts starts at this value or above. A lower value
+/// therefore shows that the count has overflowed into the bits of the day.
 const MIN_COUNT: u64 = 1 << 20;
 
 const _: () = assert!(1 + PARTITION_BITS + DAY_BITS + DELIVERY_BITS == u64::BITS);
@@ -52,8 +53,8 @@ pub fn partition_name(queue: &str, partition: u32) -> String {
     if partition == 0 { queue.to_owned() } else { format!("{queue}.{partition}") }
 }
 
-/// The address of a single partition. For the first one it differs from the name, which addresses
-/// the whole queue.
+/// The address of a single partition. For the first partition this is `orders.0`, because its
+/// stored name, `orders`, addresses the whole queue.
 #[must_use]
 pub fn partition_address(queue: &str, partition: u32) -> String {
     format!("{queue}.{partition}")
@@ -81,13 +82,15 @@ pub(crate) fn first_delivery(name: &str, now: TimestampMs) -> u64 {
     prefix << DELIVERY_BITS | count
 }
 
-/// Whether a delivery count contains its prefix, as those of partitions and migrated queues do, and
-/// has not overflowed.
+/// Whether a delivery counter is a complete receipt: it includes the prefix, the upper 20 bits, and
+/// its lower bits have not overflowed. That is the case for partitions and migrated queues. Other
+/// queues use their id as the prefix.
 const fn has_prefix(count: u64) -> bool {
     count >> DELIVERY_BITS != 0 && count & ((1 << DELIVERY_BITS) - 1) >= MIN_COUNT
 }
 
-/// The largest delivery count with the same prefix. A count that has overflowed is larger.
+/// The largest value that a delivery counter can reach without changing its prefix. If the counter
+/// has overflowed already, the result is less than `count`.
 pub(crate) const fn last_delivery(count: u64) -> u64 {
     let mask = (1 << DELIVERY_BITS) - 1;
     if has_prefix(count) { count | mask } else { mask }

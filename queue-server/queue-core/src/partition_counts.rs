@@ -1,9 +1,9 @@
 //! How many partitions a queue has. Every node needs the number for each call, so it is in the
 //! directory; the partitions themselves are queues with locations of their own.
 //!
-//! The number is raised after the partition was created, so a client that sees a partition finds
-//! it. It is never lowered while the queue exists, or messages in the last partition would never be
-//! received.
+//! The number is raised only after the new partition was created, so every partition that it counts
+//! exists. It is never lowered while the queue exists, or messages in the last partition would
+//! never be received.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Purges a queue: drops its messages at once, and erases them in small steps afterwards. The time
-//! to drop them does not depend on their number, only on that of lanes, half messages and messages
-//! that were released with a delay.
+//! Purges a queue: drops its messages at once, and erases them in small steps afterwards. Dropping
+//! takes the same time for any number of visible messages. Its cost grows only with the number of
+//! lanes, leases and half messages.
 
 use machine::{Rows, TimestampMs};
 
@@ -28,7 +28,8 @@ impl Queue {
         }
         let dropped = visible.saturating_add(delayed).saturating_add(self.drop_half_messages(rows));
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
-        // A message in transit is dropped if it comes back.
+        // A message in transit to another replication group is skipped here. It is dropped later if
+        // that group rejects it.
         let parked = self.list_leases(usize::MAX, |it| it.is_parked && !it.is_in_transit);
         let dropped = dropped.saturating_add(u64::try_from(parked.len()).unwrap_or(u64::MAX));
         for (delivery, seq) in parked {
@@ -39,7 +40,8 @@ impl Queue {
         dropped
     }
 
-    /// Erases a limited number of dropped messages; of a deleted queue, leased ones too.
+    /// Erases a limited number of dropped messages. If the queue is deleted, it also erases leased
+    /// messages.
     pub(crate) fn erase_batch(&mut self, rows: &mut Rows) -> WorkOutcome {
         let mut stale = self.take_stale(MAX_ERASED_MESSAGES);
         stale

@@ -62,7 +62,7 @@ pub(crate) struct Queue {
     /// The queue was migrated to another replication group, which now owns it; the remaining
     /// messages follow.
     pub(crate) is_cut_over: bool,
-    /// Its time in [`crate::QueueMachine::due_queues`].
+    /// The due time under which the queue is listed in [`crate::QueueMachine::due_queues`].
     pub(crate) indexed_due: Option<TimestampMs>,
 }
 
@@ -340,8 +340,8 @@ impl Queue {
 
     /// Removes a message that is neither ready nor leased, with its body.
     pub(crate) fn erase(&mut self, seq: u64, rows: &mut Rows) {
-        // The body of a message in transit was dropped already; the same id may be stored here
-        // again.
+        // The body of a message in transit was dropped when it left, and must not be dropped again:
+        // the message may have arrived in another queue of this group since, with the same id.
         let has_body = !self.in_transit.remove(&seq);
         let id = self.remove_without_body(seq, rows);
         if has_body {

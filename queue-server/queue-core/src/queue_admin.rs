@@ -99,7 +99,7 @@ impl QueueMachine {
             queue.definition.attributes = attributes;
             queue.apply_group_batches();
             queue.definition.modified = context.now;
-            // Clear the blocked state: the next dead letter tests the new queue.
+            // Clear the blocked state: the new dead-letter queue may accept messages.
             if sets_policy {
                 queue.counters.dead_letter_blocked = None;
                 queue.counters.age_retry_at = TimestampMs(0);

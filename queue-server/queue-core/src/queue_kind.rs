@@ -25,8 +25,9 @@ pub(crate) enum QueueKind {
 }
 
 impl Queue {
-    /// When the next message can be forwarded. This is when the oldest message was enqueued, so the
-    /// longest waiting messages of the state machine are forwarded first.
+    /// When the next message can be forwarded. After a failure, this is the time of the retry.
+    /// Otherwise it is the enqueue time of the oldest message, which is in the past: forwarding is
+    /// due at once, and ticks serve the queue that has waited longest first.
     pub(crate) fn next_forward(&self) -> Option<TimestampMs> {
         let failing = self.counters.failing;
         let can_forward =
@@ -44,8 +45,9 @@ impl Queue {
         }
     }
 
-    /// Why a message with these attempts is a dead letter. `count` is what the policy counts;
-    /// failed pushes are counted separately.
+    /// Why a message with these attempts is a dead letter. Normally this is `count`, the criterion
+    /// of the dead-letter policy. A push that has used up its attempts is `Failed`, whatever the
+    /// policy counts.
     pub(crate) fn dead_letter_reason(
         &self,
         attempts: &DeliveryAttempts,

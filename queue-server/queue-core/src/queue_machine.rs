@@ -26,7 +26,7 @@ pub struct QueueMachine {
     /// Live queues by name.
     pub(crate) names: BTreeMap<String, QueueId>,
     pub(crate) last_queue: QueueId,
-    /// Sum over all queues.
+    /// Unsettled messages of all queues, see `Queue::unsettled`.
     pub(crate) unsettled: u64,
     pub(crate) topics: Topics,
     /// The last redrive of each queue.

@@ -1,6 +1,6 @@
 //! A set of numbers, stored as ranges: ten million consecutive positions need one entry.
 //!
-//! Invariant: adjacent ranges are merged, so equal sets have equal maps.
+//! Invariant: adjacent ranges are merged, so sets with the same numbers compare equal.
 
 use std::collections::BTreeMap;
 

@@ -206,7 +206,7 @@ impl QueueMachine {
         })
     }
 
-    /// Whether a receive would return something. If not, it is not worth a log entry.
+    /// Whether a receive would return something. If not, the caller need not propose the receive.
     #[must_use]
     pub fn has_ready(&self, queue: QueueId) -> bool {
         self.live(queue).is_some_and(|queue| queue.lanes.has_ready())
@@ -307,9 +307,9 @@ impl QueueMachine {
             .collect())
     }
 
-    /// When the oldest visible or leased message was enqueued (CMQ: minMsgTime). Looks at every
-    /// lease, and reads a row for each lane with leases, at most 1,000, and for the lanes that may
-    /// contain the oldest visible message.
+    /// When the oldest visible or leased message was enqueued (CMQ: minMsgTime). This scans every
+    /// lease in memory. It reads one row for each lane with leases (at most 1,000), and one for
+    /// each lane that may contain the oldest visible message.
     ///
     /// Errors: as [`Self::message`].
     pub fn oldest_unconsumed(
@@ -371,7 +371,7 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// Looks at every lease.
+    /// Counts the dead letters that wait for the dead-letter queue, by scanning every lease.
     pub(crate) fn blocked_dead_letters(&self) -> BlockedDeadLetters {
         let is_waiting =
             |lease: &&Lease| lease.is_parked && self.has_exhausted_attempts(&lease.attempts);

@@ -114,10 +114,12 @@ impl Queue {
         Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS).map(|()| lease_ms)
     }
 
-    /// The lane to serve, whether it is the only one that can be served, and the position to start
-    /// from. Normally it is the lane that is next in turn. At the limit of unsettled messages, it
-    /// is the first lane in service order with a redelivery, which already counts as unsettled.
-    /// `None`: no lane can be served.
+    /// Returns the lane to serve, whether it is the only one that can be served, and the position
+    /// to start from. `None`: no lane can be served.
+    ///
+    /// Normally this is the lane that is next in turn. But if the limit on unsettled messages is
+    /// reached (`room` is 0), only messages that were received before can be delivered, because
+    /// they count as unsettled already. Then the first lane with such a message is preferred.
     fn next_lane(&self, room: u64, max_lanes: usize) -> Option<(u32, bool, u64)> {
         let (next, is_only) = self.lanes.next()?;
         if room > 0 {
@@ -127,20 +129,21 @@ impl Queue {
             return Some((next, is_only, seq));
         }
         let lane = self.next_redelivery_lane(max_lanes);
-        let attempted = lane.and_then(|lane| Some((lane, false, self.first_redelivery(lane)?)));
-        Some(attempted.unwrap_or((next, is_only, 0)))
+        let redelivery = lane.and_then(|lane| Some((lane, false, self.first_redelivery(lane)?)));
+        Some(redelivery.unwrap_or((next, is_only, 0)))
     }
 
     /// The first message of a lane that was received before. It already counts as unsettled, so it
-    /// needs no room. In a message group it must be the next one.
+    /// can be delivered even at the limit on unsettled messages. In a message group it qualifies
+    /// only if no visible message precedes it.
     ///
-    /// It may come after new messages that a rewind or a migration has put before it. These cannot
-    /// be received until acks free capacity.
+    /// A rewind or a migration can put messages without delivery attempts before it. Those cannot
+    /// be received until acks bring the queue below the limit.
     fn first_redelivery(&self, lane: u32) -> Option<u64> {
         let (from, to) = self.visible_span(lane, 0);
         let next = self.index.first_ready((from, to))?;
-        let attempted = self.attempts.range(next..to).next().map(|(seq, _)| *seq)?;
-        (attempted == next || !self.is_message_group(lane)).then_some(attempted)
+        let redelivery = self.attempts.range(next..to).next().map(|(seq, _)| *seq)?;
+        (redelivery == next || !self.is_message_group(lane)).then_some(redelivery)
     }
 
     /// The first lane in service order with a message that was received before, searching at most
@@ -158,17 +161,18 @@ impl Queue {
             let Some((seq, _)) = self.attempts.range(from..).next() else {
                 return first.map(|(.., lane)| lane);
             };
-            let attempted = lane_of(*seq);
-            from = lane_end(attempted);
-            let key = self.lanes.service_key(attempted);
-            let key = key.filter(|_| self.first_redelivery(attempted).is_some());
+            let redelivery = lane_of(*seq);
+            from = lane_end(redelivery);
+            let key = self.lanes.service_key(redelivery);
+            let key = key.filter(|_| self.first_redelivery(redelivery).is_some());
             first = first.into_iter().chain(key).min();
         }
         None
     }
 
-    /// Takes the next messages of a lane out of the ready set: one, or as many as wanted if no
-    /// other lane can be served. A message group delivers one, or a batch.
+    /// Takes the next messages of a lane out of the ready set. Lanes take turns, so this is one
+    /// message, or up to `wanted` if no other lane can be served. A message group delivers one
+    /// message, or several if the queue has group batches.
     ///
     /// Refuses: `TooManyLeased`, `NumbersExhausted`.
     fn take_positions(

@@ -55,9 +55,10 @@ pub struct RedriveFilter {
     pub reason: Option<DeadLetterCount>,
     /// It came from the queue with this name.
     pub origin: Option<String>,
-    /// Minimum number of failures in the queue it came from, or else in this queue.
+    /// Minimum number of failures in the queue it came from. For a message that was sent directly
+    /// to this queue, its failures here count.
     pub min_failed: u32,
-    /// Minimum number of receives in the queue it came from, or else in this queue.
+    /// Minimum number of receives, counted in the same queue as `min_failed`.
     pub min_received: u32,
 }
 

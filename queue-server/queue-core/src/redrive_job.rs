@@ -2,8 +2,9 @@
 //!
 //! The leader scans from the cursor and puts the matching messages into the tick. `apply` checks
 //! each message again, moves it, and advances the cursor. With an explicit target, the job waits at
-//! the current message while that target is missing or full. Without one, each message returns to
-//! its origin: blocked messages are skipped, and the job scans the queue again afterwards.
+//! the current message while that target is missing or full. Without an explicit target, each
+//! message returns to its origin: blocked messages are skipped, and the job scans the queue again
+//! afterwards.
 
 use machine::{Context, Layout, Rows, StoreFailure, TimestampMs};
 
@@ -221,7 +222,8 @@ impl QueueMachine {
             }
             job.cursor = seq.saturating_add(1);
         }
-        // Messages that were moved are not visible any more.
+        // `before` was counted before any message moved. Subtract the part of the range that this
+        // step did not reach.
         let not_scanned = self.count_visible(id, end, batch.to);
         job.scanned = job.scanned.saturating_add(before.saturating_sub(not_scanned));
         self.end_redrive_step(context.now, (id, job), (end, count), rows);

@@ -44,7 +44,7 @@ pub(crate) enum TransferCause {
 pub(crate) struct TransferSource {
     pub(crate) group: GroupId,
     pub(crate) queue: QueueId,
-    /// Its lease there.
+    /// The lease that holds the message in the source queue.
     pub(crate) delivery: DeliveryNumber,
     pub(crate) cause: TransferCause,
 }
@@ -89,8 +89,8 @@ impl QueueMachine {
         rows.post(to, OutboxRecord::Rejected { source, reason, body }.to_bytes());
     }
 
-    /// Removes a message that another replication group has accepted. One that is not in transit
-    /// any more has expired, or its queue was deleted.
+    /// Removes a message that another replication group has accepted. Does nothing if the message
+    /// is no longer in transit, because it has expired or its queue was deleted.
     pub(crate) fn finish_transfer(
         &mut self,
         context: &Context,

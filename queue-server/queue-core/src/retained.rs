@@ -28,8 +28,8 @@ use crate::range_set::RangeSet;
 pub(crate) struct RetainedLane {
     /// No message below this position can be restored.
     floor: u64,
-    /// A message that is at least as old as every one that can be restored. Its time is 0 until the
-    /// next tick reads it.
+    /// A lower bound for the position and the enqueue time of the messages that can be restored.
+    /// The time is 0 until the next tick has read it from the row of the message.
     oldest: OldestMessage,
     /// Messages that can be restored.
     #[layout(skip)]
@@ -107,8 +107,9 @@ impl RetainedMessages {
         listed
     }
 
-    /// Adds an acked message. `floor` is that of its lane. Returns false, and adds nothing, if the
-    /// message is below that floor or the floor of the retained messages.
+    /// Adds an acked message. A lane has two floors: `floor` for all its messages (see `lanes`),
+    /// and one for its retained messages. Returns false, and adds nothing, if the message is below
+    /// either.
     pub(crate) fn add(&mut self, seq: u64, floor: u64) -> bool {
         let lane = lane_of(seq);
         if seq < floor.max(self.floor(lane)) {
@@ -173,7 +174,8 @@ impl RetainedMessages {
     pub(crate) fn drop_all(&mut self) {
         let lanes: Vec<u32> = self.lanes().collect();
         for lane in lanes {
-            // Not up to the end of the lane: messages that are acked later may be retained again.
+            // Raise the floor only above the last retained message, not to the end of the lane, so
+            // that later messages can still be retained when they are acked.
             let last = self.set.last_below(lane_end(lane));
             self.raise_floor(lane, last.unwrap_or_default().saturating_add(1));
         }

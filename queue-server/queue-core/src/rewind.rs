@@ -5,8 +5,9 @@
 //!             └──too old, or the rewind is disabled──> erased
 //! ```
 //!
-//! Messages of a lane are enqueued in the order of their positions. So the API server looks up the
-//! position for a time, and puts it into the command.
+//! A client rewinds to a time, but the command contains positions: the API server first looks up,
+//! in each lane, the first position that was enqueued at that time or later. A binary search finds
+//! it, because enqueue times never decrease within a lane.
 
 use bytes::Bytes;
 use machine::{Layout, RowSource, Rows, StoreFailure, TimestampMs};
@@ -62,8 +63,9 @@ impl Queue {
         messages
     }
 
-    /// Drops the retained message at `seq` and all before it in its lane. If the message is not old
-    /// enough and is the first of its lane, only the lane's next due time is updated.
+    /// Drops the retained message at `seq` and all before it in its lane. If the message has not
+    /// expired yet, nothing is dropped. If it is then the first retained message of its lane, its
+    /// enqueue time is stored, which determines when a tick visits the lane next.
     pub(crate) fn expire_retained(
         &mut self,
         seq: u64,
@@ -87,12 +89,13 @@ impl Queue {
 }
 
 impl QueueMachine {
-    /// The positions for a rewind of `queue` to the time `to`: in each lane with messages that
-    /// would be restored, the first message, retained or not, that was enqueued at `to` or later.
+    /// The positions for a command that rewinds `queue` to the time `to`, one for each lane that
+    /// has messages to restore. Each is the position of the first message in the lane that was
+    /// enqueued at `to` or later, whether that message is retained or not.
     ///
-    /// At most [`MAX_REWIND_POSITIONS`] are returned. For the remaining lanes call it again with
-    /// `after`, the last position; messages that were restored may be consumed by then, so the same
-    /// lanes must not be rewound twice.
+    /// At most [`MAX_REWIND_POSITIONS`] are returned. For the remaining lanes, call this again with
+    /// the last returned position as `after`. Do not start from the first lane again: consumers may
+    /// have acked the restored messages by then, and these would be restored a second time.
     ///
     /// Reads a few dozen rows for each lane. Errors: the store failed, or a row is damaged.
     pub fn rewind_positions(
@@ -123,7 +126,8 @@ fn first_since(
     lane: u32,
     to: TimestampMs,
 ) -> Result<Option<u64>, StoreFailure> {
-    // Binary search: every message below `low` is earlier than `to`, and none from `high` on.
+    // Binary search. Messages below `low` were enqueued before `to`. Messages from `high` on were
+    // enqueued at `to` or later.
     let (mut low, mut found) = (queue.retained.floor(lane), None);
     let mut high = queue.lanes.get(lane).map_or(low, |lane| lane.marks.next);
     while low < high {

@@ -34,9 +34,10 @@ pub(crate) struct QueueDefinition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub(crate) struct DedupSummary {
     pub(crate) count: u64,
-    /// When the next window may end. It is late only if the window was shortened.
+    /// When a tick has to look for expired keys next. If `dedup_window_s` was reduced, a key may
+    /// expire before this time.
     pub(crate) next_expiry: TimestampMs,
-    /// The number of the next window.
+    /// The number for the next key that is remembered. See `dedup` for windows and their numbers.
     pub(crate) next_number: u64,
     /// Deduplication ids with a lower number were purged.
     pub(crate) purged_below: u64,
@@ -57,7 +58,8 @@ pub(crate) struct CountersRow {
 pub(crate) struct QueueCounters {
     pub(crate) next_message: u64,
     pub(crate) next_delivery: u64,
-    /// When to retry moving messages past the age limit to a blocked dead-letter queue.
+    /// When to try again to move messages that are dead letters because of their age, after an
+    /// attempt was blocked.
     pub(crate) age_retry_at: TimestampMs,
     /// Number of purges that dropped delayed messages.
     pub(crate) delay_epoch: u32,

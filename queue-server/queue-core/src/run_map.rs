@@ -3,7 +3,8 @@
 //! Consecutively sent messages have consecutive ids, so most queues need one entry. An ack deletes
 //! the body by the message id, which the map gives without reading a row.
 //!
-//! Invariant: a run never continues the one before it, so equal maps have equal trees.
+//! Invariant: runs that continue each other are merged, so maps with the same contents compare
+//! equal.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,8 @@ impl RunMap {
         self.runs.len()
     }
 
-    /// Adds a run at unused positions. No later run may continue it.
+    /// Adds a run at unused positions. It is merged with the preceding run only, so the caller must
+    /// ensure that no existing run continues it.
     pub(crate) fn push(&mut self, seq: u64, run: MessageRun) {
         if let Some((first, last)) = self.runs.range_mut(..=seq).next_back() {
             let end = first.saturating_add(last.count);

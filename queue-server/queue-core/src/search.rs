@@ -103,7 +103,8 @@ impl SearchCandidates {
             }
             last = Some(cursor);
             let Some(view) = view else { continue };
-            // The caller reads the bodies of the results, too.
+            // Count the body even if the filter does not read it, because the caller reads the body
+            // of each result.
             let body_bytes = usize::try_from(view.message.body_bytes).unwrap_or(usize::MAX);
             bytes = bytes.saturating_add(body_bytes);
             if let Some(wanted) = &filter.body_contains {

@@ -23,9 +23,9 @@ use crate::reply::Reply;
 /// The remaining capacity of the state machine, over all queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendCapacity {
-    /// Messages that become unsettled.
+    /// How many more messages may become unsettled.
     pub(crate) unsettled: u64,
-    /// Lanes that are created.
+    /// How many more lanes may be created.
     pub(crate) lanes: u64,
 }
 
@@ -44,14 +44,15 @@ impl Queue {
             let is_same = matches!(&reply, Reply::Sent { ids, .. } if ids.len() == messages.len());
             return Refusal::IdempotencyKeyReused.unless(is_same).map(|()| reply);
         }
-        let found = self.find_duplicates(context.now, &messages, rows);
-        let is_new = |index: &usize| found.get(*index).is_none_or(|it| *it == Duplicate::No);
+        let duplicate_checks = self.find_duplicates(context.now, &messages, rows);
+        let is_new =
+            |index: &usize| duplicate_checks.get(*index).is_none_or(|it| *it == Duplicate::No);
         let new = messages.iter().enumerate().filter(|(index, _)| is_new(index));
         let new: Vec<&NewMessage> = new.map(|(_, message)| message).collect();
         self.check_send(context, &messages, &new)?;
         self.check_lanes_and_dedup(key.as_ref(), &messages, &new, capacity.lanes)?;
         self.check_half_messages(&new, capacity.unsettled)?;
-        let reply = self.store_all(context, messages, &found, rows)?;
+        let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
         if let Some(key) = key {
             let result = FirstResult::Send(reply.clone());
             self.remember(DedupEntry { key, result }, context.now, rows);
@@ -64,14 +65,14 @@ impl Queue {
         &mut self,
         context: &Context,
         messages: Vec<NewMessage>,
-        found: &[Duplicate],
+        duplicate_checks: &[Duplicate],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let count = messages.len();
         let mut ids: Vec<MessageId> = Vec::with_capacity(count);
         let (mut first_seq, mut duplicates, mut sequences) = (0, Vec::new(), Vec::new());
         for (index, message) in messages.into_iter().enumerate() {
-            let duplicate = found.get(index).copied().unwrap_or(Duplicate::No);
+            let duplicate = duplicate_checks.get(index).copied().unwrap_or(Duplicate::No);
             let (id, sequence) = match duplicate {
                 Duplicate::No => self.store(context, message, &mut first_seq, rows)?,
                 Duplicate::OfMessage(id, sequence) => (id, sequence),
@@ -113,7 +114,8 @@ impl Queue {
         totals.sent = totals.sent.saturating_add(1);
         totals.sent_bytes = totals.sent_bytes.saturating_add(body_bytes.into());
         let has_group = !message.group.is_empty();
-        // Unlike the id, the total continues to grow after a migration.
+        // The FIFO sequence number comes from the total of sent messages, which a migration carries
+        // over. The counter for message ids starts again in the new group.
         let sequence = if has_group { totals.sent } else { 0 };
         if let Some(key) = self.dedup_key(&message) {
             let result = FirstResult::Message { id, sequence };

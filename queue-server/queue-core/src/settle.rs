@@ -2,8 +2,8 @@
 //! client.
 //!
 //! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
-//! regardless of ticks. After that, only a settlement, which contains the id of the message, can
-//! still ack it.
+//! regardless of ticks. After the deadline, only `SettleAction::AckLate` can still ack the message,
+//! because it can find the message by its id.
 
 use machine::{Context, Rows};
 
@@ -154,8 +154,9 @@ impl Queue {
         self.requeue(context, (receipt, lease), 0, rows);
     }
 
-    /// Makes a leased message visible after `delay_ms`. A dead letter is parked and due at once:
-    /// the next tick reads its row and moves it.
+    /// Makes a leased message visible after `delay_ms`. A message that has used up its attempts is
+    /// a dead letter. Moving it needs its row, which this command has not prefetched, so its lease
+    /// is parked with the deadline now, and the next tick moves it.
     fn requeue(
         &mut self,
         context: &Context,
@@ -255,7 +256,8 @@ impl Queue {
                 NewEvent::new(context.now, self.index.id(lease.seq), EventKind::Released, 0);
             self.record(event, rows);
             self.end_lease(receipt);
-            // It was visible with these attempts before, so it is not a dead letter.
+            // No dead-letter check is needed: the message returns to the attempts that it had while
+            // it was visible.
             let attempts = lease.attempts.undo_receive();
             self.make_visible((lease.seq, attempts), None, context.now, rows);
             Ok(())

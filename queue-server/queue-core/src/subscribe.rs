@@ -73,7 +73,8 @@ impl QueueMachine {
         let found = self.find_subscription(topic_name, name);
         let (sets_endpoint, sets_dead_letter) =
             (changes.endpoint.is_some(), changes.dead_letter.is_some());
-        // Checked before `found`, since these refusals have precedence.
+        // These refusals take precedence over a missing topic or subscription, so the error in
+        // `found` is returned only afterwards.
         let dead_letter =
             changes.dead_letter.clone().flatten().map(|it| it.relative_to(context.group));
         self.check_dead_letter_address(dead_letter.as_ref())?;
@@ -96,7 +97,7 @@ impl QueueMachine {
             rows.put(keys::subscription(queue), subscription.to_bytes());
         }
         self.change(queue, |queue| {
-            // Clear the blocked state: the next message tests the new queue or endpoint.
+            // Clear the blocked state: the new dead-letter queue or endpoint may accept messages.
             let counters = &mut queue.counters;
             counters.dead_letter_blocked =
                 counters.dead_letter_blocked.filter(|_| !sets_dead_letter);

@@ -154,9 +154,9 @@ impl SubscriptionAttributes {
     /// The attributes of the subscription's queue.
     ///
     /// A pushed message becomes a dead letter after too many attempts, or when the topic's
-    /// retention ends: a subscriber that does not respond makes each attempt so slow that the
-    /// retention ends before the last one. A dead letter that cannot move is kept for another
-    /// retention period.
+    /// retention ends. The second rule is for subscribers that do not respond: each attempt then
+    /// takes so long that the message would expire before the last one. The queue gets twice the
+    /// topic's retention, so that such a dead letter has time to move.
     pub(crate) fn queue_attributes(&self, topic: &TopicAttributes) -> Attributes {
         let is_pushed = matches!(self.endpoint, SubscriptionEndpoint::Http { .. });
         let (count, limit, retention_s) = if is_pushed && self.dead_letter.is_some() {

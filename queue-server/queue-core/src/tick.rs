@@ -204,8 +204,9 @@ impl Queue {
         WorkOutcome::Readied(self.id)
     }
 
-    /// Expires the visible message at `seq` and all before it in its lane. If the message is not
-    /// old enough and is the first of its lane, only the lane's next due time is updated.
+    /// Expires the visible message at `seq` and all before it in its lane. If the message has not
+    /// expired yet, nothing is dropped. If it is then the first visible message of its lane, its
+    /// enqueue time is stored, which determines when a tick visits the lane next.
     fn expire(
         &mut self,
         seq: u64,

@@ -4,7 +4,8 @@
 //!  publish ──> topic ──> matching subscriptions ──> a copy in each queue ──> forward, or push
 //! ```
 //!
-//! A topic stores no message. The queue of a subscription is like any other, but has no name.
+//! A topic stores no message. The queue of a subscription is like any other, but clients cannot
+//! address it by name.
 
 use std::collections::BTreeMap;
 

@@ -10,8 +10,8 @@ macro_rules! totals {
         /// Invariant: `sent + arrived + rewound` = visible + leased + delayed + half + `acked` +
         /// `expired` + `purged` + `dead_lettered` + `half_rolled_back` + `half_expired` +
         /// `forwarded` + `given_up` + `redriven`. For a queue that is being migrated here, messages
-        /// that have not arrived yet are missing on the right. Retained messages are not migrated,
-        /// and count as acked.
+        /// that have not arrived yet are missing from the right side of the equation. Retained
+        /// messages are not migrated, and count as acked.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
         pub struct QueueTotals {
             $($(#[$doc])* pub $name: u64,)*

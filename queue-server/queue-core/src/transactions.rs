@@ -1,8 +1,8 @@
 //! Transactional messages: a half message is stored until its producer commits it or rolls it back.
 //! An undecided one is checked with the producer.
 //!
-//! A half message has no position in the queue until it is committed. Its expiry depends on the
-//! timestamp of the log entry, regardless of ticks.
+//! A half message has no position in the queue until it is committed. It counts as expired as soon
+//! as the timestamp of a log entry reaches its deadline, even if no tick has rolled it back yet.
 
 use machine::{Context, Layout, Rows, TimestampMs};
 
@@ -92,7 +92,8 @@ impl Queue {
         }
         let count = id.count_in(context.group, self.id);
         let was_sent = count.is_some_and(|count| (1..self.counters.next_message).contains(&count));
-        // A message of a migrated queue has an id from another replication group.
+        // `was_sent` is false for a migrated half message, because another replication group
+        // assigned its id. So look the message up, too.
         let half = self.half_messages.get(id).copied();
         Refusal::HalfUnknown.unless(was_sent || half.is_some())?;
         let half = half.ok_or(Refusal::HalfSettled)?;
@@ -101,7 +102,8 @@ impl Queue {
         let totals = &mut self.counters.totals;
         if is_commit {
             totals.half_committed = totals.half_committed.saturating_add(1);
-            // Before `remove_half`, which may remove the lane that was kept for the message.
+            // Append first: `remove_half` releases the message's reservation of its lane, which
+            // would remove the lane if it is empty.
             let seq = self.append(&MessageRow { enqueued: context.now, ..row }, rows);
             self.record(NewEvent::new(context.now, id, EventKind::Committed, seq), rows);
         } else {

@@ -156,7 +156,8 @@ impl QueueMachine {
         }
     }
 
-    /// Appends a message to a queue. `source`: the queue of this group that it left, or 0.
+    /// Appends a transferred message to `target`. `source` is the queue that it left, or 0 if it
+    /// came from another replication group.
     fn add_transferred(
         &mut self,
         now: TimestampMs,

@@ -39,7 +39,8 @@ pub(crate) fn find_due_work(
     let mut finder = WorkFinder { machine, rows, now, items: Vec::new(), bytes: 0 };
     finder.add_redrives()?;
     finder.add_migrations()?;
-    // Redrives and migrations have a limit of their own: they must not delay expired leases.
+    // The bodies of redrives and migrations do not count towards the byte limit of the remaining
+    // items, so that they cannot delay expired leases.
     finder.bytes = 0;
     for (_, queue) in due {
         finder.add_leases(queue)?;
@@ -76,8 +77,8 @@ pub(crate) enum BodyForTick<T> {
     Found(T),
     /// The tick has reached its byte limit. A later tick takes the message.
     TickFull,
-    /// The body is missing, which should not happen. The message is skipped, or every tick would
-    /// fail.
+    /// The body is missing, which should not happen. The message is skipped, because an error here
+    /// would stop all ticks.
     Missing,
 }
 
@@ -235,8 +236,9 @@ impl WorkFinder<'_> {
         Ok(())
     }
 
-    /// The last message of a lane that is older than `ms`, and the first that is not, which sets
-    /// the lane's next due time. `next` finds the first message from a position on.
+    /// Returns up to two items for a lane. One is for the last message that is older than `ms`, and
+    /// expires all messages up to it. The second is for the first younger message, and sets when a
+    /// tick visits the lane next. `next` finds the first message from a position on.
     fn expired_in_lane(
         &self,
         queue: &Queue,
@@ -267,8 +269,8 @@ impl WorkFinder<'_> {
         self.items.extend(items.take(room));
     }
 
-    /// Adds the first visible messages of each lane if they are too old, and the first that is not,
-    /// which sets the lane's next due time.
+    /// Adds the visible messages that are dead letters because of their age. For each lane it also
+    /// adds the first younger message, which sets when a tick visits the lane next.
     fn add_dead_letters_by_age(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let Some(age_ms) = queue.definition.attributes.dead_letter_age_ms() else { return Ok(()) };
         if queue.next_dead_letter_by_age().is_none_or(|due| due > self.now) {

@@ -14,7 +14,7 @@ use crate::golden::{check, hex};
 use crate::test_group::TestGroup;
 use crate::topics::{create_topic, publish, pushed, subscribe, to_queue, with_tags};
 
-fn far() -> QueueAddress {
+fn remote_address() -> QueueAddress {
     QueueAddress { group: Some(GroupId(3)), queue: "q".to_owned() }
 }
 
@@ -24,12 +24,12 @@ fn subscription() -> SubscriptionAttributes {
         strategy: RetryStrategy::ExponentialDecay,
         format: NotifyFormat::Simplified,
         filters: vec!["a".to_owned()],
-        dead_letter: Some(far()),
+        dead_letter: Some(remote_address()),
         secret: Secret::new("w".to_owned()),
     }
 }
 
-fn order() -> RedriveOptions {
+fn redrive_options() -> RedriveOptions {
     let filter = RedriveFilter {
         header: Some(Header { name: "k".to_owned(), value: "v".to_owned() }),
         sent_before: Some(TimestampMs(9)),
@@ -40,7 +40,7 @@ fn order() -> RedriveOptions {
         min_received: 3,
     };
     RedriveOptions {
-        to: Some(far()),
+        to: Some(remote_address()),
         filter,
         max_messages: Some(7),
         rate: Some(5),
@@ -58,7 +58,7 @@ fn format_of_topic_commands_is_stable() {
     let changes =
         TopicChanges { retention_s: Some(60), trace: Some(false), ..TopicChanges::default() };
     let set = SubscriptionChanges {
-        endpoint: Some(SubscriptionEndpoint::Queue(far())),
+        endpoint: Some(SubscriptionEndpoint::Queue(remote_address())),
         strategy: Some(RetryStrategy::Backoff),
         format: Some(NotifyFormat::Json),
         filters: Some(vec![]),
@@ -90,7 +90,7 @@ fn format_of_topic_commands_is_stable() {
             "1a00000001 00000001 000000026869 00000001 00000001 000000016b 0000000176 000000010000000161 0000000172",
         ),
         (
-            TopicCommand::Redrive { queue: QueueId(2), options: order() },
+            TopicCommand::Redrive { queue: QueueId(2), options: redrive_options() },
             "1b00000002 010100000003 0000000171 01000000016b 0000000176 010000000000000009 00 0101 01000000016f 00000002 00000003 010000000000000007 0100000005 01 0000000169 01",
         ),
         (TopicCommand::StopRedrive { queue: QueueId(2), id: "i".to_owned() }, "1c00000002 0000000169"),
@@ -145,8 +145,8 @@ fn every_kind_of_row() -> TestGroup {
     test.run(&Command::DeleteQueue { name: "q".to_owned() });
     test.tick();
     let to = Some(QueueAddress { group: Some(GroupId(3)), queue: "q".to_owned() });
-    let order = RedriveOptions { to, ..order() };
-    test.topic(TopicCommand::Redrive { queue: copies, options: order });
+    let options = RedriveOptions { to, ..redrive_options() };
+    test.topic(TopicCommand::Redrive { queue: copies, options });
     assert_eq!(test.machine().status(queue), None);
     test
 }

@@ -70,19 +70,19 @@ fn shorter_default_delay_keeps_the_order_of_a_message_group() {
 
 #[test]
 fn partly_returned_batch_keeps_its_order_through_a_migration() {
-    let (mut near, queue) = queue_of(&["a1", "a2", "a3", "a4", "a5"]);
-    let first = near.receive(queue, 4, 1_000);
+    let (mut source, queue) = queue_of(&["a1", "a2", "a3", "a4", "a5"]);
+    let first = source.receive(queue, 4, 1_000);
     // The lease of a1 becomes the newest, and a3 is visible between leased messages.
-    near.release(queue, first[0].receipt, 0, false);
-    near.release(queue, first[2].receipt, 0, false);
-    assert_eq!(near.take(queue, 9, 1_000), ["a1"]);
-    let mut there = TestGroup::of(FAR);
-    start(&mut near, FAR);
-    settle(&mut near, &mut there);
-    let queue = there.machine().queue_id("orders").expect("it has migrated");
-    assert_eq!(send(&mut there, queue, &["a6"]), [6], "FIFO sequence numbers continue");
-    assert_eq!(there.counts(queue), (3, 3, 0));
-    there.pass(1_000);
-    there.tick();
-    assert_eq!(there.take(queue, 9, 1_000), ["a1", "a2", "a3", "a4", "a5", "a6"]);
+    source.release(queue, first[0].receipt, 0, false);
+    source.release(queue, first[2].receipt, 0, false);
+    assert_eq!(source.take(queue, 9, 1_000), ["a1"]);
+    let mut target = TestGroup::of(FAR);
+    start(&mut source, FAR);
+    settle(&mut source, &mut target);
+    let queue = target.machine().queue_id("orders").expect("it has migrated");
+    assert_eq!(send(&mut target, queue, &["a6"]), [6], "FIFO sequence numbers continue");
+    assert_eq!(target.counts(queue), (3, 3, 0));
+    target.pass(1_000);
+    target.tick();
+    assert_eq!(target.take(queue, 9, 1_000), ["a1", "a2", "a3", "a4", "a5", "a6"]);
 }

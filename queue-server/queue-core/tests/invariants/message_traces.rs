@@ -95,13 +95,13 @@ fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
     let ids = test.send(queue, &[("acked", 0), ("leased", 0), ("old", 0), ("late", 70_000)]);
     let deliveries = test.receive(queue, 2, 100_000);
     test.ack(queue, &[deliveries[0].receipt]);
-    let places =
+    let positions =
         test.machine().rewind_positions(&test.store, queue, START, None).expect("rows can be read");
-    test.run(&Command::Rewind { queue, to: START, positions: places });
+    test.run(&Command::Rewind { queue, to: START, positions });
     let before = rows_of_events(&test);
     test.pass(60_000);
     test.tick();
-    assert_eq!(rows_of_events(&test), before + 2, "one step, however many messages");
+    assert_eq!(rows_of_events(&test), before + 2, "one event (two rows) for all expired messages");
     test.run(&Command::Purge { queue });
     test.pass(40_000);
     test.tick();
@@ -195,7 +195,7 @@ fn events_expire_and_are_deleted_with_their_queue() {
     assert_eq!(
         test.machine().next_due(),
         Some(START.plus(60_000 + EVENT_RETENTION_MS)),
-        "the age of the first event is known"
+        "the oldest remaining event expires next"
     );
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.tick();
@@ -209,8 +209,8 @@ fn excess_events_are_erased_in_steps() {
     for _ in 0..2 * MAX_ERASED_EVENTS / 128 {
         test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); 128] });
     }
-    // As if the queue had kept only the last event: version u8, next, floor, erased, then the
-    // oldest.
+    // Raise the floor in the row of the event log, so that all events but the last are dropped. The
+    // row is: version u8, then next, floor, erased and oldest as u64.
     let key = [vec![0x23], queue.0.to_be_bytes().to_vec()].concat();
     let row = test.store.rows().find(|(it, _)| it[..] == key[..]).map(|(_, value)| value.to_vec());
     let mut row = row.expect("a traced queue has a row");
@@ -275,9 +275,9 @@ fn message_is_found_in_every_state() {
         (MessageId(0), None),
     ];
     for (id, expected) in table {
-        let explained = test.machine().find_message(&test.store, id).expect("rows can be read");
-        assert!(explained.is_complete);
-        let found = explained.found.map(|it| (it.queue, it.state, it.position, it.message.until));
+        let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
+        assert!(lookup.is_complete);
+        let found = lookup.found.map(|it| (it.queue, it.state, it.position, it.message.until));
         assert_eq!(found, expected, "{id:?}");
     }
 }
@@ -294,15 +294,15 @@ fn only_queues_that_had_the_message_are_involved() {
     test.tick();
     let gone = test.receive(dead, 2, 60_000)[1];
     test.ack(dead, &[gone.receipt]);
-    let strange = MessageId(ids[3].0 + 1);
+    let unknown = MessageId(ids[3].0 + 1);
     // Message, and whether the dead-letter queue is involved.
     for (id, is_dead) in
-        [(ids[0], true), (ids[1], true), (ids[2], false), (ids[3], false), (strange, false)]
+        [(ids[0], true), (ids[1], true), (ids[2], false), (ids[3], false), (unknown, false)]
     {
-        let explained = test.machine().find_message(&test.store, id).expect("rows can be read");
+        let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
         let events =
             test.machine().message_trace(&test.store, id).expect("rows can be read").events;
-        let concerns = |queue| explained.involves((GROUP, queue), id, &events);
+        let concerns = |queue| lookup.involves((GROUP, queue), id, &events);
         assert_eq!(
             (concerns(queue), concerns(dead), concerns(other)),
             (true, is_dead, false),
@@ -347,37 +347,37 @@ fn search_applies_the_whole_filter() {
     });
     test.pass(1_000);
     let ids = test.send(queue, &[("red rose", 0), ("late apple", 9_000), ("later apple", 10_000)]);
-    let attempts_row = test.receive(queue, 1, 1_000)[0];
-    test.release(queue, attempts_row.receipt, 0, true);
-    let some = SearchFilter::default;
+    let delivery = test.receive(queue, 1, 1_000)[0];
+    test.release(queue, delivery.receipt, 0, true);
+    let any = SearchFilter::default;
     let table: [(PeekState, SearchFilter, &[&str]); 9] = [
-        (PeekState::Visible, some(), &["red apple", "green apple", "red rose"]),
-        (PeekState::Visible, SearchFilter { id: Some(ids[0]), ..some() }, &["red rose"]),
+        (PeekState::Visible, any(), &["red apple", "green apple", "red rose"]),
+        (PeekState::Visible, SearchFilter { id: Some(ids[0]), ..any() }, &["red rose"]),
         (
             PeekState::Visible,
-            SearchFilter { header: Some(Header { name: "k".into(), value: "2".into() }), ..some() },
+            SearchFilter { header: Some(Header { name: "k".into(), value: "2".into() }), ..any() },
             &["green apple"],
         ),
         (
             PeekState::Visible,
-            SearchFilter { sent_from: Some(START.plus(1)), ..some() },
+            SearchFilter { sent_from: Some(START.plus(1)), ..any() },
             &["red rose"],
         ),
         (
             PeekState::Visible,
-            SearchFilter { sent_before: Some(START.plus(1_000)), ..some() },
+            SearchFilter { sent_before: Some(START.plus(1_000)), ..any() },
             &["red apple", "green apple"],
         ),
-        (PeekState::Visible, SearchFilter { min_failed: 1, ..some() }, &["red apple"]),
+        (PeekState::Visible, SearchFilter { min_failed: 1, ..any() }, &["red apple"]),
         (
             PeekState::Visible,
-            SearchFilter { body_contains: Some(Bytes::from_static(b"red")), ..some() },
+            SearchFilter { body_contains: Some(Bytes::from_static(b"red")), ..any() },
             &["red apple", "red rose"],
         ),
-        (PeekState::Visible, SearchFilter { origin: Some("orders".into()), ..some() }, &[]),
+        (PeekState::Visible, SearchFilter { origin: Some("orders".into()), ..any() }, &[]),
         (
             PeekState::Delayed,
-            SearchFilter { body_contains: Some(Bytes::from_static(b"apple")), ..some() },
+            SearchFilter { body_contains: Some(Bytes::from_static(b"apple")), ..any() },
             &["late apple", "later apple"],
         ),
     ];

@@ -94,7 +94,7 @@ impl History {
         self.model.queues[at].id
     }
 
-    /// The receipt of the delivery `pick` deliveries ago, from any queue.
+    /// A recent receipt of any queue. `pick` counts back from the latest delivery, which is 0.
     fn receipt(&self, pick: usize) -> DeliveryNumber {
         self.receipts.iter().rev().nth(pick).copied().unwrap_or_default().0
     }
@@ -228,7 +228,7 @@ impl History {
             Step::Redrive { to_orders, is_dry_run, rate } => {
                 let to = to_orders.then(|| address("orders"));
                 let (filter, max_messages) = (RedriveFilter::default(), None);
-                let order = RedriveOptions {
+                let options = RedriveOptions {
                     to,
                     filter,
                     max_messages,
@@ -236,7 +236,7 @@ impl History {
                     is_dry_run: *is_dry_run,
                     ..RedriveOptions::default()
                 };
-                self.command_redrive(|queue| TopicCommand::Redrive { queue, options: order });
+                self.command_redrive(|queue| TopicCommand::Redrive { queue, options });
             }
             Step::StopRedrive => {
                 self.command_redrive(|queue| TopicCommand::StopRedrive {
@@ -244,7 +244,7 @@ impl History {
                     id: String::new(),
                 });
             }
-            other => panic!("{other:?} has no arm"),
+            other => panic!("{other:?} is not handled"),
         }
     }
 
@@ -252,8 +252,9 @@ impl History {
         let Some((receipt, message)) = self.receipts.iter().rev().nth(pick).copied() else {
             return;
         };
-        let made_it = |queue: &Queue| u64::from(queue.id.0) == receipt.0 >> 44 && !queue.is_deleted;
-        let Some(at) = self.model.queues.iter().position(made_it) else { return };
+        let issued_receipt =
+            |queue: &Queue| u64::from(queue.id.0) == receipt.0 >> 44 && !queue.is_deleted;
+        let Some(at) = self.model.queues.iter().position(issued_receipt) else { return };
         let settlement = Settlement { receipt, message, action };
         let reply = self.run(Command::Settle { queue: self.id(at), settlements: vec![settlement] });
         let results = vec![self.model.settle(at, settlement, self.test.now).err()];
@@ -271,7 +272,7 @@ impl History {
         for pick in picks {
             for name in &NAMES[NAMED..] {
                 if *name != "news/red" || TAGS[*pick].contains(&"red") {
-                    let at = self.model.named(name).expect("there are no other steps");
+                    let at = self.model.named(name).expect("no step deletes a subscription");
                     self.model.copy(at, self.test.now);
                     expected += 1;
                 }
@@ -299,12 +300,12 @@ impl History {
         if self.model.named(NAMES[name]).is_some() {
             return;
         }
-        let has_letters = self.model.named("letters").is_some();
+        let has_dead_letter_queue = self.model.named("letters").is_some();
         let transaction = Some(TransactionPolicy { first_check_s: 2, max_checks: 2 });
         let attributes = match name {
-            0 if has_letters => policy("letters", DeadLetterCount::Failed, 2),
-            2 if has_letters => policy("letters", DeadLetterCount::Received, 2),
-            3 if has_letters => policy("letters", DeadLetterCount::Age, 300),
+            0 if has_dead_letter_queue => policy("letters", DeadLetterCount::Failed, 2),
+            2 if has_dead_letter_queue => policy("letters", DeadLetterCount::Received, 2),
+            3 if has_dead_letter_queue => policy("letters", DeadLetterCount::Age, 300),
             1 => Attributes { max_messages: 4, ..Attributes::default() },
             4 => Attributes { transaction, ..Attributes::default() },
             _ => Attributes::default(),
@@ -346,25 +347,24 @@ impl History {
     fn prepare_rewind(&mut self, name: usize, to: TimestampMs) {
         let Some(at) = self.model.named(NAMES[name]) else { return };
         let queue = self.id(at);
-        let places = self.test.machine().rewind_positions(&self.test.store, queue, to, None);
-        let places = places.expect("rows in memory can be read");
-        self.rewind =
-            Some((NAMES[name].to_owned(), Command::Rewind { queue, to, positions: places }));
+        let positions = self.test.machine().rewind_positions(&self.test.store, queue, to, None);
+        let positions = positions.expect("rows in memory can be read");
+        self.rewind = Some((NAMES[name].to_owned(), Command::Rewind { queue, to, positions }));
     }
 
     /// Rewinds, and looks the positions up again if they have changed.
     fn apply_prepared_rewind(&mut self) {
         let Some((name, command)) = self.rewind.take() else { return };
-        let Command::Rewind { queue, to, positions: ref places } = command else { return };
+        let Command::Rewind { queue, to, ref positions } = command else { return };
         let Some(at) = self.model.named(&name).filter(|at| self.id(*at) == queue) else { return };
         // Lanes without retained messages at the time of the lookup are not rewound.
         let lanes_of =
-            |places: &[u64]| places.iter().map(|seq| seq >> 40).collect::<BTreeSet<u64>>();
-        let (mut reply, lanes) = (self.run(command.clone()), lanes_of(places));
+            |positions: &[u64]| positions.iter().map(|seq| seq >> 40).collect::<BTreeSet<u64>>();
+        let (mut reply, lanes) = (self.run(command.clone()), lanes_of(positions));
         if reply == Reply::Refused(Refusal::RewindPositionChanged) {
-            let places = self.test.machine().rewind_positions(&self.test.store, queue, to, None);
-            let places = places.expect("rows in memory can be read");
-            reply = self.run(Command::Rewind { queue, to, positions: places });
+            let positions = self.test.machine().rewind_positions(&self.test.store, queue, to, None);
+            let positions = positions.expect("rows in memory can be read");
+            reply = self.run(Command::Rewind { queue, to, positions });
             assert_eq!(
                 reply,
                 self.model.rewind(at, to, &self.model.retained_lanes(at)),
@@ -428,8 +428,8 @@ impl History {
             };
             all += applied;
             if let DueWork::Redrive { batch, .. } = item {
-                let places: Vec<u64> = batch.candidates.iter().map(|it| it.seq).collect();
-                self.apply_redrive(before, &places);
+                let positions: Vec<u64> = batch.candidates.iter().map(|it| it.seq).collect();
+                self.apply_redrive(before, &positions);
             } else {
                 self.model.move_due(item, self.test.now);
             }
@@ -442,28 +442,28 @@ impl History {
         self.test.machine().redrive_status(self.id(at)).cloned()
     }
 
-    /// The model moves as many messages as the state machine did. If the state machine was blocked,
-    /// the model must be, too.
-    fn apply_redrive(&mut self, before: Option<RedriveJob>, places: &[u64]) {
+    /// The model moves as many messages as the state machine did. If the target queue blocked the
+    /// redrive in the state machine, it must block it in the model, too.
+    fn apply_redrive(&mut self, before: Option<RedriveJob>, positions: &[u64]) {
         let (Some(before), Some(job)) = (before, self.redrive_status()) else { return };
         if before == job {
             return;
         }
-        let most = job.moved - before.moved;
+        let moved_count = job.moved - before.moved;
         let to = job.options.to.as_ref().map(|address| address.queue.as_str());
         if job.options.is_dry_run {
-            return assert_eq!(most, 0, "a dry run moves nothing");
+            return assert_eq!(moved_count, 0, "a dry run moves nothing");
         }
         let dead_letter_queue = self.model.named(NAMES[DEAD_LETTERS]).expect("the queue exists");
-        let what = (self.test.now, job.started, places);
+        let selection = (self.test.now, job.started, positions);
         assert_eq!(
-            self.model.redrive(dead_letter_queue, what, to, most),
-            (most, false),
+            self.model.redrive(dead_letter_queue, selection, to, moved_count),
+            (moved_count, false),
             "the model moves as many"
         );
         let left = if job.blocked.is_some() { (0, true) } else { (0, false) };
         assert_eq!(
-            self.model.redrive(dead_letter_queue, what, to, 1),
+            self.model.redrive(dead_letter_queue, selection, to, 1),
             left,
             "the model is blocked if the redrive is"
         );
@@ -478,8 +478,9 @@ impl History {
             let Some(command) = due else { break };
             let next = self.test.machine().next_due().expect("something is due");
             assert!(next <= now, "the next due time is never late");
-            // An item may do nothing: a message that returns in this tick may be older than the one
-            // whose age is updated.
+            // Single items may do nothing, but not all. For example, an item that records the
+            // oldest message of a lane is obsolete if an earlier item has made an older message
+            // visible.
             assert!(self.apply_tick(&command) > 0, "a tick does something");
             self.check();
         }
@@ -560,8 +561,9 @@ impl History {
     }
 }
 
-/// Events must agree in each queue, and over all queues except for duplicates: these are events of
-/// a queue which the message may have left.
+/// Compares the events of a message with the model, first queue by queue, then their order across
+/// queues. The second comparison omits `Duplicate` events: they are recorded in the queue that got
+/// the repeated send, which the message may have left already.
 fn check_events(id: MessageId, traced: &[(QueueId, EventKind)], expected: &[(QueueId, EventKind)]) {
     let of = |events: &[(QueueId, EventKind)], queue| -> Vec<EventKind> {
         events.iter().filter(|(it, _)| *it == queue).map(|(_, kind)| *kind).collect()
@@ -569,10 +571,10 @@ fn check_events(id: MessageId, traced: &[(QueueId, EventKind)], expected: &[(Que
     for (queue, _) in traced.iter().chain(expected) {
         assert_eq!(of(traced, *queue), of(expected, *queue), "{id:?} in {queue:?}");
     }
-    let way = |events: &[(QueueId, EventKind)]| -> Vec<(QueueId, EventKind)> {
+    let without_duplicates = |events: &[(QueueId, EventKind)]| -> Vec<(QueueId, EventKind)> {
         events.iter().copied().filter(|(_, kind)| *kind != EventKind::Duplicate).collect()
     };
-    assert_eq!(way(traced), way(expected), "{id:?}");
+    assert_eq!(without_duplicates(traced), without_duplicates(expected), "{id:?}");
 }
 
 fn check_conservation(status: &queue_core::QueueStatus) {
@@ -623,9 +625,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_histories_agree_with_the_reference_model(steps in steps(), is_late in any::<bool>()) {
+    fn random_histories_agree_with_the_reference_model(steps in steps(), starts_near_page_end in any::<bool>()) {
         let mut history = History::new();
-        if is_late {
+        if starts_near_page_end {
             history.fill_a_page();
         }
         for step in &steps {

@@ -8,7 +8,7 @@ use queue_core::{NewMessage, SettleAction};
 /// Queues with names, then those of subscriptions to the topic `news`.
 pub(crate) const NAMES: [&str; 8] =
     ["orders", "letters", "mails", "olds", "deals", "news/all", "news/web", "news/red"];
-/// How many of them have names.
+/// How many entries of `NAMES` are named queues. The rest belong to subscriptions.
 pub(crate) const NAMED: usize = 5;
 /// The dead-letter queue.
 pub(crate) const DEAD_LETTERS: usize = 1;

@@ -80,11 +80,11 @@ pub(crate) struct Queue {
     done_floors: BTreeMap<Order, u64>,
     /// Lanes of visible messages that were dropped and are not erased yet.
     stale: BTreeSet<Order>,
-    /// The same for retained messages.
+    /// Lanes of retained messages that were dropped and are not erased yet.
     stale_done: BTreeSet<Order>,
     lanes: Lanes,
-    /// By message group, if that counts, and deduplication id: until when, the message, and its
-    /// FIFO sequence number.
+    /// Maps a message group (used only with `dedup_per_group`) and a deduplication id to the end of
+    /// the window, the message, and its FIFO sequence number.
     seen: BTreeMap<(String, String), (TimestampMs, MessageId, u64)>,
     /// By idempotency key: until when, and the reply.
     sends: BTreeMap<String, (TimestampMs, Reply)>,

@@ -8,7 +8,7 @@ use queue_core::{
 use crate::test_group::{START, TestGroup, message};
 use machine::TimestampMs;
 
-fn kept(rewind_s: u32) -> (TestGroup, QueueId) {
+fn queue_with_rewind(rewind_s: u32) -> (TestGroup, QueueId) {
     TestGroup::with_queue(Attributes { rewind_s, ..Attributes::default() })
 }
 
@@ -29,17 +29,17 @@ fn consume(test: &mut TestGroup, queue: QueueId, count: u32) -> Vec<String> {
     deliveries.iter().map(|delivery| test.body(delivery.id)).collect()
 }
 
-fn find(test: &TestGroup, queue: QueueId, to: TimestampMs) -> Command {
-    let places =
+fn rewind_command(test: &TestGroup, queue: QueueId, to: TimestampMs) -> Command {
+    let positions =
         test.machine().rewind_positions(&test.store, queue, to, None).expect("rows can be read");
-    Command::Rewind { queue, to, positions: places }
+    Command::Rewind { queue, to, positions }
 }
 
 fn rewind(test: &mut TestGroup, queue: QueueId, to: TimestampMs) -> u64 {
-    let command = find(test, queue, to);
+    let command = rewind_command(test, queue, to);
     match test.run(&command) {
         Reply::Rewound { messages } => messages,
-        other => panic!("unexpected other {other:?}"),
+        other => panic!("unexpected reply {other:?}"),
     }
 }
 
@@ -47,7 +47,7 @@ fn rewindable(test: &TestGroup, queue: QueueId) -> u64 {
     test.status(queue).counts.rewindable
 }
 
-fn set(test: &mut TestGroup, rewind_s: u32) {
+fn set_rewind_s(test: &mut TestGroup, rewind_s: u32) {
     let changes = AttributeChanges { rewind_s: Some(rewind_s), ..AttributeChanges::default() };
     assert_eq!(
         test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes }),
@@ -65,7 +65,7 @@ fn rewind_restores_acked_messages_in_order() {
         (2_999, vec!["e", "f"]),
         (0, vec!["f"]),
     ] {
-        let (mut test, queue) = kept(3_600);
+        let (mut test, queue) = queue_with_rewind(3_600);
         fill(&mut test, queue, &["a", "b", "c", "d", "e", "f"]);
         assert_eq!(consume(&mut test, queue, 5), ["a", "b", "c", "d", "e"]);
         assert_eq!((test.counts(queue), rewindable(&test, queue)), ((1, 0, 0), 5));
@@ -78,7 +78,7 @@ fn rewind_restores_acked_messages_in_order() {
 
 #[test]
 fn rewound_message_starts_again_and_can_be_rewound_again() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     test.send(queue, &[("a", 0)]);
     let first = test.receive(queue, 1, 1_000)[0];
     test.release(queue, first.receipt, 0, true);
@@ -100,7 +100,7 @@ fn rewound_message_starts_again_and_can_be_rewound_again() {
 
 #[test]
 fn rewind_does_not_change_leased_and_delayed_messages() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     test.send(
         queue,
         &[("acked", 0), ("leased", 0), ("parked", 0), ("unread", 0), ("late", 90_000)],
@@ -116,67 +116,67 @@ fn rewind_does_not_change_leased_and_delayed_messages() {
 
 #[test]
 fn ack_after_the_lookup_is_rewound_too() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     fill(&mut test, queue, &["a", "b"]);
     let deliveries = test.receive(queue, 2, 60_000);
     test.ack(queue, &[deliveries[1].receipt]);
-    let command = find(&test, queue, START);
+    let command = rewind_command(&test, queue, START);
     test.ack(queue, &[deliveries[0].receipt]);
     assert_eq!(test.run(&command), Reply::Rewound { messages: 2 });
     assert_eq!(consume(&mut test, queue, 9), ["a", "b"]);
 }
 
 #[test]
-fn rewind_skips_messages_that_were_rewound_and_expired() {
-    let (mut test, queue) = kept(3_600);
+fn lookup_of_rewind_positions_continues_after_a_given_lane() {
+    let (mut test, queue) = queue_with_rewind(3_600);
     let of = |tenant: &str| NewMessage { tenant: tenant.to_owned(), ..message("x", 0) };
     test.run(&Command::Send { queue, messages: vec![of("a"), of("b"), of("c")] });
     consume(&mut test, queue, 9);
-    let places = |test: &TestGroup, behind| {
-        let places = test.machine().rewind_positions(&test.store, queue, START, behind);
-        places.expect("rows can be read")
+    let positions = |test: &TestGroup, after| {
+        let positions = test.machine().rewind_positions(&test.store, queue, START, after);
+        positions.expect("rows can be read")
     };
-    let all = places(&test, None);
-    let round = Command::Rewind { queue, to: START, positions: all[..2].to_vec() };
-    assert_eq!(test.run(&round), Reply::Rewound { messages: 2 });
+    let all = positions(&test, None);
+    let first_two_lanes = Command::Rewind { queue, to: START, positions: all[..2].to_vec() };
+    assert_eq!(test.run(&first_two_lanes), Reply::Rewound { messages: 2 });
     consume(&mut test, queue, 9);
-    assert_eq!(places(&test, None), all, "it can be rewound again");
-    assert_eq!(places(&test, Some(all[1])), all[2..]);
+    assert_eq!(positions(&test, None), all, "it can be rewound again");
+    assert_eq!(positions(&test, Some(all[1])), all[2..]);
 }
 
 #[test]
 fn rewind_with_outdated_positions_is_refused() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     fill(&mut test, queue, &["a", "b"]);
     consume(&mut test, queue, 2);
-    let Command::Rewind { positions: places, .. } = find(&test, queue, START) else {
+    let Command::Rewind { positions, .. } = rewind_command(&test, queue, START) else {
         panic!("it is a rewind")
     };
     let before = test.machine().clone();
-    let moved = Reply::Refused(Refusal::RewindPositionChanged);
-    for (to, places) in
-        [(START.plus(1), places.clone()), (START, vec![99]), (START, vec![places[0], 99])]
+    let refused = Reply::Refused(Refusal::RewindPositionChanged);
+    for (to, positions) in
+        [(START.plus(1), positions.clone()), (START, vec![99]), (START, vec![positions[0], 99])]
     {
-        assert_eq!(test.run(&Command::Rewind { queue, to, positions: places }), moved);
+        assert_eq!(test.run(&Command::Rewind { queue, to, positions }), refused);
         assert_eq!(test.machine(), &before);
     }
-    let command = find(&test, queue, START);
-    set(&mut test, 0);
+    let command = rewind_command(&test, queue, START);
+    set_rewind_s(&mut test, 0);
     test.tick();
-    set(&mut test, 60);
-    assert_eq!(test.run(&command), moved, "the messages are erased");
+    set_rewind_s(&mut test, 60);
+    assert_eq!(test.run(&command), refused, "the messages are erased");
 }
 
 #[test]
 fn acked_messages_are_retained_and_then_erased() {
-    let (mut test, queue) = kept(60);
+    let (mut test, queue) = queue_with_rewind(60);
     fill(&mut test, queue, &["a", "b", "c", "d"]);
     consume(&mut test, queue, 3);
     test.tick();
     assert_eq!(
         test.machine().next_due(),
         Some(START.plus(60_000)),
-        "the age of the first event is known"
+        "the oldest retained message expires next"
     );
     test.now = START.plus(59_999);
     assert_eq!((test.tick(), rewindable(&test, queue)), (0, 3));
@@ -192,7 +192,7 @@ fn acked_messages_are_retained_and_then_erased() {
 
 #[test]
 fn switching_rewinds_off_drops_all_retained_messages() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     let batches = usize::try_from(3 * PAGE).expect("a page is small") / MAX_BATCH;
     for _ in 0..batches {
         test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
@@ -205,19 +205,19 @@ fn switching_rewinds_off_drops_all_retained_messages() {
     test.send(queue, &[("unread", 0), ("leased", 0)]);
     let leased = test.receive(queue, 2, 60_000);
     test.release(queue, leased[0].receipt, 0, false);
-    set(&mut test, 0);
+    set_rewind_s(&mut test, 0);
     assert_eq!((rewindable(&test, queue), test.status(queue).counts.stale), (0, 3 * PAGE));
-    assert_eq!(test.run(&find(&test, queue, START)), Reply::Refused(Refusal::RewindOff));
-    assert_eq!(test.tick(), 3, "4096 messages a part");
+    assert_eq!(test.run(&rewind_command(&test, queue, START)), Reply::Refused(Refusal::RewindOff));
+    assert_eq!(test.tick(), 3, "each item erases 4096 messages");
     assert_eq!(test.store.bodies().count(), 2);
-    set(&mut test, 3_600);
+    set_rewind_s(&mut test, 3_600);
     test.ack(queue, &[leased[1].receipt]);
     assert_eq!(rewindable(&test, queue), 1, "later acks are retained again");
 }
 
 #[test]
 fn rewind_of_a_long_queue_changes_few_rows() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     for _ in 0..80 {
         test.run_fast(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
         let receipts: Vec<_> =
@@ -236,7 +236,7 @@ fn rewind_of_a_long_queue_changes_few_rows() {
 
 #[test]
 fn purge_drops_retained_messages() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     fill(&mut test, queue, &["a", "b", "c"]);
     consume(&mut test, queue, 2);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 1 });
@@ -273,7 +273,8 @@ fn rewound_older_message_expires_in_time() {
         test.pass(pause_ms);
     }
     consume(&mut test, queue, 2);
-    // The queue has looked for its oldest visible message, and knows only "two".
+    // This tick records "two" as the oldest visible message. The rewind then restores "one", which
+    // is older and must expire first.
     test.tick();
     assert_eq!(rewind(&mut test, queue, START), 1);
     test.pass(10_000);
@@ -284,7 +285,7 @@ fn rewound_older_message_expires_in_time() {
 
 #[test]
 fn deleted_queue_leaves_no_rows() {
-    let (mut test, queue) = kept(3_600);
+    let (mut test, queue) = queue_with_rewind(3_600);
     fill(&mut test, queue, &["a", "b", "c"]);
     consume(&mut test, queue, 2);
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
