@@ -95,7 +95,7 @@ pub(crate) struct Secrets {
     pub(crate) programs: ProgramCredentials,
 }
 
-/// Empty while the node starts.
+/// Holds the services once they have started. It is empty while the node starts.
 pub(crate) type AppCell = Arc<OnceLock<Arc<App>>>;
 
 impl App {
@@ -271,8 +271,8 @@ impl App {
         times.reduce(|one, other| Ok(one?.max(other?))).unwrap_or(Ok(TimestampMs(0)))
     }
 
-    /// As [`Self::now`], at most a second old. Every request of a phone needs it, and reading it
-    /// would wait for all packet groups that are applying entries.
+    /// As [`Self::now`], at most a second old. The time is cached because every request of a phone
+    /// needs it, and [`Self::now`] blocks while any packet group is applying entries.
     pub(crate) fn recent_time(&self) -> Result<TimestampMs, Failure> {
         let cached = *self.time.lock();
         if let Some((time, read_at)) = cached

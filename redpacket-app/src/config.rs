@@ -208,7 +208,8 @@ impl Config {
     /// The number of groups determines where each account is. With another number wallets would not
     /// be found, and would be opened and funded again.
     pub(crate) fn group_mismatch(&self, existing: &BTreeSet<GroupId>) -> Option<String> {
-        // A node that was stopped during its first start has only some of its groups.
+        // A node that was stopped during its first start has only the first few of its groups, so a
+        // prefix of the expected groups is accepted.
         let expected = self.ledger_group_ids().chain(self.packet_group_ids());
         if expected.take(existing.len()).eq(existing.iter().copied()) {
             return None;

@@ -10,11 +10,11 @@ use replica::{ProposeError, ReadError};
 /// A final rejection. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// By a packet group.
+    /// A packet group has refused the command.
     Packets(packets::Refusal),
-    /// By the ledger.
+    /// The ledger has refused the operation.
     Ledger(ledger::Refusal),
-    /// By the API, before anything was proposed.
+    /// The API has refused the request, before anything was proposed.
     Request(RequestError),
 }
 
@@ -31,19 +31,19 @@ impl std::fmt::Display for Refusal {
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// Rejected permanently.
+    /// The call was rejected, and a retry would not help.
     #[error("{0}")]
     Refused(Refusal),
-    /// It did not happen.
+    /// The call had no effect, and may be retried.
     #[error("not applied: {0}")]
     NotApplied(String),
-    /// It did not happen, because of a limit or overload.
+    /// The call had no effect, because of a limit or overload.
     #[error("overloaded or rate limit reached: retry later")]
     Busy {
         /// When the client should retry, in milliseconds.
         after_ms: u64,
     },
-    /// It may have happened: repeat it with the same ids.
+    /// The call may have had its effect. Repeat it with the same ids to find out.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
@@ -89,7 +89,8 @@ impl From<LoadError> for Failure {
     }
 }
 
-/// A reply that does not belong to the command: a bug. The outcome is unknown.
+/// Logs a reply that does not match its command, which is a bug, and reports the outcome as
+/// unknown.
 pub(crate) fn unexpected(reply: &impl std::fmt::Debug) -> Failure {
     tracing::error!(?reply, "a state machine returned a reply of another command");
     Failure::Unknown("the reply does not match the command".to_owned())

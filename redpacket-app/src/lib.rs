@@ -2,19 +2,24 @@
 //! *grab* checks whether a share is left, an *open* claims one, and a *credit* pays it into the
 //! user's wallet. Amounts are in fen, 1/100 yuan.
 //!
-//! The server has four roles (access, pay, packet, and tenpay for accounting) on top of two
-//! replicated state machines and a message queue.
+//! The server has four parts: `access` (sign-in and admission control), `pay` (payments), `packet`
+//! (grabs, opens and lists) and `tenpay` (accounting). They use a message queue and two replicated
+//! state machines, the ledger and the packets. Each state machine is split into shards, and each
+//! shard is one Raft group.
 //!
 //! ```text
 //!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐
 //!                          ├─> packet ─ grab, open, lists ┼─> shards: ledger 1.., packets 101.. (three replicas each)
 //!                          └─> tenpay ─ statements ───────┘
-//!  workers: outbox ─> queues "packet-paid", "credits", "packet-expiry" ─> consumers ─> the same roles
+//!  workers: outbox ─> queues "packet-paid", "credits", "packet-expiry" ─> consumers ─> the same parts
 //! ```
 //!
 //! A credit that cannot be booked at once waits in the queue and is booked exactly once. There are
 //! no transactions over several shards: each step has an id of its own and is repeated until it is
 //! done.
+//!
+//! In the comments of this crate, "Refuses:" lists the final rejections of a function, and
+//! "Errors:" lists its other failures. "Refuses: as X" means that it has the same refusals as X.
 
 mod access;
 mod api;

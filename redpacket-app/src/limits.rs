@@ -30,7 +30,8 @@ pub(crate) const RETRIES_PER_REPLY: u64 = 2;
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum age of the group's time on a follower, for reads that depend on the current time.
 pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for refreshing that time. It does not advance in a group that accepts no commands.
+/// Timeout for refreshing the group's time. A refresh fails if the group accepts no commands, and
+/// the read then uses the old time.
 pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Memory for the rows of all groups. Accounts are accessed at random, and the write buffers merge
 /// all changes to an account between two flushes into one write.
@@ -42,7 +43,8 @@ pub(crate) const ROWS_MEMORY: RowStoreMemory = RowStoreMemory {
 const MIB: usize = 1024 * 1024;
 /// Committed entries that a ready node may still have to apply.
 pub(crate) const MAX_READY_LAG: u64 = 256;
-/// Groups of each kind; their numbers begin at 1 and at 101.
+/// Maximum number of ledger shards, and of packet groups. Ledger shards are numbered from 1, and
+/// packet groups from 101.
 pub(crate) const MAX_GROUPS: u32 = 100;
 /// Offset of the numbers of packet groups.
 pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
@@ -51,8 +53,9 @@ pub(crate) const PACKET_GROUPS_BASE: u32 = 100;
 
 /// Batches of a ledger shard that a node has in flight.
 pub(crate) const MAX_BATCHES_IN_FLIGHT: u32 = 2;
-/// A batch whose first request has fewer operations than this is the only batch in flight, so that
-/// more callers share the next one: a log entry costs the same regardless of its size.
+/// A batch is large if its first request has at least this many operations. Only large batches are
+/// pipelined. A small batch is sent alone, so that more requests collect for the next one: a log
+/// entry costs the same regardless of its size.
 pub(crate) const LARGE_BATCH_OPERATIONS: usize = 1024;
 /// Requests that wait for a batch. Further callers wait until there is room.
 pub(crate) const MAX_BATCH_REQUESTS_WAITING: usize = 4096;
@@ -61,12 +64,13 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 
 // Credits, packets and refunds.
 
-/// A credit that is not booked within this time goes to the queue. It is meant for a ledger that
-/// does not answer, not for a slow one: a queued credit costs three times as much.
+/// A credit that is not booked within this time goes to the queue. The timeout is long enough for a
+/// ledger that is merely slow, because a queued credit costs three times as much work and would add
+/// to the load.
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for queueing a credit. After it, the credit's status is reported as unknown.
 pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a worker for one credit. Then the message is released.
+/// Timeout of a worker for one credit. After it, the message is released and redelivered later.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A packet that is not created within this time after its payment is created by a worker.
 pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -127,8 +131,8 @@ pub(crate) const MAX_WEBHOOKS_IN_FLIGHT: usize = 16;
 
 // The journal.
 
-/// Streams of statements and journals. Below the stream limit of a connection, so that other calls
-/// still fit.
+/// Open streams of statements and journals on a node. This is below the stream limit of one gRPC
+/// connection, so that a connection with all of them still has room for other calls.
 pub(crate) const MAX_STREAMS: usize = 3072;
 /// Memory that a reconciliation file takes while it is sent: one page of rows.
 pub(crate) const RECONCILIATION_FILE_BYTES: usize = 160 * 1024;
@@ -161,7 +165,7 @@ pub(crate) const BACKGROUND_AUDIT_PAUSE_FACTOR: u32 = 50;
 pub(crate) const BACKGROUND_AUDIT_EVERY: Duration = Duration::from_secs(10);
 /// Shortest pause between two periodic full audits.
 pub(crate) const FULL_AUDIT_EVERY: Duration = Duration::from_secs(60);
-/// Pause between them, as a multiple of the last one's duration.
+/// Pause between two periodic full audits, as a multiple of the last one's duration.
 pub(crate) const FULL_AUDIT_PAUSE_FACTOR: u32 = 50;
 /// Above this number of records the periodic full audit is skipped; operators can still start one.
 pub(crate) const MAX_PERIODIC_AUDIT_RECORDS: u64 = 100_000;
@@ -190,7 +194,8 @@ pub(crate) const MAX_CACHED_TIME_AGE: Duration = Duration::from_secs(1);
 /// Wrong guesses of packet passwords after which a user is locked out, and for how long.
 pub(crate) const MAX_GUESSES: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
-/// Passwords of one kind that are hashed concurrently. Each takes 19 MiB and tens of milliseconds.
+/// Passwords that are hashed concurrently, counted separately for sign-ins and for payments. Each
+/// takes 19 MiB and tens of milliseconds.
 pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
 /// Password checks that may wait for a permit, and their timeout.
 pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
@@ -203,7 +208,7 @@ pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const MAX_RISK_FAIL_OPEN_FEN: i64 = 20_000;
 /// Largest payment of an order: 50,000 yuan.
 pub(crate) const MAX_RISK_PAYMENT_FEN: i64 = 5_000_000;
-/// A user may pay one order per second. The burst size is this many seconds' worth.
+/// A user may pay one order per second. The allowance of this duration may be used at once.
 pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 // Admission control.
@@ -213,7 +218,8 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
 /// A request that has waited this long is rejected.
 pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(1);
-/// How long the limit that a group's leader has reported is valid: two of its windows.
+/// How long the limit that a group's leader has reported is valid: two windows of the leader's load
+/// shedder.
 pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Burst size of the rate limits, as a duration at the permitted rate.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
@@ -225,7 +231,7 @@ pub(crate) const DEGRADATION_POLL: Duration = Duration::from_secs(1);
 
 // Event streams of phones.
 
-/// Streams of a node.
+/// Event streams of a node.
 pub(crate) const MAX_SUBSCRIBERS: usize = 20_000;
 /// Streams of one user at a node: a phone, a tablet, and some that have not closed yet. A further
 /// stream evicts the oldest.
@@ -236,9 +242,10 @@ pub(crate) const MAX_SUBSCRIBERS_CLOSING: usize = 4;
 pub(crate) const CHANGE_CHECK_EVERY: Duration = Duration::from_millis(150);
 /// Shortest pause between two reads of the state for one stream.
 pub(crate) const STATE_READ_EVERY: Duration = Duration::from_millis(500);
-/// Checks per second of all streams. One takes a microsecond.
+/// Checks for changes per second, by all streams together. A check takes a microsecond.
 pub(crate) const MAX_CHANGE_CHECKS_PER_S: u32 = 20_000;
-/// Reads per second of all streams. One takes a quarter of a millisecond, and more with each chat.
+/// Reads of a user's state per second, by all streams together. A read takes a quarter of a
+/// millisecond, and longer for a user with many chats.
 pub(crate) const MAX_STATE_READS_PER_S: u32 = 1000;
 /// A stream ends after this time. The phone opens another one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
@@ -271,7 +278,7 @@ const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// No timeout for the first bytes: [`HTTP_HEADER_TIMEOUT`] covers them.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first_bytes: None, stall: WRITE_STALL_TIMEOUT };
-/// The preface of HTTP/2 must arrive within this time.
+/// `first_bytes` is the timeout for the 24 bytes of the HTTP/2 connection preface.
 pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
     first_bytes: Some((24, Duration::from_secs(10))),
     stall: WRITE_STALL_TIMEOUT,
@@ -290,7 +297,8 @@ pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const MAX_GRPC_STREAMS: u32 = 4096;
 /// Size of a call's headers.
 pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
-/// Flow control windows of a call and of a connection. A whole batch fits into the first.
+/// Flow control windows of a call and of a connection. A whole batch fits into the window of a
+/// call.
 pub(crate) const GRPC_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
 /// Timeout of a gRPC call that is not a stream: it covers the slowest command plus a slow
 /// connection.
@@ -301,8 +309,9 @@ pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const MAX_GRPC_HELD_BYTES: usize = 256 * 1024 * 1024;
 /// The share of that memory for one certificate or address.
 pub(crate) const MAX_GRPC_CALLER_HELD_BYTES: usize = MAX_GRPC_HELD_BYTES / 4;
-/// The same two limits for users and merchants. Callers without credentials have a separate budget
-/// of that size. The HTTP API has budgets of the same sizes.
+/// Memory for incomplete request bodies of users and merchants, and the share of one address.
+/// Callers without credentials have a separate budget of the same size. The HTTP API has budgets of
+/// the same sizes.
 pub(crate) const MAX_GRPC_OPEN_HELD_BYTES: usize = 32 * 1024 * 1024;
 pub(crate) const MAX_GRPC_OPEN_ADDRESS_HELD_BYTES: usize = MAX_GRPC_OPEN_HELD_BYTES / 16;
 /// Retry-after time of a call that is rejected because of its body: no memory, or a timeout.

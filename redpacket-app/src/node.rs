@@ -111,7 +111,8 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         replica.service(),
         Arc::clone(&cell),
     ));
-    // Behind a proxy (`--plain`) requests for other host names are valid.
+    // A local listener refuses cross-site requests. With `--plain` it may be behind a proxy, where
+    // requests for other host names are valid.
     let is_local = config.http.ip().is_loopback() && !config.plain;
     let mut http = tokio::spawn(api::http::serve(
         (http, is_local),
@@ -137,7 +138,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         let encode = api::grpc::encode_journal as JournalEncoder;
         workers::start_journal_publishers(&mut workers, &app, (topic, encode), &stopped);
     }
-    // The cell is empty: it is set only here.
+    // This cannot fail: the cell is set only here.
     let _ = cell.set(app);
     tracing::info!(node = config.node, grpc = %config.grpc, http = %config.http, "the node is serving");
 
@@ -182,7 +183,7 @@ async fn listen(address: &str) -> Result<TcpListener, NodeError> {
     listener.map_err(|error| NodeError::Listen { address: address.to_owned(), error })
 }
 
-/// Opens this node's member of each group.
+/// Opens this node's replica of each group.
 async fn join_groups(config: &Config, replica: &RaftNode) -> Result<ShardMap, StartError> {
     let (mut ledger, mut packets) = (Vec::new(), Vec::new());
     for id in config.ledger_group_ids() {

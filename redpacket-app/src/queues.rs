@@ -99,8 +99,8 @@ impl Queues {
             ..QueueAttributes::default()
         };
         match self.client.create_queue(queue, attributes).await {
-            // The refusal may mean that the queue exists already. With a shorter retention it
-            // could drop a credit.
+            // The refusal may mean that the queue exists already. Then reset its retention, because
+            // a shorter one could drop a credit.
             Err(refused @ Error::Refused { .. }) => {
                 let found = self.client.get_queue(queue).await.map_err(|_| refused)?;
                 let retention_s = Some(QUEUE_RETENTION_S);

@@ -26,7 +26,7 @@ pub struct Recover {
 }
 
 impl Recover {
-    /// Parses the command line; `None`: it is another command.
+    /// Parses the command line. Returns `None` if the first argument is not `recover`.
     #[must_use]
     pub fn from_args() -> Option<Self> {
         let is_recover = std::env::args_os().nth(1).is_some_and(|argument| argument == "recover");
@@ -41,7 +41,7 @@ const FAILED: u8 = 3;
 /// done, 1 if there is nothing to recover or this node cannot be recovered, 3 on failure. A failure
 /// before the recovery begins changes nothing.
 ///
-/// The future is boxed for the same reason as that of [`crate::run`].
+/// The future is boxed, so that its code is not compiled again in the calling crate.
 pub fn recover(command: &Recover) -> LocalBoxFuture<'_, u8> {
     Box::pin(run(command))
 }
@@ -60,6 +60,7 @@ async fn run(command: &Recover) -> u8 {
     code
 }
 
+/// Returns whether recovery is possible or done, and the text to print.
 async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     let inspection = Inspection::read(&command.data, FeatureLevel::LATEST)?;
     if inspection.groups.iter().any(|stored| stored.group == GroupId::DIRECTORY) {
@@ -78,7 +79,8 @@ async fn execute(command: &Recover) -> Result<(bool, String), StartError> {
     }
     let mut recovery = Recovery::begin(&command.data, FeatureLevel::LATEST)?;
     for id in recovery.groups() {
-        // Packet groups are read-only too: every claim leads to a credit in the ledger.
+        // `true` makes the group read-only until an audit passes. Packet groups hold no money, but
+        // they are read-only too, because every claim leads to a credit in the ledger.
         match id {
             id if id.0 > PACKET_GROUPS_BASE => recovery.recover::<PacketsMachine>(id, true).await?,
             id => recovery.recover::<LedgerMachine>(id, true).await?,

@@ -6,7 +6,7 @@
 //! more tokens than a retry takes, so that all waiting requests are served within a few round trips
 //! once the group is back.
 //!
-//! A retry without a token waits; it is never cancelled.
+//! If there is no token, a retry is delayed, not dropped.
 
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -1,4 +1,5 @@
-//! This node's member of a group, as the rest of the server uses it.
+//! A shard: this node's replica of one Raft group. The rest of the server proposes commands and
+//! reads state through it.
 //!
 //! | read | returns |
 //! |---|---|
@@ -11,7 +12,7 @@
 //! commit index and waits until it has applied that entry; concurrent reads share one such request.
 //! Nothing is logged for a read, so a read-only group can be read too.
 //!
-//! Commands have idempotency keys, so they are repeated until they are answered.
+//! Commands have idempotency keys, so it is safe to retry them until they get a reply or time out.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +34,8 @@ use crate::limits::{
 };
 use crate::retry_budget::RetryBudget;
 
-/// A state machine with a command that changes only its time.
+/// A state machine that has a command without any effect. A follower proposes that command to get a
+/// log entry with the current time, see [`Shard::refresh_time`].
 pub(crate) trait TimeCommand: Machine {
     fn time_command() -> Self::Command;
 }
@@ -64,7 +66,7 @@ impl<'a, M> From<&View<'a, M>> for ShardState<'a, M> {
     }
 }
 
-/// This node's member of a group.
+/// This node's replica of one Raft group.
 pub(crate) struct Shard<M: Machine> {
     pub group: Group<M>,
     /// Load shedding for this group.
@@ -74,10 +76,11 @@ pub(crate) struct Shard<M: Machine> {
     retry_budget: RetryBudget,
     /// Number of linearizable reads that have begun.
     reads_begun: AtomicU64,
-    /// Reads up to this number need no request of their own: they began before the last successful
-    /// request for the leader's commit index.
+    /// Linearizable reads are numbered by `reads_begun`. Reads up to this number began before the
+    /// last successful request for the leader's commit index, so they need not send another one.
     reads_covered: Mutex<u64>,
-    /// When the last read of the leader's commit index began: the local state is at most that old.
+    /// When the last successful request for the leader's commit index began. The local state
+    /// includes everything that was acknowledged before that time.
     caught_up_at: parking_lot::Mutex<Option<Instant>>,
     /// When this node last refreshed the group's time.
     time_refreshed_at: Mutex<Option<Instant>>,
@@ -99,8 +102,8 @@ impl<M: TimeCommand> Shard<M> {
         }
     }
 
-    /// Proposes a command to the leader, and repeats it until it is answered. Errors: never
-    /// `Refused`.
+    /// Proposes a command to the leader, and retries it until there is a reply or `timeout` has
+    /// passed. A refusal by the state machine is part of the reply, not an error.
     pub(crate) async fn propose(
         &self,
         command: &M::Command,
@@ -109,7 +112,8 @@ impl<M: TimeCommand> Shard<M> {
         self.propose_with_level(0, command, timeout).await
     }
 
-    /// As [`Self::propose`], with a level for load shedding. Errors: also `Busy`.
+    /// As [`Self::propose`], with a priority level for load shedding; 0 is never shed. Errors: also
+    /// `Busy`, if the leader sheds this level.
     pub(crate) async fn propose_with_level(
         &self,
         level: u32,
@@ -197,12 +201,12 @@ impl<M: TimeCommand> Shard<M> {
         let proposed =
             self.group.propose_via_leader(RequestId::NONE, &command, TIME_REFRESH_TIMEOUT).await;
         if let Err(error) = proposed {
-            // The time of a group that takes no commands does not advance.
+            // A group that accepts no commands keeps its old time, and the read uses that.
             tracing::debug!(group = self.group.id().0, %error, "cannot refresh the time");
         }
     }
 
-    /// Reads a state that includes everything acknowledged until `age` before this call. Errors:
+    /// Reads a state that includes everything that was acknowledged more than `age` ago. Errors:
     /// `NotApplied`.
     pub(crate) async fn read_max_staleness<T>(
         &self,
@@ -249,7 +253,8 @@ impl<M: TimeCommand> Shard<M> {
         Ok(())
     }
 
-    /// Waits until the leader may have outbox records to send, at most for `OUTBOX_POLL`.
+    /// Waits until the outbox should be checked again, at most for `OUTBOX_POLL`. On the leader the
+    /// wait ends as soon as an entry is applied, because that entry may have added records.
     pub(crate) async fn wait_for_outbox(&self, applied: &mut watch::Receiver<u64>) {
         if self.group.is_active_leader() {
             // The caller checks the outbox after a timeout too.

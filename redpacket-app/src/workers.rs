@@ -5,7 +5,7 @@
 //! | every node | consumers of "credits", "packet-paid" and "packet-expiry"; background audit; degradation file |
 //! | leader of a ledger shard | outbox relay, journal publisher, search for orphaned payments |
 //! | leader of a packet group | sweep of claims and refunds |
-//! | leader of the first shard | periodic full audit |
+//! | leader of the first ledger shard | periodic full audit |
 
 use std::fmt::Display;
 use std::sync::Arc;

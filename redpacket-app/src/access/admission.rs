@@ -5,9 +5,10 @@
 //!                                 └─ rejected with a retry-after time  └── queueing delay ──┘
 //! ```
 //!
-//! A request yields once before it takes a permit. A CPU-bound node never runs out of permits:
-//! requests wait in the run queue of the runtime, and only a request that goes to the end of that
-//! queue can measure its length.
+//! A semaphore limits the requests in flight, and the wait for a permit is the queueing delay. But
+//! on a CPU-bound node requests do not wait for permits: they wait in the run queue of the async
+//! runtime. So each request yields once before it takes a permit. That puts it at the end of the
+//! run queue, and the measured delay includes the wait there.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -41,8 +42,8 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// The key of an address for rate limits. `None`: it belongs to this machine and is not limited.
 fn rate_limit_key(address: IpAddr) -> Option<IpAddr> {
-    // Normalize as the connection limiter does: a dual-stack socket shows IPv4 as IPv6, and an IPv6
-    // customer has at least 2^64 addresses.
+    // Normalize as the connection limiter does: an IPv4 address that is mapped into IPv6 counts as
+    // IPv4. An IPv6 address counts by its /64 prefix, because one customer has at least that range.
     let key = match address.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {
             IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64))
@@ -148,8 +149,8 @@ impl AdmissionControl {
         }
     }
 
-    /// The fraction of levels that are accepted, in thousandths, and the number of requests in
-    /// flight.
+    /// The fraction of the priority levels that is accepted, in thousandths, and the number of
+    /// requests in flight.
     pub(crate) fn load(&self) -> (u32, usize) {
         let queue_limit = self.queue_limit(self.now_ms()) * 1000 / LEVELS;
         (self.shedder.lock().per_mille().min(queue_limit), self.in_flight())

@@ -9,8 +9,9 @@
 //! | `grabs 500` | more than 500 grabs a second are rejected |
 //! | `credits queued` | credits go to the queue instead of the ledger, so opens put no load on it |
 //!
-//! A file keeps the settings across restarts, and only an operator can write it. Opens and payments
-//! cannot be turned off: a queued credit is late, not lost.
+//! The settings are in a file so that they survive a restart and only an operator can change them.
+//! Opens and payments cannot be turned off. With `credits queued` an open still succeeds, and its
+//! money arrives later.
 
 use std::path::Path;
 use std::time::Duration;

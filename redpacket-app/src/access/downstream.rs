@@ -6,9 +6,11 @@
 //!     <── reply with the leader's limit and retry-after times ──────────┘
 //! ```
 //!
-//! Each group has its own limit. A popular packet overloads only its own group, and opens of other
-//! packets must not suffer; the node's admission control sees only what waits at the node.
-//! Rejecting before the call saves a read, a round trip and a refusal.
+//! Each group has its own limit. A popular packet overloads only its own group, and opens of
+//! packets in other groups must not suffer. The node's admission control cannot do this, because it
+//! sees only the requests that wait at the node. So the leader reports its limit with each reply,
+//! and the calling node rejects excess requests itself. That saves a read and a round trip.
+//! [`super::load_shedding`] explains levels and limits.
 //!
 //! Commands that move money have level 0 and are never rejected.
 
@@ -30,8 +32,8 @@ const SHED_CLASSES: usize = CLASSES - 1;
 /// level 0, it is never rejected.
 pub(crate) const BACKGROUND_LEVEL: u32 = 1;
 
-/// Load shedding state for one group. It serves both when this node calls the group's leader and
-/// when it is the leader.
+/// Load shedding state for one group. It has two uses: as a caller, this node checks requests
+/// against the leader's last report; as the leader, it decides which commands are accepted.
 pub(crate) struct Downstream {
     started: Instant,
     /// The leader's last report, and its time.
@@ -70,8 +72,9 @@ impl Downstream {
         Err(Failure::Busy { after_ms: advertised.retry_after_ms(level) })
     }
 
-    /// Metadata of a command. From the lowest bits: its level as u16, then a u16 for each class
-    /// except `Money` with the number of rejected requests.
+    /// The metadata that is sent to the leader with a command: four u16 values. The lowest is the
+    /// command's level. The other three count the requests that were rejected here and not reported
+    /// yet, one for each class except `Money`.
     pub(crate) fn request_metadata(&self, level: u32) -> u64 {
         let counts = self.unreported.iter().rev().fold(0, |packed, unreported| {
             let count = unreported.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {

@@ -4,21 +4,23 @@
 //! and within a class by a hash of the user. Levels below the limit are accepted. The limit changes
 //! at the end of each window, which is 1 s or 2,000 requests long:
 //!
-//! - If the mean queueing delay exceeds 20 ms, the limit is lowered to admit 95 % as many requests
-//!   as the window has processed, but no fewer than half as many as it has accepted. Up to a delay
-//!   of 40 ms all opens still pass. Windows with fewer than 50 requests do not count: their delay
-//!   has another cause, such as an election.
-//! - Otherwise the limit rises: at once to 80 % of the known capacity, then by 1 % of the accepted
-//!   requests, by 2 % and by 4 %. After a burst that interrupted ten calm windows it rises by 25 %.
+//! - If the mean queueing delay exceeds 20 ms, the limit is lowered. The next window admits 95 % of
+//!   the number of requests that this one has processed, but at least half of the number that it
+//!   has accepted. Up to a delay of 40 ms all opens still pass. Windows with fewer than 50 requests
+//!   do not count: their delay has another cause, such as an election.
+//! - Otherwise the window is *calm*, and the limit rises. It jumps to 80 % of the estimated
+//!   capacity. From there each window admits more than the last: first 1 %, then 2 %, then 4 %. An
+//!   overload that follows ten calm windows counts as a burst, and after it the step is 25 %.
 //!
 //! Requests of the class [`RequestClass::Money`] are never shed. Rejected clients get a retry-after
 //! time, see [`retry_schedule`].
 //!
 //! The queueing delay is the measure because clients notice it, and because it needs no calibration
 //! for a machine. The limit is computed from request counts, not moved by a fixed number of levels:
-//! at ten times the capacity, a few levels hold as many requests as half of the capacity. Users are
-//! shuffled every hour, so that none is always rejected. Opens tolerate a longer delay: rejecting
-//! one costs a sixth of processing it, and the client retries.
+//! when the load is ten times the capacity, a step of a few levels would already add or remove half
+//! of the capacity. Users are shuffled every hour, so that none is always rejected. Opens are shed
+//! only at a longer delay, because shedding them saves little: rejecting an open costs a sixth of
+//! processing it, and the client retries.
 //!
 //! A window is too long for a queue that builds up within milliseconds: [`queue_delay`] handles
 //! that. The leader of a group sheds load in the same way, and the nodes that call it do so on its
@@ -56,9 +58,10 @@ pub(crate) enum RequestClass {
     Send = 4,
 }
 
-/// Classes with a counter of their own.
+/// Number of classes that have their own levels and counters. `Send` uses those of `Open`.
 pub(crate) const CLASSES: usize = 4;
 
+/// Levels in each class. A hash of the user selects one of them.
 const USER_LEVELS: u32 = 128;
 /// The limit that admits all opens and sends, but no grabs or lists.
 const OPENS_END: u32 = RequestClass::Grab as u32 * USER_LEVELS;
@@ -71,11 +74,11 @@ const MAX_DELAY_US: u64 = 20_000;
 /// Mean queueing delay above which opens are shed too. An open goes through the run queue dozens of
 /// times, so at this delay it takes more than a second.
 const MAX_OPENS_DELAY_US: u64 = 40_000;
-/// Windows with fewer requests are never an overload.
+/// A window with fewer requests than this never counts as overloaded.
 const MIN_OVERLOAD_REQUESTS: u32 = 50;
 /// After an overload the limit falls to this percentage of the processed requests.
 const FALL_PERCENT: u64 = 95;
-/// It never falls below this percentage of the accepted requests.
+/// The limit never falls below this percentage of the accepted requests.
 const MIN_FALL_PERCENT: u64 = 50;
 /// Initial and maximum increase of the limit after a calm window (one without overload).
 const RISE_PERCENT: u64 = 1;
@@ -90,7 +93,7 @@ const SHUFFLE_MS: u64 = 3_600_000;
 /// Longest retry-after time by class. It is short for opens, so that the node does not idle once
 /// the load has fallen.
 const MAX_RETRY_AFTER_MS: [u64; CLASSES] = [MIN_RETRY_AFTER_MS, 2000, 15_000, 15_000];
-/// Shortest time from which a rate is computed.
+/// A rate is computed over at least this time, so that it is not inflated early in a window.
 const MIN_RATE_MS: u64 = 100;
 
 /// The level of a request: its class, then the user's position in this hour's shuffle.
@@ -280,8 +283,9 @@ impl LoadShedder {
         AdvertisedLimit { limit: self.limit, retry_after: self.retry_after().map(tenths) }
     }
 
-    /// Counts requests that callers have shed because of the advertised limit. Callers report their
-    /// class only, so they are spread evenly over the levels that are not accepted.
+    /// Counts requests that callers have shed because of the advertised limit. Callers report only
+    /// the class of these requests, not their levels. So the count is spread evenly over the levels
+    /// of the class that are not accepted.
     pub(crate) fn record_shed(&mut self, class: usize, count: u32) {
         let end = (u32::try_from(class).unwrap_or(u32::MAX))
             .saturating_add(1)
@@ -293,9 +297,9 @@ impl LoadShedder {
         for offset in 0..levels {
             // The remainder is distributed round-robin, so that it does not always go to the lowest
             // levels.
-            let has_more = (offset + levels - self.next_offset % levels) % levels < rest;
+            let gets_one_more = (offset + levels - self.next_offset % levels) % levels < rest;
             if let Some(requested) = self.requested.get_mut((start + offset) as usize) {
-                *requested = requested.saturating_add(each + u32::from(has_more));
+                *requested = requested.saturating_add(each + u32::from(gets_one_more));
             }
         }
         self.next_offset = (self.next_offset % levels + rest) % levels;

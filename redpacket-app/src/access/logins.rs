@@ -1,4 +1,5 @@
-//! Reads and changes logins, and checks that a session has not been ended.
+//! Reads and changes logins, and checks that a session has not been ended. A *login* is the record
+//! with a user's username, credentials and sessions.
 //!
 //! Every request needs that check. Its result is cached, and the login is read again from local
 //! rows when the change counters show a change of the user. So a session ends on each node as soon
@@ -59,8 +60,9 @@ impl Logins {
         Ok(read.await??)
     }
 
-    /// Changes a login. After a concurrent write `change` is called again, possibly with a login
-    /// that it has changed before. Refuses: as `change` and [`Command::PutLogin`].
+    /// Changes a login. If another write comes first, the login is read again and `change` is
+    /// called again. That write may have been an earlier attempt of this call, so `change` must be
+    /// idempotent. Refuses: as `change` and [`Command::PutLogin`].
     pub(crate) async fn update(
         &self,
         user: UserId,
@@ -126,7 +128,8 @@ impl Logins {
 
     /// Whether the session is active according to the local replica. Errors: `NotApplied`.
     pub(crate) fn is_active_locally(&self, session: &UserSession) -> Result<bool, Failure> {
-        // Read before the row, so that a change during the read is noticed by the next call.
+        // Read the change counter before the login, so that a change during the read is noticed by
+        // the next call.
         let active = CachedSession::Active(self.changes.sum(&[session.user.0]));
         if self.cache.lock().get(&session.id) == Some(&active) {
             return Ok(true);
@@ -134,7 +137,7 @@ impl Logins {
         let directory = self.shards.directory();
         let login = directory.read_local(|state| read::login(state.rows, session.user))??;
         let is_active =
-            login.is_some_and(|login| login.sessions.iter().any(|own| own.id == session.id));
+            login.is_some_and(|login| login.sessions.iter().any(|stored| stored.id == session.id));
         if is_active {
             self.cache.lock().put(session.id, active);
         }

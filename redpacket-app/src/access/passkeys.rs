@@ -1,8 +1,9 @@
 //! Passkeys (WebAuthn): added by a signed-in user, then used to sign in without a username.
 //!
-//! A ceremony has two requests, which may reach different nodes. Its state is signed and travels
-//! with the client. A passkey records the time of its last challenge, so a challenge cannot be
-//! replayed.
+//! A registration or sign-in (a *ceremony*, in WebAuthn's terms) takes two requests, which may
+//! reach different nodes. So no node stores its state: the state is signed, and the client returns
+//! it with the second request. A passkey records the time of its last challenge, so a challenge
+//! cannot be replayed.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -85,7 +86,7 @@ struct CeremonyState {
     state: Bytes,
 }
 
-/// The relying party.
+/// Registers and verifies passkeys: the *relying party* of WebAuthn.
 pub(crate) struct Passkeys {
     origin: Option<PublicOrigin>,
     key: HmacKey,

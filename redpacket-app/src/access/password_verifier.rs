@@ -25,7 +25,8 @@ pub(crate) struct PasswordVerifier {
     ledger_writer: LedgerWriter,
     /// Limits concurrent hashing, which is memory-intensive.
     hashing: Arc<Semaphore>,
-    /// Limits the waiting requests, so that they do not use up the permits of all requests.
+    /// Limits the waiting requests, because each of them holds a permit of admission control that
+    /// other requests need.
     waiting: Semaphore,
 }
 

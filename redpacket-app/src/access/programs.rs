@@ -1,11 +1,12 @@
-//! Credentials of programs. A program may use the ledger's service, fund wallets and act for every
-//! user.
+//! Credentials of programs, which are trusted backend clients. A program may use the ledger's
+//! service, fund wallets and act for every user.
 //!
 //! A credential is `NAME.SECRET`, one in each file of `--program-key`. A program sends it as
 //! `authorization: Bearer NAME.SECRET`.
 //!
-//! Each program has its own, so that one can be revoked alone and the log names the program. A
-//! credential signs nothing: with a stolen one nobody can create session tokens or merchants' keys.
+//! Each program has its own credential, so that it can be revoked separately and the log can name
+//! the program. A credential is not a signing key, so a stolen one cannot be used to forge session
+//! tokens or merchants' keys.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -43,8 +43,8 @@ pub(crate) struct KeyedRateLimiter<K: Clone + Eq + Hash>(
 );
 
 impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
-    /// Allows `count` requests per second, with bursts of `burst`'s worth of requests. 0:
-    /// unlimited.
+    /// Allows `count` requests per second, or any number if `count` is 0. A burst may use the
+    /// allowance of the duration `burst` at once.
     pub(crate) fn per_second(count: u32, burst: Duration) -> Self {
         let seconds = u32::try_from(burst.as_secs()).unwrap_or(u32::MAX);
         let burst = NonZeroU32::new(count.saturating_mul(seconds)).unwrap_or(NonZeroU32::MIN);
@@ -106,8 +106,9 @@ impl<K: Eq + Hash> GuessLimiter<K> {
         *guesses = WrongGuesses { count, last: now, previous: guesses.last };
     }
 
-    /// Undoes the last [`Self::count`] when the guess was not wrong. It does not reset the counter:
-    /// reopening an already claimed share succeeds with any password, which would bypass the limit.
+    /// Undoes the last [`Self::count`] when the guess was not wrong. A success must not reset the
+    /// counter to zero: reopening an already claimed share succeeds with any password, so a user
+    /// could clear the counter at will.
     pub(crate) fn uncount(&self, key: &K) {
         if let Some(guesses) = self.0.lock().peek_mut(key) {
             guesses.count = guesses.count.saturating_sub(1);

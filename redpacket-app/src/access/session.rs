@@ -1,7 +1,7 @@
 //! Session tokens.
 //!
 //! ```text
-//!  token = base64url( user 16 bytes | end in ms 8 | session id 16 | HMAC-SHA256 over these 32 )
+//!  token = base64url( user 16 bytes | end in ms 8 | session id 16 | HMAC-SHA256 of the rest 32 )
 //! ```
 //!
 //! The signature rejects forged tokens without a read. A session is valid only while the user's
@@ -34,7 +34,7 @@ pub(crate) struct UserSession {
 pub(crate) struct SessionTokens {
     key: HmacKey,
     programs: ProgramCredentials,
-    /// Open registration: calls need no token.
+    /// Whether the node runs with `--open-registration`. Then calls need no token.
     is_open: bool,
 }
 
@@ -67,7 +67,8 @@ impl SessionTokens {
         }
     }
 
-    /// As [`Self::check`], for any user, so it needs no request body.
+    /// As [`Self::check`], but accepts a session of any user. So it can run before the request
+    /// body, which names the user, has been read.
     pub(crate) fn authenticate(
         &self,
         token: Option<&str>,

@@ -22,7 +22,8 @@ use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES}
 
 /// Scope of the attempt counters for account passwords. Payment passwords use scope 0.
 const ACCOUNT_PASSWORD_SCOPE: u128 = 1;
-/// Compared if the username does not exist. It has the parameters of real hashes.
+/// The password is compared with this hash if the username does not exist. It has the parameters of
+/// real hashes, so the comparison takes as long.
 const UNMATCHABLE_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$\
                                 AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
@@ -108,7 +109,7 @@ pub(crate) async fn recover(
     let (code, new_code) =
         (recovery_hash(&form.recovery_code)?, recovery_hash(&form.new_recovery_code)?);
     app.admission.check_sign_in(address)?;
-    // A retry of a successful recovery finds the new code stored, so that one is valid too.
+    // A retry of a successful recovery finds the new code stored, so the new code is accepted too.
     let is_valid = |login: &Login| [code, new_code].contains(&login.recovery_hash);
     let found = app.logins.find(&username).await?;
     let (user, _) =
@@ -209,8 +210,10 @@ pub(super) fn check_unchanged(login: &Login, verified_hash: &[u8]) -> Result<(),
     }
 }
 
-/// Sign-ins are counted by username, so that unknown usernames lock like existing ones. Both use a
-/// counter slot, so eviction does not reveal whether a username exists either.
+/// The attempt counter for sign-ins. It is keyed by username, so that unknown usernames are locked
+/// like existing ones. These counters are stored in a fixed number of slots, and a new one may
+/// evict an old one. Counters of existing usernames are evicted in the same way, so eviction does
+/// not reveal whether a username exists.
 fn attempts_of(username: &str) -> PasswordCheck {
     let account = AccountId(derive_id(&[b"username", username.as_bytes()]));
     let slot = Some(rand::random_range(0..SIGN_IN_COUNT_SLOTS));

@@ -38,8 +38,8 @@ struct OpenStreams {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subscribers {
     streams: Arc<Mutex<OpenStreams>>,
-    /// Earliest time of the next read. A stream that waits for it holds the lock, and the others
-    /// queue.
+    /// Earliest time of the next read. A stream holds the lock while it waits for that time, so the
+    /// other streams queue behind it.
     next_read: Arc<sync::Mutex<Option<Instant>>>,
 }
 
@@ -119,7 +119,7 @@ impl Drop for Subscriber {
         let mut streams = self.subscribers.streams.lock();
         streams.count = streams.count.saturating_sub(1);
         if let Some(own) = streams.by_user.get_mut(&self.user) {
-            own.retain(|one| !Arc::ptr_eq(one, &self.is_replaced));
+            own.retain(|flag| !Arc::ptr_eq(flag, &self.is_replaced));
             if own.is_empty() {
                 streams.by_user.remove(&self.user);
             }

@@ -128,8 +128,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Logs the ids of a discrepancy that was found by checksums only. This needs a full audit of the
-/// shard.
+/// Logs which ids a discrepancy affects. The background audit has only found that checksums differ,
+/// so this scans the whole shard.
 async fn log_details(shard: &Arc<impl AuditedShard>) {
     let group = shard.group().0;
     let logged = async {

@@ -97,8 +97,8 @@ const NAMES: [(u32, &str); 12] = [
     (12, "every acknowledged transfer is stored, and no refused one"),
 ];
 
-/// Amounts by packet and by the shard of its payer. Two payers may use the same packet id, and
-/// neither shard can detect that.
+/// Amounts by the payer's shard and the packet. The shard is part of the key because payers on two
+/// shards may use the same packet id, and neither shard can detect that.
 type Amounts = BTreeMap<(GroupId, LedgerPacket), i64>;
 
 /// What all ledger shards have booked for packets.
@@ -230,8 +230,8 @@ impl<'a> Checker<'a> {
     }
 
     /// Invariant 1, checked only if all shards are read-only: every received payment was sent, and
-    /// every sent one was received or is in the outbox. Writable shards can change between their
-    /// snapshots.
+    /// every sent one was received or is in the outbox. Writable shards cannot be compared in this
+    /// way, because they change between their snapshots.
     fn payments_between_shards(&mut self) {
         let shards = &self.snapshots.ledger;
         let count = |(group, peer, currency), is_sent: bool| {
@@ -398,9 +398,12 @@ impl<'a> Checker<'a> {
     fn escrows(&mut self) {
         for (packet, stored) in all_packets(&self.snapshots.before) {
             let paid = (self.payer_shard(stored), packet);
-            let of = |fen: &Amounts| fen.get(&paid).copied().unwrap_or_default();
-            let (escrow, credited, refunded) =
-                (of(&self.booked.escrows), of(&self.booked.credited), of(&self.booked.refunds));
+            let amount_in = |amounts: &Amounts| amounts.get(&paid).copied().unwrap_or_default();
+            let (escrow, credited, refunded) = (
+                amount_in(&self.booked.escrows),
+                amount_in(&self.booked.credited),
+                amount_in(&self.booked.refunds),
+            );
             if escrow + credited + refunded != stored.total.0 {
                 let what = format!(
                     "{:032x} holds {}: {escrow} in escrow, {credited} credited, {refunded} refunded",

@@ -7,9 +7,10 @@
 //!
 //! The shards cannot be read at the same moment while payments continue. But the order of writes is
 //! fixed: a payment is booked before its packet is created, a claim is stored before its credit is
-//! booked, and the credit is booked before the claim is marked as credited. So everything marked in
-//! the first snapshot must be booked in the ledger's, and everything booked there must be in the
-//! last one. These checks are exact at any time: money in transit is not reported.
+//! booked, and the credit is booked before the claim is marked as credited. So every claim that the
+//! first snapshot marks as credited must be booked in the ledger's snapshot, and every credit
+//! booked there must have a claim in the last snapshot. These rules hold at any time, so money in
+//! transit causes no false alarm.
 //!
 //! If the details do not fit into memory, packets and accounts are audited in several slices, by
 //! the hash of their ids, and the reports are combined.
@@ -89,8 +90,8 @@ async fn audit_slice(
     late_after_ms: u64,
     slice: AuditSlice,
 ) -> Result<FullAuditReport, Failure> {
-    // Read-only shards must agree on every payment between them, and credits in read-only groups
-    // cannot be late.
+    // Read-only shards do not change, so they must agree on every payment between them. A read-only
+    // packet group cannot mark its credits, so none is reported as late.
     let is_read_only = shards.ledger_shards().all(|shard| shard.group.is_read_only());
     let has_read_only_packets = shards.packet_shards().any(|shard| shard.group.is_read_only());
     let late_after_ms = if has_read_only_packets { u64::MAX } else { late_after_ms };

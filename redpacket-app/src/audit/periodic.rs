@@ -2,8 +2,8 @@
 //! are few records.
 //!
 //! The background audit checks one copy of one shard, of any size. Only the full audit compares the
-//! ledger with the packets. With many records it would delay the shards, so it runs only when an
-//! operator starts it.
+//! ledger with the packets. With many records a full audit would slow down the shards, so it then
+//! runs only when an operator starts it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,9 +50,10 @@ pub(crate) async fn run(
     let mut pause = FULL_AUDIT_EVERY;
     while timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_err() {
         pause = FULL_AUDIT_EVERY;
-        let is_first = shards.ledger_shards().next().is_some_and(|shard| shard.group.is_leader());
+        let leads_first_shard =
+            shards.ledger_shards().next().is_some_and(|shard| shard.group.is_leader());
         let is_small = records(&shards).is_ok_and(|records| records <= MAX_PERIODIC_AUDIT_RECORDS);
-        if !is_first || !is_small {
+        if !leads_first_shard || !is_small {
             status.0.lock().clear();
             continue;
         }

@@ -1,6 +1,7 @@
 //! Rejections by the API, before anything is proposed.
 
-/// Stable numbers: clients depend on them. If several apply, the first one is returned.
+/// Why the API rejects a request. The numbers are stable, because clients depend on them. If
+/// several reasons apply, the first one is returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u16)]
 pub(crate) enum RequestError {

@@ -2,8 +2,8 @@
 //! anything has changed.
 //!
 //! Reading the state of a user takes dozens of rows, thousands of phones are subscribed, and
-//! usually nothing has changed. Ids share counters: a change of another id can cause a read that
-//! finds nothing new. No change is missed.
+//! usually nothing has changed. Ids are hashed to a fixed number of counters, so several ids share
+//! one. That can cause an unnecessary read, but no change is missed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,9 +1,10 @@
 //! Users, chats and their members.
 //!
 //! The first packet group is the directory: a user exists, or is a member of a chat, once that
-//! group has committed it. The other groups have copies, so that an open needs only one group. A
-//! copy is written right away, but may fail. So when a group refuses a user, [`repair_copies`]
-//! writes the missing copies before the refusal is trusted.
+//! group has committed it. The other groups have copies, so that an open needs only one group. The
+//! copies are written right away, but these writes may fail. So when a group refuses a user as
+//! unknown or as a non-member, [`repair_copies`] writes any missing copies, and the check is
+//! repeated.
 
 use std::sync::Arc;
 

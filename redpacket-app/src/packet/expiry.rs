@@ -1,7 +1,8 @@
 //! Consumes the queue "packet-expiry": closes expired packets and refunds the unclaimed amount.
 //!
-//! The packet's group also closes expired packets itself. Whichever comes first does it, and the
-//! time of the log entry decides whether the packet has expired.
+//! The packet's group also closes expired packets itself. A packet is closed only once, by the
+//! earlier of the two. In both cases the time of the log entry decides whether the packet has
+//! expired.
 
 use std::sync::Arc;
 

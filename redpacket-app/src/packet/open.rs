@@ -131,8 +131,9 @@ impl PacketOpener {
         self.results.lock().get(packet, user)
     }
 
-    /// The state of the packet for this user: local rows are enough for a final result, and for
-    /// "available", which is only a hint. Other refusals are confirmed by a linearizable read.
+    /// The state of the packet for this user. A possibly stale local read is enough for "claimed"
+    /// and "sold out", which never change, and for "available", which the open checks again. Other
+    /// refusals are confirmed by a linearizable read.
     async fn read_grab(&self, packet: PacketId, user: UserId) -> Result<GrabResult, Failure> {
         let shard = self.shards.packet_for(packet);
         let answer = shard.read_local(|state| grab(state.rows, packet, user, state.now))??;
@@ -222,7 +223,8 @@ impl ImmediateCredit for PacketOpener {
 
 impl QueuedCredit for PacketOpener {
     async fn try_enqueue(&self, credit: &Credit) -> bool {
-        // The index of pending credits holds no money, so the phone does not wait for it.
+        // Add the credit to the index of pending credits in the background. No money depends on
+        // that index, so the reply need not wait for it.
         let (credit_status, pending) = (self.credit_status.clone(), self.pending.clone());
         let copy = *credit;
         tokio::spawn(async move { pending.announce(&copy).await });

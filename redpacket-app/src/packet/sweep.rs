@@ -1,4 +1,5 @@
-//! Finishes credits and refunds that were interrupted. The leader of a packet group does it.
+//! The sweep: a periodic task on the leader of each packet group. It finishes credits and refunds
+//! that were interrupted.
 //!
 //! ```text
 //!  claims that are not credited and not queued ─> queue "credits" ─> marked as queued
@@ -6,9 +7,10 @@
 //!  refunds that are not booked                 ─> ledger ─> marked as refunded
 //! ```
 //!
-//! The claim is the durable record that a credit is due; a message only triggers the booking.
-//! Queued claims are sent again after ten times as long: while the ledger is down their messages
-//! wait in the queue, and each sweep would add duplicates of all of them.
+//! The claim is the durable record that a credit is due; a message only triggers the booking. A
+//! claim is queued after `--resend-after-ms`, and queued again only after ten times that delay. The
+//! second delay is long because messages wait in the queue while the ledger is down, and every
+//! resend adds a duplicate.
 
 use std::sync::Arc;
 
@@ -58,7 +60,8 @@ impl ClaimSweep {
         }
     }
 
-    /// Queues all late claims. `last`: all claims up to this one have been queued.
+    /// Queues all late claims. `last` is a cursor that is kept between calls: all claims up to it
+    /// have been queued.
     async fn resend(&self, last: &mut Option<UncreditedCursor>) -> Result<(), Failure> {
         loop {
             let after = *last;
@@ -68,7 +71,7 @@ impl ClaimSweep {
             let (late, Some(reached)) = found? else { break };
             self.queue(&late).await?;
             *last = Some(reached);
-            // If the page had nothing to queue, the calls above did not yield.
+            // Yield to other tasks: if the page had nothing to queue, the calls above did not.
             yield_now().await;
         }
         // Resend claims that were queued long ago. Their messages may be gone: suspended credits

@@ -1,7 +1,8 @@
 //! The state of a user: everything that a phone shows, read at once from local rows.
 //!
-//! Phones get the state and not events, so there is no event to lose, to store or to repeat. Every
-//! payment changes the balance, so changes of items older than the newest ones are noticed too.
+//! Phones get the whole state instead of single events, so there is no event to lose, to store or
+//! to repeat. The state has only the newest items of each list. A payment for an older item is
+//! still noticed, because it changes the balance.
 
 use std::sync::Arc;
 

@@ -29,12 +29,12 @@ pub(super) fn is_common(password: [u8; 6]) -> bool {
 }
 
 /// Year, month and day in any usual order, or a year of this or the last century and a month.
-fn is_date([one, two, three]: [u8; 3]) -> bool {
+fn is_date([first, second, third]: [u8; 3]) -> bool {
     let is_day = |month: u8, day: u8| (1..=12).contains(&month) && (1..=31).contains(&day);
-    is_day(two, three)
-        || is_day(two, one)
-        || is_day(one, two)
-        || (matches!(one, 19 | 20) && is_day(three, 1))
+    is_day(second, third)
+        || is_day(second, first)
+        || is_day(first, second)
+        || (matches!(first, 19 | 20) && is_day(third, 1))
 }
 
 #[cfg(test)]

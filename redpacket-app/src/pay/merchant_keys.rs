@@ -6,10 +6,11 @@
 //!  secret  = "whsec_" base64( HMAC over merchant and generation ), with another key of the cluster
 //! ```
 //!
-//! Both are derived, so a repeated registration returns the same ones. The generation is stored in
-//! the account's password row, which for a user holds the payment password. Renewing the keys
-//! increases it and invalidates the former key. Webhooks are signed with the former secret too, so
-//! that a merchant can switch without losing any.
+//! Both are derived instead of stored, so a repeated registration returns the same values. The
+//! *generation* counts how often they were renewed. It is stored in the account's password row,
+//! which a merchant does not otherwise need. Renewing increases the generation and invalidates the
+//! former key. Webhooks are signed with the former secret too, so that a merchant can switch
+//! without losing a webhook.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ use crate::tenpay::ledger_writer::LedgerWriter;
 pub(crate) struct KeyGeneration(u32);
 
 impl KeyGeneration {
-    /// Reads it from the merchant's row. Without a row the keys were never renewed.
+    /// Reads the generation from the merchant's row. Without a row the keys were never renewed.
     fn of(row: Option<&PasswordHash>) -> Self {
         let bytes = row.and_then(|PasswordHash(bytes)| <[u8; 4]>::try_from(bytes.as_ref()).ok());
         Self(bytes.map_or(0, u32::from_be_bytes))
@@ -140,7 +141,8 @@ impl MerchantKeys {
         if owner != merchant {
             return Err(invalid());
         }
-        // A key of a later generation comes from a node that is ahead of this one.
+        // If the key has a later generation than the local rows, this node has not applied the
+        // renewal yet, so read the generation linearizably.
         let current = match self.local_generation(merchant)? {
             local if local < generation => KeyGeneration::of(self.row(merchant).await?.as_ref()),
             local => local,

@@ -44,7 +44,8 @@ impl OrderView {
     }
 }
 
-/// The id of a payer's attempt to pay an order. Concurrent requests have the same one.
+/// The id of a payer's attempt to pay an order. Concurrent requests derive the same id, so they pay
+/// only once.
 fn payment_id(order: OrderId, payer: AccountId, attempt: u32) -> TransferId {
     TransferId(derive_id(&[
         b"payment",
@@ -63,9 +64,11 @@ enum NextAttempt {
     Repeat(TransferId),
 }
 
-/// The first attempt that has not been returned. If the order is not open, or all attempts are used
-/// up, it is the last one that was made. `was_returned`: whether the attempt with an id was
-/// returned; `None`: it was not made.
+/// Chooses the attempt that a payment request uses: the first one for which the money has not been
+/// returned to the payer. If all earlier attempts were returned and the order is not open or no
+/// attempt is left, the request repeats the last one.
+///
+/// `was_returned` looks up an attempt by its id, and gives `None` if that attempt was never made.
 fn next_attempt(
     (order, is_open): (OrderId, bool),
     payer: AccountId,

@@ -1,13 +1,13 @@
-//! Finds and refunds orphaned payments: those without a packet. The leader of a
-//! ledger shard does it.
+//! Finds and refunds orphaned payments: payments for a packet that was never created. The search
+//! runs on the leader of each ledger shard.
 //!
 //! ```text
 //!  payments older than a day, page by page ── no packet ──> its group closes the packet ──> refund as usual
 //! ```
 //!
 //! A packet is created from a message of the queue. If the queue is purged or restored from an
-//! older backup, the message is lost, and the payment would stay in escrow forever. After a day
-//! nobody could open the packet any more.
+//! older backup, the message is lost, and the payment would stay in escrow forever. The search
+//! waits a day by default, because by then the packet would have expired anyway.
 //!
 //! The refund is left to the packet's group, because the message may still arrive, and only that
 //! group can stop it from creating the packet.

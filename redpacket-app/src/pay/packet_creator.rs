@@ -74,8 +74,8 @@ impl PacketCreator {
 
     /// Proposes a command to the packet's group. Returns the packet's times of creation and expiry.
     ///
-    /// Refuses: `AlreadyExists`, another payer has the packet id, or the packet was closed. The
-    /// payment is refunded then.
+    /// Refuses: `AlreadyExists` if another payer has the packet id or the packet was closed. In
+    /// both cases the payment is refunded.
     async fn propose(
         &self,
         packet: PacketId,
@@ -179,9 +179,9 @@ pub(crate) fn to_orphaned_payment(payment: &PaidPacket) -> OrphanedPayment {
 }
 
 /// Decides whether a "packet-paid" message is acknowledged, from the result of sending the expiry
-/// message. A refusal is not retried: a queue holds at most a million delayed messages, and there
-/// may be more packets. The packet's group closes expired packets anyway, and retries would fill
-/// the queue "packet-paid".
+/// message. The queue refuses that message if it already holds its maximum of a million delayed
+/// messages. Such a refusal is not retried: the packet's group closes expired packets anyway, and
+/// retries would fill the queue "packet-paid".
 fn expiry_send_result(packet: PacketId, sent: Result<(), Error>) -> Result<(), Failure> {
     match sent {
         Err(refused @ Error::Refused { .. }) => {

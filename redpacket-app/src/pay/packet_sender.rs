@@ -104,7 +104,8 @@ impl PacketSender {
         self.shards.packet_for(PacketId::of_order(terms.order)).downstream.check(level, now)
     }
 
-    /// Users and members are never removed, so the result still holds when the packet is created.
+    /// Checks that the sender, the chat and the recipients exist. Users and members are never
+    /// removed, so the result still holds when the packet is created.
     async fn check_participants(
         &self,
         packet: PacketId,

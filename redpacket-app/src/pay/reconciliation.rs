@@ -29,7 +29,7 @@ pub(crate) async fn reconciliation_file(
     let from = start_of_day(day).ok_or(RequestError::DayInvalid)?;
     let end = from.plus(DAY_MS);
     let read = shards.ledger_for(merchant).read_linearizable_with_time(|state| {
-        // Entries of the current millisecond may still follow.
+        // The file ends before the current millisecond, in which more entries may be booked.
         let (view, before) = (LedgerView::over(state.rows), end.min(state.now));
         let balances = (view.balance_at(merchant, from)?, view.balance_at(merchant, before)?);
         Ok::<_, LoadError>((before, balances))

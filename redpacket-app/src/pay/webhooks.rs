@@ -42,8 +42,8 @@ struct WebhookEvent {
     payload: String,
 }
 
-/// The topic of a merchant's webhooks: one of sixteen, because the subscriptions of a topic are
-/// limited.
+/// The topic of a merchant's webhooks: merchants are spread over sixteen topics, because a topic
+/// can have only a limited number of subscriptions.
 fn topic(merchant: AccountId) -> String {
     format!("webhooks-{:x}", merchant.0 & 0xf)
 }

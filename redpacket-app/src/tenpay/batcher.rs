@@ -46,7 +46,8 @@ impl LedgerReply {
         }
     }
 
-    /// The time of a booking; `None`: it was booked by an earlier request with the same id.
+    /// The time at which this batch has booked `effect`. `None`: the effect has no journal entry,
+    /// or an earlier request with the same id has booked it.
     pub(crate) fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
         effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
     }
@@ -60,13 +61,14 @@ struct BatchRequest {
 }
 
 impl BatchRequest {
-    /// Whether the last operation is linked to a next one. If so, it must end the batch, or it
-    /// would be linked to another caller's operation.
+    /// Whether the last operation is marked as linked to the next one. Such a request must be the
+    /// last of its batch; otherwise that operation would be linked to another caller's.
     fn has_open_chain(&self) -> bool {
         self.items.last().is_some_and(|item| item.is_linked)
     }
 
-    /// Permits for a batch that begins with this request: a small batch takes all of them.
+    /// Permits for a batch that begins with this request: a small batch takes all of them, so that
+    /// no other batch is in flight with it.
     fn permits(&self) -> u32 {
         if self.items.len() < LARGE_BATCH_OPERATIONS { MAX_BATCHES_IN_FLIGHT } else { 1 }
     }
@@ -233,13 +235,13 @@ mod tests {
             (&[(MAX_BATCH_ITEMS + 1, false), (1, false)], 1, true),
             (&[(1, false)], 1, false),
         ];
-        for (requests, size, has_rest) in table {
+        for (requests, size, has_leftover) in table {
             let (queue, _receivers): (Vec<BatchRequest>, Vec<Receiver>) =
                 requests.iter().map(|(count, is_open)| request(*count, *is_open)).unzip();
             let mut queue = queue.into_iter();
             let first = queue.next().expect("there is one");
             let (batch, rest) = collect(first, || queue.next());
-            assert_eq!((batch.len(), rest.is_some()), (size, has_rest), "{requests:?}");
+            assert_eq!((batch.len(), rest.is_some()), (size, has_leftover), "{requests:?}");
         }
     }
 

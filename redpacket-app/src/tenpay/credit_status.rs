@@ -1,8 +1,9 @@
 //! Updates the status of a credit in its packet's group: credited, or queued.
 //!
-//! A phone gets "arrived" as soon as the ledger has booked the credit; the status follows. If an
-//! update is lost, the sweep finds the claim, books it again without effect, and updates it. So
-//! these updates have a low priority and share a log entry with other commands.
+//! A phone gets "arrived" as soon as the ledger has booked the credit; the status is updated
+//! afterwards. If that update is lost, the sweep queues the credit, the ledger ignores the
+//! duplicate, and the worker updates the status. So these updates have a low priority and share a
+//! log entry with other commands.
 
 use std::sync::Arc;
 

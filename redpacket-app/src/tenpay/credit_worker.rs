@@ -4,7 +4,7 @@
 //!  message: packet, share ──> read the claim ──> none, or already credited ──> ack
 //!     └──> book ── settled ────> update the status ──> ack
 //!            ├──── suspended ──> ack: the sweep sends it again until an operator has resolved it
-//!            └──── not yet ────> announce it to the user's shard, release the message with a growing delay
+//!            └──── not yet ────> list it as a pending credit, release the message with a growing delay
 //! ```
 //!
 //! A message is only a hint. User, account and amount are read from the packet's group, so a forged

@@ -1,7 +1,7 @@
 //! Reads a shard's journal as a stream: existing postings first, then new ones.
 //!
-//! Numbers have no gaps, so a reader that stores the last number can continue on any node and
-//! misses nothing.
+//! Postings are numbered without gaps, so a reader that stores the last number can continue on any
+//! node and misses nothing.
 
 use std::sync::Arc;
 

@@ -1,13 +1,14 @@
-//! Publishes the journal of a ledger shard to a topic, for other systems. The shard's leader does
-//! it.
+//! Publishes the journal of a ledger shard to a topic, for other systems. Only the shard's leader
+//! publishes. A *posting* is one entry of the journal.
 //!
 //! ```text
 //!  postings after the published position ──> topic ──> store the new position in the shard
 //! ```
 //!
 //! The position is stored in the shard, so the next leader continues there. Each posting is
-//! published at least once, in order; a repeated one has the same number. Without subscribers the
-//! position does not advance, so the first subscriber gets the whole journal.
+//! published at least once, in order; subscribers recognize a duplicate by its journal number.
+//! Without subscribers the position does not advance, so the first subscriber gets the whole
+//! journal.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ use crate::limits::{
 use crate::queues::Queues;
 use crate::shard_map::LedgerShard;
 
-/// Encodes a message from its postings and the number of the journal's last one.
+/// Encodes a page of postings as a message. The second argument is the number of the last posting
+/// in the whole journal.
 pub(crate) type JournalEncoder = fn(&JournalPage, JournalNumber) -> Bytes;
 
 /// Publishes the journal of one shard.
@@ -95,7 +97,8 @@ fn routing_key(group: u32) -> String {
     format!("journal.{group}")
 }
 
-/// The postings of the next messages, and the journal's last number.
+/// Reads the postings after `published`, one page for each message. Also returns `last`, the number
+/// of the last posting in the journal.
 fn next_pages(
     view: &LedgerView<'_>,
     published: JournalNumber,

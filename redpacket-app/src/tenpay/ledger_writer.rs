@@ -5,8 +5,8 @@
 //!                 escrow ─> clearing ··outbox··> user         in transit, until the user's shard has applied it
 //! ```
 //!
-//! The id of a credit consists of the packet and the share, so any node may try to book it any
-//! number of times.
+//! The id of a credit consists of the packet and the share, and the ledger books each id only once.
+//! So any node may try to book a credit any number of times.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,9 +58,9 @@ impl LedgerWriter {
         Self { shards, batchers: Arc::new(batchers) }
     }
 
-    /// Books the credit of a share, and waits until it is settled or `timeout` has passed. Errors:
-    /// `Refused` needs an operator, because the ledger has rejected a valid claim. After other
-    /// errors the credit is retried.
+    /// Books the credit of a share, and waits until it is settled or `timeout` has passed.
+    /// `Refused` means that the ledger has rejected a valid claim, which an operator must resolve.
+    /// After any other error the caller should retry.
     pub(crate) async fn credit(
         &self,
         credit: &Credit,
@@ -77,7 +77,7 @@ impl LedgerWriter {
         self.credit_share(operation, timeout).await
     }
 
-    /// As [`Self::credit`], for a given operation.
+    /// As [`Self::credit`], for a caller that has already built the ledger operation.
     pub(crate) async fn credit_share(
         &self,
         operation: CreditShare,
@@ -99,8 +99,8 @@ impl LedgerWriter {
             Effect::InSuspense(_) => {
                 let key = IdempotencyKey::Credit(operation.share);
                 let state = shard.read_local(|state| settlement_state(state.rows, key))??;
-                // If this node has not applied the entry yet, the credit has only just been
-                // suspended.
+                // `None` means that this node has not applied the entry yet. Then the credit was
+                // suspended only a moment ago, and is reported as suspended.
                 Ok(state.unwrap_or(SettlementState::Suspended))
             }
             Effect::Sent(_) => self.wait_for_arrival(shard.group.id(), &operation, deadline).await,
@@ -163,8 +163,8 @@ impl LedgerWriter {
     }
 }
 
-/// The state of a credit in the user's shard; `None`: it has not arrived. A suspended credit is
-/// settled once an operator has retried it.
+/// The state of a credit in the user's shard; `None`: it has not arrived. A credit that went to the
+/// suspense account counts as settled once an operator has moved it out of there.
 fn settlement_state(
     rows: &dyn RowSource,
     key: IdempotencyKey,

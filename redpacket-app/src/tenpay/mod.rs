@@ -1,7 +1,7 @@
-//! Accounts and the ledger: the last of the app's four roles (access, pay, packet, tenpay).
+//! Accounts and the ledger: the part of the server that books money.
 //!
-//! The role is named after Tenpay, the payment backend of WeChat. A credit is booked immediately if
-//! possible; otherwise it is queued and retried.
+//! The module is named after Tenpay, the payment backend of WeChat. A credit is booked immediately
+//! if possible; otherwise it is queued and retried.
 
 pub(crate) mod accounts;
 pub(crate) mod batcher;

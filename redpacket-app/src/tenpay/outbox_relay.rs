@@ -1,13 +1,13 @@
-//! Relays the outbox of a ledger shard to the queue. The shard's leader does it.
+//! Relays the outbox of a ledger shard to the queue. Only the shard's leader relays.
 //!
 //! ```text
 //!  outbox ─┬─ paid packets ─> queue "packet-paid" ─> acknowledged in the shard
 //!          └─ paid orders ──> merchants' webhooks ─> acknowledged in the shard
 //! ```
 //!
-//! A record is written in the same entry as its debit, so a paid packet is always created and a
-//! merchant always notified. The two kinds are separate streams: a topic that is down does not
-//! delay money.
+//! An outbox record is written in the same log entry as the payment that it reports, so a paid
+//! packet is always created and a merchant is always notified. Packets and orders use separate
+//! streams of the outbox, so that an unavailable webhook topic does not delay packets.
 
 use std::sync::Arc;
 
@@ -63,7 +63,8 @@ async fn relay_next(
             Ok(order @ (LedgerRecord::OrderPaid { .. } | LedgerRecord::OrderRefunded { .. })) => {
                 orders.push(order);
             }
-            // The consumer of the queue reports records that it cannot read.
+            // Paid packets. A record that cannot be decoded goes to the queue too, and the consumer
+            // logs it.
             _ => packets.push(record.bytes),
         }
     }

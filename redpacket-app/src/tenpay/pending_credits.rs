@@ -1,10 +1,10 @@
-//! Pending credits: an index of the credits that are not booked yet, by account. It is shown with
-//! balances, and a payment books them first if the balance is too low. So a user can spend a share
-//! at once, even while its credit waits in the queue.
+//! Pending credits: an index of the credits that are not booked yet, by account. Their sum is shown
+//! with the balance. If the balance is too low for a payment, the payer's pending credits are
+//! booked first. So a user can spend a share at once, even while its credit waits in the queue.
 //!
-//! The index holds no money: each credit is paid once, from the packet's escrow. It may also be
-//! wrong: if a majority was lost, it can name a claim that no longer exists. Each claim is
-//! therefore checked with its packet's group.
+//! The index holds no money: each credit is paid once, from the packet's escrow. The index may also
+//! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no
+//! longer exists. Each claim is therefore checked with its packet's group.
 
 use std::sync::Arc;
 
@@ -108,8 +108,9 @@ impl PendingCredits {
         Ok(())
     }
 
-    /// Books pending credits of a payer that had insufficient funds at `since`, until the balance
-    /// covers `fen` or no credits are left. Errors: `NotApplied`.
+    /// Books pending credits of a payer until the balance covers `fen` or no credits are left.
+    /// `since` is when the payment was refused for insufficient funds; the balance is read from a
+    /// state that is at least that recent. Errors: `NotApplied`.
     pub(crate) async fn settle_for_payment(
         &self,
         payer: AccountId,

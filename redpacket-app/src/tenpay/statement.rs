@@ -52,7 +52,8 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
         let Some(terms) = read::terms(state.rows, packet)? else {
             return Ok(LineSubject::default());
         };
-        // Another payer may have used the same packet id.
+        // The stored packet may belong to another payer that has used the same packet id. Its
+        // details must not be shown for this line.
         let wallet = AccountKey::Customer(ledger::AccountId(terms.payer.0));
         if line.kind != EntryKind::Credit
             && ![line.entry.debit, line.entry.credit].contains(&wallet)

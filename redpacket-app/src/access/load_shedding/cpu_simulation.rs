@@ -7,8 +7,8 @@
 //!                                            └── the first delay after the admission is recorded
 //! ```
 //!
-//! A step is a millisecond of the processors, without clock or randomness. The costs are rounded
-//! measurements.
+//! The simulation advances by a millisecond at a time, and uses no clock or randomness. The costs
+//! are rounded measurements.
 
 use std::collections::VecDeque;
 
@@ -25,12 +25,13 @@ const READ_US: u64 = 20;
 const WORK_US: [u64; CLASSES] = [300, 600, 60, 80];
 /// Steps of a request. After each it waits in the run queue again. An open calls three groups.
 const STEPS: [u64; CLASSES] = [10, 30, 1, 1];
-/// Requests by class, in thousandths: the published mix, plus some money requests.
+/// Requests by class, in thousandths: the published traffic mix, plus some money requests.
 const MIX: [u64; CLASSES] = [3, 40, 640, 317];
 const CLIENTS: u64 = 10_000;
 const CLIENT_TIMEOUT_MS: u64 = 5000;
 /// Replies within this time are fast.
 const FAST_MS: u64 = 500;
+/// Results are counted from this time on, when the limit has stabilized.
 const SETTLED_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
 

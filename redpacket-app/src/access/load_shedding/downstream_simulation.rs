@@ -18,6 +18,7 @@ const CALLERS: usize = 3;
 /// Requests that a group processes in a millisecond.
 const WORK_PER_MS: usize = 2;
 const CAPACITY_PER_S: u64 = WORK_PER_MS as u64 * 1000;
+/// Results are counted from this time on, when the limit has stabilized.
 const SETTLED_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
 
@@ -140,7 +141,8 @@ fn simulate(times: u64, has_feedback: bool, overload_end_ms: u64) -> [SimulatedG
 
 #[test]
 fn callers_reject_most_of_an_overload_without_a_call() {
-    // The goal is for ten times the capacity. At twenty times one level is a sixth of the capacity.
+    // The goal of 90 % applies up to ten times the capacity. At twenty times the limit is too
+    // coarse for it: a single level holds a sixth of the capacity.
     for (times, min_percent) in [(2, 90), (5, 90), (10, 90), (20, 80)] {
         let [hot, cold] = simulate(times, true, END_MS);
         let seconds = (END_MS - SETTLED_MS) / 1000;

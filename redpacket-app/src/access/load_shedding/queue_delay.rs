@@ -5,12 +5,13 @@
 //!  accepted  all ──┴── fewer lists ──┴── fewer grabs ──┴── no grabs ──┴── fewer sends ─────┴── opens, money
 //! ```
 //!
-//! The load shedder reacts within a second, which is too slow for a spike at midnight.
-//! The thresholds are low because an open passes the run queue dozens of times, a grab once: where
-//! everything waits 20 ms, an open takes a second.
+//! The load shedder reacts within a second, which is too slow for a sudden spike, such as at
+//! midnight on New Year's Eve. The thresholds are low because an open passes through the run queue
+//! dozens of times, while a grab passes once. With a delay of 20 ms for each pass, an open takes a
+//! second.
 //!
-//! Sends are reduced before opens. A packet costs as much as an open, and rejected opens are
-//! retried.
+//! Sends are shed before opens. Sending a packet costs as much as an open, and shedding opens helps
+//! less, because their clients retry.
 
 use super::{LEVELS, MAX_OPENS_DELAY_US, RequestClass, USER_LEVELS};
 
@@ -19,7 +20,7 @@ use super::{LEVELS, MAX_OPENS_DELAY_US, RequestClass, USER_LEVELS};
 const THRESHOLDS_US: [(u32, u32); 2] = [(4_000, 8_000), (2_000, 4_000)];
 /// The same for sends.
 const SEND_THRESHOLDS_US: (u32, u32) = (12_000, 20_000);
-/// With fewer requests in flight nothing is rejected: the delay has another cause.
+/// With fewer requests in flight nothing is rejected: the delay is then not caused by load.
 const MIN_IN_FLIGHT: usize = 32;
 /// The delay is a moving average over about this many requests.
 const SAMPLES: u32 = 16;

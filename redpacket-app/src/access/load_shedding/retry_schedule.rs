@@ -14,7 +14,8 @@ pub(super) const MIN_RETRY_AFTER_MS: u64 = 1000;
 /// The schedule of one class. Times are those of any monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RetrySchedule {
-    /// Slot of the last rejected client, without [`MIN_RETRY_AFTER_MS`], in microseconds.
+    /// The time that was assigned to the last rejected client, in microseconds. The client retries
+    /// [`MIN_RETRY_AFTER_MS`] after this time.
     last_us: u64,
 }
 

@@ -20,7 +20,7 @@ const ALL_CLASSES: [RequestClass; CLASSES] =
 const WORK_MS: u64 = 200;
 const PERMITS: usize = MAX_REQUESTS_IN_FLIGHT;
 const CAPACITY_PER_S: u64 = PERMITS as u64 * 1000 / WORK_MS;
-/// The load begins at once. Results count from here on.
+/// The load begins at time 0. Results are counted from this time on, when the limit has stabilized.
 const SETTLED_MS: u64 = 20_000;
 const END_MS: u64 = 60_000;
 
@@ -110,8 +110,8 @@ fn goodput_of_opens_stays_at_90_percent_at_ten_times_the_capacity() {
         ("a popular packet", [1, 49, 50, 0]),
     ];
     for (name, percentages) in table {
-        // The goal is for ten times the capacity. At twenty times the first second has a longer
-        // effect.
+        // The goal of 90 % applies to ten times the capacity. At twenty times the node takes longer
+        // to recover from the first second, in which nothing is shed yet.
         for (times, min_percent) in [(10, 90), (20, 80)] {
             let (done, node) = simulate(times, percentages);
             let requested =

@@ -4,10 +4,10 @@
 //! | calls | required |
 //! |---|---|
 //! | `Admin.Status`, health, reflection | nothing |
-//! | of phones | a session token or a program credential |
-//! | of merchants | a merchant's key |
+//! | calls of phones | a session token or a program credential |
+//! | calls of merchants | a merchant's key |
 //! | `Ledger`, registering users and merchants | a program credential |
-//! | `Admin.Audit` | as below, or the certificate of a queue node, for its console |
+//! | `Admin.Audit` | as in the next row, or the certificate of a queue node, for its console |
 //! | all others, also future ones | the certificate of an operator or an app node; without TLS an address of this machine |
 //!
 //! The services then check that a token or key is still in use, and that it belongs to the user or
@@ -60,7 +60,7 @@ pub(in crate::api) enum Access {
 }
 
 impl Access {
-    /// By the path of a call, such as `/tercet.ledger.v1.Ledger/Transfer`.
+    /// The access that a call requires, by its path, such as `/tercet.ledger.v1.Ledger/Transfer`.
     fn of(path: &str) -> Self {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         match (service, method) {
@@ -156,7 +156,8 @@ impl Authentication {
         };
         match name {
             Some(name) => bodies.of(&name.to_string()),
-            // A local proxy serves many clients.
+            // A local address may be a proxy that serves many clients, so it may use the whole
+            // budget.
             None if address.is_some_and(is_loopback) => bodies.whole(),
             None => bodies.of_address(address),
         }

@@ -17,7 +17,8 @@ use crate::app::App;
 use crate::failure::{Failure, Refusal, RequestError};
 use crate::packet::lists::PageRequest;
 
-/// Offset of the ledger's refusals in the red-packet service.
+/// Added to the number of a ledger refusal when a service for phones or merchants reports it, so
+/// that it differs from the numbers of packet refusals.
 const PAYMENT_REFUSALS: u16 = API_REFUSALS + 1000;
 
 /// The service that reports a failure. Error numbers below 10,000 belong to that service's own

@@ -1,7 +1,7 @@
 //! Decodes requests: from the protobuf types to those of the state machines.
 //!
-//! The input is untrusted, so these functions are self-contained and fuzzed. No request can name an
-//! internal account of the ledger.
+//! The input is untrusted, so these functions are fuzzed. They depend on few other modules, so that
+//! the fuzz targets can include this file. No request can name an internal account of the ledger.
 
 use std::collections::BTreeSet;
 

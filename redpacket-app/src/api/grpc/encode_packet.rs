@@ -130,7 +130,7 @@ const fn wire_kind(kind: &PacketType) -> PacketKind {
     }
 }
 
-/// The yearly totals of sent packets, or of received shares.
+/// The yearly totals of sent packets if `is_sent`, otherwise those of received shares.
 pub(super) fn years(years: &[(u16, YearView)], is_sent: bool) -> Vec<YearTotals> {
     let year = |(year, view): &(u16, YearView)| {
         let Totals { sent, sent_fen, received, received_fen } = view.totals;
@@ -167,7 +167,7 @@ pub(super) fn statement(page: &ledger::StatementPage) -> StatementReply {
 
 fn statement_line(line: &LedgerLine) -> StatementLine {
     let (kind, packet) = match line.entry.key {
-        IdempotencyKey::Order(_) => (StatementLineKind::PacketSent, escrow_of(line)),
+        IdempotencyKey::Order(_) => (StatementLineKind::PacketSent, paid_packet_of(line)),
         IdempotencyKey::Credit(share) | IdempotencyKey::IncomingShare(_, share) => {
             (StatementLineKind::ShareReceived, Some(share.packet))
         }
@@ -189,7 +189,8 @@ fn statement_line(line: &LedgerLine) -> StatementLine {
     }
 }
 
-fn escrow_of(line: &LedgerLine) -> Option<ledger::PacketId> {
+/// The packet that the line pays for. The payment is credited to that packet's escrow account.
+fn paid_packet_of(line: &LedgerLine) -> Option<ledger::PacketId> {
     if let ledger::AccountKey::Escrow(packet) = line.entry.credit { Some(packet) } else { None }
 }
 
@@ -213,7 +214,7 @@ const fn client_transfer_kind(line: &LedgerLine) -> StatementLineKind {
     }
 }
 
-/// The public id of a transfer.
+/// The id under which the API shows the transfer with this idempotency key.
 pub(in crate::api) fn transfer_id(key: IdempotencyKey) -> Bytes {
     match key {
         IdempotencyKey::Client(id)

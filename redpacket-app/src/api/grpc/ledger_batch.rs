@@ -21,13 +21,15 @@ use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::{COMMAND_TIMEOUT, MAX_CONCURRENT_PAYERS, PENDING_CREDITS_TIMEOUT};
 use crate::tenpay::batcher::LedgerReply;
 
-/// A transfer, and whether it is linked to the next.
+/// Whether the transfer is linked to the next one, and the transfer. Linked transfers form a
+/// *chain*, which is booked completely or not at all.
 type LinkedTransfer = (bool, Transfer);
 
 pub(super) async fn batch(app: &App, request: &BatchRequest) -> Result<BatchReply, Failure> {
     let mut answers = execute(app, transfers(request)?, true).await?;
     if answers.iter().any(is_underfunded) {
-        // The request is decoded again: few batches need this, so no copy is kept for it.
+        // Few batches need a retry, so the request is decoded again instead of copying the
+        // transfers of every batch.
         retry_underfunded(app, &transfers(request)?, &mut answers).await?;
     }
     Ok(if request.packed.is_empty() {
@@ -100,7 +102,7 @@ async fn execute(
     });
     let mut answers = vec![None; count];
     for (indexes, reply) in futures::future::join_all(replies).await {
-        // The transfers of other shards may be booked.
+        // Other shards may have booked their transfers, so the outcome of the batch is unknown.
         let reply = reply.map_err(|failure| Failure::Unknown(failure.to_string()))?;
         for (index, answer) in indexes.into_iter().zip(&reply.answers) {
             if let Some(cell) = answers.get_mut(index) {

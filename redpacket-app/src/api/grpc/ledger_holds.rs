@@ -1,7 +1,9 @@
-//! Calls of the ledger service for holds.
+//! Calls of the ledger service for holds. A hold reserves money until it is posted (booked as a
+//! transfer) or voided (released).
 //!
-//! A caller names a hold by its id only, but the operation needs its accounts. They never change,
-//! so local rows are enough to find them, and the ledger checks the hold again.
+//! A caller names a hold by its id only, but the ledger operation also needs the hold's accounts.
+//! The accounts never change, so a possibly stale local read is enough to find them. The ledger
+//! checks the hold again when it applies the operation.
 
 use ledger::{
     AccountId, AccountKey, Effect, Hold, IdempotencyKey, LedgerView, Operation, PostHold,
@@ -91,7 +93,8 @@ enum FoundHold {
 /// Finds `hold`, and the result of the operation `id` on it. Refuses: `HoldUnknown`.
 async fn find_hold(app: &App, hold: TransferId, id: TransferId) -> Result<FoundHold, Failure> {
     for shard in app.shards.ledger_shards() {
-        // An error matters only if the hold is in this shard. Then it is read again below.
+        // Errors are ignored here: if no local read finds the hold, `find` below reads the shards
+        // again and reports them.
         if let Ok(Ok(Some(held))) =
             shard.read_local(|state| LedgerView::over(state.rows).hold(hold))
         {

@@ -24,14 +24,14 @@ pub(super) async fn fund_or_withdraw(
     operation: fn(ExternalTransfer) -> Operation,
 ) -> Result<TransferReply, Failure> {
     let account = decode::account(account)?;
-    let wallet = ExternalTransfer {
+    let transfer = ExternalTransfer {
         id: decode::transfer(id)?,
         account,
         money: decode::money(fen, currency)?,
         memo: 0,
     };
     let reply =
-        app.packet_opener.pending.spend(&app.accounts, (account, fen), operation(wallet)).await?;
+        app.packet_opener.pending.spend(&app.accounts, (account, fen), operation(transfer)).await?;
     transfer_reply(app, app.shards.ledger_group(account), &reply).await
 }
 
@@ -77,7 +77,8 @@ pub(super) async fn retry_suspense_item(
     if let Some(PaymentId::Share(share)) = row.map(|credit| credit.payment_id)
         && let Ok(number) = u16::try_from(share.share)
     {
-        // Update the status now, or the phone would show "waiting" until the sweep resends it.
+        // Update the status now, or the phone would show "waiting" until the sweep queues the
+        // credit again.
         app.packet_opener.credit_status.mark_credited_later(PacketId::new(share.packet.0), number);
     }
     Ok(reply)

@@ -16,7 +16,9 @@ use super::decode::currency;
 use crate::failure::RequestError;
 use crate::limits::PACKED_TRANSFER_BYTES;
 
+/// Flag of a transfer: it is linked to the next one, so both are booked or neither.
 const LINKED: u16 = 1;
+/// Flag of a result: the money is on its way to another shard.
 const IN_TRANSIT: u16 = 1;
 
 /// Decodes transfers, as (linked to the next, transfer) pairs. Refuses: `BadField`.
@@ -66,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    fn packed(flags: u16, currency: u16, rest: u16) -> Bytes {
+    fn packed(flags: u16, currency: u16, padding: u16) -> Bytes {
         let mut out = BytesMut::new();
         for number in 1..=4_u128 {
             out.put_u128(number);
@@ -75,7 +77,7 @@ mod tests {
         out.put_u16(6);
         out.put_u16(flags);
         out.put_u16(currency);
-        out.put_u16(rest);
+        out.put_u16(padding);
         out.freeze()
     }
 

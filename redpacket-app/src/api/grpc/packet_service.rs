@@ -126,7 +126,8 @@ impl RedPacket for ApiService {
 
     async fn get_packet(&self, request: Request<GetPacketRequest>) -> Reply<GetPacketReply> {
         let app = self.app()?;
-        // It also shows the state of a credit, so it has the priority of a grab.
+        // The reply also shows whether a credit has arrived, so this call has the priority of a
+        // grab instead of that of a list.
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::Grab).await?;
         let packet = decode::packet(&request.get_ref().packet).map_err(packet_status)?;

@@ -158,7 +158,7 @@ pub(super) async fn sign_out(
         session => (Some(decode::id(&id(session))?), false),
     };
     let update = app.logins.update(user, |login, _| {
-        login.sessions.retain(|own| (Some(own.id) == session) == ends_others);
+        login.sessions.retain(|stored| (Some(stored.id) == session) == ends_others);
         Ok(())
     });
     update.await?;

@@ -90,7 +90,7 @@ fn serve(request: &HeaderMap, kind: &'static str, content: &'static [u8], tag: &
         if is_known { StatusCode::NOT_MODIFIED.into_response() } else { content.into_response() };
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response.headers_mut().extend(headers());
-    // A digest is a valid header.
+    // The tag is a quoted hexadecimal digest, so it is always a valid header value.
     response.headers_mut().extend(HeaderValue::from_str(tag).ok().map(|tag| (header::ETAG, tag)));
     response
 }

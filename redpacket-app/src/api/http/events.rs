@@ -47,7 +47,7 @@ struct EventStream {
     user: UserId,
     /// The stream ends when this session ends. `None`: a program has subscribed.
     session: Option<UserSession>,
-    /// The timeline that the phone shows, as for [`read_timeline`].
+    /// The timeline that the phone shows. `None`: no timeline. `Some(None)`: the direct packets.
     timeline: Option<Option<ChatId>>,
     ends: Instant,
     /// Time of the next check for changes.
@@ -66,8 +66,8 @@ pub(super) async fn subscribe(
     QueryParams(query): QueryParams<PhoneQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
     let app = api.app()?;
-    // The stream shows whether a credit has arrived, so it has the same class as a request for that
-    // status. It does not hold a permit.
+    // The stream shows whether a credit has arrived, so it is admitted as a money request. Its
+    // permit is released before the stream begins.
     let (admitted, user) = admit_user(app, &headers, &query.user, RequestClass::Money).await?;
     let session = app.sessions.check(bearer_token(&headers), user, app.recent_time()?)?;
     let timeline = match query.chat.as_str() {
@@ -107,8 +107,9 @@ impl EventStream {
                 self.subscriber.wait_for_read().await;
                 let pause = self.subscriber.check_pause().max(STATE_READ_EVERY);
                 self.next_check = Instant::now() + pause;
-                // If a group has halted here, the phone connects to another node. If the session
-                // has ended, that node refuses it.
+                // A failed read ends the stream, and the phone reconnects. If a group has halted on
+                // this node, another node can serve the phone. If the session has ended, the new
+                // request is refused.
                 let state = self.read().ok()?.to_string();
                 let digest = digest(&state);
                 if digest != self.digest {
@@ -137,8 +138,8 @@ impl EventStream {
             ids.extend(chat.map(|chat| chat.0));
             encoded["timeline"] = json::timeline(&page, self.user);
         }
-        // The sum does not cover new ids, which may have changed during the read. So if the ids
-        // differ, the state is read once more.
+        // `changes` was summed over the previous ids. If the state has other ids now, a change to
+        // one of them during the read would be missed, so the state is read once more.
         self.changes = (ids == self.ids).then_some(changes);
         self.ids = ids;
         Ok(encoded)

@@ -65,7 +65,7 @@ impl IntoResponse for ErrorResponse {
             "outcome": outcome.name(), "refusal": refusal, "text": self.0.message(), "retry_after_ms": after_ms,
         });
         let mut response = (status, Json(body)).into_response();
-        // The header has whole seconds.
+        // `Retry-After` is in whole seconds, so round up.
         let seconds = after_ms.map(|ms| HeaderValue::from(ms.div_ceil(1000)));
         response.headers_mut().extend(seconds.map(|seconds| (header::RETRY_AFTER, seconds)));
         response

@@ -30,7 +30,7 @@ use crate::api::grpc::ApiService;
 use crate::api::grpc::authentication::Authentication;
 use crate::app::AppCell;
 
-/// Serves until it fails. `is_local`: requests from web pages of other sites are refused.
+/// Serves until it fails. If `is_local` is set, requests from web pages of other sites are refused.
 pub(crate) async fn serve(
     (listener, is_local): (TcpListener, bool),
     acceptor: tls::Acceptor,
@@ -124,7 +124,7 @@ fn calls() -> Vec<(&'static str, &'static str, MethodRouter<ApiService>)> {
 /// Continues the trace of the request, or begins one.
 async fn traced(request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    // The event stream lasts for minutes.
+    // The event stream is not traced, because it lasts for minutes.
     if path == "/api/events" {
         return next.run(request).await;
     }

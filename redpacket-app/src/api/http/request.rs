@@ -129,8 +129,8 @@ pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     convert::bearer(headers.get(header::AUTHORIZATION)?.to_str().ok()?)
 }
 
-/// Admits a phone's request that has no gRPC call, and returns its user. Refuses: `BadId`,
-/// `BadToken`. Errors: `Busy`.
+/// Admits a phone's request for which there is no gRPC method to call, and returns its user.
+/// Refuses: `BadId`, `BadToken`. Errors: `Busy`.
 pub(super) async fn admit_user(
     app: &App,
     headers: &HeaderMap,

@@ -1,4 +1,5 @@
-//! A group that has missed the copies of users, a chat and its members.
+//! The directory copies users, chats and members to the other packet groups. These tests check that
+//! a group without those copies gets them when it needs them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +42,7 @@ async fn start(data: &std::path::Path) -> (RaftNode, Arc<ShardMap>) {
 }
 
 #[tokio::test]
-async fn members_of_the_directory_can_send_see_and_open_in_every_group() {
+async fn chat_members_can_send_see_and_grab_in_a_group_that_lacks_their_copies() {
     let data = tempfile::tempdir().expect("a folder can be made");
     let (_replica, shards) = start(data.path()).await;
     let [owner, sender, opener, reader, stranger] = [1, 2, 3, 4, 5].map(UserId);
@@ -55,7 +56,8 @@ async fn members_of_the_directory_can_send_see_and_open_in_every_group() {
     }
 
     let mut ids = (1..).map(|number| PacketId::new(number << 8));
-    let packet = ids.find(|id| shards.packet_for(*id).group.id() == OTHER_GROUP).expect("endless");
+    let packet =
+        ids.find(|id| shards.packet_for(*id).group.id() == OTHER_GROUP).expect("an id maps to it");
     let terms = Box::new(PacketTerms {
         order: OrderId(packet.bits()),
         sender,
