@@ -46,7 +46,7 @@ pub fn system_wall_nanos() -> u64 {
     u64::try_from(since_epoch().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The last result of a clock.
+/// The time that the clock last returned, and when it did so.
 struct ClockReading {
     nanos: u64,
     at: Instant,
@@ -70,8 +70,8 @@ impl MachineClock {
         (self.wall)()
     }
 
-    /// Whether entries can get a time: this node leads, and has continued the time of the last
-    /// leader.
+    /// Watches whether new entries can get a timestamp. That is true once this node leads and has
+    /// restarted the clock from the time of the last entry.
     pub(crate) fn running(&self) -> watch::Receiver<bool> {
         self.running.subscribe()
     }
@@ -114,7 +114,7 @@ impl MachineClock {
     }
 }
 
-/// The time after `elapsed`, corrected towards `wall`. All have the same unit.
+/// The time after `elapsed`, corrected towards `wall`. All arguments have the same unit.
 fn slew(last: u64, elapsed: u64, wall: u64) -> u64 {
     let uncorrected = last.saturating_add(elapsed);
     let max_correction = elapsed / SLEW_DIVISOR;

@@ -127,8 +127,9 @@ impl EpochGuard {
         self.own.lock().is_some_and(|own| own.is_before(theirs))
     }
 
-    /// Checks the epoch of a request. A blank node accepts any epoch, and adopts that of the first
-    /// request that `writes` to it. Fails for another cluster's epoch, or if the disk fails.
+    /// Checks the epoch of a request. A blank node (one without data) accepts any epoch. It adopts
+    /// the epoch of the first request that stores something on it, which `writes` indicates. Fails
+    /// for another cluster's epoch, or if the disk fails.
     pub(crate) fn admit(&self, theirs: ClusterEpoch, writes: bool) -> Result<(), String> {
         let mut own = self.own.lock();
         match *own {

@@ -39,7 +39,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// The frame of an entry. A frame that is cached in the entry is reused.
+    /// The frame of an entry. If the entry has a cached frame, the checksum is not computed again.
     pub(crate) fn of(entry: &Entry) -> Self {
         let (kind, payload) = match &entry.payload {
             EntryPayload::Blank => (BLANK, Bytes::new()),

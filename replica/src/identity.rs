@@ -144,7 +144,8 @@ impl IdentityFile {
         })
     }
 
-    /// The cluster epoch of this directory. If it is blank, it can take that of a cluster.
+    /// The cluster epoch of this directory. A directory without data has no epoch yet, and adopts
+    /// the epoch of the cluster that it joins.
     pub(crate) fn epoch_guard(self: &Arc<Self>, is_blank: bool) -> EpochGuard {
         let (identity, cluster_epoch) = (Arc::clone(self), self.content.lock().cluster_epoch);
         let own = (!is_blank || cluster_epoch != ClusterEpoch::NONE).then_some(cluster_epoch);

@@ -22,15 +22,15 @@ pub const MAX_PEER_BUFFER_BYTES: usize = 512 * 1024 * 1024;
 pub const MAX_TOTAL_PEER_BUFFER_BYTES: usize = 1024 * 1024 * 1024;
 /// Approximate bytes that one fsync of the log makes durable.
 pub const MAX_FSYNC_BYTES: usize = 8 * 1024 * 1024;
-/// After several writes of at most this size, zeros are written where the next ones go. Their
-/// fsyncs are faster then.
+/// A write of the log up to this size counts as small. After several small writes the space ahead
+/// is filled with zeros, because an fsync is faster in blocks that were written before.
 pub const SMALL_WRITE_BYTES: u64 = 16 * 1024;
 /// Zeros that are written at a time.
 pub const PREZERO_BYTES: u64 = 128 * 1024;
 /// A segment of the log is full at this size. The last write can exceed it.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
-/// Files of deleted segments that are kept for new ones, because fsyncs are faster in them. About
-/// as many segments are deleted at a time.
+/// How many files of deleted segments are kept for reuse. An fsync is faster in a reused file than
+/// in a new one. One purge deletes about this many segments.
 pub const MAX_SPARE_SEGMENTS: usize = 4;
 /// Garbage collection begins when groups that purge nothing pin at least this many segments.
 pub const MIN_GC_SEGMENTS: u64 = 16;
@@ -39,12 +39,13 @@ pub const GC_STEP_BYTES: usize = 1024 * 1024;
 /// Cache for the newest entries of all groups of a process. Entries that are not synced yet can
 /// exceed it.
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
-/// What each group can use of the cache when it is full, or when the group is idle.
+/// Bytes of that cache that each group may keep even if the cache is full or the group is idle.
 pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
 /// Bytes of the log that are read at a time for neighbouring bodies. Each group has a buffer of
 /// this size.
 pub const READ_BUFFER_BYTES: usize = 128 * 1024;
-/// The largest gap between neighbouring bodies, and their largest size.
+/// A body is read through the read buffer only if both its size and its distance from the previous
+/// body are at most this.
 pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BUFFER_BYTES / 16;
 /// Bytes of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
@@ -52,7 +53,8 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 pub const MAX_PROPOSALS_WAITING: usize = 16 * 1024;
 /// Bytes of the waiting proposals of one group, so that a stalled group does not block the others.
 pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
-/// How long a command that no caller waits for may wait to share the log entry of others.
+/// How long a background command may be delayed to share a log entry with other commands. No caller
+/// waits for such a command.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
 /// Commands of one group that linger at a time. More than this justify a log entry of their own.
 pub const MAX_LINGERING_COMMANDS: usize = 1024;
@@ -60,7 +62,8 @@ pub const MAX_LINGERING_COMMANDS: usize = 1024;
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 32;
 /// Bytes of the entries in flight. A larger entry is in flight alone.
 pub const MAX_ENTRIES_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// Committed entries of a group that are applied before this replica has synced them.
+/// Bytes of a group's log that may be unsynced on this replica while it applies committed entries.
+/// Beyond this, applying waits for the local fsync.
 pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Batches up to this size are applied inline. Larger ones use `block_in_place`, which costs as
 /// much as waking a thread.
@@ -91,8 +94,9 @@ pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
 /// absence, and most bodies are written only once. More is kept while at least half of the log is
 /// bodies that are still needed.
 pub const LOG_BYTES_KEPT: u64 = 1024 * 1024 * 1024;
-/// The log can be longer by this before bodies are relocated and the log is purged. A relocation
-/// reads the whole body index, so it should be rare.
+/// The log may exceed the kept size by this many bytes. Only then are the live bodies of old
+/// entries relocated (copied into the row store), and the entries purged. A relocation reads the
+/// whole body index, so it should be rare.
 pub const LOG_BYTES_SLACK: u64 = 256 * 1024 * 1024;
 /// The slack is the larger of [`LOG_BYTES_SLACK`] and the kept bytes divided by this.
 pub const LOG_SLACK_DIVISOR: u64 = 4;
@@ -100,7 +104,8 @@ pub const LOG_SLACK_DIVISOR: u64 = 4;
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
 /// As [`LOG_BYTES_SLACK`], in entries.
 pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
-/// For a slow member, or one that receives a snapshot, at most this many times as much is kept.
+/// For a slow member, or one that receives a snapshot, the log may grow to this multiple of its
+/// usual size.
 pub const MAX_LOG_RETENTION_FACTOR: u64 = 4;
 /// Bytes of one message body.
 pub const MAX_BODY_BYTES: usize = machine::limits::MAX_COMMAND_BYTES;
@@ -142,14 +147,15 @@ pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 pub const MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
 /// The flush threshold while all memtables of the process together exceed twice [`MEMTABLE_BYTES`].
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
-/// Rows in one call to RocksDB. It needs a few hundred bytes for each, and this many fit into the
-/// CPU cache.
+/// Rows in one multi-get. RocksDB needs a few hundred bytes of working memory for each row, and
+/// with this many rows that memory fits into the CPU cache.
 pub const MAX_MULTI_GET_ROWS: usize = 512;
 /// Memory of the row stores of all groups of a process: write buffers and block cache. The cache
 /// gets what the buffers do not use.
 pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
-/// The block cache has 2 to the power of this many shards. A small cache needs few, because each
-/// keeps whole blocks, and reserves 256 KiB for each part of a write buffer.
+/// The block cache has 2 to the power of this many shards. A small cache must have few shards, so
+/// that each shard has room for whole blocks and for the 256 KiB units in which write buffers are
+/// charged to the cache.
 pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 /// Write buffers of the row stores of all groups of a process. When they are full, all are flushed.
 pub const TOTAL_WRITE_BUFFER_BYTES: usize = 24 * 1024 * 1024;
@@ -172,7 +178,7 @@ const _: () = assert!(MAX_SPARE_SEGMENTS as u64 * SEGMENT_BYTES == LOG_BYTES_SLA
 // that half.
 const _: () = assert!(SMALL_WRITE_BYTES <= PREZERO_BYTES / 2);
 const _: () = assert!(SEGMENT_BYTES <= LOG_BYTES_SLACK && FLUSH_AFTER_LOG_BYTES <= LOG_BYTES_KEPT);
-// Idle groups are purged before their entries would be copied.
+// Retention purges the log of an idle group before garbage collection would copy its entries.
 const _: () = assert!(MIN_GC_SEGMENTS * SEGMENT_BYTES > LOG_BYTES_SLACK);
 const _: () =
     assert!(SCRUB_STEP_BYTES <= SCRUB_BYTES_PER_S && SCRUB_BYTES_PER_S < CATCH_UP_BYTES_PER_S);

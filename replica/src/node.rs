@@ -504,14 +504,16 @@ impl RaftNode {
 }
 
 impl Drop for RaftNode {
-    /// Another process may lock the data directory as soon as this one is dropped.
+    /// Stops all writes of the store id file, because another process may lock the data directory
+    /// as soon as this node is dropped.
     fn drop(&mut self) {
         self.metadata.store_ids.close();
     }
 }
 
 /// Sends the new start counter to all peers. Followers exchange no other messages, but need each
-/// other's counters when the leader is lost. A peer that is down gets it when it starts.
+/// other's counters to detect an old data directory after the leader is lost. A peer that is down
+/// gets the counter when it starts.
 async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dyn Transport) {
     let calls = peers.iter().map(|(peer, address)| {
         transport.register_peer(*peer, address);

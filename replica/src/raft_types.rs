@@ -40,7 +40,7 @@ impl Payload {
     }
 }
 
-/// The head is only a cache.
+/// Compares only the commands, because the head is a cache.
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
         self.bytes == other.bytes

@@ -7,8 +7,8 @@
 //! For each group the recovery
 //!
 //! - applies all entries of the log, since any of them may have been acknowledged;
-//! - restarts the outbox. Groups end at different times, and a receiver would drop a reused
-//!   sequence number as a duplicate;
+//! - restarts the outbox. This node may lack the last writes of a group, which could then reuse
+//!   a sequence number, and the receiving group would drop that record as a duplicate;
 //! - fences old ids, because clients may hold ids that only the lost nodes had stored;
 //! - makes this node the only member;
 //! - moves the bodies out of the log and purges it, so that new members get a snapshot with these

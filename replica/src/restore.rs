@@ -109,7 +109,8 @@ impl RaftNode {
             }
         }
         set_marker(dir, RESTORING, true)?;
-        // The node is no longer blank.
+        // The node is about to store data. This fixes its cluster epoch, so that it cannot adopt
+        // the epoch of another cluster later.
         let admitted = self.metadata.epoch_guard.admit(ClusterEpoch::NONE, true);
         admitted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
         for group in &groups {

@@ -1,8 +1,9 @@
 //! Store ids detect a data directory that was replaced by a blank one or by an older copy.
 //!
 //! Such a node has forgotten what it acknowledged. A leader would notice that, but after a restart
-//! of all nodes there is none, and the node could form a majority with another one that lacks the
-//! same entries. So each directory has a random id and a start counter, and peers remember both:
+//! of all nodes there is none, and the node could form a majority with a lagging node that lacks
+//! the same entries. So each directory has a random id and a start counter, and peers remember
+//! both:
 //!
 //! ```text
 //!  STORE_IDS:   3 00005f3a77e1c0de 17      this node: node id, store id, start counter
@@ -13,13 +14,14 @@
 //! Raft requests and responses carry the sender's identity (`from`), and the receiver's as the
 //! sender remembers it (`to`). A copy that was made since the last start is not detected.
 //!
-//! The counter increases once after each start, when a peer that remembers the current value calls.
-//! So a refused directory, or a copy that runs beside its original, never reaches the counter that
-//! its peers expect.
+//! The counter increases once after each start, but only when a request arrives from a peer that
+//! remembers the current value. So a refused directory, or a copy that runs beside its original,
+//! never reaches the counter that its peers expect.
 //!
-//! Addresses are reused and clusters have the same node ids, so an unknown caller must not be able
-//! to stop a node. A node stops only if a peer remembers its store id with a higher counter, or if
-//! its directory is new and a peer that it called remembers another store id.
+//! A caller may belong to another cluster, because addresses are reused and all clusters have
+//! similar node ids. So an unknown caller must not be able to stop a node. A node stops only if a
+//! peer remembers its store id with a higher counter, or if its directory is new and a peer that it
+//! called remembers another store id.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -220,7 +222,8 @@ impl StoreIds {
 }
 
 impl StoreIdState {
-    /// Whether both nodes have the directories that the other one remembers.
+    /// Whether this node and the peer each still have the data directory that their counterpart
+    /// remembers. `from` is the peer's identity; `to` is this node's, as the peer remembers it.
     fn compare(
         &mut self,
         from: StoreIdentity,
@@ -265,7 +268,8 @@ impl StoreIdState {
         }
     }
 
-    /// Both nodes may be healthy, and belong to different clusters.
+    /// Logs a mismatch. It is only a warning, because both nodes may be healthy members of
+    /// different clusters.
     fn warn(&mut self, node: u64) {
         if self.warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
             self.warned_at = Some(Instant::now());

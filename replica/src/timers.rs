@@ -17,9 +17,9 @@ pub struct RaftTimers {
 impl Default for RaftTimers {
     fn default() -> Self {
         // An election starts after 800 ms of silence, so that clients wait less than a second. Slow
-        // disks and busy processors do not delay heartbeats for that long. The range can be small,
-        // because pre-votes and ordered node ids prevent split votes. Heartbeats are most of the
-        // work of an idle node; two of them fit into a lease.
+        // disks and busy processors do not delay heartbeats for that long. The range of the
+        // election timeout can be small, because pre-votes and ordered node ids prevent split
+        // votes. Heartbeats are most of the work of an idle node; two of them fit into a lease.
         Self { heartbeat_ms: 200, min_election_ms: 390, max_election_ms: 410 }
     }
 }

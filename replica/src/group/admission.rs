@@ -7,7 +7,7 @@
 //!
 //! The caller and the leader may be two nodes, so the priority travels with the command and the
 //! load hint with the reply. Both are 8 opaque bytes here; the process defines what they mean.
-//! Commands that the group itself proposes are not controlled.
+//! Commands that the group itself proposes bypass admission control.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,8 +18,8 @@ pub trait AdmissionController: Send + Sync {
     /// accepted.
     fn admit(&self, priority: u64) -> bool;
 
-    /// Whether no caller waits for a command with this priority, so that it may wait for
-    /// [`crate::limits::BACKGROUND_LINGER`] to share a log entry with others.
+    /// Whether this priority marks background work, for which no caller waits. Such a command may
+    /// be delayed by [`crate::limits::BACKGROUND_LINGER`] to share a log entry with others.
     fn is_background(&self, priority: u64) -> bool;
 
     /// Called for each accepted command: the time it has waited for its log entry.

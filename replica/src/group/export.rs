@@ -4,9 +4,9 @@
 //!  apply is blocked:   check the index ─> send the first part ─> checkpoint (hard links)
 //!  apply continues:    add the bodies from the log ─> hash the rows ─> send the files
 //! ```
-//! Files are sent in chunks that are identified by their SHA-256. Table files never change, and
-//! the chunk boundaries of bodies depend on their ids, so a later export shares most chunks with
-//! this one. The bytes of chunks that the receiver already has are left out.
+//! Files are sent in chunks that are identified by their SHA-256. Successive exports share most
+//! chunks: RocksDB's table files never change, and the file with the message bodies is split by
+//! body ids, not at fixed offsets. The bytes of chunks that the receiver already has are left out.
 //!
 //! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
 
@@ -107,7 +107,7 @@ impl<M: Machine> Group<M> {
         let group = self.clone();
         tokio::spawn(async move {
             if let Err(error) = group.read_via_leader(BARRIER_TIMEOUT, |_| ()).await {
-                // The receiver may be gone, here and below.
+                // Errors of sending are ignored, because they only mean that the receiver is gone.
                 let _ = parts.send(Err(error.to_string())).await;
                 return;
             }
@@ -128,7 +128,7 @@ impl<M: Machine> Group<M> {
         parts: &PartSender,
     ) -> Result<(), String> {
         let to_text = |error: &dyn std::fmt::Display| error.to_string();
-        // Keeps the log until the bodies in it are added to the checkpoint.
+        // The log must not be purged until the message bodies in it are copied to the checkpoint.
         let log_hold = self.0.log.hold();
         let (index, data) = {
             let _host = self.0.state.host.read();
@@ -173,7 +173,8 @@ impl<M: Machine> Group<M> {
     }
 }
 
-/// If the receiver requires an index, checks it and sends the first part.
+/// If the receiver requested the export at index `at`, checks that this equals the applied `index`,
+/// and confirms it with a part that has no data.
 fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), String> {
     match at {
         None => Ok(()),

@@ -22,7 +22,8 @@ use tokio::time::timeout;
 use super::handle::Group;
 use crate::raft_types::{Config, Vote};
 
-/// The voter with the highest id campaigns at once, and each lower one this much later.
+/// The voter with the highest id campaigns at once, and each voter with a lower id this much later
+/// than the previous one, so that they do not compete.
 const STAGGER: Duration = Duration::from_millis(20);
 /// The first pause between two campaigns. Another voter may not have noticed the exit yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -110,8 +111,8 @@ async fn campaign<M: Machine>(
 ) -> bool {
     let raft = &group.0.raft;
     group.0.leadership.set_leader_exited(leader.vote);
-    // This ends the leader's lease. The target of the transfer is not this node, so Raft starts no
-    // election yet.
+    // A transfer request makes Raft end the leader's lease. This one names the old leader as its
+    // target, not this node, so Raft starts no election yet.
     let transfer = TransferLeaderRequest::new(leader.vote, leader.node, None);
     if raft.handle_transfer_leader(transfer).await.is_err() {
         return false;

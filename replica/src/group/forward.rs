@@ -92,7 +92,8 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Waits until the leader changes, or for `pause`: a new leader may not be ready yet.
+    /// Waits until the leader changes, but at most for `pause`. The limit is needed because the
+    /// current leader may be the right one, and only not ready yet.
     async fn pause_for_leader(&self, pause: Duration) {
         let current_leader = match self.0.leadership.non_member_info() {
             Some(info) => info.leader,
@@ -116,8 +117,9 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Runs `work`, a request to `leader`, until shortly after another node has become the leader.
-    /// The connection to a hung leader stays open, and a timeout would take much longer.
+    /// Runs `work`, a request to `leader`. Gives up with `None` shortly after this node sees that
+    /// the leader has changed. The connection to a hung leader stays open, so waiting for the
+    /// request's timeout would take much longer.
     async fn while_led_by<T>(&self, leader: u64, work: impl Future<Output = T>) -> Option<T> {
         let mut work = std::pin::pin!(work);
         tokio::select! {

@@ -49,7 +49,8 @@ async fn watch<M: Machine>(group: &Group<M>) {
             return;
         }
         if group.0.state.has_skipped.swap(false, Ordering::Relaxed) {
-            // A newer release might apply the skipped entry, so no replica may read it again.
+            // The skipped entry is purged from the log. Otherwise a newer release could replay and
+            // apply it, and the replicas would diverge.
             if let Err(reason) = GroupControl::flush(group, 0).await {
                 group.0.state.has_skipped.store(true, Ordering::Relaxed);
                 tracing::warn!(group = group.0.id.0, reason, "cannot purge the skipped entry");
@@ -66,7 +67,7 @@ async fn watch<M: Machine>(group: &Group<M>) {
         if group.is_leader() {
             transfer_halted_leadership(group, halted.index).await;
         } else if !matches!(halted.reason, HaltReason::Unreadable(_)) {
-            // A leader that is halted too refuses.
+            // The request fails if the leader is halted too.
             let result = request_snapshot(group).await;
             tracing::debug!(group = group.0.id.0, ?result, "a halted replica requested a snapshot");
         }
@@ -143,7 +144,8 @@ impl<M: Machine> Group<M> {
         let vote = self.0.raft.server_metrics().borrow_watched().vote;
         let (rows, log) = (Arc::clone(&self.0.state.rows), self.0.log.clone());
         let copied = run_blocking(move || {
-            // Keeps the log until the bodies in it are added to the checkpoint.
+            // The log must not be purged until the message bodies in it are copied to the
+            // checkpoint.
             let _log_hold = log.hold();
             let (position, data) = rows.checkpoint().map_err(|failure| failure.0)?;
             let snapshot = data.complete().map_err(|error| error.to_string())?;
@@ -155,7 +157,8 @@ impl<M: Machine> Group<M> {
         sent.map(drop).map_err(|error| error.to_string())
     }
 
-    /// If this replica is halted, continues from a snapshot that includes the entry.
+    /// If this replica is halted, replaces its state by the snapshot and resumes. The snapshot is
+    /// ignored unless it includes the entry at which the replica is halted.
     pub(super) async fn continue_from(&self, rows: Snapshot<SnapshotData>) -> Result<(), String> {
         if self.0.state.halted_at().is_none() {
             return Ok(());
@@ -201,7 +204,8 @@ impl<M: Machine> Group<M> {
         match self.submit(RequestId::NONE, skip).await {
             Err(ProposeError::NotApplied(reason)) => return refused(reason),
             Err(ProposeError::NotLeader { .. }) => return Err(MemberError::NotLeader),
-            // A halted replica sends no replies. It continues when it finds the command in its log.
+            // A halted replica sends no replies, so the result proves nothing. The replica resumes
+            // when it finds the `Skip` command in its log, and that is awaited below.
             Ok(_) | Err(_) => {}
         }
         let is_past =

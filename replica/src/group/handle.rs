@@ -64,7 +64,8 @@ pub struct View<'a, M> {
     pub machine: &'a M,
     /// Its rows.
     pub rows: &'a dyn RowSource,
-    /// The machine time: current on the leader, that of the last entry on other members.
+    /// The time of the state machine. On the leader it is the current time; on other members it is
+    /// the timestamp of the last applied entry.
     pub now: TimestampMs,
     /// The last applied index.
     pub index: u64,
@@ -328,15 +329,15 @@ impl<M: Machine> Group<M> {
         self.read(|view| view.index).await
     }
 
-    /// The stored reply of a repeated request, in this replica's state. `None`: it is new, or too
-    /// old.
+    /// The reply that this replica has stored for an earlier attempt of the request. `None`: the
+    /// request is new, or so old that its reply is no longer stored.
     pub fn cached_reply(&self, request: RequestId) -> Option<M::Reply> {
         let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok()??;
         M::Reply::from_bytes(&reply).ok()
     }
 
-    /// Whether the request would be applied rather than answered from its session, in this
-    /// replica's state.
+    /// Whether the request is new to this replica: it would be applied, and not be answered from
+    /// its session as a duplicate.
     #[must_use]
     pub fn is_new(&self, request: RequestId) -> bool {
         self.0.state.read_host().is_new(request)
@@ -377,7 +378,8 @@ impl<M: Machine> Group<M> {
         &*self.0.state.rows
     }
 
-    /// The machine time: current on the leader, that of the last entry on other members.
+    /// The time of the state machine. On the leader it is the current time; on other members it is
+    /// the timestamp of the last applied entry.
     fn now(&self, host: &Host<M>) -> TimestampMs {
         if self.is_leader() { self.0.clock.now().max(host.now()) } else { host.now() }
     }

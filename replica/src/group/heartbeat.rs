@@ -2,7 +2,8 @@
 //!
 //! openraft checks its timers five times in each heartbeat interval, in each group. That would be
 //! most of the wakeups of an idle node. So its timer is off on a leader, and on a follower that
-//! hears from its leader. This task turns it on before an election can be due.
+//! hears from its leader. When the leader falls silent, this task turns the timer on again, early
+//! enough not to delay the election.
 
 use std::time::Duration;
 

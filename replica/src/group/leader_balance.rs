@@ -16,7 +16,8 @@ use super::membership::check_caught_up;
 use super::status::{GroupControl as _, GroupStatus, Role};
 use crate::net::{ConnectionClass, Request, call};
 
-/// The leader must be the same in two checks, so that elections settle first.
+/// The pause between two checks. A node requests the leadership only after two checks in a row have
+/// seen the same leader, so that it does not disturb an election.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each transfer interrupts writes briefly, so a node that keeps losing the election gives up.
@@ -73,13 +74,14 @@ pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
         last_leader = status.leader;
         tokio::select! {
             () = group.0.ticker.sleep(CHECK_INTERVAL) => {}
-            // Ends at once: otherwise it could undo a transfer made before the next check.
+            // The task ends as soon as this node leads. If it waited for the next check, an
+            // operator could move the leadership away meanwhile, and the task would undo that.
             _ = is_leading.wait_for(|is_leading| *is_leading) => return,
         }
     }
 }
 
-/// Transfers the leadership to `node`, if that has caught up.
+/// Transfers the leadership to `node`, provided that it has caught up.
 pub(super) async fn grant<M: Machine>(group: &Group<M>, node: u64) -> Result<(), String> {
     if group.is_read_only() {
         return Err(super::handle::READ_ONLY.to_owned());

@@ -41,7 +41,8 @@ pub(super) struct Leadership {
     is_cut_off: watch::Sender<bool>,
     /// The membership that the members report, while this node is not one of them.
     non_member_info: watch::Sender<Option<Arc<MembershipInfo>>>,
-    /// Notified when a caller needs a fresh leader.
+    /// Notified when a caller has found the known leader to be wrong, so that it is looked up
+    /// again.
     refresh: Notify,
     /// An operator has drained this node.
     is_drained: AtomicBool,
@@ -105,8 +106,8 @@ impl Leadership {
         self.non_member_info.borrow().clone()
     }
 
-    /// Sets the reported membership; `None` for a member. Returns whether this node has become a
-    /// member or a non-member.
+    /// Sets the reported membership; `None` for a member. Returns whether this node has changed
+    /// from member to non-member, or back.
     pub(super) fn set_non_member_info(&self, info: Option<MembershipInfo>) -> bool {
         let has_changed = self.non_member_info.borrow().is_some() != info.is_some();
         self.non_member_info.send_if_modified(|current| {

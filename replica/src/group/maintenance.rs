@@ -22,8 +22,8 @@ const MAX_TIMER_COMMANDS_PER_ROUND: u32 = 256;
 const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two steps of the machine time. If this node's own wall clock is wrong, a step
-/// does not remove the difference.
+/// The pause between two attempts to step the machine time forward. If only this node's wall clock
+/// is ahead, the difference remains after each attempt, and the leader would retry all the time.
 const STEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs on every replica until Raft stops.
@@ -56,7 +56,8 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
             return;
         }
         retention.run_due(&group).await;
-        // The server metrics woke this task; the other metrics change a moment later.
+        // The role is read from the server metrics, which wake this task. openraft updates its
+        // other metrics a moment later, so they could still show the old role.
         (is_leader, is_idle) = (metrics.borrow_watched().state.is_leader(), false);
         if !is_leader {
             group.0.clock.set_running(false);

@@ -57,7 +57,8 @@ pub enum MemberChange {
 /// Why a membership change failed. Except after `Unknown`, nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// The read-only marker is local to this node, so another leader would accept writes.
+    /// The group is read-only after a recovery. Only this node stores that fact, so a new member
+    /// would accept writes if it became the leader.
     #[error("{READ_ONLY}")]
     ReadOnly,
     /// Another node leads.
@@ -277,8 +278,8 @@ pub(super) async fn change<M: Machine>(
     }
     if let Some(voters) = member_progress(group)?.joint_voters {
         tracing::info!(group = group.0.id.0, ?voters, "finishing an interrupted membership change");
-        // It is unknown whether that was a demotion or a removal. A learner can still be removed
-        // later.
+        // The interrupted change may have been a demotion or a removal. The node is kept as a
+        // learner, which is safe in both cases: it can still be removed later.
         propose_change(group, ChangeMembers::ReplaceAllVoters(voters), true).await?;
     }
     let Some(wanted) = member_progress(group)?.plan(&change)? else { return Ok(()) };

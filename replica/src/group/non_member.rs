@@ -52,11 +52,12 @@ async fn poll_membership<M: Machine>(
     seed_nodes: &BTreeMap<u64, String>,
     sink: &dyn OutboxSink,
 ) {
-    let mut is_requested = true;
+    let mut is_refresh_requested = true;
     loop {
         let leader = leader_as_member(group);
         let is_member = leader.as_ref().is_some_and(|(node, _)| {
-            *node == group.0.node || (!is_requested && group.0.leadership.has_heard_leader())
+            *node == group.0.node
+                || (!is_refresh_requested && group.0.leadership.has_heard_leader())
         });
         if !is_member {
             let mut reported = match leader {
@@ -71,11 +72,11 @@ async fn poll_membership<M: Machine>(
         let pause =
             if leader_as_member(group).is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
         let earliest = sleep(MIN_PAUSE);
-        is_requested = tokio::select! {
+        is_refresh_requested = tokio::select! {
             () = group.0.ticker.sleep(pause) => false,
             () = group.0.leadership.refresh_requested() => true,
         };
-        if is_requested {
+        if is_refresh_requested {
             earliest.await;
         }
     }
@@ -170,8 +171,8 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn close_and_clear(&self) -> io::Result<(GroupLog, Arc<dyn RowEngine>)> {
         GroupControl::shutdown(self).await;
         self.0.state.stop_applying();
-        // The log first: after a crash, rows without a log look like a snapshot, but a log without
-        // rows is damage.
+        // The log is cleared first, in case of a crash in between. Rows without a log are a valid
+        // state, as after a snapshot. A log without its rows would count as damage.
         self.0.log.clear().await?;
         self.0.state.rows.clear().map_err(io::Error::other)?;
         Ok((self.0.log.clone(), Arc::clone(&self.0.state.rows)))
@@ -184,7 +185,7 @@ impl<M: Machine> Group<M> {
             if !self.members().is_empty() {
                 return;
             }
-            // It is blank, so it was never a member.
+            // This replica has no membership at all, so the node was never a member.
             self.0.leadership.wait_for_non_member(false).await;
         }
     }

@@ -69,7 +69,8 @@ impl GroupSetup {
         let log_state = log.state();
         let state = AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone())
             .map_err(|error| StartError::load(self.id, &error))?;
-        // Rows from a backup or a snapshot can have a higher level than the identity file.
+        // Rows from a backup or a snapshot can have a higher feature level than the identity file
+        // of the data directory records, so the file is updated.
         (self.metadata.record_level)(state.feature_level())?;
         state
             .relocated_index
@@ -187,7 +188,7 @@ impl GroupSetup {
             max_in_snapshot_log_to_keep: u64::MAX,
             // Entries are sent to followers while the leader's own fsync runs.
             broadcast_submitted_on_append: Some(true),
-            // `heartbeat` sends them.
+            // The task in `heartbeat.rs` sends the heartbeats instead of openraft.
             enable_heartbeat: false,
             enable_pre_vote: Some(true),
             // A restarted leader must win an election: another node may have led meanwhile.
@@ -197,8 +198,8 @@ impl GroupSetup {
         config.validate().map_err(|error| StartError::Raft(error.to_string()))
     }
 
-    /// Initializes a new group, once all other nodes have reported that they are blank too. Runs
-    /// only on the preferred leader.
+    /// Initializes a new group, once every other node has answered that the group is not
+    /// initialized there either. Runs only on the preferred leader (see `leader_balance`).
     async fn bootstrap<M: Machine>(self, group: Group<M>) {
         loop {
             tokio::time::sleep(BOOTSTRAP_INTERVAL).await;
@@ -216,7 +217,8 @@ impl GroupSetup {
                 self.nodes.iter().filter(|(node, _)| self.initial_members.contains(node));
             let members: BTreeMap<u64, BasicNode> =
                 initial_members.map(|(node, at)| (*node, BasicNode { addr: at.clone() })).collect();
-            // The node is no longer blank.
+            // The node is about to store data. This fixes its cluster epoch, so that it cannot
+            // adopt the epoch of another cluster later.
             if let Err(reason) = self.metadata.epoch_guard.admit(ClusterEpoch::NONE, true) {
                 tracing::warn!(group = self.id.0, reason, "cannot initialize the group");
                 return;

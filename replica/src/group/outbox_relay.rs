@@ -1,7 +1,8 @@
 //! The outbox relay delivers the records of a group that this node leads to their target groups.
 //!
-//! Each stream has its own backoff. A full target is retried rarely and with one record, so that
-//! it gets few log entries and does not delay the other streams.
+//! Each stream has its own backoff. After a failure, for example because the target is full, a
+//! stream is retried at growing intervals and with only one record. So the retries add little to
+//! the target's log, and do not delay the other streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,8 +64,8 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
 pub(super) async fn run<M: Machine>(group: Group<M>, sink: Arc<dyn OutboxSink>) {
     let mut has_records = true;
     loop {
-        // Each applied batch that leaves records in the outbox notifies this, including the blank
-        // entry of a new leader.
+        // `outbox_ready` is notified after each applied batch if the outbox has records. A new
+        // leader starts with a blank entry, so it is notified too.
         has_records = tokio::select! {
             () = group.wait_closed() => return,
             () = group.0.state.outbox_ready.notified() => true,
@@ -181,8 +182,9 @@ impl<M: Machine> Group<M> {
     async fn acknowledge(&self, target: Destination, upto: u64) -> Result<(), ProposeError> {
         let acknowledge = Command::System(SystemCommand::Acknowledge { target, upto });
         let waiting = self.outbox_status();
-        // The relay waits for this reply. So the acknowledgement is delayed to share a log entry
-        // with later commands only if no backlog waits behind it.
+        // An acknowledgement is cheaper if it waits to share a log entry with later commands. But
+        // the relay delivers nothing more until it is applied, so it is proposed at once if more
+        // records or streams are waiting.
         let has_more = |status: &OutboxStatus| {
             status.target == target && status.first + status.waiting > upto + 1
         };

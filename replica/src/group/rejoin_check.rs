@@ -5,7 +5,7 @@
 //! ```text
 //!  the leader answers       with the highest index that this node has acknowledged
 //!  a follower answers       the leader that it reports is queried too; it may be a newer member
-//!  refused, or no group     that process has restarted, and remembers nothing
+//!  refused, or no group     that peer is down or has just restarted, and remembers nothing
 //!  no answer                retry for a limited time, if that node may be the leader
 //! ```
 //! Only a leader remembers acknowledgements. So a start does not wait for dead nodes, for nodes
@@ -28,7 +28,8 @@ use crate::limits::REJOIN_CHECK_TIMEOUT;
 use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, call, read_response};
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
-/// A reachable host refuses a connection within this time.
+/// How long to wait for proof that a peer's process is gone. If the host is up and the process is
+/// not, the connection is refused within this time.
 const GONE_TIMEOUT: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -45,7 +46,9 @@ pub(super) struct HelloResult {
 impl GroupSetup {
     /// Fails if this node's log ends before an index that it has acknowledged, if it is a voter but
     /// blank, if its data directory was replaced, or if the cluster was recovered without it.
-    /// Answers of superseded nodes are ignored.
+    /// Answers of superseded nodes, which a disaster recovery has left behind (see
+    /// `cluster_epoch`), are ignored. "Blank" means that the node has neither log entries nor a
+    /// vote.
     pub(super) async fn check_rejoin(
         &self,
         last: Option<u64>,
@@ -104,8 +107,8 @@ impl GroupSetup {
         answers.filter(|(_, hello)| !self.is_superseded(hello))
     }
 
-    /// Whether the leader may be among the silent peers: no peer answered, or one that answered
-    /// follows a silent one.
+    /// Whether the leader may be one of the peers that did not answer. That is possible if no peer
+    /// answered at all, or if an answering peer reports a silent peer as its leader.
     fn leader_may_be_silent(
         &self,
         results: &[HelloResult],
@@ -121,8 +124,8 @@ impl GroupSetup {
         }
     }
 
-    /// The leaders that the answering peers report. A peer that remembers this node's
-    /// acknowledgements may be a deposed leader that is cut off.
+    /// The leaders that the answering peers report. All of them are queried, even if one has
+    /// answered as the leader: it may be a deposed leader that is cut off from the newer one.
     async fn reported_leaders(&self, results: &[HelloResult]) -> BTreeMap<u64, String> {
         let leaders = join_all(
             self.answers(results).map(|(peer, _)| self.leader_according_to(&peer.address)),

@@ -87,7 +87,8 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
                 reason,
                 "repaired damaged bodies from a peer"
             );
-            // The last snapshot refers to the damaged locations, and a crash would restore them.
+            // The flushed rows still point to the damaged bytes in the log. Without a new flush, a
+            // crash would undo the repair.
             flush(&group).await;
         }
         if !fetched.contains(&FetchResult::Missing) {
@@ -110,8 +111,8 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
     }
 }
 
-/// Whether this replica has applied all committed entries. One that lags or is halted may still
-/// need a body that the others have deleted.
+/// Whether this replica has applied all committed entries. A replica that lags or is halted may
+/// still need a body that the other members have already deleted. That is no reason to stop it.
 async fn has_caught_up<M: Machine>(group: &Group<M>) -> bool {
     group.halted().is_none() && group.read_via_leader(REPAIR_TIMEOUT, |_| ()).await.is_ok()
 }

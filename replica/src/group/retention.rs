@@ -1,4 +1,4 @@
-//! Log retention: flushes the rows of a group, and purges its log behind them.
+//! Log retention: flushes the rows of a group, and purges the log entries that they include.
 //!
 //! ```text
 //!  purged | up to LOG_BYTES_SLACK, until a flush relocates its bodies | LOG_BYTES_KEPT | newest
@@ -7,8 +7,9 @@
 //! consists of bodies that are still needed. For a slow member, or one that receives a snapshot, up
 //! to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member that needs more gets a snapshot.
 //!
-//! The byte limits apply to all groups together. An idle group is flushed and purged too, or its
-//! few old entries would keep all later segments.
+//! The byte limits apply to all groups together. An idle group is flushed and purged too, because
+//! segments are deleted oldest first: its few old entries would prevent the deletion of all later
+//! segments.
 //!
 //! If an entry is damaged, the log is purged up to it at once. Its bodies are relocated or fetched
 //! from peers.
@@ -120,7 +121,7 @@ pub(super) async fn stop<M: Machine>(group: &Group<M>, damage: &str) {
         "the replica stops: its data is damaged, and the node must be replaced"
     );
     if group.0.state.needs_live_count() {
-        // The other groups need this count to purge the log.
+        // No group purges the shared log until every group has counted its live bytes.
         count_live_log_bytes(group);
     }
     if let Err(error) = group.0.raft.shutdown().await {

@@ -60,7 +60,7 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::Propose { request, priority, is_system, command } => {
                 let command = if is_system {
-                    Command::System(SystemCommand::from_bytes(&command).map_err(text)?)
+                    Command::System(SystemCommand::from_bytes(&command).map_err(error_text)?)
                 } else {
                     Command::Machine(command)
                 };
@@ -70,16 +70,17 @@ impl<M: Machine> RpcHandler<M> {
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
             Request::ReadIndex => {
                 let mut out = Writer::default();
-                out.u64(self.group.read_index().await.map_err(text)?);
+                out.u64(self.group.read_index().await.map_err(error_text)?);
                 Ok(out.finish())
             }
             Request::Body { body } => {
-                // A replica with the same damage answers that it has none.
+                // If the body is damaged on this replica too, the response reports it as missing.
                 Ok(optional_bytes(self.group.0.state.rows.body(body).ok().flatten()))
             }
             Request::Entry { index } => {
-                // The entry must be committed in this log. Below a new snapshot there can be
-                // uncommitted entries of a former leader.
+                // Only committed entries are equal on all members. The log's own commit index is
+                // checked, because after a snapshot was installed the log can still have
+                // uncommitted entries of a former leader at lower indexes.
                 let committed = self.group.0.log.state().committed;
                 let is_committed = committed.is_some_and(|committed| index <= committed.index);
                 let entry = is_committed.then(|| self.group.0.log.entry(index)).flatten();
@@ -123,7 +124,7 @@ impl<M: Machine> RpcHandler<M> {
         {
             return Ok(transfer.progress());
         }
-        let writer = self.group.0.state.rows.receive(from.number(), id).map_err(text)?;
+        let writer = self.group.0.state.rows.receive(from.number(), id).map_err(error_text)?;
         let new = IncomingSnapshot { from, id, files, writer };
         let progress = new.progress();
         *incoming = Some(new);
@@ -148,7 +149,7 @@ impl<M: Machine> RpcHandler<M> {
         {
             return Err("the chunk lies outside the offered files".to_owned());
         }
-        transfer.writer.write(name, offset, chunk).map_err(text)?;
+        transfer.writer.write(name, offset, chunk).map_err(error_text)?;
         Ok(Bytes::new())
     }
 
@@ -158,21 +159,24 @@ impl<M: Machine> RpcHandler<M> {
         vote: Vote,
         meta: SnapshotMeta,
     ) -> Result<Bytes, String> {
-        let permit = Arc::clone(&self.install).try_acquire_owned().map_err(text)?;
+        let permit = Arc::clone(&self.install).try_acquire_owned().map_err(error_text)?;
         let taken = self.incoming.lock().take_if(|transfer| transfer.key() == key);
         let IncomingSnapshot { files, writer, .. } = taken.ok_or("no such snapshot transfer")?;
         let group = self.group.clone();
-        // Its own task, so that it finishes even if the sender gives up.
+        // The installation runs in its own task, so that it finishes even if the sender gives up.
         let installed = tokio::spawn(async move {
             // Syncs the files.
-            let data =
-                run_blocking(move || writer.finish(&files)).await.map_err(text)?.map_err(text)?;
+            let data = run_blocking(move || writer.finish(&files))
+                .await
+                .map_err(error_text)?
+                .map_err(error_text)?;
             let last = meta.last_log_id;
             let snapshot = Snapshot { meta, snapshot: data };
             let installed = group.0.raft.install_full_snapshot(vote, snapshot.clone());
-            let response = installed.await.map_err(text)?;
+            let response = installed.await.map_err(error_text)?;
             if response.vote == vote {
-                // Raft installs only snapshots that are ahead of its log.
+                // Raft ignores a snapshot that is not ahead of its log. A halted replica needs the
+                // snapshot even then, so it is also passed to the apply loop directly.
                 group.continue_from(snapshot).await?;
             }
             // An empty snapshot has no last index to wait for.
@@ -184,7 +188,7 @@ impl<M: Machine> RpcHandler<M> {
             drop(permit);
             Ok::<_, String>(response)
         });
-        let response = installed.await.map_err(text)??;
+        let response = installed.await.map_err(error_text)??;
         let mut out = Writer::default();
         codec::write_vote(&mut out, &response.vote);
         Ok(out.finish())
@@ -224,17 +228,17 @@ impl<M: Machine> GroupRpc for RpcHandler<M> {
 async fn call_raft(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, String> {
     match request {
         Request::Vote(vote) => {
-            raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(text)
+            raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(error_text)
         }
         Request::PreVote(vote) => {
-            raft.pre_vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(text)
+            raft.pre_vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(error_text)
         }
         Request::TransferLeader(transfer) => raft
             .handle_transfer_leader(transfer)
             .await
-            .map_err(text)?
+            .map_err(error_text)?
             .map(|()| Bytes::new())
-            .map_err(text),
+            .map_err(error_text),
         _ => Err("not a request for Raft".to_owned()),
     }
 }
@@ -249,18 +253,19 @@ fn append(
         if matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
             leadership.set_leader_heard();
         }
-        result.map_err(text)
+        result.map_err(error_text)
     });
     // openraft's stream panics if it is polled after its end, which the transport may do.
     results.fuse().boxed()
 }
 
-/// Waits until the log durably records that a snapshot covers it up to `last`. Raft answers before
-/// that. After a crash in between, the node would fail the rejoin check.
+/// Waits until the log has durably reached index `last`, the end of an installed snapshot. Raft
+/// reports the installation earlier. If the node acknowledged the snapshot then and crashed, its
+/// log would end before an acknowledged index, and it would fail the rejoin check.
 async fn wait_for_log<M: Machine>(group: &Group<M>, last: u64) -> Result<(), String> {
     let mut closed = group.0.closed.subscribe();
     tokio::select! {
-        reached = group.0.log.wait_synced(last) => reached.map_err(text),
+        reached = group.0.log.wait_synced(last) => reached.map_err(error_text),
         _ = closed.wait_for(|closed| *closed) => Err("the replica is stopping".to_owned()),
     }
 }
@@ -287,6 +292,6 @@ fn propose_response(
     }
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }

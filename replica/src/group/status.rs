@@ -178,7 +178,7 @@ impl<M: Machine> Group<M> {
             term: metrics.current_term,
             last: metrics.last_log_index.unwrap_or(0),
             committed: index(&metrics.local_committed),
-            // Raft counts the entries after a halt as applied.
+            // Not taken from Raft's metrics, which count the entries after a halt as applied.
             applied: *self.0.state.applied_index.borrow(),
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),

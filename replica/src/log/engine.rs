@@ -28,8 +28,8 @@ pub(crate) enum LogOp {
     Committed(Option<LogId>),
 }
 
-/// A purge up to this id removes all traces of a group but its vote. A regular purge never uses
-/// this id.
+/// A special log id: a purge up to it resets the log of a group, and keeps only the vote. A regular
+/// purge never uses this id.
 pub(crate) fn reset_id() -> LogId {
     LogId::new(LeaderId { term: 0, node_id: 0 }, 0)
 }

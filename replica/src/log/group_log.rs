@@ -107,8 +107,8 @@ impl GroupLog {
         Arc::clone(&self.last_index)
     }
 
-    /// Followers that lack an entry up to this index get a snapshot, though the log still has the
-    /// entry.
+    /// The index up to which the log is not kept for slow followers. A follower that lacks an entry
+    /// up to it gets a snapshot, even if the entry is not purged yet.
     pub(crate) fn purge_limit(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.purge_limit)
     }
@@ -131,7 +131,7 @@ impl GroupLog {
         }
     }
 
-    /// Later bodies are read from the disk, unless their entries are cached.
+    /// Discards the read buffer, so that the next bodies come from the disk or the entry cache.
     pub(crate) fn clear_read_buffer(&self) {
         self.read_buffer.clear();
     }
@@ -156,7 +156,8 @@ impl GroupLog {
         self.wait_for(|sync| sync.synced >= Some(index)).await
     }
 
-    /// Waits while entry `index` is not durable and too many bytes of this log are not synced.
+    /// Backpressure for the apply loop: waits until entry `index` is durable, or at most
+    /// [`MAX_APPLY_AHEAD_BYTES`] of this log are unsynced.
     pub(crate) async fn wait_for_sync_backlog(&self, index: u64) -> io::Result<()> {
         let is_within_limit = |sync: &SyncState| {
             sync.unsynced_bytes <= MAX_APPLY_AHEAD_BYTES || self.is_synced(sync, index)
@@ -202,8 +203,9 @@ impl GroupLog {
         self.read_buffer.release_if_idle();
     }
 
-    /// The last entry before the newest `bytes` of the log of all groups, or before the newest
-    /// `entries` of this group, whichever is later. `None`: there is none.
+    /// The last entry of this group that is older than the tail of the log. An entry belongs to the
+    /// tail if it is within both the newest `bytes` of the shared log and the newest `entries` of
+    /// this group. `None`: no unpurged entry is older.
     pub(crate) fn last_index_before_tail(&self, bytes: u64, entries: u64) -> Option<u64> {
         let GroupLogState { purged, last, .. } = self.state();
         let purged = purged.map(|id| id.index);
@@ -282,7 +284,8 @@ impl GroupLog {
         };
         let frames = self.engine.read(self.group, from, to, max_bytes)?;
         if frames.is_empty() {
-            // The first entry of a log can have any index.
+            // The disk has nothing in this range. A log can begin at any index, so its first entry
+            // may be in the cache.
             let tail = &self.shared.lock().tail;
             let cached = tail.first().and_then(|first| tail.read(first, end, max_bytes));
             return Ok(cached.unwrap_or_default());

@@ -1,8 +1,9 @@
 //! Reads neighbouring message bodies from the log with one call.
 //!
 //! When a long queue is consumed, its bodies are read in the order in which they were written. So
-//! from the second neighbour on, a larger part of the log is read, and the next bodies are copied
-//! out of it. Slices would keep the whole buffer in memory.
+//! when a body lies close to the previous one, a larger part of the log is read into a buffer,
+//! which serves the next bodies. They are copied out of it, because a slice would keep the whole
+//! buffer in memory.
 //!
 //! ```text
 //!  on disk   … | body 7 | body 8 | body 9 | body 10 | … | body 130 | …

@@ -20,8 +20,8 @@ use crate::limits::MAX_APPEND_BYTES;
 use crate::raft_types::{Config, Entry, Vote};
 
 impl GroupLog {
-    /// Sets where damaged entries are read from. A group that this node joins again has new
-    /// members.
+    /// Sets where damaged entries are read from. It is set again when this node rejoins the group,
+    /// because the members have changed.
     pub(crate) fn set_remote_log(&self, remote: Arc<dyn RemoteLog>) {
         *self.remote.lock() = Some(remote);
     }
@@ -89,8 +89,9 @@ impl RaftLogReader<Config> for GroupLog {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let read = self.read_or_fetch(start, end, MAX_APPEND_BYTES).await;
-        // Raft can purge entries that it still reads for a follower that has disconnected. The
-        // reader must not get later entries instead, and the error must not stop the replica.
+        // Raft can purge entries while it still reads them for a follower that has disconnected.
+        // `read` would then return later entries, or an error that stops the replica. So the result
+        // is empty instead.
         let is_purged = self.state().purged.is_some_and(|purged| purged.index >= start);
         if is_purged { Ok(Vec::new()) } else { read }
     }

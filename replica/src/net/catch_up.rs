@@ -25,7 +25,7 @@ pub(crate) struct CatchUpThrottle(Mutex<ThrottleState>);
 struct ThrottleState {
     /// The time of the next catch-up request.
     next: Instant,
-    /// Bytes of live traffic since the last measurement, and their rate before it.
+    /// Bytes of live traffic since the last measurement. `live_per_s` is that measurement's result.
     live: u64,
     live_per_s: u64,
     measured: Instant,
@@ -86,7 +86,8 @@ pub(super) struct AppendInfo {
 }
 
 impl AppendInfo {
-    /// Whether the follower keeps up: it lacks few entries, and few bytes at this entry size.
+    /// Whether the follower keeps up: it lacks few entries and few bytes. The missing bytes are
+    /// estimated from the average size of the entries in this request.
     fn keeps_up(&self) -> bool {
         let missing = self.committed.saturating_sub(self.last);
         missing < CATCH_UP_ENTRIES

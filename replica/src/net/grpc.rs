@@ -160,8 +160,8 @@ impl Transport for GrpcTransport {
                 .await;
             let response =
                 response.map_err(|status| transport_error(address, &status))?.into_inner();
-            // A peer with a replaced data directory has detected that itself, and refused the
-            // request.
+            // The result of the comparison is not needed here. If the peer's data directory was
+            // replaced, the peer has seen that in the request, and refused it.
             let from =
                 response.from.map(StoreIdentity::from).filter(|from| Some(from.node) == node);
             store_ids.on_response(

@@ -35,7 +35,7 @@ use crate::state::SnapshotData;
 /// The pause between calls to a dead peer. Short, so that it catches up soon after a restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A later answer to a heartbeat is useless.
+/// An answer to a heartbeat that takes longer than this is useless.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Makes a [`Peer`] for each member of a group.
@@ -208,7 +208,8 @@ impl RaftNetworkV2<Config> for Peer {
                 let response = self.heartbeat(heartbeat.clone()).await?;
                 return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
-            // A follower that receives a snapshot still gets commit notifications.
+            // The purge limit applies only to streams that start with entries. A follower that is
+            // receiving a snapshot still gets commit notifications, which must not fail.
             let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
             let requests = coalesce_commits(futures::stream::iter(first).chain(input));
             let throttled = requests.scan(throttle, move |throttle, append| {

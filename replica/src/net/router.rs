@@ -19,7 +19,7 @@ use super::peer_identity::PeerIdentity;
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::raft_types::Config;
 
-/// The delay of a refusal, because the sender retries at once.
+/// Refusals are delayed by this time. The sender retries at once, and would otherwise spin.
 const REFUSAL_DELAY: Duration = Duration::from_millis(200);
 const STORE_MISMATCH: &str = "node identity mismatch: a data directory was replaced";
 
@@ -46,7 +46,7 @@ pub trait ForwardedCallHandler: Send + Sync + 'static {
 pub(crate) struct Sender {
     pub peer: PeerIdentity,
     pub cluster_epoch: ClusterEpoch,
-    /// Both nodes have the data directories that the other one remembers.
+    /// Neither node's data directory was replaced: each has the store id that its peer remembers.
     pub stores_match: bool,
 }
 
@@ -152,7 +152,8 @@ impl GroupRouter {
         handler.handle(sender.peer, request).await
     }
 
-    /// Checks the sender's certificate, store id and cluster epoch. `Hello` needs only the first.
+    /// Checks the sender's certificate, store id and cluster epoch. For `Hello` only the
+    /// certificate is checked.
     async fn authorize(&self, sender: Sender, request: &Request) -> Result<(), String> {
         sender.peer.authorize(request)?;
         if matches!(request, Request::Hello { .. }) {

@@ -68,7 +68,7 @@ impl ReplicationService {
             info.set_authenticated();
         }
         peer.ok_or_else(|| {
-            // Not a warning, or any client could fill the log.
+            // Logged at debug level, because any client could otherwise flood the log.
             tracing::debug!(?address, names = ?info.names, text, "refused a replication call");
             Status::permission_denied(text)
         })

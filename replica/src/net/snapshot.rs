@@ -126,8 +126,8 @@ pub(crate) async fn send_snapshot(
     snapshot: Snapshot<SnapshotData>,
     deadline: Duration,
 ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
-    // Completing a snapshot can write gigabytes, and Raft retries every few seconds. So that is not
-    // done for a node that is down.
+    // Completing a snapshot copies the message bodies from the log, which can be gigabytes. Raft
+    // retries every few seconds, so this work is skipped while the receiver is down.
     to.check_reachable(deadline).await?;
     let Snapshot { meta, snapshot } = snapshot;
     let whole = run_blocking(move || snapshot.complete()).await.map_err(failed)?.map_err(failed)?;

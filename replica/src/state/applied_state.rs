@@ -54,7 +54,8 @@ pub(crate) struct ApplyProgress {
     pub group: GroupId,
     pub rows: Arc<dyn RowEngine>,
     pub position: Mutex<Position>,
-    /// The entry at which the group is halted, until all later entries are applied too.
+    /// The entry at which the group is halted. After a skip it stays set until the replica has
+    /// applied the later entries too.
     pub halted: Mutex<Option<Halted>>,
     /// An entry was skipped, and the rows were not flushed since.
     pub has_skipped: AtomicBool,
@@ -65,8 +66,8 @@ pub(crate) struct ApplyProgress {
     pub unflushed_bytes: AtomicU64,
     /// No flushed row needs the body of an entry up to this one, so the log can be purged up to it.
     pub relocated_index: AtomicU64,
-    /// How many of the newest entries can keep their bodies in the log at the next flush.
-    /// `u64::MAX`: no request.
+    /// A request to the next flush: relocate the bodies of all entries into the store, except for
+    /// this many newest entries. `u64::MAX`: there is no request.
     pub max_unrelocated: AtomicU64,
     /// The last applied entry.
     pub applied_index: watch::Sender<u64>,
@@ -171,13 +172,13 @@ impl<M: Machine> AppliedState<M> {
     }
 
     /// Applies a batch. If the state machine panics, it is loaded again from its rows, and the
-    /// inner error has the first entry of the batch.
+    /// inner error names the first entry of the batch as the place of the halt.
     fn apply_batch(
         &self,
         host: &mut Host<M>,
         entries: &[(LogIndex, Bytes)],
     ) -> io::Result<Result<AppliedBatch, Halted>> {
-        // The host is replaced before anything else reads it.
+        // `AssertUnwindSafe` holds: after a panic the host is reloaded before anything reads it.
         let result = catch_unwind(AssertUnwindSafe(|| host.apply(entries, &*self.rows)));
         let panic = match result {
             Ok(result) => return result.map(Ok).map_err(io::Error::other),

@@ -169,7 +169,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
             for item in batch {
                 let (entry, responder) = item?;
                 self.next = entry.log_id.index + 1;
-                // Rows of another member can be ahead of the entries that Raft passes.
+                // After a halted replica was rebuilt from a snapshot, its rows can already include
+                // entries that Raft passes only now.
                 if Some(entry.log_id) > applied {
                     entries.push(entry);
                     responders.push(responder);
@@ -208,8 +209,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        // This writes all rows and bodies. A node that returns gets snapshots of many groups at
-        // once.
+        // An installation writes all rows and bodies, and a node that was down gets snapshots of
+        // many groups at once. So it must not block the runtime's worker threads.
         run_in_place(|| self.state.install(meta, &snapshot))?;
         // Raft installs only snapshots that include all entries that it has passed.
         *self.state.halted.lock() = None;
@@ -223,7 +224,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
         if current.is_some() || nothing_applied {
             return Ok(current);
         }
-        // A start or a waiting follower needs this soon, so no bodies are relocated.
+        // A starting node or a follower waits for this snapshot, so the slow relocation of bodies
+        // is left out.
         self.snapshot_builder().build(0).await.map(Some)
     }
 }

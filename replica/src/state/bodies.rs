@@ -38,7 +38,7 @@ impl BodyIndexEntry {
         crc32fast::hash(bytes) == self.checksum
     }
 
-    /// An array, because a flush encodes thousands of entries.
+    /// Returns an array to avoid an allocation, because a flush encodes thousands of entries.
     pub(super) fn to_bytes(self) -> [u8; INDEX_ENTRY_BYTES] {
         let BodyLocation { index, offset, bytes } = self.location;
         let location = u128::from(index) << 64 | u128::from(offset) << 32 | u128::from(bytes);
@@ -70,7 +70,8 @@ pub(super) fn decode_body_ref(key: &[u8]) -> Result<BodyRef, StoreFailure> {
     Ok(BodyRef(u64::from_be_bytes(number)))
 }
 
-/// The address ranges of a batch of log entries, to find the entry that contains a body.
+/// The memory address ranges of a batch of log entries. A body is a slice of its entry's buffer, so
+/// its address shows the entry and the offset.
 pub(super) struct EntrySlices(Vec<EntrySlice>);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

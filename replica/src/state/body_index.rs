@@ -3,8 +3,9 @@
 //! ```text
 //!  body u64 -> index u64 | offset u32 | bytes u32 | crc32 u32
 //! ```
-//! It differs between replicas, so it is part of no state hash. The receiver of a snapshot deletes
-//! the sender's entries. Changes need the write lock of the store.
+//! Each replica purges its log at its own pace, so the index differs between replicas and is not
+//! part of the state hash. The index in a received snapshot points into the sender's log, so the
+//! receiver deletes it. Changes need the write lock of the store.
 
 use bytes::Bytes;
 use machine::{BodyRef, StoreFailure};
@@ -30,8 +31,8 @@ pub(super) fn find_many(
     entries.into_iter().map(decode).collect()
 }
 
-/// Adds changes to a batch, sorted by body: the new entry (`None`: removed), and whether there may
-/// be an old one.
+/// Adds changes of the index to a write batch. `changes` must be sorted by body. Each item has the
+/// body, its new index entry (`None` deletes it), and whether RocksDB may have an older entry.
 pub(super) fn change(
     db: &DB,
     batch: &mut WriteBatch,

@@ -5,8 +5,8 @@
 //!  sending a snapshot    all bodies in the log ─> bodies.log, beside the tables
 //!  after receiving one   bodies.log ─> store; the sender's index entries are deleted
 //! ```
-//! Invariant: the index entry of a body is deleted in the same batch that stores it. A body that
-//! was deleted meanwhile does not come back.
+//! Invariant: the index entry of a body is deleted in the same batch that stores it. A body that is
+//! deleted while it is being copied is not stored.
 
 use std::io;
 use std::path::Path;
@@ -51,7 +51,8 @@ fn missing(body: BodyRef) -> StoreFailure {
 }
 
 /// Copies the bodies of entries up to `upto` from the log into the store. Damaged bodies stay in
-/// the index, and are quarantined. Returns the bodies that are left in the log.
+/// the index, and are quarantined. Returns the number and the size of the bodies of later entries,
+/// which stay in the log.
 pub(super) fn relocate(
     db: &DB,
     log: &GroupLog,
@@ -93,8 +94,8 @@ pub(super) fn relocate(
 }
 
 /// Relocates the bodies of entries up to `upto` on a replica without peers, as in a recovery.
-/// Damaged bodies cannot be repaired: they are deleted, and returned with the reasons. Otherwise no
-/// snapshot would be complete.
+/// Damaged bodies cannot be repaired: they are deleted, and returned with the reasons. If they were
+/// kept, every attempt to send a snapshot would fail on them.
 pub(crate) fn relocate_without_peers(
     rows: &dyn RowEngine,
     upto: u64,
@@ -194,8 +195,8 @@ pub(super) fn write_snapshot_bodies(
     }
 }
 
-/// Reads the bodies of the snapshot in `dir` into `db`, which has the sender's index, and
-/// flushes.
+/// Loads the bodies of the snapshot in `dir` into `db`, and flushes it. The body index in `db` is
+/// deleted, because it points into the log of the sender.
 pub(super) fn load_snapshot_bodies(db: &DB, dir: &Path) -> Result<(), StoreFailure> {
     let (bodies, mut batch) = (family(db, BODIES)?, WriteBatch::default());
     batch.delete_range_cf(family(db, BODY_INDEX)?, [0; 8].as_slice(), [u8::MAX; 9].as_slice());

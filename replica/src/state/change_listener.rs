@@ -3,8 +3,9 @@
 /// Gets the keys of all changed rows on every replica, so that a process can notify its clients of
 /// changes without polling.
 ///
-/// It is called before the change is visible. So a listener that reads the row later sees the
-/// change. The calls block the group, and must return within nanoseconds.
+/// The listener is called just before the change is committed, while the state machine is locked. A
+/// read that the notification triggers waits for that lock, and so sees the change. The calls block
+/// the group, and must return within nanoseconds.
 pub trait ChangeListener: Send + Sync + 'static {
     /// The row under `key` is written or deleted.
     fn on_row_change(&self, key: &[u8]);

@@ -69,8 +69,8 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// after the next checkpoint.
     fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure>;
 
-    /// Bytes of the bodies that are in the log, over all groups of the process. `None`: not counted
-    /// yet since the start.
+    /// The live bytes of the log: the size of all bodies in it that are still needed, over all
+    /// groups of the process. `None`: not counted yet since the start.
     fn live_log_bytes(&self) -> Option<u64>;
 
     /// Counts this group's bodies in the log, unless that is done or under way. Takes a while, and

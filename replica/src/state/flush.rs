@@ -21,7 +21,8 @@ use super::packed_rows::{PackedRows, StoredChange};
 use super::tables::{BODIES, POSITION, ROWS, failed, family, no_wal};
 use crate::log::GroupLog;
 
-/// Held while records are read, changed and written.
+/// The state behind the store's write lock. The lock is held for each read-modify-write of RocksDB
+/// records.
 #[derive(Default)]
 pub(super) struct WriteState {
     /// The store may have bodies, so that a dropped body must be deleted there too. Most stores
@@ -34,7 +35,7 @@ pub(super) struct RowStore {
     pub db: RwLock<Arc<DB>>,
     pub write_lock: Mutex<WriteState>,
     pub memtables: Memtables,
-    /// The rows that share records.
+    /// The key range of the rows that are packed into shared records (see `packed_rows`).
     pub dense: Option<DenseKeyRange>,
 }
 
@@ -62,7 +63,7 @@ impl RowStore {
         let db = self.db();
         let (rows, bodies) = (family(&db, ROWS)?, family(&db, BODIES)?);
         let mut state = self.write_lock.lock();
-        // A batch that grows copies its content into new memory.
+        // Allocated at its full size, because growing would copy the content.
         let mut batch = WriteBatch::with_capacity_bytes(memtable.batch_bytes());
         // Each list is read only once, because most of it is not in the processor's cache any more.
         let (mut other_rows, mut stored_bodies) = (Vec::new(), Vec::new());

@@ -2,8 +2,8 @@
 //! total.
 //!
 //! While at least half of the log is live, old segments are kept, and no body is copied out of
-//! them. The numbers are estimates, and only decide how long the log gets. What can be purged is
-//! decided by the body index.
+//! them. The numbers are estimates, and only decide how long the log gets. Whether a purge is safe
+//! is decided by the exact body index.
 //!
 //! ```text
 //!  commit                 + bodies that it adds to the log, − deleted bodies (at average size)

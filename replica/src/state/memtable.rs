@@ -221,7 +221,8 @@ pub(super) fn visit_merged(
     });
     let rows = MergedRows { newer: newer.peekable(), older: stored.peekable(), is_descending };
     for (key, value) in rows {
-        // After an error stored rows are missing between those of the memtables.
+        // After an error the scan must stop. It would otherwise continue with only the rows of the
+        // memtables, and silently miss those of RocksDB.
         if failure.get().is_some() || value.is_some_and(|value| !visit(&key, &value)) {
             break;
         }
@@ -320,8 +321,8 @@ impl Memtables {
         tables.active.position.clone().or_else(frozen)
     }
 
-    /// Visits the newest versions of all rows in a range. `stored` returns the rows in RocksDB; it
-    /// is called while no flush can end.
+    /// Visits the newest versions of all rows in a range. `stored` returns the rows in RocksDB. It
+    /// is called under the lock, so that a flush cannot drop the frozen memtable meanwhile.
     pub(super) fn visit<S: Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), StoreFailure>>>(
         &self,
         range: ScanRange<'_>,

@@ -1,7 +1,8 @@
 //! Packs neighbouring rows of RocksDB into shared records.
 //!
-//! The rows of messages are numbered consecutively, as are their bodies, and neighbours come and go
-//! together. The cost of a record in RocksDB is mostly constant, so up to 16 rows share one:
+//! The rows of messages are numbered consecutively, as are their bodies, and neighbours are written
+//! and deleted at about the same time. The cost of a record in RocksDB is mostly constant, so up to
+//! 16 rows share one:
 //!
 //! ```text
 //!  record key      the rows' key, with the last four bits set to 0
@@ -10,7 +11,8 @@
 //! Large values that can change get a record of their own. Otherwise they would be written again
 //! with each change of a neighbour.
 //!
-//! Invariant: records are read and written again, so the caller of `change` holds the write lock.
+//! Invariant: the caller of `change` holds the write lock, because a change is a read-modify-write
+//! of a whole record.
 
 use bytes::Bytes;
 use machine::{DenseKeyRange, StoreFailure, Writer};
@@ -97,7 +99,7 @@ impl<'db> PackedRows<'db> {
         options
     }
 
-    /// Where the large values are, if any can be.
+    /// The column family for values that are too large to be packed. `None`: all values are packed.
     fn large_values(&self) -> Option<&'db ColumnFamily> {
         self.single.filter(|_| self.max_packed_value_bytes < usize::MAX)
     }
@@ -126,7 +128,7 @@ impl<'db> PackedRows<'db> {
                 }
             };
             let values = record.as_deref().map(decode_record).transpose()?.unwrap_or_default();
-            let value = values.iter().find(|(end, _)| key.last() == Some(end));
+            let value = values.iter().find(|(last_byte, _)| key.last() == Some(last_byte));
             found.push(match (value, self.single) {
                 (Some((_, value)), _) => Some(Bytes::copy_from_slice(value)),
                 // A large value, or a key outside the dense range.
@@ -174,8 +176,9 @@ impl<'db> PackedRows<'db> {
             false => self.db.get_pinned_cf(self.packed, record_key).map_err(failed)?,
         };
         let mut values = [None; ROWS_PER_RECORD];
-        for (end, value) in old.as_deref().map(decode_record).transpose()?.unwrap_or_default() {
-            values[slot_of(&[end])] = Some(value);
+        for (last_byte, value) in old.as_deref().map(decode_record).transpose()?.unwrap_or_default()
+        {
+            values[slot_of(&[last_byte])] = Some(value);
         }
         for (value, change) in values.iter_mut().zip(rows) {
             let Some(StoredChange { key, value: new_value, has_older }) = change else { continue };
@@ -206,8 +209,8 @@ impl<'db> PackedRows<'db> {
     }
 
     /// The rows with `from <= key < to`, or all rows, in ascending or descending order. Changes
-    /// that a flush writes meanwhile may be missing. `is_one_time`: keep the block cache for other
-    /// reads.
+    /// that a flush writes meanwhile may be missing. With `is_one_time` the scan does not fill the
+    /// block cache, so that it evicts nothing that other reads need.
     pub(super) fn scan(
         self,
         range: Option<(&[u8], &[u8])>,
@@ -238,8 +241,8 @@ impl<'db> PackedRows<'db> {
             .peekable();
         std::iter::from_fn(move || {
             let is_single_next = match (single.peek(), packed.peek()) {
-                // A flush is moving the row between the families. The frozen memtable has its
-                // value, and hides this one.
+                // The row is in both column families, because a flush is moving it. Either version
+                // will do: the caller uses the value in the frozen memtable instead.
                 (Some(Ok((key, _))), Some(Ok((other, _)))) if key == other => {
                     single.next();
                     false
@@ -280,9 +283,9 @@ fn slot_of(key: &[u8]) -> usize {
 fn decode_record(mut record: &[u8]) -> Result<Vec<(u8, &[u8])>, StoreFailure> {
     let mut values = Vec::with_capacity(ROWS_PER_RECORD);
     while !record.is_empty() {
-        let (end, value, rest) = split_value(record)
+        let (last_byte, value, rest) = split_value(record)
             .ok_or_else(|| StoreFailure("a record of packed rows is too short".to_owned()))?;
-        values.push((end, value));
+        values.push((last_byte, value));
         record = rest;
     }
     Ok(values)
@@ -290,10 +293,10 @@ fn decode_record(mut record: &[u8]) -> Result<Vec<(u8, &[u8])>, StoreFailure> {
 
 /// The first row of a record, and the rest.
 fn split_value(record: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let ([end, length @ ..], rest) = record.split_first_chunk::<VALUE_HEADER_BYTES>()?;
+    let ([last_byte, length @ ..], rest) = record.split_first_chunk::<VALUE_HEADER_BYTES>()?;
     let (value, rest) =
         rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-    Some((*end, value, rest))
+    Some((*last_byte, value, rest))
 }
 
 /// The rows of a record with their whole keys.
@@ -302,10 +305,10 @@ fn unpack(
     is_descending: bool,
 ) -> Vec<Result<StoredRow, StoreFailure>> {
     let decode = |(record_key, record): StoredRow| {
-        let row = |(end, value): (u8, &[u8])| {
+        let row = |(last_byte, value): (u8, &[u8])| {
             let mut key = record_key.clone();
             if let Some(last) = key.last_mut() {
-                *last = end;
+                *last = last_byte;
             }
             Ok((key, Box::from(value)))
         };

@@ -133,8 +133,8 @@ impl RocksRows {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         replace_file(&self.dir.join(CURRENT), &name).map_err(failed)?;
         let old = std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
-        // Reset after the swap: until then a running count of the old database can store its
-        // result.
+        // The live bytes are reset only after the swap. Before it, a count of the old database that
+        // is still running could overwrite them.
         self.live_bytes.clear();
         *self.damage.lock() = None;
         let old_path = old.path().to_owned();

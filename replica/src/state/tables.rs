@@ -119,8 +119,9 @@ const MOSTLY_APPENDED: CompactionProfile = CompactionProfile {
 };
 
 /// For the ledger: rows are written anywhere, so each flush overlaps all files. Large flushes and
-/// few levels write each row less often, and keep look-ups of missing rows cheap. Low priority
-/// would let so many flushes pile up that writes, and the next start, wait for them.
+/// few levels write each row less often, and keep look-ups of missing rows cheap. Compactions have
+/// normal priority. Otherwise so many flushed files would pile up that writes, and the next start,
+/// would have to wait for their compaction.
 const SCATTERED: CompactionProfile = CompactionProfile {
     level0_files: 16,
     level0_slowdown_files: 40,

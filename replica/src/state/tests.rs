@@ -502,12 +502,12 @@ fn missing_bodies_of_replaced_rows_do_not_count_as_damage() {
     let store = TestStore::new();
     store.add_many_bodies(MAX_QUARANTINED_BODIES + 1);
     let (_, former) = store.rows.checkpoint().expect("a checkpoint");
-    let overtaken = store.rows.recount_bodies(|_| {
+    let recounted = store.rows.recount_bodies(|_| {
         store.submit(LogOp::Purge { upto: id(2) });
         store.rows.clear().expect("cleared");
         Err(StoreFailure("the files are deleted".to_owned()))
     });
-    assert_eq!((overtaken, store.rows.live_log_bytes()), (Ok(()), Some(0)));
+    assert_eq!((recounted, store.rows.live_log_bytes()), (Ok(()), Some(0)));
     former.complete().expect_err("its bodies are purged");
     assert_eq!(store.rows.damage(), None, "they are not needed");
 }

@@ -81,8 +81,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes zeros, page by page. With one large write, the page cache would keep them as one
-    /// folio, and write all of it again with each small write into it.
+    /// Writes zeros, page by page. After one large write, Linux would cache the range as one unit
+    /// (a folio), and write all of it to the disk again after each small change.
     pub(super) fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         const PAGE: [u8; 4096] = [0; 4096];
         for offset in range.clone().step_by(PAGE.len()) {
@@ -305,8 +305,8 @@ impl LogDir {
     pub(super) fn delete_segment(&self, segment: Arc<Segment>) -> io::Result<()> {
         let path = segment.path.clone();
         let spare = self.spare_paths().find(|path| !path.exists());
-        // The last segment before a stop can be short, and one from `gc` very long. Such files are
-        // not reused.
+        // Only files of about the usual size are reused. The last segment before a shutdown can be
+        // much shorter, and a segment that `gc` wrote much longer.
         let usable_bytes = self.segment_bytes..2 * self.segment_bytes;
         match (Arc::into_inner(segment), spare) {
             (Some(owned), Some(spare)) if usable_bytes.contains(&owned.file_bytes()?) => {

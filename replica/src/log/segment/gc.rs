@@ -8,8 +8,9 @@
 //!  └─┬─┘                        └───> 34 has copies of these entries, then 1 to 19 are deleted
 //!    └─ a little after each write ─> a file beside the log ─┘
 //! ```
-//! The file gets a segment's name only when it is complete and synced. Its footer shows that its
-//! groups have no entries before it, so it does not matter whether the old segments still exist.
+//! The file gets a segment's name only when it is complete and synced. Its footer marks all earlier
+//! entries of the copied groups as truncated. So after a crash the log is correct whether or not
+//! the old segments still exist.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +30,7 @@ use crate::codec::{self, CHECKSUM_BYTES, Frame};
 use crate::limits::GC_STEP_BYTES;
 use crate::log::engine::LogOp;
 
-/// A disk reads at least this much for each entry.
+/// Each copied entry counts as at least this many bytes, because a disk reads whole blocks.
 const DISK_BLOCK_BYTES: usize = 4096;
 
 /// A copy of the entries of some groups.

@@ -119,7 +119,8 @@ pub(super) struct SegmentIndex {
     pub groups: BTreeMap<GroupId, GroupEntries>,
     /// Oldest first. The last one is written to.
     pub segments: VecDeque<Arc<Segment>>,
-    /// The length of the log, from the first byte of its first segment at this start.
+    /// The end of the log in bytes, counted from the oldest segment that existed when the process
+    /// started.
     pub end: u64,
     /// The lowest truncated index of each group, since the newest segment was begun.
     truncations: BTreeMap<GroupId, u64>,
@@ -141,8 +142,9 @@ impl SegmentIndex {
     }
 
     /// Applies a record at `offset` of the newest segment. Fails if an entry does not follow the
-    /// last one. Whether the first one follows the purged entries is checked at the end of a start:
-    /// segments with entries before it may be deleted.
+    /// last one. A gap between the purge index and the first entry is not checked here, but after
+    /// the whole log was read: the segments before that entry may be deleted because of a purge
+    /// that is recorded later.
     pub(super) fn apply(
         &mut self,
         group: GroupId,

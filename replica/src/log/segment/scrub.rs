@@ -52,10 +52,10 @@ pub(super) fn scrub_step(
     let mut blocks = BlockReader::new(&segment);
     let mut next_offset =
         entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
-    let mut has_all = true;
+    let mut has_checked_all = true;
     for (offset, group, entry) in &entries {
         if step.bytes >= max_bytes {
-            (next_offset, has_all) = (*offset, false);
+            (next_offset, has_checked_all) = (*offset, false);
             break;
         }
         let checked = match &mut blocks {
@@ -76,7 +76,7 @@ pub(super) fn scrub_step(
         }
     }
     step.next = Some(ScrubPosition { segment: number, offset: next_offset });
-    if is_last && has_all {
+    if is_last && has_checked_all {
         step.bytes += check_header_and_footer(&segment, &mut step.damaged, index);
         step.next = Some(ScrubPosition { segment: number + 1, offset: 0 });
     }

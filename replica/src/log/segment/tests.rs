@@ -1,8 +1,8 @@
 //! Tests of segment files: crashes at every fsync, failed fsyncs, damage, and garbage collection.
 //!
 //! The crash test runs a random script of jobs and copies the disk before each fsync. Each copy,
-//! also with a torn last write, must open with everything that was acknowledged. It can have a part
-//! of the last job too.
+//! also with a torn last write, must open with everything that was acknowledged. The copy may also
+//! contain a part of the job that was being written.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +31,7 @@ use crate::log::engine::{LogEngine as _, LogJob, LogOp, ScrubPosition, reset_id}
 use crate::raft_types::{Entry, LogId, Payload, Vote};
 
 /// Size of segments: a few records each.
-const SMALL: u64 = 2048;
+const SMALL_SEGMENT_BYTES: u64 = 2048;
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
 
 fn id(term: u64, index: u64) -> LogId {
@@ -49,7 +49,7 @@ fn frame_of(op: &LogOp) -> Bytes {
     if let LogOp::Append { frame, .. } = op { frame.join() } else { Bytes::new() }
 }
 
-/// Jobs of a script.
+/// The number of jobs in the random script of the crash test.
 const JOBS: usize = 50;
 
 /// The expected log of a group.
@@ -78,7 +78,7 @@ fn apply_op(expected_logs: &mut ExpectedLogs, group: GroupId, op: &LogOp) {
         LogOp::Vote(vote) => expected.vote = Some(*vote),
         LogOp::Committed(_) => {}
     }
-    // A start finds nothing of an empty log.
+    // `read_all` leaves out groups with an empty log, so the expectation must do that too.
     if *expected == ExpectedLog::default() {
         expected_logs.remove(&group);
     }
@@ -107,7 +107,7 @@ fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
 }
 
 fn open(dir: &Path, hook: Option<SyncHook>) -> io::Result<SegmentLog> {
-    SegmentLog::open_with(&dir.join("log"), Arc::default(), SMALL, hook)
+    SegmentLog::open_with(&dir.join("log"), Arc::default(), SMALL_SEGMENT_BYTES, hook)
 }
 
 fn submit(log: &SegmentLog, group: GroupId, ops: Vec<LogOp>) -> io::Result<()> {
@@ -117,7 +117,8 @@ fn submit(log: &SegmentLog, group: GroupId, ops: Vec<LogOp>) -> io::Result<()> {
     receiver.recv().expect("the writer answers")
 }
 
-/// Waits for the work that the writer does after its replies.
+/// Waits until the writer has finished the housekeeping that follows the previous job, such as
+/// deleting segments. An empty job completes only after that work.
 fn wait_for_upkeep(log: &SegmentLog) {
     submit(log, GROUPS[0], Vec::new()).expect("nothing is written");
 }
@@ -172,7 +173,7 @@ fn files(image: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// What a power failure can leave of the bytes that differ between two versions of a file.
-fn torn(rng: &mut StdRng, old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
+fn torn_versions(rng: &mut StdRng, old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let Some(from) = (0..new.len()).find(|at| old.get(*at) != Some(&new[*at])) else {
         return Vec::new();
     };
@@ -199,13 +200,15 @@ fn torn(rng: &mut StdRng, old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     left
 }
 
-/// All disks that a crash before an fsync can leave.
-fn crashes(rng: &mut StdRng, before: &Path, at: &Path) -> Vec<BTreeMap<String, Vec<u8>>> {
+/// Disk contents that a crash between two fsyncs can leave: all changes arrived, one write is torn,
+/// or a deleted segment is still there. `before` and `at` are the copies of the disk that were made
+/// before the earlier and the later fsync.
+fn crash_images(rng: &mut StdRng, before: &Path, at: &Path) -> Vec<BTreeMap<String, Vec<u8>>> {
     let (old, new) = (files(before), files(at));
     let mut images = vec![new.clone()];
     for (name, bytes) in &new {
         let Some(was) = old.get(name).filter(|was| *was != bytes) else { continue };
-        for rest in torn(rng, was, bytes) {
+        for rest in torn_versions(rng, was, bytes) {
             let mut image = new.clone();
             image.insert(name.clone(), rest);
             images.push(image);
@@ -221,7 +224,7 @@ fn crashes(rng: &mut StdRng, before: &Path, at: &Path) -> Vec<BTreeMap<String, V
     images
 }
 
-/// A short text for comparisons.
+/// Summarizes logs as text, with checksums in place of frames, so that failures are readable.
 fn outline(expected_logs: &ExpectedLogs) -> String {
     let entry = |(index, frame): (&u64, &Bytes)| format!("{index}:{:08x}", crc32fast::hash(frame));
     let expected = |(group, expected): (&GroupId, &ExpectedLog)| {
@@ -239,7 +242,11 @@ fn outline(expected_logs: &ExpectedLogs) -> String {
 
 /// Runs a random script and copies the disk before each fsync. Returns the number of jobs that were
 /// acknowledged before each copy, and the script.
-fn play(rng: &mut StdRng, work: &Path, jobs: usize) -> (Vec<usize>, Vec<(GroupId, Vec<LogOp>)>) {
+fn run_script(
+    rng: &mut StdRng,
+    work: &Path,
+    jobs: usize,
+) -> (Vec<usize>, Vec<(GroupId, Vec<LogOp>)>) {
     let acknowledged = Arc::new(AtomicUsize::new(0));
     let images = Arc::new(Mutex::new(Vec::new()));
     let (counter, taken, root) = (Arc::clone(&acknowledged), Arc::clone(&images), work.to_owned());
@@ -274,7 +281,7 @@ fn crash_at_any_fsync_keeps_acknowledged_jobs() {
     let seed: u64 = from_env.unwrap_or_else(rand::random);
     let mut rng = StdRng::seed_from_u64(seed);
     let work = temp_dir();
-    let (images, script) = play(&mut rng, work.path(), JOBS);
+    let (images, script) = run_script(&mut rng, work.path(), JOBS);
     let mut opened = 0;
     for at in 1..images.len() {
         let mut acknowledged = ExpectedLogs::new();
@@ -292,7 +299,7 @@ fn crash_at_any_fsync_keeps_acknowledged_jobs() {
             work.path().join(format!("image-{}", at - 1)),
             work.path().join(format!("image-{at}")),
         );
-        for (which, crash) in crashes(&mut rng, &before, &image).into_iter().enumerate() {
+        for (which, crash) in crash_images(&mut rng, &before, &image).into_iter().enumerate() {
             let boot = temp_dir();
             copy(&image, boot.path());
             fs::remove_dir_all(boot.path().join("log")).expect("removed");
@@ -300,8 +307,8 @@ fn crash_at_any_fsync_keeps_acknowledged_jobs() {
             for (name, bytes) in crash {
                 fs::write(boot.path().join("log").join(name), bytes).expect("written");
             }
-            for boots in ["first", "second"] {
-                let what = format!("seed {seed}, image {at}, crash {which}, {boots} start");
+            for nth in ["first", "second"] {
+                let what = format!("seed {seed}, image {at}, crash {which}, {nth} start");
                 let log = open(boot.path(), None).unwrap_or_else(|error| panic!("{what}: {error}"));
                 let found = read_all(&log).unwrap_or_else(|error| panic!("{what}: {error}"));
                 let (found, allowed) =
@@ -355,7 +362,7 @@ fn zeros_are_written_ahead_of_small_writes_only() {
         let total = syncs_of_small(indexes.clone());
         assert_eq!(
             total, syncs,
-            "{indexes:?}: zeros after eight small writes, then there are enough"
+            "{indexes:?}: only the eighth small write adds an fsync, for the zeros"
         );
     }
     assert_eq!(syncs_of(20, 200_000), 1, "no zeros after a large write");
@@ -473,19 +480,19 @@ fn segments_are_deleted_when_no_group_needs_them() {
     assert_eq!((start.purged, start.last), (Some(id(1, 68)), Some(id(1, 69))));
 }
 
-/// Entries of a group that purges nothing.
-const KEPT: u64 = 5;
+/// The number of entries that `write_kept` writes for group 0, which never purges its log.
+const KEPT_ENTRIES: u64 = 5;
 
 /// Writes the entries of group 0. Returns their frames.
 fn write_kept(log: &SegmentLog) -> Vec<Bytes> {
-    let ops: Vec<_> = (0..KEPT).map(|index| append(1, index, 900)).collect();
+    let ops: Vec<_> = (0..KEPT_ENTRIES).map(|index| append(1, index, 900)).collect();
     for op in &ops {
         submit(log, GROUPS[0], vec![op.clone()]).expect("written");
     }
     ops.iter().map(frame_of).collect()
 }
 
-/// Writes entries of group 1, and purges each after the next one. Two fill a segment.
+/// Writes entries of group 1, and purges each after the next one. Two entries fill a segment.
 fn write_and_purge(log: &SegmentLog, indexes: Range<u64>) {
     for index in indexes {
         let purge = index.checked_sub(1).map(|last| LogOp::Purge { upto: id(1, last) });
@@ -506,7 +513,7 @@ fn group_that_purges_nothing_keeps_only_its_own_entries() {
             files(work.path()).keys().filter(|name| name.starts_with("segment-")).count();
         assert!(segments < 24, "round {round}: {segments} segments");
         // A halted group still gets entries when its leader changes.
-        let entry = append(1, KEPT + round, 10);
+        let entry = append(1, KEPT_ENTRIES + round, 10);
         kept.push(frame_of(&entry));
         submit(&log, GROUPS[0], vec![entry]).expect("written");
     }
@@ -558,7 +565,7 @@ fn garbage_collection_copies_damaged_entries_unchanged() {
     drop(log);
     assert!(!first.exists(), "the old segments are deleted");
     let log = open(work.path(), None).expect("opens");
-    let frames = log.read(GROUPS[0], 0, KEPT, usize::MAX).expect("read");
+    let frames = log.read(GROUPS[0], 0, KEPT_ENTRIES, usize::MAX).expect("read");
     let is_intact: Vec<bool> =
         frames.iter().map(|frame| codec::read_entry(frame).is_ok()).collect();
     assert_eq!(is_intact, [false, true, true, true, true]);
@@ -664,9 +671,9 @@ fn scrub_finds_all_damaged_entries_that_are_not_purged() {
         damaged.is_empty() && whole > 20 * 300,
         "nothing is damaged of {whole} bytes: {damaged:?}"
     );
-    for (entry, what) in [(3_u8, 0), (7, 299), (12, 150)] {
+    for (entry, offset) in [(3_u8, 0), (7, 299), (12, 150)] {
         let (path, at) = payload_position(&work, entry);
-        flip(&path, at + what);
+        flip(&path, at + offset);
     }
     // The header of a record.
     let (path, at) = payload_position(&work, 9);

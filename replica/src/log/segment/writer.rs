@@ -45,7 +45,7 @@ pub(super) struct LogWriter {
     segment: Arc<Segment>,
     /// Where the next record is written.
     end: u64,
-    /// All bytes of the segment before this offset were written once.
+    /// The file's blocks before this offset were written before, so they need no zeros.
     written: u64,
     /// Small writes since the last large one.
     small_writes: u32,
@@ -235,7 +235,7 @@ impl LogWriter {
         let min_kept = MIN_GC_SEGMENTS * self.dir.segment_bytes();
         let Some(holders) = index.segment_holders(min_kept) else { return Ok(()) };
         let SegmentHolders { groups, needed_bytes, kept_bytes } = holders;
-        // After a failure the next attempt is made when it can free twice as much.
+        // If this attempt fails, the next one waits until the log has grown by `kept_bytes`.
         self.next_gc_at = index.end + kept_bytes;
         if self.dir.free_bytes()? < needed_bytes + min_kept {
             tracing::error!(
@@ -269,8 +269,8 @@ impl LogWriter {
         }
     }
 
-    /// Turns the copy into segment `number`, if it is complete. Its groups need nothing before it.
-    /// Returns whether there is a new segment.
+    /// Turns the copy into segment `number`, if it is complete. The copied groups then need no
+    /// earlier segment. Returns whether there is a new segment.
     fn finish_gc(&mut self, number: u64) -> io::Result<bool> {
         let is_complete = |gc: &mut SegmentGc| gc.is_complete(&self.index.read());
         let Some(gc) = self.gc.take_if(is_complete) else { return Ok(false) };
