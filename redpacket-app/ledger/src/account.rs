@@ -35,10 +35,12 @@ pub enum AccountKey {
     /// negative.
     #[layout(tag = ESCROW)]
     Escrow(PacketId),
-    /// What this shard owes to another one. Negative: what the other one owes.
+    /// What this shard owes to the given shard. It is negative if that shard owes money to this
+    /// one.
     #[layout(tag = CLEARING)]
     Clearing(GroupId, Currency),
-    /// Where money enters and leaves the ledger: the money issued here, negated.
+    /// The counterpart of top-ups and withdrawals. A top-up debits it, so its balance is minus the
+    /// net amount that has entered the ledger through this shard.
     #[layout(tag = ISSUE)]
     Issue(Currency),
     /// Money that could not be credited to its account, until an operator retries it.
@@ -47,7 +49,7 @@ pub enum AccountKey {
 }
 
 impl AccountKey {
-    /// Appends the same bytes as the layout, without an allocation.
+    /// Appends the same bytes as [`Layout::encode`], without an allocation.
     pub(crate) fn append_to(self, key: &mut RowKey) {
         match self {
             Self::Customer(account) => {
@@ -111,7 +113,7 @@ pub struct Customer {
     pub held: Fen,
     /// Sum of the holds that credit the account.
     pub incoming: Fen,
-    /// Highest balance, with incoming holds; 0: only the general limit.
+    /// The maximum of the balance plus `incoming`; 0: only `MAX_BALANCE_FEN` applies.
     pub max_balance: Fen,
     /// Number of holds that debit or credit the account.
     #[layout(with = varint)]
@@ -141,7 +143,8 @@ impl Customer {
         }
     }
 
-    /// Whether the account can be credited.
+    /// Whether the account is not closed. A frozen account counts as open, because it can be
+    /// credited.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         !matches!(self.status, AccountStatus::Closed)
@@ -164,7 +167,8 @@ pub enum AccountBody {
         #[layout(with = varint)]
         limit_day: u64,
     },
-    /// For [`AccountKey::Clearing`]. Both numbers have no gaps.
+    /// For [`AccountKey::Clearing`]. Each count is also the serial number of the last payment in
+    /// its direction.
     #[layout(tag = 3)]
     Clearing {
         /// Payments sent to the other group.

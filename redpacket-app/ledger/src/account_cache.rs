@@ -1,5 +1,6 @@
-//! The accounts of a batch: decoded once, changed in place, and written once at the end. A busy
-//! account changes thousands of times in a batch, so copying its 200 bytes each time is costly.
+//! A cache of the accounts that a batch of commands uses. Each account is decoded once, changed in
+//! place, and written once at the end. A busy account changes thousands of times in a batch, so
+//! copying its 200 bytes each time is costly.
 
 use machine::{Rows, TimestampMs};
 
@@ -16,9 +17,10 @@ pub(crate) struct AccountSlot(usize);
 pub(crate) enum CacheState {
     /// Equal to the row.
     Clean,
-    /// An internal account that has no row and was not changed. The next lookup creates it again,
-    /// with the time of that command.
-    Default,
+    /// A clearing, issue or suspense account that has no row yet and was only read. It is not
+    /// written. The next lookup creates it again, so that its opening time is that of the first
+    /// command that changes it.
+    Unsaved,
     /// Changed: it will be written.
     Dirty,
 }
@@ -37,16 +39,18 @@ pub(crate) struct AccountCache {
     accounts: Vec<CachedAccount>,
 }
 
-/// Returned for an invalid slot, after a failed assertion.
+/// A fallback that saves [`AccountCache::get`] an `unwrap`. It is never returned, because the
+/// assertion there fails first.
 static NO_ACCOUNT: Account = Account::new(Currency(0), TimestampMs(0), AccountBody::Internal);
 
 impl AccountCache {
-    /// The slot of the account at `row`, if it is cached and not a default.
+    /// The slot of the account with the row index `row`. `None`: it is not cached, or it is
+    /// [`CacheState::Unsaved`].
     pub(crate) fn find(&self, row: usize) -> Option<AccountSlot> {
         let position = self.index.get(row)?;
-        let is_default =
-            self.accounts.get(position).is_some_and(|cached| cached.state == CacheState::Default);
-        (!is_default).then_some(AccountSlot(position))
+        let is_unsaved =
+            self.accounts.get(position).is_some_and(|cached| cached.state == CacheState::Unsaved);
+        (!is_unsaved).then_some(AccountSlot(position))
     }
 
     pub(crate) fn get(&self, slot: AccountSlot) -> &Account {
@@ -84,7 +88,7 @@ impl AccountCache {
         AccountSlot(position)
     }
 
-    /// Moves all changed accounts to `target`, and removes the others.
+    /// Moves the changed accounts to `target`, and leaves this cache empty.
     pub(crate) fn move_changes_to(&mut self, target: &mut Self) {
         for cached in &self.accounts {
             if cached.state == CacheState::Dirty {
@@ -94,8 +98,9 @@ impl AccountCache {
         self.remove_all();
     }
 
-    /// Removes all accounts. The cost depends on their number and not on the rows of the batch: a
-    /// batch may have thousands of chains.
+    /// Removes all accounts. Unlike [`Self::clear`], it keeps the length of the index and resets
+    /// only the used elements. It runs after every chain of linked operations, and growing the
+    /// index again for each of thousands of chains would be slow.
     pub(crate) fn remove_all(&mut self) {
         for cached in &self.accounts {
             self.index.remove(cached.row);
@@ -125,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unused_default_is_created_again_and_not_written() {
+    fn an_unsaved_account_is_created_again_and_not_written() {
         let mut cache = AccountCache::default();
         let opened = |time| Account::new(Currency::CNY, TimestampMs(time), AccountBody::Internal);
-        let slot = cache.insert(3, opened(1), CacheState::Default);
+        let slot = cache.insert(3, opened(1), CacheState::Unsaved);
         assert_eq!(cache.find(3), None, "no command has changed it");
-        assert_eq!(cache.insert(3, opened(2), CacheState::Default), slot);
+        assert_eq!(cache.insert(3, opened(2), CacheState::Unsaved), slot);
         cache.get_mut(slot);
         assert_eq!(cache.find(3).map(|slot| *cache.get(slot)), Some(opened(2)));
 

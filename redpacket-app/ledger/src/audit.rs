@@ -7,10 +7,12 @@
 //!     └─sent, received──> ShardSummary ──> reconcile
 //! ```
 //!
-//! It trusts none of the code that maintains the invariants. It reads all rows once; statements and
-//! transfers also look into the journal. It keeps one record for each account, packet and order of
-//! its slice, so the audit of a large shard runs slice by slice with bounded memory. It is too slow
-//! for a request.
+//! The audit does not rely on the code that maintains the invariants. It scans all rows, and looks
+//! up the journal entry of each statement line and each transfer. Here a "transfer" is the result
+//! that is stored under an idempotency key. The audit is too slow to run during a request.
+//!
+//! It needs memory for each account, packet and order that it checks. To bound that memory, a large
+//! shard is audited in several passes, each of which checks one [`AuditSlice`] of the ids.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +35,7 @@ use crate::pending_credit::PendingCredit;
 use crate::reconcile::{PaymentSummary, ShardSummary};
 use crate::rows;
 use crate::state::{BalanceSums, LedgerCounts, State};
-use crate::statement::{self, EntryRef};
+use crate::statement::{self, StoredLine};
 use crate::suspense::SuspenseItem;
 use crate::view::LedgerView;
 
@@ -43,7 +45,7 @@ use crate::view::LedgerView;
 pub struct AuditSlice {
     /// The number of the slice, from 0.
     pub index: u32,
-    /// The number of slices; 0 and 1: everything is in one.
+    /// The number of slices. 0 is treated as 1.
     pub count: u32,
 }
 
@@ -58,7 +60,7 @@ impl AuditSlice {
         hash.checked_rem(u128::from(self.count)).is_none_or(|slice| slice == self.index.into())
     }
 
-    /// The ledger's own accounts are all in the first slice.
+    /// Clearing, issue and suspense accounts have no id, so they are all assigned to slice 0.
     fn contains_account(self, key: AccountKey) -> bool {
         self.contains(match key {
             AccountKey::Customer(AccountId(id)) | AccountKey::Escrow(PacketId(id)) => id,
@@ -90,7 +92,7 @@ pub struct ShardAudit {
     pub summary: ShardSummary,
 }
 
-/// The values of an account according to all other rows.
+/// What the row of an account should contain, computed from the journal and the other rows.
 #[derive(Debug, Default)]
 struct ExpectedAccount {
     balance: i128,
@@ -131,7 +133,8 @@ impl LedgerView<'_> {
         self.audit_slice(AuditSlice::ALL)
     }
 
-    /// Audits the shard, and checks the accounts, packets, orders and transfers of one slice.
+    /// Checks the journal, the sums and the counts of the whole shard, but only those accounts,
+    /// packets, orders and transfers that are in `slice`.
     pub fn audit_slice(&self, slice: AuditSlice) -> Result<ShardAudit, LoadError> {
         let mut auditor = Auditor {
             rows: self.rows,
@@ -150,7 +153,7 @@ impl LedgerView<'_> {
         auditor.check_transfers()?;
         auditor.check_statement_rows()?;
         auditor.check_holds()?;
-        auditor.count_pending()?;
+        auditor.count_other_rows()?;
         auditor.check_accounts()?;
         auditor.check_orders()?;
         auditor.check_state()?;
@@ -192,7 +195,7 @@ impl Auditor<'_> {
 
     /// The journal has no gaps, its hashes are correct, and each balance is the sum of the entries.
     fn check_journal(&mut self) -> Result<(), LoadError> {
-        let mut damage = None;
+        let mut decode_error = None;
         scan_all(self.rows, rows::JOURNAL, &mut |first: JournalNumber, page: HashedPage| {
             let expected = self.last.next();
             if first != expected {
@@ -201,7 +204,7 @@ impl Auditor<'_> {
             let entries = match entries_of(first, &page) {
                 Ok(entries) => entries,
                 Err(error) => {
-                    damage = Some(error);
+                    decode_error = Some(error);
                     return;
                 }
             };
@@ -214,7 +217,7 @@ impl Auditor<'_> {
             }
             self.hash = page.hash;
         })?;
-        damage.map_or(Ok(()), Err)
+        decode_error.map_or(Ok(()), Err)
     }
 
     fn add_entry(&mut self, number: JournalNumber, entry: &JournalEntry) {
@@ -242,8 +245,9 @@ impl Auditor<'_> {
         }
     }
 
-    /// Adds the merchant's side of an order's payment or refund. The payer's side of a payment
-    /// between shards has a clearing account instead of the merchant.
+    /// Adds an entry to the expected totals of its order, if it pays or refunds an order of this
+    /// shard. If the order is in another shard, the entry has a clearing account in place of the
+    /// merchant, and is skipped.
     fn add_order_entry(&mut self, number: JournalNumber, entry: &JournalEntry) {
         let order = OrderId(entry.memo);
         let is_customer = |account| matches!(account, AccountKey::Customer(_));
@@ -261,7 +265,8 @@ impl Auditor<'_> {
         }
     }
 
-    /// Each booked transfer has its entry, and each entry its transfer.
+    /// Checks that each stored result that moved money refers to a journal entry with the same
+    /// idempotency key, and that each journal entry has a stored result.
     fn check_transfers(&mut self) -> Result<(), LoadError> {
         let view = LedgerView::over(self.rows);
         let (mut booked, mut failed) = (0, None);
@@ -310,8 +315,8 @@ impl Auditor<'_> {
         Ok(())
     }
 
-    /// Checks the statement rows. The newest lines are in the account's row and are checked with
-    /// it.
+    /// Checks the statement rows. The newest lines of a statement are in the account's row, so
+    /// `check_accounts` checks those.
     fn check_statement_rows(&mut self) -> Result<(), LoadError> {
         let mut journal = JournalReader::new(self.rows);
         let mut failed = None;
@@ -326,12 +331,12 @@ impl Auditor<'_> {
         failed.map_or(Ok(()), Err)
     }
 
-    /// The entry of each line belongs to the account. The number of lines is checked with the
-    /// account.
+    /// Checks that each line refers to a journal entry of this account and has that entry's kind.
+    /// It also counts the lines, for `check_customer`.
     fn check_lines(
         &mut self,
         account: AccountId,
-        lines: &[EntryRef],
+        lines: &[StoredLine],
         journal: &mut JournalReader<'_>,
     ) -> Result<(), LoadError> {
         let key = AccountKey::Customer(account);
@@ -385,7 +390,7 @@ impl Auditor<'_> {
     }
 
     /// Counts pending credits, paid packets and suspense items.
-    fn count_pending(&mut self) -> Result<(), LoadError> {
+    fn count_other_rows(&mut self) -> Result<(), LoadError> {
         scan_all(
             self.rows,
             rows::PENDING_CREDIT,
@@ -414,7 +419,8 @@ impl Auditor<'_> {
 
     /// The row of each account matches the journal and the other rows.
     fn check_accounts(&mut self) -> Result<(), LoadError> {
-        // The rows of customers come before those of escrows, but depend on them.
+        // Two scans are needed. Checking a customer needs the number of its escrows that hold
+        // money, but escrows sort after customers. So the first scan counts the escrows.
         scan_all(self.rows, rows::ACCOUNT, &mut |key: AccountKey, account: Account| {
             if let (AccountKey::Escrow(packet), AccountBody::Escrow { payer, .. }) =
                 (key, account.body)

@@ -88,9 +88,14 @@ impl Transaction<'_> {
         results
     }
 
-    /// If an operation is refused, all others of its chain are refused with `LinkedFailed`, except
-    /// those that an earlier command applied. An open chain is refused with `ChainOpen`. Only the
-    /// refusal of the failed operation can be stored; then every repeat of the chain fails too.
+    /// Applies all operations of a chain, or none. If one is refused, the rest get `LinkedFailed`.
+    /// An operation that was applied before this chain still returns its stored result.
+    ///
+    /// `is_open` means that the batch ends with a linked item. That item is refused with
+    /// `ChainOpen`, and nothing is applied.
+    ///
+    /// `LinkedFailed` is never stored. If the refusal of the failed operation is stored, every
+    /// repeat of the chain fails too.
     fn apply_chain(
         &mut self,
         chain: &[BatchItem],
@@ -122,8 +127,8 @@ impl Transaction<'_> {
             let earlier = slot
                 .and_then(|slot| self.first_result(&slot, &item.operation))
                 .filter(Result::is_ok);
-            let own = failed.filter(|(failed, _)| *failed == position);
-            let refusal = own.map_or(Refusal::LinkedFailed, |(_, refusal)| refusal);
+            let own_failure = failed.filter(|(failed, _)| *failed == position);
+            let refusal = own_failure.map_or(Refusal::LinkedFailed, |(_, refusal)| refusal);
             results.push(earlier.unwrap_or(Err(refusal)));
         }
     }

@@ -1,17 +1,17 @@
 //! Buckets: stored results share a row if their idempotency keys differ only in the last six bits.
 //!
 //! ```text
-//!  0x11 | kind | id, the last six bits zero  ->  { last byte of the id u8 | StoredTransfer } ...
+//!  0x11 | kind | id, the last six bits zero  ->  { last byte of the id u8 | StoredResult } ...
 //! ```
 //!
-//! The newest result comes first. Clients that number their transfers in order fill a bucket with
-//! each batch. Without buckets, every transfer would cost a failed lookup, a write, and work in
-//! every later compaction.
+//! The newest result comes first. If a client uses consecutive ids, up to 64 of its transfers share
+//! one row. Without buckets, every transfer would need its own row: a lookup that finds nothing, a
+//! write, and work in every later compaction.
 
 use bytes::Bytes;
 use machine::{DecodeError, Layout as _, LoadError, Reader, RowSource, Rows, Writer, prefix_end};
 
-use crate::idempotency::{IdempotencyKey, StoredTransfer};
+use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::row_index::RowIndex;
 use crate::rows;
 
@@ -26,11 +26,12 @@ pub(crate) struct BucketSlot {
 #[derive(Debug, PartialEq, Eq)]
 struct Bucket {
     row: usize,
-    /// One bit for each id in the bucket.
+    /// A bitmap of the ids that have a result, indexed by their last six bits.
     ids: u64,
     /// The results from before the batch.
     stored: Bytes,
-    /// The newest result of the batch: its position in [`Buckets::added`] plus one, or 0.
+    /// The head of a linked list of the results that the batch added to this bucket: the position
+    /// of the newest one in [`Buckets::added`] plus one. 0: the list is empty.
     newest: u32,
 }
 
@@ -38,7 +39,7 @@ struct Bucket {
 #[derive(Debug, PartialEq, Eq)]
 struct AddedResult {
     last_byte: u8,
-    result: StoredTransfer,
+    result: StoredResult,
     /// The previous result added to the same bucket, encoded like [`Bucket::newest`].
     previous: u32,
 }
@@ -77,7 +78,7 @@ impl Buckets {
         Ok(BucketSlot { bucket, last_byte })
     }
 
-    pub(crate) fn get(&self, slot: BucketSlot) -> Option<StoredTransfer> {
+    pub(crate) fn get(&self, slot: BucketSlot) -> Option<StoredResult> {
         let bucket = self.buckets.get(slot.bucket)?;
         if bucket.ids & bit(slot.last_byte) == 0 {
             return None;
@@ -93,7 +94,7 @@ impl Buckets {
     }
 
     /// Stores a result, and replaces an older one with the same id.
-    pub(crate) fn insert(&mut self, slot: BucketSlot, result: StoredTransfer) {
+    pub(crate) fn insert(&mut self, slot: BucketSlot, result: StoredResult) {
         if self.get(slot).is_some() {
             self.remove(slot);
         }
@@ -133,17 +134,17 @@ impl Buckets {
     }
 }
 
-fn encode_result(last_byte: u8, result: &StoredTransfer, out: &mut Writer) {
+fn encode_result(last_byte: u8, result: &StoredResult, out: &mut Writer) {
     out.u8(last_byte);
     result.encode(out);
 }
 
 /// The results of a bucket with the last bytes of their ids, up to the first damaged one.
-fn results(bucket: &Bytes) -> impl Iterator<Item = Result<(u8, StoredTransfer), DecodeError>> {
+fn results(bucket: &Bytes) -> impl Iterator<Item = Result<(u8, StoredResult), DecodeError>> {
     let mut input = Some(Reader::new(bucket.clone()));
     std::iter::from_fn(move || {
         let reader = input.as_mut().filter(|reader| reader.left() > 0)?;
-        let result = <(u8, StoredTransfer)>::decode(reader);
+        let result = <(u8, StoredResult)>::decode(reader);
         if result.is_err() {
             input = None;
         }
@@ -152,7 +153,7 @@ fn results(bucket: &Bytes) -> impl Iterator<Item = Result<(u8, StoredTransfer), 
 }
 
 /// The result of the id with this last byte. Errors: the row is damaged.
-pub(crate) fn find(bucket: &Bytes, last_byte: u8) -> Result<Option<StoredTransfer>, DecodeError> {
+pub(crate) fn find(bucket: &Bytes, last_byte: u8) -> Result<Option<StoredResult>, DecodeError> {
     results(bucket)
         .find(|one| one.as_ref().map_or(true, |(last, _)| *last == last_byte))
         .transpose()
@@ -163,9 +164,9 @@ pub(crate) fn find(bucket: &Bytes, last_byte: u8) -> Result<Option<StoredTransfe
 pub(crate) fn decode_row(
     key: &[u8],
     value: &[u8],
-) -> Result<Vec<(IdempotencyKey, StoredTransfer)>, LoadError> {
+) -> Result<Vec<(IdempotencyKey, StoredResult)>, LoadError> {
     let mut row_key = key.to_vec();
-    let with_key = |one: Result<(u8, StoredTransfer), DecodeError>| {
+    let with_key = |one: Result<(u8, StoredResult), DecodeError>| {
         let (last_byte, result) = one.map_err(|error| LoadError::row(key, error))?;
         if let Some(last) = row_key.last_mut() {
             *last = last_byte;
@@ -178,15 +179,15 @@ pub(crate) fn decode_row(
 /// Visits all stored results of a shard. Errors: the store failed, or a row is damaged.
 pub(crate) fn for_each(
     source: &dyn RowSource,
-    visit: &mut dyn FnMut(IdempotencyKey, StoredTransfer),
+    visit: &mut dyn FnMut(IdempotencyKey, StoredResult),
 ) -> Result<(), LoadError> {
-    let mut damage = None;
+    let mut decode_error = None;
     source.scan(&[rows::TRANSFER], &prefix_end(&[rows::TRANSFER]), &mut |key, value| {
         match decode_row(key, value) {
             Ok(results) => results.into_iter().for_each(|(key, result)| visit(key, result)),
-            Err(error) => damage = Some(error),
+            Err(error) => decode_error = Some(error),
         }
-        damage.is_none()
+        decode_error.is_none()
     })?;
-    damage.map_or(Ok(()), Err)
+    decode_error.map_or(Ok(()), Err)
 }

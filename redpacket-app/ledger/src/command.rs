@@ -27,12 +27,12 @@ pub enum Command {
     /// Many operations, each with its own result. Refuses as a whole: `BatchTooLarge`.
     #[layout(tag = 64)]
     Batch(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<BatchItem>),
-    /// Ends holds that have expired by the entry's time. Proposed by the leader. Refuses as a
-    /// whole: `BatchTooLarge`.
+    /// Ends the listed holds if they have expired by machine time. Proposed by the leader. Refuses
+    /// as a whole: `BatchTooLarge`.
     #[layout(tag = 65)]
     Tick(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<DueHold>),
-    /// Stores the number of the last published journal entry. The number never decreases, and
-    /// never exceeds the end of the journal.
+    /// Stores the number of the last journal entry that was published to the journal topic. The
+    /// number never decreases, and never exceeds the end of the journal.
     #[layout(tag = 66)]
     Published(JournalNumber),
 }
@@ -222,6 +222,7 @@ fn credit_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
     ] {
         add(rows::account(key));
     }
-    // The source of a pending credit within one group is that group.
+    // The pending credit is read only if the payee is in this group. Then `to_group` is this group,
+    // and so it is also the source of the credit.
     add(rows::pending_credit(&PendingCreditKey { account, source: to_group, share }));
 }

@@ -8,20 +8,21 @@
 //! ```
 //!
 //! A record stays in the outbox until its target has applied it, and the target applies it once. So
-//! the money is in the source shard, in transit, or in the target shard. The serial numbers in the
-//! two clearing accounts show where it is.
+//! the money is in the source shard, in transit, or in the target shard. Payments have serial
+//! numbers, and both clearing accounts count them. A payment is in transit if the source has
+//! counted it and the target has not.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
 //! to its escrow, so it becomes a suspense item, as does the refund of an order.
 //!
-//! Invariant: a target refuses a record only for temporary reasons. A record that is refused blocks
+//! Invariant: a target refuses a record only for temporary reasons, because a refused record blocks
 //! all records after it.
 
 use bytes::Bytes;
 use machine::{Destination, GroupId, Key, Layout, OutboxStream, TimestampMs};
 
 use crate::account::{Account, AccountBody, AccountKey};
-use crate::idempotency::{Fingerprint, IdempotencyKey, StoredTransfer};
+use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{
     AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, memo,
 };
@@ -36,8 +37,8 @@ use crate::transaction::{Posting, Transaction};
 use crate::transfer::check_code;
 use crate::{rows, varint};
 
-/// The outbox stream of order events. Paid packets use the default stream, so they do not wait for
-/// the webhooks of merchants.
+/// The outbox stream of order events. `PacketPaid` records use the default stream, so slow order
+/// events do not delay new packets.
 pub const ORDER_EVENTS: OutboxStream = OutboxStream(1);
 
 /// Identifies a payment between two shards. Invariant: unique for each direction between two
@@ -86,8 +87,8 @@ pub enum LedgerRecord {
         source: GroupId,
         /// The payment.
         payment_id: PaymentId,
-        /// The account that pays: the packet's payer, the debit account, or the account that could
-        /// not be credited.
+        /// The account that pays. For a share, it is the packet's payer. For a reversal or a
+        /// retried suspense item, it is the account that could not be credited.
         from: AccountId,
         /// The account that is paid.
         account: AccountId,
@@ -183,7 +184,8 @@ pub(crate) fn check_group(group: GroupId) -> Result<(), Refusal> {
 /// A payment to another shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutgoingPayment {
-    /// Credits the clearing account of the other group. Its serial number is set when it is sent.
+    /// The posting that credits the clearing account for `to_group`. `send_payment` sets its serial
+    /// number.
     pub(crate) posting: Posting,
     pub(crate) to_group: GroupId,
     pub(crate) payment_id: PaymentId,
@@ -238,7 +240,7 @@ impl Transaction<'_> {
             *sent = sent.saturating_add(1);
             serial = *sent;
         }
-        let number = self.post(&Posting { serial, ..posting }, payer, clearing)?;
+        let number = self.book(&Posting { serial, ..posting }, payer, clearing)?;
         let record = LedgerRecord::Payment {
             source: self.context.group,
             payment_id,
@@ -259,8 +261,9 @@ impl Transaction<'_> {
         self.send(stream, event.to_bytes());
     }
 
-    /// Applies a payment from another shard once. Errors: the record is of a newer release, or not
-    /// a payment from `source`; it stays in the outbox of its source.
+    /// Applies a payment from another shard once. Fails if the record does not decode (a newer
+    /// release may have written it), is not a payment from `source`, or cannot be booked. The
+    /// record then stays in the outbox of its source.
     pub(crate) fn receive(&mut self, source: GroupId, record: &Bytes) -> Result<(), String> {
         let payment = LedgerRecord::from_bytes(record).map_err(|error| error.to_string())?;
         let LedgerRecord::Payment {
@@ -299,7 +302,7 @@ impl Transaction<'_> {
             (PaymentId::Transfer(id), Err(reason)) if !credit.is_order_refund() => {
                 self.reverse(&credit, (id, from, limit_day), reason, clearing)
             }
-            _ => self.settle(&credit, clearing),
+            _ => self.credit_or_suspend(&credit, clearing),
         };
         let effect = result.map_err(|refusal| refusal.to_string())?;
         if let (Some(order), Effect::Booked(entry)) = (credit.paid_order(), effect) {
@@ -308,12 +311,13 @@ impl Transaction<'_> {
         if matches!(payment_id, PaymentId::Reversal(_)) {
             self.undo_spending(account, money.amount, limit_day);
         }
-        self.store_result(&slot, StoredTransfer { effect, fingerprint: Fingerprint::of(record) });
+        self.store_result(&slot, StoredResult { effect, fingerprint: Fingerprint::of(record) });
         Ok(())
     }
 
-    /// Returns a transfer that cannot be credited. The money moves into the suspense account and
-    /// out again, so that each serial number has its entry.
+    /// Returns a transfer that cannot be credited. The incoming payment and the outgoing reversal
+    /// each have a serial number, and a journal entry can store only one. So there are two entries:
+    /// into the suspense account, and out of it.
     fn reverse(
         &mut self,
         credit: &IncomingCredit,
@@ -322,7 +326,7 @@ impl Transaction<'_> {
         clearing: Account,
     ) -> OperationResult {
         let IncomingCredit { posting, source, account, .. } = *credit;
-        let number = self.post_to_suspense(&posting, clearing)?;
+        let number = self.book_to_suspense(&posting, clearing)?;
         let key = IdempotencyKey::Reversal(source, id);
         let suspense_key = AccountKey::Suspense(posting.money.currency);
         let suspense = self.account(suspense_key).ok_or(Refusal::CreditUnknown)?;
@@ -338,7 +342,7 @@ impl Transaction<'_> {
         };
         let effect = Effect::Sent(self.send_payment(&payment, suspense)?);
         let slot = self.result_slot(key);
-        self.store_result(&slot, StoredTransfer { effect, fingerprint: Fingerprint::default() });
+        self.store_result(&slot, StoredResult { effect, fingerprint: Fingerprint::default() });
         Ok(Effect::Reversed(number))
     }
 }

@@ -1,4 +1,4 @@
-//! The findings of an audit. Money in transit is never reported.
+//! The findings of an audit. Money in transit between shards is normal, so it is not a finding.
 
 use machine::GroupId;
 
@@ -43,7 +43,8 @@ pub enum Discrepancy {
         /// The sum of its entries.
         summed: i128,
     },
-    /// A checksum over all accounts differs. An audit by slices finds the account.
+    /// A checksum over all accounts differs. Only the incremental audit reports this.
+    /// [`crate::LedgerView::audit_slice`] can then find the account.
     ChecksumDiffers {
         /// The checksum: balances, statements or transfers.
         what: &'static str,
@@ -92,7 +93,7 @@ pub enum Discrepancy {
         /// The value computed from the other rows.
         counted: i128,
     },
-    /// A number of rows is wrong.
+    /// A stored count differs from what the audit counted.
     CountDiffers {
         /// The kind of row.
         what: &'static str,

@@ -7,18 +7,19 @@
 //! ```
 //!
 //! The escrow is in the group of the payer, so the payment is one journal entry and needs no lock.
-//! The packet's group decides what a share is worth. The ledger only ensures that an escrow never
-//! pays more than it holds.
+//! The `packets` state machine decides the amount of each share. The ledger only ensures that an
+//! escrow never pays more than it holds.
 //!
-//! The packet is created from its [`PaidPacket`] in the ledger. The queue message only refers to
-//! it, so a lost, repeated or forged message changes nothing.
+//! After the payment, a queue message triggers the creation of the packet. That message only
+//! identifies the packet; the servers read the details from its [`PaidPacket`] in the ledger. So a
+//! lost, repeated or forged message cannot change what was paid.
 
 use bytes::Bytes;
 use machine::{GroupId, Layout, LoadError, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_group};
-use crate::idempotency::{Fingerprint, IdempotencyKey, StoredTransfer};
+use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, OrderId, PacketId};
 use crate::limits::MAX_DETAILS_BYTES;
 use crate::money::{Currency, Fen};
@@ -78,7 +79,7 @@ impl Transaction<'_> {
         let credit = Account::new(money.currency, self.context.now, body);
         let key = IdempotencyKey::Order(order);
         let posting = Posting::new(key, AccountKey::Customer(payer), escrow, money);
-        let number = self.post(&posting, debit, credit)?;
+        let number = self.book(&posting, debit, credit)?;
         if let Some(limit) = limit {
             self.put(rows::spending_limit(payer), limit.to_bytes());
         }
@@ -97,7 +98,7 @@ impl Transaction<'_> {
             return stored.effect;
         }
         let (effect, fingerprint) = (Effect::Cancelled, Fingerprint::default());
-        self.store_result(&slot, StoredTransfer { effect, fingerprint });
+        self.store_result(&slot, StoredResult { effect, fingerprint });
         effect
     }
 
@@ -112,7 +113,7 @@ impl Transaction<'_> {
         let effect = if to_group == self.context.group {
             let posting = Posting::new(key, from, AccountKey::Customer(account), money);
             let credit = IncomingCredit { posting, source: to_group, payment_id, account };
-            self.settle(&credit, escrow)?
+            self.credit_or_suspend(&credit, escrow)?
         } else {
             let clearing = AccountKey::Clearing(to_group, money.currency);
             let posting = Posting::new(key, from, clearing, money);
@@ -142,7 +143,7 @@ impl Transaction<'_> {
         let credit = self.account(payee).ok_or(Refusal::CreditUnknown)?;
         let key = IdempotencyKey::Refund(packet);
         let posting = Posting::new(key, AccountKey::Escrow(packet), payee, money);
-        let number = self.post(&posting, escrow, credit)?;
+        let number = self.book(&posting, escrow, credit)?;
         if let (true, AccountBody::Escrow { limit_day, .. }) = (is_undone, escrow.body) {
             self.undo_spending(payer, money.amount, limit_day);
         }

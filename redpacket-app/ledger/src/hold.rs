@@ -1,19 +1,21 @@
-//! Holds: money that is reserved for another account until the hold is posted, voided or expired.
+//! Holds: money that is reserved for another account until the hold is posted (paid), voided
+//! (cancelled) or expired.
 //!
 //! A hold is in the group of its debit account. If the credit account is in the same group, the
-//! held amount also counts towards its maximum balance, so posting the hold cannot exceed that. If
-//! it is in another group, posting the hold sends a payment between shards.
+//! held amount already counts towards the maximum balance of that account, so `PostHold` needs no
+//! such check. If the credit account is in another group, `PostHold` sends a payment between
+//! shards.
 //!
-//! A hold reduces the available balance until its row is deleted. The time of the log entry decides
-//! whether it can still be posted. So a late tick keeps money reserved for longer, but it never
-//! allows the money to be spent twice.
+//! A hold cannot be posted once machine time has reached its deadline. Its money stays reserved
+//! until a `Tick` command from the leader deletes the hold. So a late tick keeps money reserved for
+//! longer, but it never allows the money to be spent twice.
 
 use machine::{GroupId, Layout, TimestampMs};
 
 use crate::account::{Account, AccountKey};
 use crate::command::DueHold;
 use crate::cross_shard::{OutgoingPayment, PaymentId, check_group};
-use crate::idempotency::{IdempotencyKey, StoredTransfer};
+use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, TransferId, memo};
 use crate::limits::MAX_HOLD_MS;
 use crate::money::{Fen, Money};
@@ -46,7 +48,8 @@ pub struct ActiveHold {
 }
 
 impl ActiveHold {
-    /// The account that a posting credits: the customer, or the clearing account of another group.
+    /// The account of this shard that is credited when the hold is posted: the payee, or the
+    /// clearing account for the payee's group.
     #[must_use]
     pub const fn credit_key(&self) -> AccountKey {
         match self.to_group {
@@ -56,7 +59,8 @@ impl ActiveHold {
     }
 }
 
-/// The value of a deadline row: the accounts that a tick must declare.
+/// The value of a row in the index of holds by deadline. A `Tick` command must name the accounts of
+/// each expired hold, and the leader copies them from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub(crate) struct HoldAccounts {
@@ -129,13 +133,13 @@ impl Transaction<'_> {
             let number = self.send_payment(&payment, payer)?;
             (number, Effect::Sent(number))
         } else {
-            let number = self.post(&posting, payer, payee)?;
+            let number = self.book(&posting, payer, payee)?;
             (number, Effect::Booked(number))
         };
         self.delete_hold(post.hold, &held);
         let slot = self.result_slot(IdempotencyKey::Client(post.hold));
         if let Some(stored) = self.stored_result(&slot) {
-            let posted = StoredTransfer { effect: Effect::Posted(number), ..stored };
+            let posted = StoredResult { effect: Effect::Posted(number), ..stored };
             self.store_result(&slot, posted);
         }
         Ok(effect)
@@ -148,7 +152,7 @@ impl Transaction<'_> {
     }
 
     /// Ends expired holds and returns their number. It skips holds that have ended, have not
-    /// expired, or have other accounts.
+    /// expired, or have accounts that differ from those in `due`.
     pub(crate) fn tick(&mut self, due: &[DueHold]) -> u32 {
         let mut ended: u32 = 0;
         for DueHold { hold, debit, credit } in due {

@@ -1,7 +1,7 @@
 //! Idempotency keys: money moves once under each of them, and the result is stored forever.
 //!
-//! Each source of ids has a key space of its own. A transfer id that a caller chose can neither
-//! block a credit nor replace one.
+//! Each kind of key has a separate key space. So an id that a caller chose can never collide with
+//! the key of a share's credit, for example.
 
 use machine::{DecodeError, GroupId, Layout, Reader, Writer};
 use sha2::{Digest, Sha256};
@@ -31,7 +31,8 @@ pub enum IdempotencyKey {
     IncomingReversal(GroupId, TransferId),
 }
 
-/// Hand-written and not derived: journal entries store the kind in three bits of their flags.
+/// The encoding is written by hand and not derived, because journal entries store the kind in three
+/// bits of their flags.
 impl IdempotencyKey {
     /// The kind, in three bits.
     pub(crate) const fn kind(self) -> u8 {
@@ -47,7 +48,7 @@ impl IdempotencyKey {
         }
     }
 
-    /// Appends the same bytes as the layout, without an allocation.
+    /// Appends the same bytes as [`Layout::encode`], without an allocation.
     pub(crate) fn append_to(self, key: &mut RowKey) {
         key.u8(self.kind().saturating_add(1));
         self.append_id_to(key);
@@ -80,7 +81,7 @@ impl IdempotencyKey {
 
     /// Writes the key without its kind.
     pub(crate) fn encode_id(self, out: &mut Writer) {
-        // The most frequent kind needs no intermediate key.
+        // A fast path for the most frequent kind: write the id without building a `RowKey`.
         if let Self::Client(TransferId(id)) = self {
             return out.u128(id);
         }
@@ -134,9 +135,10 @@ impl Fingerprint {
 
 /// The record that is stored permanently under an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-pub struct StoredTransfer {
+pub struct StoredResult {
     /// The effect; every repeat gets it again.
     pub effect: Effect,
-    /// The fingerprint of the operation; zeros for a cancellation, which matches any operation.
+    /// The fingerprint of the operation or the received record. It is all zeros for a cancelled
+    /// order and for a sent reversal, where it is never compared.
     pub fingerprint: Fingerprint,
 }

@@ -10,11 +10,11 @@ pub struct AccountId(pub u128);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct PacketId(pub u128);
 
-/// The payment of a red packet, or an order of a merchant.
+/// An order: either a user's order to pay for a red packet, or an order that a merchant placed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct OrderId(pub u128);
 
-/// A transfer or a hold. Chosen by the caller and kept forever.
+/// A transfer or a hold. Chosen by the caller. It is also the idempotency key, which never expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct TransferId(pub u128);
 
@@ -50,7 +50,8 @@ pub struct PendingCreditKey {
     pub share: ShareId,
 }
 
-/// Layout of a caller's reference: one byte if it is zero.
+/// The encoding of a `memo` field, a number that the caller attaches to a transfer. Most memos are
+/// zero, which takes only one byte.
 pub(crate) mod memo {
     use machine::{DecodeError, Reader, Writer};
 
@@ -66,11 +67,12 @@ pub(crate) mod memo {
     }
 }
 
-/// The group of `groups` (in any order) that holds `account`; the directory group if `groups` is
-/// empty.
+/// Selects the group that holds `account`. The order of `groups` does not matter. If `groups` is
+/// empty, returns [`GroupId::DIRECTORY`], which holds no accounts.
 ///
-/// Invariant: the result never changes for the same groups. When a group is added, accounts move
-/// only to that group. Source: rendezvous hashing (Thaler, Ravishankar 1996).
+/// Invariant: the result never changes for the same groups. When a group is added, an account
+/// either stays in its group or moves to the new one. Source: rendezvous hashing (Thaler,
+/// Ravishankar 1996).
 #[must_use]
 pub fn shard_for(account: AccountId, groups: &[GroupId]) -> GroupId {
     let bytes = account.0.to_be_bytes();

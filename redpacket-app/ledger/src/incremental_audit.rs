@@ -1,8 +1,12 @@
 //! The incremental audit: checks a shard step by step while it processes commands, with little
 //! memory.
 //!
-//! It keeps three checksums instead of a record for each account. Each step (a row of the table)
-//! adds to them or subtracts from them:
+//! Instead of a record for each account, it keeps three checksums: of balances, of statement lines,
+//! and of transfers (the results stored under idempotency keys). It adds what the journal contains
+//! and subtracts what the other rows contain, so all three must end at zero.
+//!
+//! The accounts are read in slices. Here a slice is the range of accounts that one call of
+//! [`IncrementalAudit::advance`] reads, not an [`crate::AuditSlice`]. The steps are:
 //!
 //! ```text
 //!  step                                                   balances       lines       transfers
@@ -13,11 +17,13 @@
 //!  end                                                    = 0            = 0         = 0
 //! ```
 //!
-//! N is the last journal entry when the first step ends. For each journal entry, the checksum of
-//! the new balance is added and that of the old one subtracted. Over the whole journal only the
-//! last balance of each account remains, and the account's row subtracts it. One wrong fen, one
-//! lost line or one lost id leaves a difference. [`crate::LedgerView::audit_slice`] then finds the
-//! account.
+//! N is the last journal entry when the first step ends. A slice that is read later may already
+//! include entries after N, so the fourth step adds the balance changes of those entries.
+//!
+//! For each journal entry, the checksum of the new balance is added and that of the old one
+//! subtracted. Over the whole journal only the last balance of each account remains, and the
+//! account's row subtracts it. One wrong fen, one lost line or one lost id leaves a difference.
+//! [`crate::LedgerView::audit_slice`] then finds the account.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +33,7 @@ use crate::account::{Account, AccountKey};
 use crate::audit::may_be_negative;
 use crate::buckets;
 use crate::discrepancy::Discrepancy;
-use crate::idempotency::{IdempotencyKey, StoredTransfer};
+use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, ShareId, TransferId, mix_bits};
 use crate::journal::{ChainHash, HashedPage, JournalEntry};
 use crate::journal_reader::entries_of;
@@ -35,9 +41,9 @@ use crate::money::{Currency, Fen};
 use crate::reconcile::{Direction, cross_shard_payment};
 use crate::rows;
 use crate::state::State;
-use crate::statement::{self, EntryRef};
+use crate::statement::{self, StoredLine};
 
-/// Discrepancies that one report contains.
+/// Maximum number of discrepancies in one report.
 const MAX_DISCREPANCIES: usize = 64;
 
 /// The result of an incremental audit.
@@ -141,7 +147,7 @@ fn balance_checksum(key: AccountKey, balance: i128) -> u128 {
     checksum([kind, id, balance.cast_unsigned()])
 }
 
-fn line_checksum(account: AccountId, (number, kind): EntryRef) -> u128 {
+fn line_checksum(account: AccountId, (number, kind): StoredLine) -> u128 {
     checksum([account.0, u128::from(number.0), u128::from(kind as u8)])
 }
 
@@ -220,17 +226,17 @@ impl IncrementalAudit {
 
     /// Reads the next journal pages with about `budget` entries, and returns the number of entries.
     fn read_journal(&mut self, source: &dyn RowSource, budget: usize) -> Result<usize, LoadError> {
-        let (mut read, mut damage) = (0_usize, None);
+        let (mut read, mut decode_error) = (0_usize, None);
         let (from, end) = (rows::journal(self.last.next()), prefix_end(&[rows::JOURNAL]));
         rows::scan(source, from.as_slice(), &end, &mut |first, page: HashedPage| {
             match self.add_page(first, &page) {
                 // An empty page uses up budget too.
                 Ok(entries) => read = read.saturating_add(entries.max(1)),
-                Err(error) => damage = Some(error),
+                Err(error) => decode_error = Some(error),
             }
-            damage.is_none() && read < budget
+            decode_error.is_none() && read < budget
         })?;
-        damage.map_or(Ok(read), Err)
+        decode_error.map_or(Ok(read), Err)
     }
 
     /// Checks a page, and returns the number of its entries.
@@ -304,7 +310,8 @@ impl IncrementalAudit {
         }
     }
 
-    /// Reads the statement rows that are left of the last slice, or the next slice of accounts.
+    /// Reads unread statement rows of the previous slice. If there are none, reads the next slice
+    /// of accounts.
     fn check_accounts(&mut self, source: &dyn RowSource, budget: usize) -> Result<(), LoadError> {
         let AuditStep::Accounts { next, statements } = &mut self.step else { return Ok(()) };
         if let Some(range) = statements.pop() {
@@ -319,7 +326,7 @@ impl IncrementalAudit {
             return Ok(());
         };
         let end = State::load(source)?.last;
-        let (mut read, mut last, mut damage) = (0_usize, None, None);
+        let (mut read, mut last, mut decode_error) = (0_usize, None, None);
         let mut statements = Vec::new();
         source.scan(&from, &prefix_end(&[rows::ACCOUNT]), &mut |key, value| {
             let checked = rows::decode_key(key)
@@ -327,17 +334,17 @@ impl IncrementalAudit {
             match checked {
                 // The rows of statements never change, so they can be read after this slice.
                 Ok(range) => statements.extend(range),
-                Err(error) => damage = Some(error),
+                Err(error) => decode_error = Some(error),
             }
             read = read.saturating_add(1);
             last = Some(Key::copy_from_slice(key));
-            damage.is_none() && read < budget
+            decode_error.is_none() && read < budget
         })?;
-        damage.map_or(Ok(()), Err)?;
+        decode_error.map_or(Ok(()), Err)?;
         let mut next = None;
         if let Some(last) = last {
-            // A slice that is not full is the last one. Waiting for an empty one might never end,
-            // because new accounts may be opened.
+            // A slice that is not full is the last one. Reading on until a slice is empty might
+            // never end, because new accounts may be opened all the time.
             next = (read >= budget).then(|| Key::from([last.as_ref(), &[0]].concat()));
             self.add_slice(last, end);
         }
@@ -382,7 +389,7 @@ impl IncrementalAudit {
         Ok(has_rows.then_some(range))
     }
 
-    fn subtract_lines(&mut self, account: AccountId, lines: &[EntryRef]) {
+    fn subtract_lines(&mut self, account: AccountId, lines: &[StoredLine]) {
         for line in lines.iter().filter(|(number, _)| *number <= self.end) {
             self.lines = self.lines.wrapping_sub(line_checksum(account, *line));
         }
@@ -396,7 +403,7 @@ impl IncrementalAudit {
         budget: usize,
     ) -> Result<Option<StatementRange>, LoadError> {
         let StatementRange { account, from, before } = range;
-        let (mut read, mut damage, mut next) = (0_usize, None, from);
+        let (mut read, mut decode_error, mut next) = (0_usize, None, from);
         let (start, end) = (rows::statement(account, from), rows::statement(account, before));
         source.scan(start.as_slice(), end.as_slice(), &mut |key, value| {
             match statement::decode_row(value) {
@@ -404,31 +411,31 @@ impl IncrementalAudit {
                     next = lines.last().map_or(next, |(number, _)| number.next());
                     self.subtract_lines(account, &lines);
                 }
-                Err(error) => damage = Some(LoadError::row(key, error)),
+                Err(error) => decode_error = Some(LoadError::row(key, error)),
             }
             read = read.saturating_add(1);
-            damage.is_none() && read < budget
+            decode_error.is_none() && read < budget
         })?;
-        damage.map_or(Ok(()), Err)?;
+        decode_error.map_or(Ok(()), Err)?;
         Ok((read >= budget).then_some(StatementRange { account, from: next, before }))
     }
 
     fn check_transfers(&mut self, source: &dyn RowSource, budget: usize) -> Result<(), LoadError> {
         let AuditStep::Transfers { next } = &self.step else { return Ok(()) };
         let from = next.clone();
-        let (mut read, mut last, mut damage) = (0_usize, None, None);
+        let (mut read, mut last, mut decode_error) = (0_usize, None, None);
         source.scan(&from, &prefix_end(&[rows::TRANSFER]), &mut |key, value| {
             match buckets::decode_row(key, value) {
                 Ok(results) => {
                     read = read.saturating_add(results.len());
                     results.into_iter().for_each(|(key, stored)| self.add_transfer(key, &stored));
                 }
-                Err(error) => damage = Some(error),
+                Err(error) => decode_error = Some(error),
             }
             last = Some(Key::from([key, &[0]].concat()));
-            damage.is_none() && read < budget
+            decode_error.is_none() && read < budget
         })?;
-        damage.map_or(Ok(()), Err)?;
+        decode_error.map_or(Ok(()), Err)?;
         self.step = match last.filter(|_| read >= budget) {
             Some(next) => AuditStep::Transfers { next },
             None => {
@@ -439,7 +446,7 @@ impl IncrementalAudit {
         Ok(())
     }
 
-    fn add_transfer(&mut self, key: IdempotencyKey, stored: &StoredTransfer) {
+    fn add_transfer(&mut self, key: IdempotencyKey, stored: &StoredResult) {
         increment(&mut self.report.transfers);
         if let Some(number) = stored.effect.journal_number().filter(|number| *number <= self.end) {
             self.transfers = self.transfers.wrapping_sub(transfer_checksum(key, number));

@@ -10,9 +10,9 @@
 //! ```
 //!
 //! The hash of a page is SHA-256(hash of the page before | first number | body). It shows whether
-//! an entry was changed, removed or inserted. A page has up to 32 journal entries, all from the
-//! same Raft log entry. So one hash covers several commands, and the pages do not depend on how
-//! replicas batch log entries.
+//! an entry was changed, removed or inserted. A page has up to 32 journal entries, which may come
+//! from several commands. It never spans two Raft log entries, so all replicas write the same
+//! pages, no matter how many log entries each applies at once.
 //!
 //! Invariant: an entry is never changed or removed.
 
@@ -41,7 +41,7 @@ const HAS_CODE: u8 = 0x20;
 const HAS_MEMO: u8 = 0x40;
 const HAS_SERIAL: u8 = 0x80;
 
-/// One movement of money.
+/// A booked posting: one movement of money, with both balances after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalEntry {
     /// The idempotency key of the operation; each entry has its own.
@@ -55,11 +55,12 @@ pub struct JournalEntry {
     /// The caller's code, or [`PAYMENT_CODE`] or [`REFUND_CODE`]; 0 if the ledger moved the money.
     /// For a reversal: the number of the refusal that caused it.
     pub code: u16,
-    /// The caller's reference. For a payment of an order: the order; for a posted hold: the hold;
-    /// for a retried suspense item: its entry.
+    /// The caller's reference, except in three cases. A payment or refund of an order has the order
+    /// id, a posted hold has the hold id, and a retried suspense item has the journal number of
+    /// that item.
     pub memo: u128,
-    /// For a payment between shards: its number among the payments of this currency in this
-    /// direction; else 0.
+    /// The sequence number of a payment between shards; 0 for other entries. Each combination of
+    /// source, target and currency has its own sequence.
     pub serial: u64,
     /// Machine time.
     pub at: TimestampMs,
@@ -239,7 +240,7 @@ impl Layout for HashedPage {
 /// A page that is being filled. It exists only while a batch is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OpenPage {
-    /// The log entry of its commands.
+    /// The Raft log entry that contains the commands of this page.
     pub(crate) index: LogIndex,
     first: JournalNumber,
     at: TimestampMs,
@@ -259,7 +260,7 @@ impl OpenPage {
         self.count >= MAX_JOURNAL_PAGE_ENTRIES
     }
 
-    /// Completes the page after the one with the hash `previous`.
+    /// Hashes and encodes the page. `previous` is the hash of the preceding page.
     pub(crate) fn to_row(&self, previous: ChainHash) -> PageRow {
         let (at, length) = varint::bytes_of(self.at.0);
         let body: [&[u8]; 3] =

@@ -22,7 +22,8 @@ impl<'a> JournalReader<'a> {
         Self { rows, page: None }
     }
 
-    /// The page with `number`, or the last one before it.
+    /// The last page that begins at or before the entry `number`, with the number of its first
+    /// entry.
     fn page_at(
         &self,
         number: JournalNumber,
@@ -64,7 +65,7 @@ impl<'a> JournalReader<'a> {
         limit: usize,
     ) -> Result<JournalPage, LoadError> {
         let start = self.page_at(from)?.map_or(from, |(first, _)| first);
-        let (mut range, mut damage) = (JournalPage::default(), None);
+        let (mut range, mut decode_error) = (JournalPage::default(), None);
         if limit == 0 {
             return Ok(range);
         }
@@ -73,7 +74,7 @@ impl<'a> JournalReader<'a> {
             let entries = match entries_of(first, &page) {
                 Ok(entries) => entries,
                 Err(error) => {
-                    damage = Some(error);
+                    decode_error = Some(error);
                     return false;
                 }
             };
@@ -88,7 +89,7 @@ impl<'a> JournalReader<'a> {
             range.hashes.extend(last.filter(|_| is_complete).map(|last| (last, page.hash)));
             range.entries.len() < limit
         })?;
-        damage.map_or(Ok(range), Err)
+        decode_error.map_or(Ok(range), Err)
     }
 
     /// The first entry booked at `at` or later. `last` is the end of the journal. If there is no

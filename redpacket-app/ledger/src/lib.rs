@@ -15,8 +15,18 @@
 //!
 //! Invariant: no balance changes without a journal entry.
 //!
-//! "Machine time" is the timestamp of the log entry that is being applied, so it is the same on all
-//! replicas.
+//! Terms:
+//!
+//! - A *posting* is one movement of money from a debit account to a credit account. To *book* a
+//!   posting is to change both balances and append a journal entry.
+//! - To *post* a hold is to complete it, so that the reserved money is paid. Card payments call
+//!   this a capture. "Posting" never means this operation, which is [`PostHold`].
+//! - A *row* is a key and its value in the store of the shard. A command *declares* the keys that
+//!   it may read, so that the replica can load these rows beforehand.
+//! - *Machine time* is the timestamp of the log entry that is being applied, so it is the same on
+//!   all replicas.
+//! - The *servers* are the parts of the payment app outside the state machine. They propose its
+//!   commands.
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,
@@ -68,7 +78,7 @@ pub use cross_shard::{LedgerRecord, ORDER_EVENTS, PaymentId};
 pub use discrepancy::Discrepancy;
 pub use escrow::PaidPacket;
 pub use hold::ActiveHold;
-pub use idempotency::{Fingerprint, IdempotencyKey, StoredTransfer};
+pub use idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 pub use ids::{
     AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, shard_for,
 };

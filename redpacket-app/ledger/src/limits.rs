@@ -37,8 +37,8 @@ pub const PASSWORD_DELAYS_MS: [u64; 5] =
     [60_000, 5 * 60_000, 30 * 60_000, 3 * 3_600_000, 24 * 3_600_000];
 /// Highest transfer code that a caller may use. The ledger uses the codes above it.
 pub const MAX_CODE: u16 = 0xfeff;
-/// Pending credits of one account. The most packets that one user is known to have received in a
-/// day is 10,069.
+/// Pending credits of one account. For comparison, the highest known number of packets that one
+/// user received in a day is 10,069.
 pub const MAX_PENDING_CREDITS_PER_ACCOUNT: u32 = 16_384;
 /// Currencies of the accounts of one shard.
 pub const MAX_CURRENCIES: usize = 16;

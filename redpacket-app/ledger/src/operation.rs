@@ -1,8 +1,8 @@
 //! The operations of the ledger.
 //!
-//! Each operation names the accounts that it touches and their currency, so the rows that it reads
-//! follow from it alone. Every operation may be repeated: a repeat gets the result of the first
-//! one.
+//! Each operation names the accounts that it touches and their currency, so the keys of the rows
+//! that it reads are known without a lookup. Every operation may be repeated: a repeat gets the
+//! result of the first one.
 //!
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
 
@@ -49,7 +49,8 @@ pub enum Operation {
     /// See [`PayPacket`].
     #[layout(tag = 9)]
     PayPacket(PayPacket),
-    /// Returns the result of an order's payment, or cancels the order if it was not paid.
+    /// Resolves a `PayPacket` with an unknown outcome. If the order was paid, returns the result of
+    /// that payment. Otherwise cancels the order, so that a late payment is refused.
     #[layout(tag = 10)]
     SettleOrCancel(OrderId),
     /// See [`CreditShare`].
@@ -133,8 +134,9 @@ impl Operation {
         }
     }
 
-    /// Whether a temporary refusal is stored, so that a late repeat is refused too: a client that
-    /// was refused may have paid by other means in the meantime.
+    /// Whether a temporary refusal, such as insufficient funds, is stored so that every repeat is
+    /// refused too. The client may have paid by other means after the refusal, so a delayed repeat
+    /// that succeeds would pay twice.
     ///
     /// Payments of packets and orders may be retried under the same id, because a packet or an
     /// order is paid once anyway. The same holds for refunds of orders and for suspense items.
@@ -171,9 +173,9 @@ pub struct BatchItem {
     /// Linked to the next item: both are applied, or neither. A chain ends at its first item that
     /// is not linked.
     pub is_linked: bool,
-    /// Set if the server will retry after booking the payer's pending credits. Insufficient funds
-    /// with pending credits are then refused as `InsufficientUntilCredited`. No client receives
-    /// that refusal, so it is not stored.
+    /// Set if the server is prepared to book the payer's pending credits and then try again. If the
+    /// payer lacks funds but has pending credits, the refusal is then `InsufficientUntilCredited`
+    /// instead of `InsufficientFunds`. No client receives that refusal, so it is not stored.
     pub is_first_attempt: bool,
     /// The operation.
     pub operation: Operation,
@@ -208,8 +210,9 @@ pub struct OpenAccount {
 pub struct RestrictAccount {
     /// The account.
     pub account: AccountId,
-    /// Highest balance, with incoming holds; 0: only the general limit. A share of a packet above
-    /// it goes to the suspense account. Refunds and reversals are always accepted.
+    /// The maximum of the balance plus incoming holds; 0: only `MAX_BALANCE_FEN` applies. A share
+    /// of a packet that would exceed it goes to the suspense account. Refunds and reversals are
+    /// always accepted.
     pub max_balance: Option<Fen>,
     /// Whether the account can only be credited.
     pub is_frozen: Option<bool>,
@@ -239,8 +242,9 @@ pub struct PasswordCheck {
     /// What the password is for. Each scope has its own counter, so guesses in one scope do not
     /// lock the others.
     pub scope: u128,
-    /// The slot of the counter, if this attempt creates one. The previous counter in the slot is
-    /// evicted. `None`: the new counter is never evicted. `ClearPasswordChecks` ignores it.
+    /// Bounds the number of counters for unknown usernames. If this attempt creates a counter, the
+    /// counter takes this slot and evicts the previous counter in it. `None`: the new counter takes
+    /// no slot and is never evicted. `ClearPasswordChecks` ignores this field.
     pub slot: Option<u32>,
 }
 
@@ -315,8 +319,8 @@ pub struct CrossShardTransfer {
 /// Reserves money of the debit account for the credit account, until the hold is posted, voided or
 /// expired.
 ///
-/// If the credit account is in another group, it is not checked here. A posting is then sent to
-/// that group, and returned if the account cannot be credited.
+/// If the credit account is in another group, it is not checked here. When the hold is posted, the
+/// money is sent to that group. It is returned if the account cannot be credited.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DurationInvalid`, `GroupInvalid`,
 /// `SameAccount`, `DebitUnknown`, `CreditUnknown`, `DebitClosed`, `CreditClosed`, `DebitFrozen`,
@@ -342,7 +346,8 @@ pub struct Hold {
     pub memo: u128,
 }
 
-/// Pays reserved money, in whole or in part. The rest becomes available again.
+/// Posts (completes) a hold: pays the reserved money, in whole or in part. The rest becomes
+/// available again.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `HoldUnknown`, `HoldEnded`,
 /// `HoldDiffers`, `AmountExceedsHold`, `BalanceLimit`.
@@ -428,8 +433,8 @@ pub struct RefundPacket {
     pub payer: AccountId,
     /// The amount.
     pub money: Money,
-    /// Whether the packet was never created. Its payment is then subtracted from the amount that
-    /// counts towards the daily spending limit.
+    /// Set if the packet was paid for but never created. The payment then no longer counts towards
+    /// the payer's daily spending limit.
     pub is_undone: bool,
 }
 
@@ -529,7 +534,7 @@ pub struct CloseOrder {
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`, `GroupInvalid`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
-/// `OrderUnknown`, `MerchantDiffers`, `OrderDiffers`, `OrderUnpaid`, `RefundTooLarge`.
+/// `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`, `OrderDiffers`, `RefundTooLarge`.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct RefundOrder {
     /// Idempotency key. The caller derives it from the order and the refund number.

@@ -10,8 +10,8 @@
 //!  refund                  merchant ─> payer, or to another shard, or to the suspense account
 //! ```
 //!
-//! An order is in the shard of its merchant: the merchant's order number identifies it before
-//! the payer is known.
+//! An order is stored in the shard of its merchant, because the payer is not yet known when the
+//! order is placed.
 //!
 //! Invariant: an order is paid at most once, never after it was closed, and its refunds never
 //! exceed the payment.
@@ -34,9 +34,9 @@ use crate::suspense::IncomingCredit;
 use crate::transaction::{Posting, Transaction};
 use crate::{rows, varint};
 
-/// The code of an order's payment. The memo is the order.
+/// The transfer code of an order's payment. The memo of such an entry is the order id.
 pub const PAYMENT_CODE: u16 = 0xff01;
-/// The code of an order's refund. The memo is the order.
+/// The transfer code of an order's refund. The memo of such an entry is the order id.
 pub const REFUND_CODE: u16 = 0xff02;
 
 const _: () = assert!(MAX_CODE < PAYMENT_CODE && MAX_CODE < REFUND_CODE);
@@ -205,7 +205,7 @@ impl Transaction<'_> {
         let posting = Posting { code: PAYMENT_CODE, memo: order.0, ..posting };
         let effect = if is_local {
             self.check_payable(order, merchant, money)?;
-            let number = self.post(&posting, debit, credit)?;
+            let number = self.book(&posting, debit, credit)?;
             self.mark_order_paid(order, payer, to_group, number);
             Effect::Booked(number)
         } else {
@@ -225,7 +225,7 @@ impl Transaction<'_> {
         Ok(effect)
     }
 
-    /// Checks the order of a payment from another shard, if it pays one.
+    /// If a payment from another shard is for an order, checks that this order can be paid.
     ///
     /// Refuses: `OrderUnknown`, `MerchantDiffers`, `OrderDiffers`, `OrderPaid`, `OrderClosed`.
     pub(crate) fn check_order_of(&self, credit: &IncomingCredit) -> Result<(), Refusal> {
@@ -304,7 +304,7 @@ impl Transaction<'_> {
         let payment_id = PaymentId::Transfer(id);
         let effect = if is_local {
             let credit = IncomingCredit { posting, source: to_group, payment_id, account: payer };
-            self.settle(&credit, debit)?
+            self.credit_or_suspend(&credit, debit)?
         } else {
             let payment = OutgoingPayment {
                 posting,

@@ -1,16 +1,16 @@
 //! Payment passwords: the stored hash, and the attempt counters that all servers share.
 //!
 //! The servers hash and compare; the ledger only stores the hash. A server counts an attempt before
-//! it compares: several servers may compare at the same time, and each of them may crash. So every
-//! attempt that was not cleared by a match counts as wrong.
+//! it compares, and resets the counter if the password matches. If it counted afterwards,
+//! concurrent guesses or a crash would bypass the limit.
 //!
 //! ```text
 //!  BeginPasswordCheck ─> compare the hash ──match──> ClearPasswordChecks
 //! ```
 //!
-//! An attempt with an unknown username also creates a counter. To bound the number of these,
-//! each occupies a slot that the server picks at random from a fixed range. A new counter evicts
-//! the one in its slot, and a caller cannot choose which.
+//! An attempt with an unknown username also creates a counter. To bound the number of such
+//! counters, each occupies a slot that the server picks at random from a fixed range. A new counter
+//! evicts the one in its slot, so an attacker cannot choose which counter to evict.
 //!
 //! Invariant: a counter refers to a slot if and only if that slot refers to the counter.
 

@@ -1,6 +1,6 @@
-//! Pending credits: an index of the credits that are on their way to an account. A phone shows the
-//! amount as soon as a share is drawn; when the user spends it, the server finds the credit here
-//! and books it first.
+//! Pending credits: an index of the credits that are on their way to an account. The app shows the
+//! amount of a share as soon as the user draws it, before the ledger has booked it. If the user
+//! spends that money in the meantime, the server finds the credit here and books it first.
 //!
 //! The index moves no money. An entry is removed when its credit is booked, even if the money goes
 //! to the suspense account.
@@ -28,15 +28,16 @@ pub struct PendingCredit {
 }
 
 impl Transaction<'_> {
-    /// If the credit is booked already, its effect is returned.
+    /// Adds a credit to the index. If the credit was booked already, nothing is added, and the
+    /// effect of that booking is returned.
     pub(crate) fn add_pending_credit(&mut self, add: &AddPendingCredit) -> OperationResult {
         let AddPendingCredit { key, money } = *add;
-        let credit = if key.source == self.context.group {
+        let booking_key = if key.source == self.context.group {
             IdempotencyKey::Credit(key.share)
         } else {
             IdempotencyKey::IncomingShare(key.source, key.share)
         };
-        let slot = self.result_slot(credit);
+        let slot = self.result_slot(booking_key);
         if let Some(booked) = self.stored_result(&slot) {
             return Ok(booked.effect);
         }

@@ -3,7 +3,7 @@
 //! An audit of a shard returns a summary. The serial numbers of payments make the comparison exact
 //! although the shards are read at different times. A payment that is in both journals must be
 //! equal in both. One that is only in the sender's journal is in transit. One that is only in the
-//! receiver's was sent after the sender was read.
+//! receiver's journal was sent after the sender's audit.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::journal::JournalEntry;
 use crate::money::{Currency, Fen, Money};
 use crate::state::BalanceSums;
 
-/// The entries in the journal of one shard that concern other shards and packets.
+/// What the audit of one shard collects for the comparison with other shards and with the packets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardSummary {
     /// Sums of balances by currency.
@@ -32,8 +32,8 @@ pub struct ShardSummary {
     pub refunds: BTreeMap<PacketId, Fen>,
     /// Shares that were paid from escrows of this shard, also to other shards.
     pub credits: BTreeMap<ShareId, Fen>,
-    /// The accounts that were credited with a share here: under `Credit` for packets of this shard,
-    /// and under `IncomingShare` for those of others.
+    /// The account of this shard that received each share. The key is `Credit` if the escrow is in
+    /// this shard, and `IncomingShare` if it is in another.
     pub payees: BTreeMap<IdempotencyKey, AccountId>,
     /// Payments sent to a group.
     pub sent: BTreeMap<(GroupId, Currency), PaymentSummary>,

@@ -1,13 +1,17 @@
 //! Refusals of the ledger. A refused operation moved no money.
 //!
-//! Invariant: numbers never change. They are also the order of the checks.
+//! Invariant: the number of a refusal never changes, because it is stored.
 
 use machine::{DecodeError, Layout, Reader, Writer};
 
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)+) => {
-        /// Why an operation was refused. If there are several reasons, the lowest number is
-        /// returned.
+        /// Why an operation was refused. If there are several reasons, the first check that fails
+        /// decides.
+        ///
+        /// Most checks run in the order of the numbers, but not all. For example, `BalanceLimit` is
+        /// checked last, when the money is booked, and a refund checks `OrderUnpaid` before
+        /// `OrderDiffers`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Refusal {
@@ -45,17 +49,17 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// The command has more items than allowed.
+    /// The batch has more operations, or the tick more holds, than allowed.
     BatchTooLarge = 1, "the batch has too many operations";
     /// Another operation of the linked chain was refused, so none of them was applied.
     LinkedFailed = 2, "another operation of the linked chain was refused";
-    /// The last item of the batch is linked to a next one.
+    /// The last item of the batch has `is_linked` set, but no item follows it.
     ChainOpen = 3, "the last operation of the batch is linked to a missing one";
     /// The id was used for a different operation.
     IdReused = 4, "the id was used for a different operation";
     /// The packet was refunded with another amount or to another account.
     AlreadyRefunded = 5, "the packet was refunded already";
-    /// The order was cancelled before its payment arrived.
+    /// `SettleOrCancel` cancelled the order for a packet before its payment arrived.
     OrderCancelled = 6, "the order was cancelled";
     /// The amount is zero or negative.
     AmountNotPositive = 7, "the amount must be positive";
@@ -78,7 +82,7 @@ refusals! {
     HoldUnknown = 15, "hold not found";
     /// The hold was posted, voided or has expired.
     HoldEnded = 16, "the hold has ended";
-    /// The hold has other accounts.
+    /// The operation names accounts that are not those of the hold.
     HoldDiffers = 17, "the hold is between other accounts";
     /// The amount is more than the hold reserves.
     AmountExceedsHold = 18, "the amount is more than the hold reserves";
@@ -114,7 +118,7 @@ refusals! {
     InsufficientEscrow = 33, "the packet's escrow holds less than the amount";
     /// The available balance (without reserved money) is too low.
     InsufficientFunds = 34, "the available balance is too low";
-    /// The balance, with incoming holds, would exceed the account's own limit.
+    /// The balance, with incoming holds, would exceed the account's `max_balance`.
     MaxBalanceExceeded = 35, "the balance would exceed the limit of the account";
     /// A balance would exceed [`crate::limits::MAX_BALANCE_FEN`], the limit for all accounts.
     BalanceLimit = 36, "a balance would exceed the general limit";
@@ -146,9 +150,10 @@ refusals! {
     OrderUnpaid = 49, "the order is not paid";
     /// The refunds would exceed the payment.
     RefundTooLarge = 50, "the refunds would exceed the payment";
-    /// The stored password hash is not the one that should be replaced.
+    /// The stored password hash does not match [`crate::SetPasswordHash::previous`].
     PasswordChanged = 51, "the payment password was changed meanwhile";
-    /// The ledger itself uses the transfer code.
+    /// The transfer code is above [`crate::limits::MAX_CODE`]. Such codes are reserved for the
+    /// ledger.
     CodeReserved = 52, "the transfer code is reserved";
     /// As [`Self::InsufficientFunds`], but pending credits may cover the payment: see
     /// [`crate::BatchItem::is_first_attempt`].

@@ -1,6 +1,7 @@
 //! Replies of a ledger shard.
 //!
-//! Invariant: the stored effect of an idempotency key is the effect of its first operation.
+//! Invariant: a repeat of a successful operation gets the effect of its first application, if the
+//! operation has an idempotency key.
 
 use machine::{Layout, TimestampMs};
 
@@ -30,7 +31,7 @@ pub enum Effect {
     /// The hold ended without a payment.
     #[layout(tag = 5)]
     Voided,
-    /// The order can no longer be paid.
+    /// The order for a packet is cancelled, so it can no longer be paid.
     #[layout(tag = 6)]
     Cancelled,
     /// The account is open, or the order is placed.
@@ -51,8 +52,8 @@ pub enum Effect {
     /// The payment from another group could not be credited and is on its way back.
     #[layout(tag = 12)]
     Reversed(#[layout(with = varint)] JournalNumber),
-    /// Stored for a hold that was posted, with the entry of the posting. Never returned in a reply:
-    /// a repeat of the hold gets [`Self::Held`].
+    /// Stored for a hold that was posted, with the journal entry that `PostHold` booked. Never
+    /// returned in a reply: a repeat of the hold gets [`Self::Held`].
     #[layout(tag = 13)]
     Posted(#[layout(with = varint)] JournalNumber),
     /// Stored for an operation that was refused forever. Never returned in a reply: a repeat gets
@@ -73,7 +74,8 @@ impl Effect {
             | Self::Sent(number)
             | Self::InSuspense(number)
             | Self::Reversed(number) => Some(number),
-            // The entry of a posted hold has the idempotency key of the posting.
+            // `Posted` is stored under the key of the hold, but its journal entry has the key of
+            // the `PostHold` operation.
             _ => None,
         }
     }
@@ -98,7 +100,8 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// When `effect` was booked, if this command booked it. For a repeat, see the journal.
+    /// The time at which this command booked `effect`. `None`: no money moved, or an earlier
+    /// command booked it; its journal entry then has the time.
     #[must_use]
     pub fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
         effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)

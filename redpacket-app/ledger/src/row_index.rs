@@ -1,5 +1,6 @@
-//! Maps the index of a declared row to its position in a cache. A batch declares tens of thousands
-//! of rows and reads a few of them repeatedly, so the lookup is an array access.
+//! Finds a row in a cache. The rows that a batch declared are numbered from 0, so a plain array can
+//! map that number to the position in the cache. A batch may declare tens of thousands of rows and
+//! read some of them many times, so the lookup must be fast.
 
 /// Indexed by row. Each element is the position in the cache plus one, or 0 if the row is not
 /// cached.

@@ -164,8 +164,8 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
 }
 
 impl AccountId {
-    /// The customer that owns an account row or a pending credit row. Clients display only these
-    /// rows. `None` for all other rows.
+    /// The customer that owns an account row or a pending credit row. `None` for all other rows,
+    /// because clients do not display them.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {
@@ -196,18 +196,18 @@ pub(crate) fn scan<K: Layout, V: Layout>(
     to: &[u8],
     visit: &mut dyn FnMut(K, V) -> bool,
 ) -> Result<(), LoadError> {
-    let mut damage = None;
+    let mut decode_error = None;
     source.scan(from, to, &mut |key, value| {
         let row = decode_key(key).and_then(|decoded| Ok((decoded, decode_value(key, value)?)));
         match row {
             Ok((key, value)) => visit(key, value),
             Err(error) => {
-                damage = Some(error);
+                decode_error = Some(error);
                 false
             }
         }
     })?;
-    damage.map_or(Ok(()), Err)
+    decode_error.map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

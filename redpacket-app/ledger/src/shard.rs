@@ -20,8 +20,8 @@ use crate::state::{BalanceSums, LedgerCounts, State};
 use crate::transaction::{BatchCache, Transaction};
 use crate::{cross_shard, rows};
 
-/// One shard of the ledger. Its methods return the in-memory state; [`crate::LedgerView`] reads the
-/// rows.
+/// One shard of the ledger. Its methods return only what is kept in memory. To read accounts and
+/// other rows, use [`crate::LedgerView`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LedgerMachine {
     state: State,
@@ -36,7 +36,7 @@ impl LedgerMachine {
         (self.state.last, self.state.hash)
     }
 
-    /// The last journal entry that was published.
+    /// The last journal entry that the servers have published to the journal topic.
     #[must_use]
     pub const fn published(&self) -> JournalNumber {
         self.state.published
@@ -47,7 +47,7 @@ impl LedgerMachine {
         self.state.sums.iter().map(|(currency, sums)| (*currency, *sums))
     }
 
-    /// The numbers of rows.
+    /// How many accounts, packets, holds and other records the shard has.
     #[must_use]
     pub const fn counts(&self) -> LedgerCounts {
         self.state.counts

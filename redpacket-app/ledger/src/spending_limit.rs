@@ -80,7 +80,8 @@ impl Transaction<'_> {
         Ok(Effect::Updated)
     }
 
-    /// Subtracts a payment that was undone from the day on which it counts.
+    /// Subtracts an undone payment from the spent amount. Does nothing if the row has moved on from
+    /// `limit_day`, the day of that payment.
     pub(crate) fn undo_spending(&mut self, payer: AccountId, amount: Fen, limit_day: u64) {
         let limit: Option<SpendingLimit> = self.get(rows::spending_limit(payer));
         if let Some(limit) = limit.filter(|limit| limit.day == limit_day) {
@@ -90,7 +91,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// The payer's row after a payment, not yet written. `None`: the payer has no limits.
+    /// Checks a payment against the payer's limits, and returns the updated row for the caller to
+    /// write. `None`: the payer has no limits.
     ///
     /// Refuses: `PaymentLimit`, `DayLimit`.
     pub(crate) fn spending_limit_after(

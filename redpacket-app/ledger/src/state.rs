@@ -15,7 +15,8 @@ use crate::rows;
 /// zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct BalanceSums {
-    /// The balance of the issue account: the money issued here, negated.
+    /// The balance of the issue account: minus the net amount that has entered the ledger through
+    /// this shard.
     pub issue: i128,
     /// The sum of all customers' accounts.
     pub customers: i128,
@@ -37,7 +38,7 @@ impl BalanceSums {
         owed.saturating_add(self.clearing).saturating_add(self.issue)
     }
 
-    /// Adds a signed amount to the sum of the kind of account.
+    /// Adds a signed amount to the sum that includes the account `key`.
     pub(crate) const fn add(&mut self, key: AccountKey, fen: i128) {
         let sum = match key {
             AccountKey::Customer(_) => &mut self.customers,
@@ -50,7 +51,7 @@ impl BalanceSums {
     }
 }
 
-/// Numbers of rows of a shard.
+/// How many accounts, packets, holds and other records a shard has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct LedgerCounts {
     /// Customers' accounts, including closed ones.
@@ -88,7 +89,7 @@ pub(crate) struct State {
     pub(crate) last: JournalNumber,
     /// The hash of the journal up to it.
     pub(crate) hash: ChainHash,
-    /// The last journal entry that was published.
+    /// The last journal entry that the servers have published to the journal topic.
     pub(crate) published: JournalNumber,
     pub(crate) counts: LedgerCounts,
     pub(crate) sums: BTreeMap<Currency, BalanceSums>,

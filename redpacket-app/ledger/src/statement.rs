@@ -6,9 +6,10 @@
 //!  line: varint of (number - previous number) x 8 + kind; the first line has its full number
 //! ```
 //!
-//! A line refers to the journal entry. The newest lines are in the account's row, which every
-//! transfer writes anyway, so only every sixteenth line costs a row. A query by time first finds
-//! the range of journal numbers by a binary search, and then reads only the lines of that range.
+//! A stored line has only the number and the kind of a journal entry. The newest lines, called the
+//! tail, are in the account's row, which every transfer writes anyway. A full tail moves to a
+//! separate row, so only every sixteenth line costs an extra write. A query by time first finds the
+//! range of journal numbers by a binary search, and then reads only the lines of that range.
 
 use bytes::Bytes;
 use machine::{DecodeError, Layout, LoadError, Reader, RowSource, TimestampMs, Writer};
@@ -67,8 +68,8 @@ impl EntryKind {
     }
 }
 
-/// A stored line.
-pub(crate) type EntryRef = (JournalNumber, EntryKind);
+/// A statement line as it is stored: the number and the kind of its journal entry.
+pub(crate) type StoredLine = (JournalNumber, EntryKind);
 
 /// The newest lines of a statement, in the row of the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +78,9 @@ pub struct StatementTail {
     pub lines: u64,
     length: u8,
     bytes: [u8; STATEMENT_TAIL_BYTES],
-    /// Number of lines in `bytes`, and the last journal number. Not stored: found when the row is
-    /// decoded, so that a new line can be appended without reading the others.
+    /// The number of lines in `bytes`. This field and `last`, the journal number of the newest
+    /// line, are not stored. They are computed when the row is decoded, so that a new line can be
+    /// appended without reading the others.
     count: u8,
     last: JournalNumber,
 }
@@ -97,14 +99,15 @@ impl StatementTail {
     }
 
     /// The lines, the oldest first.
-    pub(crate) fn read(&self) -> Result<Vec<EntryRef>, DecodeError> {
+    pub(crate) fn read(&self) -> Result<Vec<StoredLine>, DecodeError> {
         decode_lines(self.as_slice())
     }
 
-    /// Adds a line. If this fills the tail, it is emptied into the returned row.
-    pub(crate) fn push(&mut self, (number, kind): EntryRef) -> Option<StatementRow> {
-        let step = number.0.wrapping_sub(self.last.0);
-        let (line, length) = varint::bytes_of(step.wrapping_shl(3) | u64::from(kind as u8));
+    /// Adds a line. If the tail is then full, its lines move into a new row, which is returned for
+    /// the caller to store.
+    pub(crate) fn push(&mut self, (number, kind): StoredLine) -> Option<StatementRow> {
+        let delta = number.0.wrapping_sub(self.last.0);
+        let (line, length) = varint::bytes_of(delta.wrapping_shl(3) | u64::from(kind as u8));
         let start = usize::from(self.length);
         let end = start.saturating_add(length);
         let free = self.bytes.get_mut(start..end).zip(line.get(..length));
@@ -154,7 +157,7 @@ pub(crate) struct StatementRow {
 }
 
 /// The lines of a row, the oldest first.
-pub(crate) fn decode_row(row: &[u8]) -> Result<Vec<EntryRef>, DecodeError> {
+pub(crate) fn decode_row(row: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
     match row.split_first() {
         Some((&VERSION, lines)) => decode_lines(lines),
         Some((tag, _)) => Err(DecodeError::Unknown { what: "statement version", tag: *tag }),
@@ -168,17 +171,18 @@ fn decode_first(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
     Ok(JournalNumber(line >> 3))
 }
 
-fn decode_lines(lines: &[u8]) -> Result<Vec<EntryRef>, DecodeError> {
+fn decode_lines(lines: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
     let mut decoded = Vec::with_capacity(usize::from(STATEMENT_TAIL_LINES));
-    let mut damage = None;
+    let mut decode_error = None;
     visit_lines(lines, &mut |(number, kind)| match EntryKind::numbered(kind) {
         Ok(kind) => decoded.push((number, kind)),
-        Err(error) => damage = Some(error),
+        Err(error) => decode_error = Some(error),
     })?;
-    damage.map_or(Ok(decoded), Err)
+    decode_error.map_or(Ok(decoded), Err)
 }
 
-/// Visits lines as journal number and number of the kind. Returns the last journal number.
+/// Calls `visit` with the journal number and the numeric kind of each line. Returns the last
+/// journal number.
 fn visit_lines(
     lines: &[u8],
     visit: &mut dyn FnMut((JournalNumber, u64)),
@@ -237,7 +241,8 @@ pub struct StatementLine {
 /// A page of a statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatementPage {
-    /// The lines. A filtered page may be short and still have a next one.
+    /// The lines. A page that is filtered by kind may have fewer lines than the limit even if more
+    /// pages follow.
     pub lines: Vec<StatementLine>,
     /// Cursor of the next page; `None`: this is the last one.
     pub next: Option<JournalNumber>,
@@ -251,14 +256,14 @@ struct LineFilter<'a> {
     /// The exclusive end of that range.
     before: JournalNumber,
     limit: usize,
-    found: Vec<EntryRef>,
+    found: Vec<StoredLine>,
     scanned: usize,
     next: Option<JournalNumber>,
 }
 
 impl LineFilter<'_> {
     /// Adds a line if it matches, and returns whether more lines are needed.
-    fn push(&mut self, line: EntryRef) -> bool {
+    fn push(&mut self, line: StoredLine) -> bool {
         let (number, kind) = line;
         let is_past_range = match self.query.order {
             StatementOrder::NewestFirst => number < self.from,
@@ -284,7 +289,7 @@ impl LineFilter<'_> {
         true
     }
 
-    fn push_all(&mut self, lines: Vec<EntryRef>) -> bool {
+    fn push_all(&mut self, lines: Vec<StoredLine>) -> bool {
         match self.query.order {
             StatementOrder::NewestFirst => lines.into_iter().rev().all(|line| self.push(line)),
             StatementOrder::OldestFirst => lines.into_iter().all(|line| self.push(line)),
@@ -327,12 +332,13 @@ pub(crate) fn page(
 fn number_range(
     rows: &dyn RowSource,
     query: &StatementQuery,
-    newest: Option<EntryRef>,
+    newest: Option<StoredLine>,
 ) -> Result<(JournalNumber, JournalNumber), LoadError> {
     let journal = JournalReader::new(rows);
     let last = match newest {
         Some((number, _)) => number,
-        // The tail was just emptied: the newest line is in a row, before the end of the journal.
+        // The tail is empty, so the newest line is not known here. The end of the journal is an
+        // upper bound for it.
         None => State::load(rows)?.last,
     };
     let mut from = query.from.map_or(Ok(JournalNumber(0)), |at| journal.first_at(at, last))?;
@@ -352,24 +358,26 @@ fn scan_rows_back(
 ) -> Result<(), LoadError> {
     let from = rows::statement(account, JournalNumber(0));
     let to = rows::statement(account, filter.before);
-    let mut damage = None;
+    let mut decode_error = None;
     rows.scan_back(from.as_slice(), to.as_slice(), &mut |key, value| match decode_row(value) {
         Ok(lines) => filter.push_all(lines),
         Err(error) => {
-            damage = Some(LoadError::row(key, error));
+            decode_error = Some(LoadError::row(key, error));
             false
         }
     })?;
-    damage.map_or(Ok(()), Err)
+    decode_error.map_or(Ok(()), Err)
 }
 
-/// Returns whether the lines of the tail are needed too.
+/// Passes the statement rows to `filter`, the oldest first. Returns whether the page needs more
+/// lines, which then come from the tail.
 fn scan_rows(
     rows: &dyn RowSource,
     account: AccountId,
     filter: &mut LineFilter<'_>,
 ) -> Result<bool, LoadError> {
-    // The row with the first matching line may begin before it.
+    // A row is keyed by its first line, so start at the last row that begins at or before
+    // `filter.from`.
     let lowest = rows::statement(account, JournalNumber(0));
     let mut start = lowest.to_key();
     let first = rows::statement(account, filter.from.next());
@@ -378,18 +386,18 @@ fn scan_rows(
         false
     })?;
     let end = rows::statement(account, filter.before);
-    let (mut damage, mut needs_more) = (None, true);
+    let (mut decode_error, mut needs_more) = (None, true);
     rows.scan(&start, end.as_slice(), &mut |key, value| {
         needs_more = match decode_row(value) {
             Ok(lines) => filter.push_all(lines),
             Err(error) => {
-                damage = Some(LoadError::row(key, error));
+                decode_error = Some(LoadError::row(key, error));
                 false
             }
         };
         needs_more
     })?;
-    damage.map_or(Ok(needs_more), Err)
+    decode_error.map_or(Ok(needs_more), Err)
 }
 
 fn with_entries(

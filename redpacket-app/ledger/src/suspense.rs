@@ -36,10 +36,10 @@ pub struct SuspenseItem {
     pub since: TimestampMs,
 }
 
-/// A payment that arrives at its account.
+/// A payment that is about to be credited to a customer's account in this shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IncomingCredit {
-    /// Credits the account.
+    /// The posting that credits `account`.
     pub(crate) posting: Posting,
     pub(crate) source: GroupId,
     pub(crate) payment_id: PaymentId,
@@ -65,12 +65,16 @@ impl Transaction<'_> {
     /// credited. Removes the matching pending credit.
     ///
     /// Refuses: `InsufficientEscrow`, `BalanceLimit` (of the ledger's own accounts).
-    pub(crate) fn settle(&mut self, credit: &IncomingCredit, debit: Account) -> OperationResult {
+    pub(crate) fn credit_or_suspend(
+        &mut self,
+        credit: &IncomingCredit,
+        debit: Account,
+    ) -> OperationResult {
         let IncomingCredit { posting, source, payment_id, account } = *credit;
         let effect = match self.check_credit(credit) {
-            Ok(row) => Effect::Booked(self.post(&posting, debit, row)?),
+            Ok(row) => Effect::Booked(self.book(&posting, debit, row)?),
             Err(reason) => {
-                let number = self.post_to_suspense(&posting, debit)?;
+                let number = self.book_to_suspense(&posting, debit)?;
                 let (money, since) = (posting.money, self.context.now);
                 let item = SuspenseItem { source, payment_id, account, money, reason, since };
                 self.put(rows::suspense_item(number), item.to_bytes());
@@ -86,14 +90,14 @@ impl Transaction<'_> {
     }
 
     /// Books `posting` into the suspense account instead of its credit account.
-    pub(crate) fn post_to_suspense(
+    pub(crate) fn book_to_suspense(
         &mut self,
         posting: &Posting,
         debit: Account,
     ) -> Result<JournalNumber, Refusal> {
         let suspense = AccountKey::Suspense(posting.money.currency);
         let credit = self.account(suspense).ok_or(Refusal::CreditUnknown)?;
-        self.post(&Posting { credit: suspense, ..*posting }, debit, credit)
+        self.book(&Posting { credit: suspense, ..*posting }, debit, credit)
     }
 
     /// A copy of the account, if it can be credited.
@@ -138,7 +142,7 @@ impl Transaction<'_> {
         let posting = Posting::new(IdempotencyKey::Client(id), suspense, target, money);
         let posting = Posting { memo: u128::from(number.0), ..posting };
         let effect = if is_local {
-            Effect::Booked(self.post(&posting, debit, credit)?)
+            Effect::Booked(self.book(&posting, debit, credit)?)
         } else {
             let (payment_id, from) = (PaymentId::Transfer(id), item.account);
             let payment =

@@ -4,7 +4,7 @@
 //! a chain of linked operations does: its changes are buffered until the whole chain has succeeded.
 //!
 //! ```text
-//!  operation ─> checks ─> post(debit, credit) ─> cached accounts, open journal page, sums
+//!  operation ─> checks ─> book(debit, credit) ─> cached accounts, open journal page, sums
 //!                                          └─ in a chain: into the changes of the chain
 //! ```
 //!
@@ -21,7 +21,7 @@ use machine::{Context, Destination, Key, Layout, Rows};
 use crate::account::{Account, AccountKey};
 use crate::account_cache::{AccountCache, AccountSlot};
 use crate::buckets::Buckets;
-use crate::idempotency::{IdempotencyKey, StoredTransfer};
+use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::ids::JournalNumber;
 use crate::journal::{JournalEntry, OpenPage, PageRow};
 use crate::money::{Fen, Money};
@@ -29,9 +29,10 @@ use crate::refusal::Refusal;
 use crate::row_key::RowKey;
 use crate::rows;
 use crate::state::State;
-use crate::statement::EntryRef;
+use crate::statement::StoredLine;
 
-/// A movement of money to be booked.
+/// A movement of money that is not booked yet. [`Transaction::book`] turns it into a
+/// [`JournalEntry`], which explains the fields.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Posting {
     pub(crate) key: IdempotencyKey,
@@ -54,10 +55,11 @@ impl Posting {
     }
 }
 
-/// The changes of a chain that has not ended, and the state to restore if it fails.
+/// The buffered changes of the running chain of linked operations, and the state to restore if it
+/// fails.
 #[derive(Debug)]
 struct Chain {
-    results: BTreeMap<IdempotencyKey, StoredTransfer>,
+    results: BTreeMap<IdempotencyKey, StoredResult>,
     pages: Vec<PageRow>,
     rows: BTreeMap<Key, Option<Bytes>>,
     outbox: Vec<(Destination, Bytes)>,
@@ -104,7 +106,8 @@ pub(crate) struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    /// Begins a command. A journal page of an earlier log entry is completed first.
+    /// Begins a command. If the open journal page belongs to an earlier Raft log entry, it is
+    /// written first, because a page never spans two log entries.
     pub(crate) fn begin(
         context: &'a Context,
         state: &'a mut State,
@@ -188,11 +191,11 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Books `posting`. Both accounts are stored as passed, including the caller's changes to them;
-    /// this function updates their balances and statements.
+    /// Books `posting`. `debit` and `credit` are copies of the two accounts, which the caller may
+    /// have changed. This function stores both copies, and updates their balances and statements.
     ///
     /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
-    pub(crate) fn post(
+    pub(crate) fn book(
         &mut self,
         posting: &Posting,
         debit: Account,
@@ -204,8 +207,9 @@ impl<'a> Transaction<'a> {
         Ok(self.record(posting, slots, balances))
     }
 
-    /// As [`Self::post`], for accounts that need no other change. They are not copied.
-    pub(crate) fn post_between(
+    /// As [`Self::book`], but changes the cached accounts in place. It saves two copies when only
+    /// balances and statements change.
+    pub(crate) fn book_between(
         &mut self,
         posting: &Posting,
         (debit, credit): (AccountSlot, AccountSlot),
@@ -260,12 +264,12 @@ impl<'a> Transaction<'a> {
         &mut self,
         (key, slot): (AccountKey, AccountSlot),
         balance: Fen,
-        line: EntryRef,
+        line: StoredLine,
     ) {
         let Some(account) = self.accounts_mut().get_mut(slot) else { return };
         account.balance = balance;
-        let full = account.customer_mut().and_then(|customer| customer.statement.push(line));
-        if let (AccountKey::Customer(id), Some(row)) = (key, full) {
+        let full_row = account.customer_mut().and_then(|customer| customer.statement.push(line));
+        if let (AccountKey::Customer(id), Some(row)) = (key, full_row) {
             self.put(rows::statement(id, row.first), row.value);
         }
     }

@@ -1,4 +1,5 @@
-//! Transfers within a shard: money enters, leaves, or moves between two customers at once.
+//! Transfers within a shard: top-ups, withdrawals, and transfers between two customers. Each is
+//! booked immediately, as one journal entry.
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
@@ -18,33 +19,33 @@ impl Transaction<'_> {
         let ExternalTransfer { id, account, money, memo } = *fund;
         let (issue, credit) = (AccountKey::Issue(money.currency), AccountKey::Customer(account));
         let posting = Posting::new(IdempotencyKey::Client(id), issue, credit, money);
-        self.post_transfer(&Posting { memo, ..posting })
+        self.book_transfer(&Posting { memo, ..posting })
     }
 
     pub(crate) fn withdraw(&mut self, withdraw: &ExternalTransfer) -> OperationResult {
         let ExternalTransfer { id, account, money, memo } = *withdraw;
         let (debit, issue) = (AccountKey::Customer(account), AccountKey::Issue(money.currency));
         let posting = Posting::new(IdempotencyKey::Client(id), debit, issue, money);
-        self.post_transfer(&Posting { memo, ..posting })
+        self.book_transfer(&Posting { memo, ..posting })
     }
 
     pub(crate) fn transfer(&mut self, transfer: &Transfer) -> OperationResult {
         let Transfer { id, debit, credit, money, code, memo } = *transfer;
         let (debit, credit) = (AccountKey::Customer(debit), AccountKey::Customer(credit));
         let posting = Posting::new(IdempotencyKey::Client(id), debit, credit, money);
-        self.post_transfer(&Posting { code, memo, ..posting })
+        self.book_transfer(&Posting { code, memo, ..posting })
     }
 
-    fn post_transfer(&mut self, posting: &Posting) -> OperationResult {
+    fn book_transfer(&mut self, posting: &Posting) -> OperationResult {
         let money = posting.money;
         money.amount.check_amount()?;
         if posting.debit == posting.credit {
             return Err(Refusal::SameAccount);
         }
-        let slots = self.transfer_slots(posting.debit, posting.credit, money.currency)?;
-        self.account_at(slots.0).check_available(money.amount)?;
-        self.account_at(slots.1).check_max_balance(money.amount)?;
+        let (debit, credit) = self.transfer_slots(posting.debit, posting.credit, money.currency)?;
+        self.account_at(debit).check_available(money.amount)?;
+        self.account_at(credit).check_max_balance(money.amount)?;
         check_code(posting.code)?;
-        self.post_between(posting, slots).map(Effect::Booked)
+        self.book_between(posting, (debit, credit)).map(Effect::Booked)
     }
 }

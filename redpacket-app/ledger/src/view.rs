@@ -4,7 +4,7 @@ use machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountKey};
 use crate::hold::ActiveHold;
-use crate::idempotency::{IdempotencyKey, StoredTransfer};
+use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, JournalNumber, OrderId, PendingCreditKey, TransferId};
 use crate::journal::{JournalEntry, JournalPage};
 use crate::journal_reader::JournalReader;
@@ -19,7 +19,7 @@ use crate::statement::{self, StatementPage, StatementQuery};
 use crate::suspense::SuspenseItem;
 use crate::{buckets, rows};
 
-/// The rows of a shard. Errors of all reads: the store failed, or a row is damaged.
+/// The rows of a shard. Every read fails if the store fails or a row is damaged.
 pub struct LedgerView<'a> {
     pub(crate) rows: &'a dyn RowSource,
 }
@@ -51,8 +51,8 @@ impl<'a> LedgerView<'a> {
         self.get(rows::order(order))
     }
 
-    /// Up to `limit` orders of a merchant (at most `MAX_PAGE_ITEMS`), newest first. `after`: the
-    /// last order of the previous page, with the time at which it was placed.
+    /// Up to `limit` orders of a merchant (at most `MAX_PAGE_ITEMS`), newest first. To read the
+    /// next page, pass the placing time and the id of the last returned order as `after`.
     pub fn orders_of(
         &self,
         merchant: AccountId,
@@ -83,8 +83,9 @@ impl<'a> LedgerView<'a> {
         self.get(rows::password_hash(account))
     }
 
-    /// The stored effect of an operation. The journal has the details.
-    pub fn transfer(&self, key: IdempotencyKey) -> Result<Option<StoredTransfer>, LoadError> {
+    /// The result that is stored under an idempotency key. If money moved, the result has the
+    /// number of the journal entry, which has the accounts and the amount.
+    pub fn transfer(&self, key: IdempotencyKey) -> Result<Option<StoredResult>, LoadError> {
         let (bucket, last_byte) = rows::bucket(key);
         let Some(value) = self.rows.get(bucket.as_slice())? else { return Ok(None) };
         buckets::find(&value, last_byte).map_err(|error| LoadError::row(bucket.as_slice(), error))

@@ -1,4 +1,5 @@
-//! Reads and changes accounts through the cache of the batch, or that of the current chain.
+//! Reads and changes accounts through a cache. A chain of linked operations uses a separate cache,
+//! so that its changes can be discarded.
 
 use super::{Transaction, decode_or_panic};
 use crate::account::{Account, AccountBody, AccountKey, AccountStatus, Customer};
@@ -24,9 +25,10 @@ impl Transaction<'_> {
         row.unwrap_or_default()
     }
 
-    /// Loads an account that is not cached. The ledger's own accounts exist from their first use.
+    /// Loads an account that is not cached. A clearing, issue or suspense account that has no row
+    /// is created here.
     fn load_account(&self, key: AccountKey, row: usize) -> Option<(Account, CacheState)> {
-        // A chain begins with the changes of earlier commands.
+        // A chain has its own cache, but must see what the batch changed before the chain.
         if self.chain.is_some()
             && let Some(slot) = self.cache.accounts.find(row)
         {
@@ -45,7 +47,7 @@ impl Transaction<'_> {
                 (currency, AccountBody::Internal)
             }
         };
-        Some((Account::new(currency, self.context.now, body), CacheState::Default))
+        Some((Account::new(currency, self.context.now, body), CacheState::Unsaved))
     }
 
     /// The slot of an account. `None`: there is no such account.

@@ -3,13 +3,14 @@
 
 use super::Transaction;
 use crate::buckets::BucketSlot;
-use crate::idempotency::{Fingerprint, IdempotencyKey, StoredTransfer};
+use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::operation::Operation;
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
 use crate::rows;
 
-/// An idempotency key and the slot of its result, which is looked up once.
+/// An idempotency key and the position of its result in the cache. Keeping the position saves a
+/// second lookup when the result is stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResultSlot {
     key: IdempotencyKey,
@@ -31,13 +32,13 @@ impl Transaction<'_> {
         ResultSlot { key, bucket }
     }
 
-    pub(crate) fn stored_result(&self, slot: &ResultSlot) -> Option<StoredTransfer> {
+    pub(crate) fn stored_result(&self, slot: &ResultSlot) -> Option<StoredResult> {
         let in_chain = self.chain.as_ref().and_then(|chain| chain.results.get(&slot.key)).copied();
         in_chain.or_else(|| self.cache.buckets.get(slot.bucket))
     }
 
     /// Stores a result, and replaces an older one.
-    pub(crate) fn store_result(&mut self, slot: &ResultSlot, result: StoredTransfer) {
+    pub(crate) fn store_result(&mut self, slot: &ResultSlot, result: StoredResult) {
         if let Some(chain) = &mut self.chain {
             chain.results.insert(slot.key, result);
         } else {
@@ -45,7 +46,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// The first result of `operation`, if its key was used before.
+    /// The result to return if the idempotency key of `operation` was used before: the stored
+    /// result for a repeat, or a refusal for a different operation. `None`: the key is unused.
     ///
     /// Refuses: `IdReused`, `AlreadyRefunded`, `OrderCancelled`, or the stored refusal of the first
     /// attempt.
@@ -84,6 +86,6 @@ impl Transaction<'_> {
         effect: Effect,
     ) {
         let fingerprint = self.rows.with_encoded(operation, Fingerprint::of);
-        self.store_result(slot, StoredTransfer { effect, fingerprint });
+        self.store_result(slot, StoredResult { effect, fingerprint });
     }
 }

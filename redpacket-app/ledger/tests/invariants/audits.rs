@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ledger::limits::STATEMENT_TAIL_LINES;
 use ledger::{
     Account, AccountKey, Currency, Discrepancy, Fen, HashedPage, IdempotencyKey, JournalEntry,
-    JournalNumber, LedgerView, StoredTransfer, TransferId,
+    JournalNumber, LedgerView, StoredResult, TransferId,
 };
 use machine::{Key, Layout};
 
@@ -205,7 +205,7 @@ fn lost_rows_of_an_account_are_found() {
 #[test]
 fn a_lost_or_wrong_transfer_is_found() {
     let own = IdempotencyKey::Client(TransferId(2));
-    let is_own = |(end, _): &(u8, StoredTransfer)| *end == 2;
+    let is_own = |(end, _): &(u8, StoredResult)| *end == 2;
     let found =
         discrepancies(|rows| buckets::change(rows, 2, |bucket| bucket.retain(|one| !is_own(one))));
     let number = JournalNumber(2);
@@ -219,7 +219,7 @@ fn a_lost_or_wrong_transfer_is_found() {
     assert_eq!(found[1].to_string(), "transfer 2 is lost: journal entry 2 has no transfer");
     let found = discrepancies(|rows| {
         buckets::change(rows, 2, |bucket| {
-            let booked = |bucket: &mut Vec<(u8, StoredTransfer)>, end| {
+            let booked = |bucket: &mut Vec<(u8, StoredResult)>, end| {
                 bucket.iter().position(|one| one.0 == end)
             };
             let (other, own) =

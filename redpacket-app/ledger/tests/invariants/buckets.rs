@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ledger::{Effect, StoredTransfer};
+use ledger::{Effect, StoredResult};
 use machine::{Key, Layout, Reader, Writer};
 
 use crate::shard::{ANN, BEN, HERE, Shard, hex_of, hold, post, transfer};
@@ -13,14 +13,14 @@ use crate::shard::{ANN, BEN, HERE, Shard, hex_of, hold, post, transfer};
 pub(crate) fn change(
     rows: &mut BTreeMap<Key, Bytes>,
     id: u128,
-    change: impl FnOnce(&mut Vec<(u8, StoredTransfer)>),
+    change: impl FnOnce(&mut Vec<(u8, StoredResult)>),
 ) {
     let key = Key::from([&[0x11, 0x01], (id & !0x3f).to_be_bytes().as_slice()].concat());
     let row = rows.get_mut(&key).expect("the bucket is there");
     let (mut input, mut bucket) = (Reader::new(row.clone()), Vec::new());
     while input.left() > 0 {
         let last_byte = input.u8().expect("the last byte of the key");
-        bucket.push((last_byte, StoredTransfer::decode(&mut input).expect("the bucket decodes")));
+        bucket.push((last_byte, StoredResult::decode(&mut input).expect("the bucket decodes")));
     }
     change(&mut bucket);
     let mut out = Writer::default();

@@ -416,7 +416,7 @@ fn a_hold_pays_an_account_of_another_shard() {
     pair.check();
     pair.deliver_all();
     let (here, there) = (pair.at(HERE).available(ANN), pair.at(THERE).balance(BEN));
-    assert_eq!((here, there), (85, 15), "the posting to a missing account was reversed");
+    assert_eq!((here, there), (85, 15), "the payment to a missing account was reversed");
     pair.check();
 }
 

@@ -145,10 +145,11 @@ fn rows_have_golden_bytes() {
         shard.one(operation).expect("the operation succeeds");
     }
     shard.batch((0..17).map(|id| (false, transfer(100 + id, ANN, BEN, 1))).collect());
-    let machine_rows =
+    // The tags of the ledger begin at 0x10. Lower tags belong to the host of the state machine.
+    let ledger_rows =
         shard.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
     let found: Vec<String> =
-        machine_rows.map(|(key, value)| format!("{} {}", hex_of(key), hex_of(value))).collect();
+        ledger_rows.map(|(key, value)| format!("{} {}", hex_of(key), hex_of(value))).collect();
     assert_eq!(found, ROWS);
 }
 

@@ -1,4 +1,4 @@
-//! Holds: posting, voiding, expiry, and frozen accounts.
+//! Holds that are posted, voided or expired, and frozen accounts.
 
 use ledger::{
     AccountId, AccountKey, AccountStatus, Effect, Fen, IdempotencyKey, JournalNumber, Operation,
@@ -29,7 +29,7 @@ fn held_money_is_not_available_and_can_be_posted_in_part() {
     assert_eq!(
         stored.map(|stored| stored.effect),
         Some(Effect::Posted(JournalNumber(2))),
-        "the stored effect refers to the posting"
+        "the stored effect refers to the journal entry"
     );
     assert_eq!(shard.one(post(5, 2, ANN, BEN, None)), refused(Refusal::HoldEnded));
     assert_eq!(shard.one(void(6, 2, ANN, BEN)), refused(Refusal::HoldEnded));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ledger::{
     Account, AccountId, AccountKey, AuditSlice, Discrepancy, Fen, HashedPage, IncrementalAudit,
-    JournalNumber, StoredTransfer,
+    JournalNumber, StoredResult,
 };
 use machine::{BodyRef, Key, Layout, MemoryStore, RowSource, StoreFailure};
 use proptest::prelude::*;
@@ -74,7 +74,7 @@ fn every_kind_of_damage_is_found() {
         found(|rows| buckets::change(rows, 120, |bucket| bucket.truncate(1))),
         [marks("transfers")]
     );
-    let wrong = |bucket: &mut Vec<(u8, StoredTransfer)>| {
+    let wrong = |bucket: &mut Vec<(u8, StoredResult)>| {
         bucket[3].1.effect = ledger::Effect::Booked(JournalNumber(3));
     };
     assert_eq!(found(|rows| buckets::change(rows, 120, wrong)), [marks("transfers")]);

@@ -211,7 +211,7 @@ fn refused_operations_move_no_money() {
 }
 
 #[test]
-fn the_refusal_with_the_lowest_number_is_returned() {
+fn the_first_failing_check_decides_the_refusal() {
     use Refusal as R;
     let table = [
         (fund(1, NOBODY, 0), R::IdReused),

@@ -82,8 +82,9 @@ fn the_journal_is_read_in_ranges_with_hashes() {
     assert!(none.entries.is_empty() && none.hashes.is_empty());
 }
 
-/// A statement with many kinds of entries: six lines per round, ten milliseconds between rounds.
-fn busy(rounds: u64) -> Shard {
+/// A shard in which each round adds six kinds of lines to Ann's statement. The rounds are ten
+/// milliseconds apart.
+fn shard_with_rounds(rounds: u64) -> Shard {
     let mut shard = Shard::with_accounts(HERE);
     for round in 0..rounds {
         shard.now += 10;
@@ -105,10 +106,10 @@ fn busy(rounds: u64) -> Shard {
 
 #[test]
 fn a_statement_is_filtered_by_time_and_kind() {
-    let shard = busy(20);
+    let shard = shard_with_rounds(20);
     let all = pages(&shard, StatementOrder::OldestFirst, 1_000).concat();
     assert_eq!(all.len(), 121);
-    assert!(all.len() > 2 * usize::from(STATEMENT_TAIL_LINES), "the statement has rows of its own");
+    assert!(all.len() > 2 * usize::from(STATEMENT_TAIL_LINES), "older lines are in separate rows");
     let of_kind = |kind| {
         let query = StatementQuery { kinds: vec![kind], limit: 7, ..StatementQuery::default() };
         query_pages(&shard, &query)
@@ -150,7 +151,7 @@ fn a_statement_is_filtered_by_time_and_kind() {
 
 #[test]
 fn past_balances_are_available() {
-    let shard = busy(20);
+    let shard = shard_with_rounds(20);
     let at = |ms| {
         shard.view().balance_at(AccountId(ANN), TimestampMs(ms)).expect("statement rows decode")
     };
@@ -177,11 +178,11 @@ proptest! {
     ) {
         let mut shard = Shard::with_accounts(HERE);
         let mut ids = 100_u128..;
-        for (count, pause, what) in batches {
+        for (count, pause, operation_kind) in batches {
             shard.now += pause;
             let items = (0..count).map(|_| {
                 let id = ids.next().expect("the range is unbounded");
-                (false, match what { 0 => fund(id, ANN, 3), 1 => transfer(id, ANN, BEN, 1), _ => transfer(id, BEN, SHOP, 1) })
+                (false, match operation_kind { 0 => fund(id, ANN, 3), 1 => transfer(id, ANN, BEN, 1), _ => transfer(id, BEN, SHOP, 1) })
             });
             shard.batch(items.collect());
         }
