@@ -1,5 +1,5 @@
-//! `queue-server dev`: a cluster of one node for tests. `tercet dev` replaces itself with this
-//! command, and has the defaults and the help text.
+//! `queue-server dev`: a cluster of one node for tests. Users run `tercet dev`, which defines the
+//! defaults and the help text, and then executes this command.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
@@ -22,8 +22,8 @@ use crate::service::{Caller, LOCAL_KEY, QueueService};
 
 /// A file system in memory that every Linux has.
 const MEMORY_DIR: &str = "/dev/shm";
-/// With less free space there the data goes to the temporary directory. Containers get 64 MiB by
-/// default, which is the size of one segment of the log.
+/// If [`MEMORY_DIR`] has less free space than this, the data goes to the system's temporary
+/// directory. Containers get 64 MiB by default, which is the size of one segment of the log.
 const MIN_MEMORY_FREE_BYTES: u64 = 1 << 30;
 const TEMPORARY_PREFIX: &str = "tercet-dev-";
 /// File in the data directory with the gRPC address that the groups have stored for this node.
@@ -213,7 +213,8 @@ fn stored_address(data: &Path) -> Option<String> {
     fs::read_to_string(data.join(ADDRESS_FILE)).ok().map(|text| text.trim().to_owned())
 }
 
-/// Clients get the node's address from the members of its groups, so it cannot change later.
+/// Stores the gRPC address at the first start, and refuses a different one later. The address is
+/// part of each group's stored membership, from which clients get it.
 fn keep_address(data: &Path, stored: Option<String>, address: &str) -> Result<(), RunError> {
     match stored {
         Some(stored) if stored == address => Ok(()),

@@ -22,7 +22,8 @@ async fn main() -> ExitCode {
     }
     if let Some(options) = DevOptions::from_args() {
         telemetry::start_log(LogFormat::Text);
-        // The test server replaces `tercet`, so it has that command's errors and exit codes.
+        // This process was started as `tercet dev`, so it uses the error format and the exit codes
+        // of `tercet`.
         let Err(error) = queue_server::run_dev(options).await else { std::process::exit(0) };
         let _ = writeln!(std::io::stderr(), "error: {error}");
         std::process::exit(3)

@@ -56,7 +56,7 @@ impl Node {
     /// Opens the directory and every group of queues, whether this node is a member or not.
     pub(crate) async fn open_groups(&self, config: &Config) -> Result<(), StartError> {
         let directory = self.replica.add_group::<DirectoryMachine>(GroupId::DIRECTORY).await?;
-        // This runs once.
+        // `open_groups` is called once, so the directory is not set yet.
         let _ = self.directory.set(directory);
         for id in (1..=config.groups).map(GroupId) {
             let group = self

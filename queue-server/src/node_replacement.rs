@@ -6,9 +6,9 @@
 //! ```
 //!
 //! The next change depends only on the current members. The task can therefore stop at any time,
-//! and a deposed leader that still runs it does no harm. Standby nodes are chosen first, because
-//! they have the lowest load. A replaced node that returns becomes a standby; no replica moves
-//! back.
+//! and a deposed leader that still runs it does no harm. Standby nodes, which hold no queue group,
+//! are chosen first, because they have the lowest load. A replaced node that returns becomes a
+//! standby; no replica moves back.
 //!
 //! Invariant: nothing is replaced while half of the nodes are down, because then the cause is more
 //! likely a network partition.
@@ -141,8 +141,9 @@ async fn replace(
     for step in plan(&groups, &name, &up) {
         let group = step.group;
         let Some(members) = groups.get(&group) else { continue };
-        // An even number of voters means that the successor was promoted. Without a successor the
-        // failed node keeps its vote.
+        // A group normally has an odd number of voters, so an even number means that the successor
+        // was already promoted. The failed node is not removed from the voters until it has a
+        // successor.
         let has_successor = step.add.is_some() || members.voters.len().is_multiple_of(2);
         if !has_successor && members.voters.contains(&name) {
             continue;

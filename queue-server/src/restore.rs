@@ -12,10 +12,10 @@ use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
 use crate::config::Config;
 
-/// Restores the directory, and the queue groups with this node as an initial member, from the
-/// backup in `folder`; does nothing on a node that has data.
+/// Restores groups from the backup in `folder`: the directory, and each queue group of which this
+/// node is an initial member. Does nothing on a node that has data.
 ///
-/// Errors: [`StartError`]; the node must not run with half a backup.
+/// After an error the node must not start, because the backup may be only partly restored.
 pub(crate) async fn restore(
     replica: &RaftNode,
     folder: &Path,

@@ -22,8 +22,8 @@ pub(super) fn body_error_status(fault: BodyError) -> Status {
     })
 }
 
-/// Reserves memory for a response before the call begins. Errors: not applied, the budget is
-/// exhausted.
+/// Reserves memory for a response before the call begins. If the budget is exhausted, the call
+/// fails as not applied.
 pub(super) fn reserve_response(responses: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
     responses.hold(bytes).ok_or_else(|| retry_later("too many responses are unread; retry later"))
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tls::{ConnectionLimits, ConnectionTimeouts};
 
-/// Connections at each of the three addresses, in total and for one client address; and file
-/// descriptors that are reserved for the log, the storage and the other nodes.
+/// The connection limits of each of the three listeners (gRPC, HTTP, TCP), in total and per client
+/// address. Some file descriptors are reserved for the log, the storage and the other nodes, and
+/// each listener may use a third of the rest.
 pub(crate) const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 4_096,
     max_per_address: 1_024,
@@ -40,7 +41,8 @@ pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// gRPC: concurrent calls on one connection, or on one Exchange stream; further ones wait at the
 /// client.
 pub(crate) const MAX_GRPC_STREAMS: u32 = 1_024;
-/// gRPC: how many of these may be receives and streams. The rest is reserved for short calls.
+/// gRPC: how many of the [`MAX_GRPC_STREAMS`] calls may be receives and streams. The rest is
+/// reserved for short calls.
 pub(crate) const MAX_GRPC_LONG_CALLS: u32 = 768;
 /// gRPC: bytes of a call's headers.
 pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
@@ -66,9 +68,9 @@ pub(crate) const MAX_GRPC_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 /// it the client is disconnected.
 pub(crate) const MAX_GRPC_PENDING_RESETS: usize = MAX_GRPC_STREAMS as usize;
 
-/// SQS, and CMQ over HTTP: bytes of responses that their clients have not read yet, of each API.
-/// Further responses are replaced by an error with an unknown outcome, and received messages are
-/// received again when their leases end.
+/// SQS, and CMQ over HTTP: bytes of responses that their clients have not read yet. Each of the two
+/// APIs has a budget of this size. Further responses are replaced by an error with an unknown
+/// outcome, and received messages are received again when their leases end.
 pub(crate) const MAX_HTTP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 /// CMQ over TCP: bytes of responses that their clients have not read yet. A connection is closed if
 /// its response would exceed the limit.

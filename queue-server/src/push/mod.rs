@@ -7,8 +7,9 @@
 //!          └────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Each subscription has a hidden queue, which provides leases, retries, retention and dead
-//! letters. If the leader fails, its leases expire and the next leader pushes those messages again.
+//! Each subscription keeps its messages in a hidden queue, which clients cannot address. That queue
+//! provides leases, retries, retention and dead letters. If the leader fails, its leases expire and
+//! the next leader pushes those messages again.
 //!
 //! Each push is signed with the subscription's secret.
 //!

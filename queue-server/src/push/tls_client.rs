@@ -15,7 +15,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::error::PostError;
 
-/// The system's trusted authorities on Debian and Alpine, and on Fedora.
+/// Files with the system's trusted certificate authorities. Debian and Alpine use the first path,
+/// Fedora the second.
 const SYSTEM_ROOTS: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
@@ -48,8 +49,8 @@ impl TlsClient {
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Performs the handshake with `host`. Errors: `Untrusted`; `Unreachable`, the connection
-    /// broke.
+    /// Performs the handshake with `host`. Fails with `Untrusted` if TLS rejects the peer, and with
+    /// `Unreachable` if the connection breaks.
     pub(super) async fn handshake(
         &self,
         host: &str,
@@ -130,15 +131,15 @@ mod tests {
     #[tokio::test]
     async fn a_push_needs_a_trusted_certificate_for_the_host() {
         let port = subscriber().await;
-        let ours = TlsClient::new(&[file("authority.pem")]).expect("the authority is read");
-        let others = TlsClient::new(&[file("stranger.pem")]).expect("the authority is read");
+        let trusting = TlsClient::new(&[file("authority.pem")]).expect("the authority is read");
+        let distrusting = TlsClient::new(&[file("stranger.pem")]).expect("the authority is read");
         let loopback = AddressFilter::new(&[PushAllow::Loopback]);
         let table = [
-            ("127.0.0.1", &ours, &loopback, "delivered"),
-            ("localhost", &ours, &loopback, "delivered"),
-            ("127.0.0.2", &ours, &loopback, "cannot be reached"),
-            ("127.0.0.1", &others, &loopback, "is not trusted"),
-            ("127.0.0.1", &ours, &AddressFilter::default(), "address is not allowed"),
+            ("127.0.0.1", &trusting, &loopback, "delivered"),
+            ("localhost", &trusting, &loopback, "delivered"),
+            ("127.0.0.2", &trusting, &loopback, "cannot be reached"),
+            ("127.0.0.1", &distrusting, &loopback, "is not trusted"),
+            ("127.0.0.1", &trusting, &AddressFilter::default(), "address is not allowed"),
         ];
         for (host, tls, filter, expected) in table {
             let posted =
@@ -148,12 +149,12 @@ mod tests {
                 posted.map_or_else(|error| error.to_string(), |()| "delivered".to_owned());
             assert!(outcome.contains(expected), "{host}: {outcome}");
         }
-        // The certificate is not valid for a third name of the same address.
+        // The same server is not trusted under a host name that its certificate does not list.
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-        let secured = ours.handshake("example.com", stream).await;
+        let secured = trusting.handshake("example.com", stream).await;
         assert!(matches!(secured, Err(PostError::Untrusted(_))), "{:?}", secured.err());
         let plain =
-            post(&format!("ftp://127.0.0.1:{port}/"), (&notification(), &[]), &loopback, &ours)
+            post(&format!("ftp://127.0.0.1:{port}/"), (&notification(), &[]), &loopback, &trusting)
                 .await;
         assert!(matches!(plain, Err(PostError::InvalidUrl)), "{plain:?}");
     }

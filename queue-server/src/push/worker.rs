@@ -39,8 +39,8 @@ use crate::service::request_counters::{CountedRequest, RequestCounters};
 const MAX_CONCURRENCY: usize = 16;
 /// Permits for the concurrent requests of a node.
 const MAX_PERMITS: usize = 4_096;
-/// A request needs one permit per this many bytes of its topic's maximum message size. Subscribers
-/// that hang therefore hold at most 256 MiB.
+/// Each permit represents this many bytes, and a request takes enough permits for the largest
+/// message that its topic allows. Requests to subscribers that hang therefore hold at most 256 MiB.
 const BYTES_PER_PERMIT: u32 = 64 * 1024;
 /// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));

@@ -36,8 +36,8 @@ impl AuditEntry {
         }
     }
 
-    /// Writes the result of the call. A given `subject` replaces the original one, for calls where
-    /// only the reply names it.
+    /// Writes the result of the call. `subject`, if given, replaces the subject of the entry: the
+    /// id of a new key, for example, is known only from the reply.
     pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>, subject: Option<String>) {
         self.subject = subject.unwrap_or(std::mem::take(&mut self.subject));
         let failure = result.as_ref().err();

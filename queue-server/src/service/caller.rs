@@ -73,7 +73,7 @@ impl Caller {
         key.rate_limit.take().map_err(|retry_after| ServiceError::RateLimited { retry_after })
     }
 
-    /// Refuses: `KeyWrong`, the key pair was revoked; `PermissionDenied`.
+    /// Refuses: `KeyWrong` if the key pair was revoked, or `PermissionDenied`.
     pub(crate) fn authorize(&self, needed: &RequiredPermission<'_>) -> ServiceResult<()> {
         let Some(key) = &self.key else { return Ok(()) };
         Ok(key.keys.authorize(&key.credentials, needed)?)

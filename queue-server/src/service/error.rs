@@ -23,8 +23,8 @@ pub(crate) type ServiceResult<T> = Result<T, ServiceError>;
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServiceError {
-    /// Refused permanently: nothing was changed. Numbers are those of [`Refusal`], from 10,000 on
-    /// those of sessions, from 20,000 on those of [`ServiceRefusal`].
+    /// Refused permanently: nothing was changed. A `number` below 10,000 is a [`Refusal`] of the
+    /// state machine. Refusals of sessions start at 10,000, and [`ServiceRefusal`]s at 20,000.
     #[error("{text}")]
     Refused { number: u16, text: String },
     /// Not applied: the call reached a node that does not lead the group of the queue.
@@ -91,7 +91,8 @@ pub(crate) enum ServiceRefusal {
     SeveralPartitions = 33,
     #[error("a queue has 1 to {} partitions", MAX_PARTITIONS)]
     PartitionsOutOfRange = 34,
-    /// Receipts hold the id of the queue; half of the ids are set aside for receipts of partitions.
+    /// A receipt contains the id of its queue. The upper half of the id range is reserved for the
+    /// receipts of partitions, so a queue with such an id cannot be partitioned.
     #[error(
         "the queue's group has assigned so many queue ids that its receipts cannot be \
          distinguished from those of other partitions: migrate the queue to another group first"
@@ -146,7 +147,8 @@ impl ServiceError {
         matches!(self, Self::Refused { number, .. } if *number == refusal.number())
     }
 
-    /// The error for a call that was already partly applied.
+    /// Converts the error of a call that was already partly applied: "not applied" is no longer
+    /// true, so it becomes "unknown".
     pub(crate) fn after_change(self) -> Self {
         match self.outcome() {
             Outcome::NotApplied(hint) => Self::Unknown { text: self.to_string(), hint },

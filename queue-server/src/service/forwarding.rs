@@ -41,7 +41,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A rewind of a queue with very many lanes takes several commands.
+/// A rewind takes several commands if the queue has very many lanes (its sub-queues by priority,
+/// tenant and message group).
 pub(super) const REWIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A change of a group's members takes two entries, and the new member must be reached.
 const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(9);

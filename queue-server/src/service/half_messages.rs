@@ -1,5 +1,6 @@
-//! Half messages: producers commit them or roll them back, and receive transaction checks for those
-//! that stay undecided.
+//! Half messages, which are sent in a transaction and stay invisible until their producer commits
+//! them or rolls them back. For a message that stays undecided, the producer gets a transaction
+//! check: a request for its decision.
 
 use std::time::Duration;
 
@@ -99,8 +100,8 @@ impl QueueService {
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let status = group.with_machine(|machine| machine.status(queue))?;
-        // Each check is counted when it is taken, so no more are taken than fit into the
-        // reply.
+        // A check counts towards its message's `max_checks` as soon as it is taken, so only as many
+        // are taken as fit into the reply.
         let messages_per_reply =
             status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));
         let command = Command::TakeTransactionChecks {
@@ -108,8 +109,8 @@ impl QueueService {
             count: call.max_messages.min(messages_per_reply),
         };
         loop {
-            // Checked at every poll, because an earlier attempt may be applied while this one
-            // waits.
+            // An earlier attempt with the same request id may be applied while this one waits, so
+            // the cached reply is looked up at every poll.
             if request != RequestId::NONE
                 && let Some(Reply::TransactionChecks { checks }) = group.cached_reply(request)
             {
@@ -146,8 +147,8 @@ fn is_worth_proposing(group: &Group<QueueMachine>, queue: QueueId) -> ServiceRes
     Ok(read?.unwrap_or(true))
 }
 
-/// Reads the half messages. Those that were confirmed since are left out; those that do not fit
-/// come with the next check.
+/// Reads the half messages. Messages that were confirmed meanwhile are left out. A message that
+/// does not fit into the reply is returned when its next check is due.
 fn read(
     group: &Group<QueueMachine>,
     queue: QueueId,

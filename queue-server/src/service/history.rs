@@ -21,7 +21,9 @@ const MAX_MESSAGES: u32 = 128;
 const EVENTS_DEFAULT: u32 = 100;
 const MAX_EVENTS: u32 = 1_000;
 
-/// Each round of a rewind restores up to 1024 lanes. A migrated queue may use every lane number.
+/// Each round of a rewind restores up to 1024 lanes (sub-queues by priority, tenant and message
+/// group). There must be enough rounds for all lane numbers, because a migrated queue may use every
+/// one of them.
 const MAX_REWIND_ROUNDS: usize = 1_024;
 
 const _: () = assert!((MAX_REWIND_ROUNDS * MAX_REWIND_POSITIONS) as u64 >= 2 * MAX_LANES);
@@ -207,7 +209,7 @@ impl QueueService {
         Ok(RewindReply { messages })
     }
 
-    /// The rate limit is divided among the partitions.
+    /// Starts a redrive in every partition, each with an equal share of the rate limit.
     pub(super) async fn start_redrive(
         &self,
         mut call: StartRedriveRequest,
@@ -230,7 +232,8 @@ impl QueueService {
         Ok(StartRedriveReply {})
     }
 
-    /// Some partitions may have ended their redrives before others.
+    /// Stops the redrive in every partition. The redrive may already have ended in some of them, so
+    /// `RedriveMissing` is returned only if it runs in none.
     pub(super) async fn stop_redrive(
         &self,
         call: StopRedriveRequest,

@@ -59,8 +59,9 @@ impl KeyRing {
         self.rate_limits.of(id)
     }
 
-    /// Looks up a key pair by its id, and passes it to `inspect` with the time for checking whether
-    /// its previous secret is still valid. `None`: there is no such pair.
+    /// Looks up a key pair by its id, and passes it to `inspect` with the current time. The time
+    /// decides whether the previous secret of a rotated pair is still valid. `None`: there is no
+    /// such pair.
     pub(crate) fn with_pair<T>(
         &self,
         id: &str,

@@ -13,7 +13,7 @@ use super::QueueService;
 use super::convert::topic_summary;
 use super::error::{ServiceRefusal, ServiceResult};
 use super::forwarding::LeaderCall;
-use super::pages::all;
+use super::pages::read_all_pages;
 
 const DEFAULT_PAGE_SIZE: usize = 20;
 const MAX_PAGE_SIZE: u32 = 1_000;
@@ -27,7 +27,8 @@ pub(super) fn page_limit(limit: u32) -> ServiceResult<usize> {
     }
 }
 
-/// A page of a list, and the cursor of the next one; empty: this is the last page.
+/// Returns a page of a list, and the cursor of the next page. The cursor is empty after the last
+/// page.
 pub(super) fn page<T>(
     mut items: Vec<T>,
     name: impl Fn(&T) -> &str,
@@ -145,7 +146,7 @@ impl QueueService {
     ) -> ServiceResult<ListTopicsReply> {
         let limit = page_limit(call.limit)?;
         let found = group.read(|view| {
-            let topics: Vec<(TopicId, String)> = all(|offset| {
+            let topics: Vec<(TopicId, String)> = read_all_pages(|offset| {
                 let page = view.machine.topics(&call.search, offset, usize::MAX);
                 (page.total, page.topics)
             });

@@ -17,8 +17,8 @@ use super::request_counters::CountedRequest;
 trait SettleCall: NamedCall {
     fn receipts(&self) -> Vec<u64>;
 
-    /// The call for one partition, with only the receipts at the given indexes. A request id is
-    /// valid in one group only.
+    /// The call for one partition, with only the receipts at the given indexes. It has no request
+    /// id, because an id is valid in one group only.
     fn for_partition(&self, queue: String, indexes: &[usize]) -> Self;
 
     fn results(reply: Self::Reply) -> Vec<ReceiptResult>;
@@ -78,9 +78,9 @@ impl QueueService {
         self.at_leader(SendRequest { queue, ..call }).await
     }
 
-    /// Chooses the partition for a send: one in the group of the request id, else the one to which
-    /// the messages or the idempotency key belong, else the next in round-robin order that has a
-    /// leader.
+    /// Chooses the partition for a send. A send with a request id goes to a partition in the Raft
+    /// group of that id. Otherwise the message groups, the deduplication ids or the idempotency key
+    /// decide. Without any of these, the partitions that have a leader take turns.
     ///
     /// Refuses: `SeveralPartitions`.
     async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {

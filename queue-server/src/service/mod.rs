@@ -15,9 +15,10 @@
 //! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
 //! `forwarding.rs` maps each request to its `_in` method.
 //!
-//! To add a protocol, add a folder in `api/`. It creates a [`Caller`] with its name
-//! ([`Caller::with_protocol`]), counts the call against the caller's rate limit, translates the
-//! call into a request, and the reply or the [`ServiceError`] into its own terms:
+//! To add a protocol, add a folder in `api/`. The protocol creates a [`Caller`] labelled with the
+//! protocol's name ([`Caller::with_protocol`]), counts the call against the caller's rate limit,
+//! and translates the call into a request. It then translates the reply or the [`ServiceError`]
+//! back. The service provides:
 //!
 //! - batches: sends, receives and acknowledgements take many messages and have a result for each
 //! - long polls: a receive waits for `wait_ms`; dropping its future cancels it, and messages that

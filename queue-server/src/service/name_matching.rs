@@ -7,8 +7,7 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::router::DIRECTORY_TIMEOUT;
 
 impl QueueService {
-    /// Resolves the name of a queue or topic, ignoring case: the one with exactly this name, else
-    /// the only one that differs in case alone. If there is none, the name is returned as it is.
+    /// Resolves the name of a queue or topic, ignoring case, by the rules of [`choose_spelling`].
     /// Checks no permission.
     ///
     /// An exact name is found in this node's replicas, without waiting.
@@ -52,7 +51,8 @@ impl QueueService {
     }
 }
 
-/// `name` if it exists, else the only existing name that differs in case alone, else `name`.
+/// Chooses the existing name that `name` refers to. An exact match wins. Otherwise it is the only
+/// name that differs from `name` just in case. Without any match, `name` is returned unchanged.
 ///
 /// Refuses: `NameAmbiguous`.
 pub(crate) fn choose_spelling(name: &str, mut existing: Vec<String>) -> ServiceResult<String> {

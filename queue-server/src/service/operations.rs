@@ -155,7 +155,8 @@ impl QueueService {
         self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
     }
 
-    /// Errors: `NotLeader`, another node leads the group of a queue that is not partitioned.
+    /// Fails with `NotLeader` unless this node leads the queue's group. A partitioned queue always
+    /// passes, because calls about it are forwarded.
     pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
         let route = self.router().resolve(NameKind::Queue, queue).await?;
         let is_led = route.partitions > 1 || route.group.is_leader();

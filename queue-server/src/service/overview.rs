@@ -5,7 +5,7 @@ use proto::admin::v1::QueueOverview;
 use queue_core::{BlockedMessages, QueueId, QueueMachine};
 use replica::Group;
 
-use super::pages::all;
+use super::pages::read_all_pages;
 use crate::node::Node;
 
 /// The limit of lines in one reply.
@@ -39,7 +39,7 @@ fn line(age_ms: u64, blocked: &BlockedMessages) -> String {
 pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
     let id = group.id().0;
     let read = group.read_stale(|view| {
-        let queues = all(|offset| {
+        let queues = read_all_pages(|offset| {
             let page = view.machine.queues("", offset, usize::MAX);
             (page.total, page.queues)
         });

@@ -2,7 +2,7 @@
 //! the first empty one.
 
 /// All items. `next`: returns the length of the list, and the page that begins at an offset.
-pub(crate) fn all<T>(next: impl Fn(usize) -> (usize, Vec<T>)) -> Vec<T> {
+pub(crate) fn read_all_pages<T>(next: impl Fn(usize) -> (usize, Vec<T>)) -> Vec<T> {
     let mut found = Vec::new();
     loop {
         let (total, mut page) = next(found.len());
@@ -16,7 +16,7 @@ pub(crate) fn all<T>(next: impl Fn(usize) -> (usize, Vec<T>)) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::all;
+    use super::read_all_pages;
 
     #[test]
     fn all_pages_are_read_and_an_empty_page_ends_the_list() {
@@ -25,8 +25,11 @@ mod tests {
             let next = |offset: usize| {
                 (list.len(), list.iter().copied().skip(offset).take(page).collect())
             };
-            assert_eq!(all(next), list, "pages of {page}");
+            assert_eq!(read_all_pages(next), list, "pages of {page}");
         }
-        assert!(all(|_| (7, Vec::<u8>::new())).is_empty(), "a page that is empty is the last");
+        assert!(
+            read_all_pages(|_| (7, Vec::<u8>::new())).is_empty(),
+            "a page that is empty is the last"
+        );
     }
 }

@@ -29,8 +29,8 @@ use super::QueueService;
 use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::NamedCall;
 
-/// A waiting receive resolves the partitions again at this interval, and tries those without a
-/// local replica.
+/// At this interval a waiting receive looks up the partitions again. It then also tries a partition
+/// that has no replica on this node, because new messages there cannot wake it.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A call that concerns all partitions of a queue.
@@ -38,7 +38,8 @@ pub(super) trait QueueCall: NamedCall {
     /// Whether the call changes the queue.
     const IS_WRITE: bool;
 
-    /// The call for one partition. The request id belongs to the group of the first partition.
+    /// The call for one partition. Only the first partition gets the request id, because an id is
+    /// valid in one group only.
     fn for_partition(&self, partition: u32) -> Self;
 }
 
@@ -280,7 +281,8 @@ impl QueueService {
     }
 
     /// Waits for a partition that may have messages, judging by the local replicas. The search
-    /// starts at `first`. Returns `None` at the deadline.
+    /// starts at `first`. If they show none within [`POLL_INTERVAL`], returns a partition that has
+    /// no local replica, if there is one. Otherwise returns `None` at the deadline.
     pub(super) async fn ready_partition(
         &self,
         queue: &str,

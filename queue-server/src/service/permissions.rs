@@ -85,7 +85,7 @@ pub(crate) trait ServiceRequest {
         None
     }
 
-    /// Completes the request id, if there is one, with the caller and a digest of the request.
+    /// Adds the caller and a digest of the request to the request id, if the request has one.
     fn set_request_owner(&mut self, owner: u64) {
         let _ = owner;
     }
@@ -128,7 +128,8 @@ macro_rules! permission {
     };
 }
 
-/// Names and numbers of the request, or else the name of the authorized resource.
+/// The subject of an audit entry: the given text, formatted with fields of the request. Without a
+/// text it is the name of the queue or topic.
 macro_rules! subject {
     ($request:ident) => {
         $request.permission().name().to_owned()
@@ -206,8 +207,8 @@ requests! {
     ResumeWritesRequest: Manage on, audit "group {}" group;
 }
 
-/// Any key suffices: a pod uses this request to check whether it can stop safely, and should not
-/// need a privileged key.
+/// Any key suffices: a Kubernetes pod uses this request to check whether it can stop safely, and
+/// should not need a privileged key.
 impl ServiceRequest for StatusRequest {
     const NAME: &'static str = "StatusRequest";
 

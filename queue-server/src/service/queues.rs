@@ -91,9 +91,9 @@ impl QueueService {
         Ok(changes)
     }
 
-    /// The group of a target queue, such as a dead-letter queue. `None`: there is no such queue;
-    /// the state machine then looks in its own group and returns the refusal with the highest
-    /// precedence.
+    /// The group of a target queue, such as a dead-letter queue. Returns `None` if there is no such
+    /// queue. That is not an error here: the state machine refuses the command, and may have a more
+    /// important reason to report than the missing queue.
     async fn find_group(&self, queue: &str) -> ServiceResult<Option<GroupId>> {
         match self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await {
             Ok(found) => Ok(Some(GroupId(found.group))),
@@ -256,7 +256,8 @@ impl QueueService {
     }
 }
 
-/// SQS clients recognize a FIFO queue by its name, so its defaults apply in every protocol.
+/// SQS clients treat every queue with a name ending in `.fifo` as a FIFO queue. Such a queue
+/// therefore gets the FIFO defaults, in every protocol.
 fn default_attributes(queue: &str) -> Attributes {
     let defaults = Attributes::default();
     if is_fifo(queue) {

@@ -133,8 +133,9 @@ impl MessageSource for QueueSource<'_> {
         if !self.group.is_leader() {
             return Err(self.group.leader().into());
         }
-        // An earlier attempt may be applied while this one waits: the messages that it took do not
-        // count as ready.
+        // An earlier attempt with the same request id may be applied while this one waits. The
+        // messages that it leased are no longer ready, so this attempt must be proposed at once to
+        // get the same reply.
         if !self.is_valid || !self.group.is_new(self.request) {
             return Ok(ReadyMessages::Propose);
         }
@@ -179,7 +180,7 @@ impl QueueService {
             return self.at_leader(request_for(partition)).await;
         }
         if !(1..=MAX_MESSAGES_PER_CALL).contains(&(call.max_messages as usize)) {
-            // The state machine refuses it.
+            // The count is invalid, so any partition's state machine refuses the call.
             return self.at_leader(request_for(0)).await;
         }
         let wait_ms = match call.wait_ms {
@@ -245,8 +246,8 @@ impl QueueService {
         is_repeated_receive(group, queue, &key).await
     }
 
-    /// The partition for a request id. A retry goes to the partition that granted the leases; new
-    /// ids rotate over the partitions in their group.
+    /// The partition for a request id. A retry goes to the partition that granted the leases. For a
+    /// new id, the partitions in the id's Raft group take turns.
     async fn partition_of(&self, queue: &str, request: wire::RequestId, partitions: u32) -> u32 {
         let group = GroupId(request.group);
         let cached = request_id(Some(request), group)
@@ -341,7 +342,8 @@ impl QueueService {
         let source = QueueSource { group, queue, request, is_valid };
         let waiter = self.waiters().join(group.id(), queue);
         loop {
-            // A repeat takes no ready messages, so it waits for none.
+            // A repeated receive gets the messages of its first attempt again, so it does not wait
+            // for ready messages.
             let mut reservation = None;
             if !std::mem::take(&mut is_repeat) {
                 reservation = tokio::select! {

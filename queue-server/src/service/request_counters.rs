@@ -52,7 +52,7 @@ impl CountedRequest {
         if max_messages == 1 { Self::Receive } else { Self::ReceiveBatch }
     }
 
-    /// The kind of such a receive if it returned no messages.
+    /// The kind of a receive with this maximum number of messages that returned none.
     pub(crate) const fn empty_receive(max_messages: usize) -> Self {
         if max_messages == 1 { Self::EmptyReceive } else { Self::EmptyReceiveBatch }
     }

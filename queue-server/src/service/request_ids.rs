@@ -1,10 +1,11 @@
 //! Request ids: the server adds the caller and a digest of the request to each of them.
 //!
-//! The group checks both, so only its owner can use a session, and a retry under the same id must
-//! equal the first attempt. The digest leaves out what may differ between two attempts of one call:
-//! the request id itself, how long the call waits, and its trace.
+//! The Raft group checks both. The caller ensures that only the owner of a session can use it. The
+//! digest ensures that a retry under the same id equals the first attempt. The digest leaves out
+//! what may differ between two attempts of one call: the request id itself, how long the call
+//! waits, and its trace.
 
-/// Completes the request id of a request, if it has one.
+/// Adds the owner and the digest to the request id, if the request has one.
 macro_rules! set_owner {
     ($request:ident: $name:ident, $digest:ident, $owner:ident) => {
         if let Some(id) = $request.request.take().filter(|id| id.session != 0) {

@@ -1,7 +1,8 @@
 //! The router: which group a queue or topic is in, and into how many partitions a queue is divided.
 //!
-//! Every node has a copy of the directory, so routing is a local lookup. The directory is updated
-//! last when a queue migrates; until then the old group redirects to the new one.
+//! The directory is the Raft group that maps names to groups. Every node has a copy of it, so
+//! routing is a local lookup. The directory is updated last when a queue migrates; until then the
+//! old group redirects to the new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,8 +94,8 @@ impl Router {
         Err(ServiceError::Migrated { group: None })
     }
 
-    /// Refuses: `GroupNotFound`. Errors: `NotLeader`, this node is starting and has not opened the
-    /// group yet.
+    /// Refuses: `GroupNotFound`. Fails with `NotLeader` if the group exists but this node is
+    /// starting and has not opened it yet.
     pub(super) fn group(&self, group: GroupId) -> ServiceResult<Group<QueueMachine>> {
         self.0.group(group).ok_or_else(|| {
             if self.0.group_ids().contains(&group) {

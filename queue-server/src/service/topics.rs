@@ -13,7 +13,7 @@ use super::error::{ServiceError, ServiceResult};
 use super::forwarding::{propose, propose_change, request_id};
 use super::lists::{page, page_limit};
 use super::messages::durability;
-use super::pages::all;
+use super::pages::read_all_pages;
 use super::request_counters::CountedRequest;
 use crate::push::generate_secret;
 
@@ -89,7 +89,7 @@ impl QueueService {
         let attributes = convert::subscription_attributes(wanted, queues, generate_secret())?;
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes });
-        match propose(group, request, &command).await.map_err(not_found)?.reply {
+        match propose(group, request, &command).await.map_err(unify_topic_not_found)?.reply {
             Reply::Subscribed { queue } => {
                 let secret = secret(group, &call.topic, &call.name)?;
                 Ok(SubscribeReply { subscription_id: queue.0, secret })
@@ -138,7 +138,7 @@ impl QueueService {
         let limit = page_limit(call.limit)?;
         let found = group.read(|view| {
             let topic = view.machine.topic_id(&call.topic)?;
-            let names: Vec<(QueueId, String)> = all(|offset| {
+            let names: Vec<(QueueId, String)> = read_all_pages(|offset| {
                 let page = view.machine.subscriptions(topic, &call.search, offset, usize::MAX);
                 (page.total, page.subscriptions)
             });
@@ -207,8 +207,9 @@ impl QueueService {
     }
 }
 
-/// A missing topic has the same error number whether the directory or its group reports it.
-fn not_found(error: ServiceError) -> ServiceError {
+/// Replaces the state machine's `TopicMissing` by the error that routing returns for an unknown
+/// topic, so that clients see one error number for both.
+fn unify_topic_not_found(error: ServiceError) -> ServiceError {
     if error == Refusal::TopicMissing.into() { ServiceError::topic_not_found() } else { error }
 }
 
@@ -218,7 +219,7 @@ async fn change_topic(
     command: TopicCommand,
 ) -> ServiceResult<()> {
     let request = request_id(request, group.id())?;
-    propose_change(group, request, &Command::Topic(command)).await.map_err(not_found)
+    propose_change(group, request, &Command::Topic(command)).await.map_err(unify_topic_not_found)
 }
 
 fn subscription(machine: &QueueMachine, topic: &str, name: &str) -> Option<SubscriptionStatus> {
@@ -226,8 +227,9 @@ fn subscription(machine: &QueueMachine, topic: &str, name: &str) -> Option<Subsc
     machine.subscription_status(queue)
 }
 
-/// The secret that signs the pushes of a subscription. It is read from the state machine, because a
-/// retry generates a new secret that is never stored. Empty: the subscription was removed since.
+/// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
+/// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
+/// from the state machine. It is empty if the subscription was removed meanwhile.
 fn secret(group: &Group<QueueMachine>, topic: &str, name: &str) -> ServiceResult<String> {
     let found = group.with_machine(|machine| subscription(machine, topic, name));
     let status = found.map_err(|error| ServiceError::from(error).after_change())?;

@@ -1,4 +1,5 @@
-//! CMQ's errors: code, module code and text.
+//! CMQ's errors. Each has a code, a more specific number that CMQ calls the module code, and a
+//! text.
 //!
 //! Applications compare `code` and `message` literally, so each text is written once, as Tencent
 //! prints it, misspellings included. Source: CMQ documentation 406/5903; the module code of 4460 is

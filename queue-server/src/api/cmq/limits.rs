@@ -8,9 +8,10 @@ use std::time::Duration;
 
 /// Messages of one batch, and elements of any repeated parameter.
 pub(crate) const MAX_BATCH: usize = 16;
-/// Bytes of the bodies of one batch (10300).
+/// Bytes of the bodies of one batch. Exceeding it is CMQ's error 10300.
 pub(crate) const MAX_BATCH_BYTES: usize = 1_048_576;
-/// Bytes of one request, decoded: 1 MB of bodies, and room for the rest (10420).
+/// Bytes of one request, decoded: 1 MB of bodies, and room for the other parameters. Exceeding it
+/// is CMQ's error 10420.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_BATCH_BYTES + 64 * 1024;
 /// Bytes of one request, encoded: percent-encoding may triple them.
 pub(crate) const MAX_ENCODED_BYTES: usize = 3 * MAX_REQUEST_BYTES;
@@ -21,7 +22,7 @@ pub(crate) const MAX_PARAM_NAME_BYTES: usize = 128;
 
 /// Characters of the name of a new queue, topic or subscription.
 pub(crate) const MAX_NAME_CHARS: usize = 64;
-/// `maxMsgHeapNum`.
+/// `maxMsgHeapNum`: how many messages a queue may hold.
 pub(crate) const HEAP_MESSAGES: RangeInclusive<u64> = 1_000_000..=1_000_000_000;
 /// `visibilityTimeout`, seconds.
 pub(crate) const VISIBILITY_S: RangeInclusive<u64> = 1..=43_200;

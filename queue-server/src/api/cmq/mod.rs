@@ -60,7 +60,8 @@ pub(crate) struct Poll {
     pub(crate) lease_s: Option<u32>,
 }
 
-/// A half message with a transaction check that is due.
+/// A half message (sent in a transaction, and not yet committed or rolled back) for which the
+/// producer's decision must now be requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DueTransactionCheck {
     pub(crate) queue: String,
@@ -177,7 +178,8 @@ impl Cmq {
         }
     }
 
-    /// Returns an error for each handle; `None`: the message was deleted.
+    /// Deletes messages. Returns one entry for each handle: its error, or `None` if the message was
+    /// deleted.
     pub(crate) async fn delete(
         &self,
         caller: &Caller,
@@ -209,7 +211,8 @@ impl Cmq {
         Ok(self.call(caller, NameKind::Topic, call).await?.ids)
     }
 
-    /// Commits half messages (`true`) or rolls them back. Returns a result for each.
+    /// Commits half messages or rolls them back. A decision is a message id with `true` for a
+    /// commit. Returns one entry for each decision: its error, or `None` on success.
     pub(crate) async fn confirm(
         &self,
         caller: &Caller,
@@ -245,7 +248,7 @@ impl Cmq {
         Ok(results)
     }
 
-    /// The due transaction checks of these queues. Waits a while for the first ones.
+    /// The due transaction checks of these queues. If none is due, waits up to [`CHECKS_WAIT`].
     pub(crate) async fn transaction_checks(
         &self,
         caller: &Caller,
@@ -254,7 +257,8 @@ impl Cmq {
         let until = Instant::now() + CHECKS_WAIT;
         let mut exact_names = Vec::with_capacity(queues.len());
         for queue in queues {
-            // If this fails, so does the query below, and the other queues are still served.
+            // An error is ignored here so that the other queues are still served. The call below
+            // then fails for this queue alone.
             let exact = self.exact_name(NameKind::Queue, queue).await;
             exact_names.push(exact.unwrap_or_else(|_| queue.clone()));
         }

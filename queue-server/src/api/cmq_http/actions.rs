@@ -20,7 +20,8 @@ pub(super) struct Action {
     pub(super) is_change: bool,
     /// `None`: any permission.
     permission: Option<Permission>,
-    /// The parameter that names the resource to authorize; empty: all resources.
+    /// The parameter that names the queue or topic on which the permission is needed. If it is
+    /// empty, the action needs the permission on all of them.
     pub(super) resource_param: &'static str,
 }
 
@@ -155,7 +156,7 @@ impl Action {
     }
 
     /// Checks the permission before the other parameters are read. The TCP SDK requests a route
-    /// before it sends and before it receives, so any permission is enough for that.
+    /// before it sends and before it receives, so a route query accepts any permission.
     pub(super) fn authorize(self, caller: &Caller, params: &Params<'_>) -> CmqResult<()> {
         let resource = if self.resource_param.is_empty() {
             ""

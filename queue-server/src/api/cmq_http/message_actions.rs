@@ -78,7 +78,7 @@ impl ActionCall<'_> {
         Ok(batch_outcome("receiptHandle", &handles, results, codes))
     }
 
-    /// `state` 1 commits, 2 rolls back; `msgId.n`.
+    /// Commits (`state=1`) or rolls back (`state=2`) the half messages in the list `msgId`.
     pub(super) async fn confirm_transaction(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         let state = self.params.number("state", &(1..=2))?;
@@ -107,7 +107,7 @@ impl ActionCall<'_> {
     }
 }
 
-/// Errors: a body is empty, or they are too large together.
+/// Fails if a body is empty, or if the total size of the bodies is too large.
 pub(super) fn checked_bodies(bodies: &[&str]) -> CmqResult<Vec<Bytes>> {
     CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
     let bytes: usize = bodies.iter().map(|body| body.len()).sum();

@@ -56,7 +56,7 @@ pub(crate) struct CmqHttp {
     keys: Arc<KeyRing>,
     replay_cache: Arc<ReplayCache>,
     buffers: BodyBuffers,
-    unread: Budget,
+    response_budget: Budget,
 }
 
 /// An authenticated request.
@@ -64,19 +64,20 @@ struct SignedCall {
     action: Action,
     pairs: Vec<Parameter>,
     caller: Caller,
-    /// Identifies a repeat, if the action changes something.
+    /// The request's key in the replay cache. `None` for a request that is not cached, such as a
+    /// read.
     request_key: Option<RequestKey>,
 }
 
 impl CmqHttp {
     pub(crate) fn new(cmq: Cmq, keys: Arc<KeyRing>) -> Self {
-        let unread = Budget::new(MAX_HTTP_RESPONSE_BYTES);
+        let response_budget = Budget::new(MAX_HTTP_RESPONSE_BYTES);
         Self {
             cmq,
             keys,
             replay_cache: Arc::default(),
             buffers: BodyBuffers::new(MAX_ENCODED_BYTES),
-            unread,
+            response_budget,
         }
     }
 
@@ -163,7 +164,7 @@ impl CmqHttp {
     /// gets an error, and the replay cache keeps the response.
     fn response_body(&self, answer: Bytes, request_id: &str, slot: ResponseSlot) -> ResponseBody {
         let counted = if answer.len() < MIN_COUNTED_RESPONSE_BYTES { 0 } else { answer.len() };
-        match self.unread.hold(counted) {
+        match self.response_budget.hold(counted) {
             Some(permit) => ResponseBody::new(answer, Some(permit), slot),
             None => ResponseBody::new(text(Err(codes::UNKNOWN.into()), request_id), None, slot),
         }
@@ -191,7 +192,8 @@ fn now_s() -> u64 {
     replica::system_wall_nanos() / 1_000_000_000
 }
 
-/// The response to a request that is running. `None`: it ended without one.
+/// Waits for the response to a running request. Returns `None` if the request ends without a
+/// response.
 async fn wait(mut answer: watch::Receiver<Option<Bytes>>) -> Option<Bytes> {
     answer.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone())
 }
@@ -209,7 +211,8 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
         BodyReadError::TooLarge | BodyReadError::Incomplete => codes::UNREADABLE.about("request"),
     });
     let is_body_unread = request_body.is_err();
-    // The body no longer counts against the address once the signature was checked.
+    // Once the signature is checked, the body no longer counts against the limit for
+    // unauthenticated bytes from the client's IP address.
     let authenticated = request_body
         .and_then(|RequestBody { bytes, held, .. }| Ok((api.authenticate(&parts, &bytes)?, held)));
     let answer = match authenticated {

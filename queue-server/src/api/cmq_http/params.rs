@@ -79,8 +79,8 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// `name.N` in the order of N, which begins at 0 or 1. Errors: N is not a number, the list is
-    /// too long, or it has gaps.
+    /// The values of a list parameter, which is sent as `name.0`, `name.1` and so on. The index N
+    /// may begin at 0 or 1. Errors: N is not a number, the list is too long, or it has gaps.
     pub(super) fn list(&self, name: &str) -> CmqResult<Vec<&'a str>> {
         let mut elements = BTreeMap::new();
         let after = format!("{name}.");

@@ -1,8 +1,8 @@
 //! Actions on queues: create, list, get, set, delete, clear, rewind, dead letters, route.
 //!
-//! Source: CMQ documentation 406/5832 to 5836; the dead-letter, transaction and trace parameters
-//! are those of API 3.0 in lower camel case (`docs/decisions/cmq-protocol.md`). The state machine
-//! chooses the defaults.
+//! Source: CMQ documentation 406/5832 to 5836; the parameters for dead letters, transactions and
+//! traces are taken from CMQ's API 3.0, and spelled in lower camel case
+//! (`docs/decisions/cmq-protocol.md`). The state machine chooses the defaults.
 
 use proto::queue::v1::*;
 use queue_core::NameKind;
@@ -22,7 +22,8 @@ const MAX_REWIND_TIMESTAMP_S: u64 = u32::MAX as u64;
 /// demo of the Java SDK uses 5 seconds.
 const DEFAULT_FIRST_CHECK_S: u32 = 5;
 const DEFAULT_MAX_CHECKS: u32 = 10;
-/// Names in one page from the service: CMQ pages by offset, the service by name.
+/// How many names one call reads from the service. The service's cursor is a name, but CMQ clients
+/// give an offset, so a list is read from its beginning.
 const SERVICE_PAGE_SIZE: u32 = 1_000;
 
 impl ActionCall<'_> {
@@ -130,7 +131,8 @@ impl ActionCall<'_> {
         self.set_attributes(&self.queue()?, attributes).await.map(|()| Fields::new())
     }
 
-    /// Any node serves any queue, so the addresses do not depend on it.
+    /// Returns the addresses of the TCP protocol. They are the same for all queues, because every
+    /// node serves every queue.
     pub(super) async fn query_queue_route(&self) -> CmqResult<Fields> {
         self.cmq.check_exists(&self.queue()?).await?;
         Ok(self.routes())
@@ -156,7 +158,8 @@ impl ActionCall<'_> {
         })
     }
 
-    /// `policy` 0: received `maxReceiveCount` times; 1: `maxTimeToLive` seconds old.
+    /// Parses the dead-letter policy. With `policy=0` a message becomes a dead letter after
+    /// `maxReceiveCount` receives, with `policy=1` when it is `maxTimeToLive` seconds old.
     fn dead_letter(&self) -> CmqResult<Option<DeadLetterPolicy>> {
         let params = &self.params;
         let Some(queue) = params.text("deadLetterQueueName") else {

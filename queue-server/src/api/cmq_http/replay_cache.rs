@@ -1,11 +1,12 @@
 //! Signed requests and their responses, kept as long as their signatures are valid.
 //!
-//! An eavesdropper can replay a request, and Tencent's Python SDK resends one when it loses
-//! its connection. Both get the response to the first request, which is applied once. The responses
-//! have a limit in bytes: the oldest are dropped first. Their signatures stay, and a repeat is
-//! refused.
+//! An eavesdropper can replay a request, and Tencent's Python SDK resends one when it loses its
+//! connection. Both get the response to the first request, which is applied once. When the cached
+//! responses exceed their limit in bytes, the oldest are dropped. The signature of a dropped
+//! response stays in the cache, so a repeat of that request is refused.
 //!
-//! Each node has its own cache. A send also carries an idempotency key, which is replicated.
+//! Each node has its own cache. A send that is repeated at another node is still applied once,
+//! because it carries an idempotency key, which is replicated.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ const MAX_SIGNATURES: usize = 1 << 20;
 /// Bytes of the responses in the cache.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
-// An idempotency key outlives the signature from which it was derived.
+// An idempotency key must be remembered for as long as its request's signature is valid.
 const _: () = assert!(2 * MAX_CLOCK_SKEW_S < IDEMPOTENCY_WINDOW_S as u64);
 
 /// Identifies a request.
@@ -37,7 +38,7 @@ pub(super) struct RequestKey {
 }
 
 impl RequestKey {
-    /// `signature`: decoded, because one signature can be encoded in several ways.
+    /// `signature` must be the decoded bytes, because one signature can be encoded in several ways.
     pub(super) fn new(caller: &str, signature: &[u8], timestamp_s: u64) -> Self {
         let digest = Sha256::new().chain_update(caller).chain_update([0]).chain_update(signature);
         let mut hash = [0; 16];
@@ -61,7 +62,7 @@ struct CachedRequests {
     requests: HashMap<[u8; 16], CachedRequest>,
     /// Request hashes, by the last second at which their signatures are valid.
     by_expiry: BTreeMap<u64, Vec<[u8; 16]>>,
-    /// Signatures of each caller.
+    /// The number of cached signatures of each caller.
     callers: BTreeMap<Arc<str>, usize>,
     /// Requests with a cached response, oldest first; some may have been removed.
     answered: VecDeque<[u8; 16]>,
@@ -100,7 +101,8 @@ pub(super) struct PendingRequest {
 }
 
 impl ReplayCache {
-    /// Begins a request at the second `now_s`; one without a key is not cached.
+    /// Looks up a request, and registers it if it is new. A request without a key is always new and
+    /// is not cached.
     pub(super) fn begin(self: &Arc<Self>, request_key: Option<RequestKey>, now_s: u64) -> Replay {
         let (answer, receiver) = watch::channel(None);
         let run =

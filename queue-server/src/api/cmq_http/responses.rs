@@ -10,7 +10,8 @@ use serde_json::{Map, Value, json};
 
 use crate::api::cmq::{CmqError, DueTransactionCheck};
 
-/// Fields besides `code`, `message` and `requestId`; the result of a batch may have a `code`, too.
+/// The fields of a response. [`body`] adds `requestId`, and reports success unless the fields
+/// already have `code` and `message`, as those of a failed batch do.
 pub(super) type Fields = Map<String, Value>;
 
 /// A queue, topic or subscription in a list: its id, its name, and other fields.
@@ -129,7 +130,9 @@ pub(super) fn messages(messages: &[Message]) -> Fields {
     object(json!({ "msgInfoList": list }))
 }
 
-/// The items of a batch that failed. `error`: the error of the batch.
+/// The response to a batch in which some or all items failed. `error` is the error of the whole
+/// batch, `errors` has the id and the error of each failed item, and `key` is the name of the field
+/// for that id.
 pub(super) fn batch_failure(error: &CmqError, key: &str, errors: &[(u64, CmqError)]) -> Fields {
     let item = |(id, error): &(u64, CmqError)| json!({ "code": error.code, "message": error.message(), key: id.to_string() });
     let list: Vec<Value> = errors.iter().map(item).collect();
@@ -172,8 +175,8 @@ pub(super) fn subscription(
         RetryStrategy::Backoff => "BACKOFF_RETRY",
         RetryStrategy::ExponentialDecay | RetryStrategy::Unspecified => "EXPONENTIAL_DECAY_RETRY",
     };
-    // A queue endpoint is always shown as SIMPLIFIED, because the SDKs set the format to JSON with
-    // every update.
+    // A queue endpoint is always shown as SIMPLIFIED, the only format that CMQ allows for it. The
+    // stored format may be JSON, because the SDKs send that with every update.
     let is_json = protocol == "http" && subscription.format() == ContentFormat::Json;
     let (tags, keys) = match topic.filter() {
         FilterKind::Routing => (Vec::new(), subscription.filters.clone()),
@@ -204,7 +207,8 @@ pub(super) fn transaction_checks(checks: &[DueTransactionCheck]) -> Fields {
     object(json!({ "msgList": checks.iter().map(one).collect::<Vec<Value>>() }))
 }
 
-/// Events have CMQ's names: `LeaseEnded` for `lease-ended`.
+/// The events of a message. Their names are converted to CMQ's style: `lease-ended` becomes
+/// `LeaseEnded`.
 pub(super) fn trace(events: &[MessageEvent]) -> Fields {
     let capital = |word: &str| {
         let (first, rest) = word.split_at(word.len().min(1));

@@ -39,8 +39,8 @@ impl Signed<'_> {
         // A plus sign that a client did not encode arrives as a space.
         let signature = STANDARD.decode(value(SIGNATURE)?.replace(' ', "+")).ok()?;
         let is_sha256 = value("SignatureMethod") == Some("HmacSHA256");
-        // A legacy of file uploads: the Python and PHP SDKs leave out values that begin with '@'
-        // when they post.
+        // In a POST, the Python and PHP SDKs do not sign values that begin with '@', which once
+        // marked a file upload. So the signature is checked with and without those values.
         let has_at_values =
             self.method == "POST" && self.pairs.iter().any(|(_, value)| value.starts_with('@'));
         let texts = [Some(self.text(true)), has_at_values.then(|| self.text(false))];

@@ -89,8 +89,8 @@ impl Api {
         self.send("POST", "/v2/index.php", &signed("POST", "/v2/index.php", &pairs)).await
     }
 
-    /// Calls actions one after another. Each answer has these fields, or else code 0 and no
-    /// message.
+    /// Calls actions one after another. Each response must have the fields of its row. `code`
+    /// defaults to 0, and `message` to an empty text.
     async fn check(&self, table: &[(&str, Value)]) {
         let mut failures = Vec::new();
         for (pairs, fields) in table {
@@ -316,7 +316,8 @@ async fn topics_deliver_to_subscribed_queues() {
             json!({ "code": 6030, "message": "(10650)topic has no subscription, please create a subscription before publishing message" }),
         ),
         (
-            // The binding key belongs to topics of the other kind: the Java SDK sends both.
+            // The Java SDK sends both tags and binding keys. This topic filters by tags, so the
+            // binding key is ignored.
             &format!(
                 "Action=Subscribe{one}&protocol=queue&endpoint=q&notifyStrategy=BACKOFF_RETRY&notifyContentFormat=JSON\
                  &filterTag.1=a&bindingKey.1=x.#"
@@ -607,7 +608,7 @@ async fn answers_that_are_not_read_hold_a_limited_number_of_bytes() {
     let node = TestNode::start().await;
     let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
     let api = CmqHttp::new(cmq, Arc::new(KeyRing::of(Vec::new())));
-    let api = CmqHttp { unread: Budget::new(10_000), ..api };
+    let api = CmqHttp { response_budget: Budget::new(10_000), ..api };
     let (large, slot) = (|| Bytes::from(vec![b'x'; 6_000]), ResponseSlot::default());
     let first = api.response_body(large(), "1", slot.clone());
     let late = read_frame(api.response_body(large(), "2", ResponseSlot::default())).await;
@@ -616,12 +617,12 @@ async fn answers_that_are_not_read_hold_a_limited_number_of_bytes() {
         json!({ "code": 6000, "message": "(10050)server internal error", "requestId": "2" });
     assert_eq!(late, unknown);
     assert_eq!(
-        (read_frame(first).await.len(), api.unread.held()),
+        (read_frame(first).await.len(), api.response_budget.held()),
         (6_000, 6_000),
         "it is being sent"
     );
     slot.flushed();
-    assert_eq!(api.unread.held(), 0);
+    assert_eq!(api.response_budget.held(), 0);
 }
 
 /// How much of an answer a client reads before it disconnects.

@@ -220,8 +220,9 @@ impl ActionCall<'_> {
 }
 
 impl Filters {
-    /// The filters of the topic's kind. The others are ignored: Tencent's tests of its Java SDK
-    /// send them. `None`: none of that kind are given.
+    /// The filters that apply to this topic: binding keys if it routes by key, otherwise tags.
+    /// Returns `None` if the request has none of them. Filters of the wrong kind are ignored and
+    /// not refused, because Tencent's tests of its Java SDK send them.
     fn of(self, topic: &GetTopicReply) -> Option<Vec<String>> {
         let given = match topic.filter() {
             FilterKind::Routing => self.binding_keys,

@@ -1,5 +1,6 @@
-//! The calls of a connection that has logged in: from an envelope to a request, and back into an
-//! envelope.
+//! The calls of a connection that has logged in. Each call arrives as an `Envelope`, the protocol's
+//! only top-level message. It is translated into a request to the service, and the reply into
+//! another envelope.
 
 use bytes::Bytes;
 use proto::queue::v1::Message;
@@ -236,7 +237,8 @@ fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
         .ok_or(codes::DELAY.into())
 }
 
-/// The value of the interval is ignored: the queue's policy schedules the checks.
+/// Whether a send is part of a transaction. `first_check_s` is validated but not used, because the
+/// queue's policy schedules the transaction checks.
 fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult<bool> {
     let is_half = is_transaction == Some(1);
     let is_valid = !is_half || first_check_s.unwrap_or(0) >= 0;

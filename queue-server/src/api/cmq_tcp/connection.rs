@@ -44,11 +44,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before the next check for half messages if there were none.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
-/// A call's response; `None`: the client wants none.
+/// A call that has ended. It has no `envelope` if the request was one-way and so gets no response.
 struct FinishedCall {
     envelope: Option<Envelope>,
     bytes: usize,
-    /// A queue with a new half message.
+    /// The queue to which the call has sent a half message, if any.
     half_queue: Option<String>,
 }
 
@@ -62,14 +62,14 @@ struct Connection {
     calls: Option<ClientCalls>,
     limit: Arc<AtomicUsize>,
     responses: mpsc::Sender<QueuedResponse>,
-    unread: Budget,
+    response_budget: Budget,
     in_flight: InFlight,
     in_flight_bytes: usize,
     half_queues: BTreeSet<String>,
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve<S>(stream: S, cmq: Cmq, keys: Arc<KeyRing>, unread: Budget)
+pub(super) async fn serve<S>(stream: S, cmq: Cmq, keys: Arc<KeyRing>, response_budget: Budget)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
@@ -87,7 +87,7 @@ where
         calls: None,
         limit,
         responses,
-        unread,
+        response_budget,
         in_flight: FuturesUnordered::new(),
         in_flight_bytes: 0,
         half_queues: BTreeSet::new(),
@@ -146,7 +146,8 @@ impl Connection {
                 }
             }
         }
-        // This ends the polls. Other calls run to their end.
+        // Dropping the sender ends the long polls of this connection. Other calls run to
+        // completion.
         drop(connected);
         let drained = timeout(RESPONSE_TIMEOUT, async {
             while let Some(finished) = self.in_flight.next().await {
@@ -159,7 +160,7 @@ impl Connection {
 
     async fn respond(&mut self, envelope: &Envelope) -> Result<(), Disconnected> {
         let Some(frame) = frame::write(envelope) else { return Err(Disconnected) };
-        let Some(permit) = self.unread.hold(frame.len()) else {
+        let Some(permit) = self.response_budget.hold(frame.len()) else {
             tracing::debug!("closing a CMQ TCP connection: too many responses are unread");
             return Err(Disconnected);
         };
@@ -198,8 +199,8 @@ impl Connection {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
                 let mut call = call(request, calls, bytes);
-                // The first poll proposes the command, so polling here keeps the order of the
-                // requests.
+                // The future proposes its command when it is first polled. Polling it here, before
+                // the next request is read, keeps the proposals in request order.
                 match (&mut call).now_or_never() {
                     Some(finished) => return self.finish_call(finished).await,
                     None => self.in_flight.push(call),

@@ -17,14 +17,14 @@ pub(crate) async fn serve_tcp(
     cmq: Cmq,
     keys: Arc<KeyRing>,
 ) {
-    let (limiter, unread) =
+    let (limiter, response_budget) =
         (ConnectionLimiter::new("tcp", &CONNECTION_LIMITS), Budget::new(MAX_TCP_RESPONSE_BYTES));
     while let Some((stream, permit)) = limiter.next(&listener).await {
-        let (acceptor, cmq, keys, unread) =
-            (acceptor.clone(), cmq.clone(), Arc::clone(&keys), unread.clone());
+        let (acceptor, cmq, keys, response_budget) =
+            (acceptor.clone(), cmq.clone(), Arc::clone(&keys), response_budget.clone());
         tokio::spawn(async move {
             if let Some(stream) = acceptor.open(stream).await {
-                serve(stream, cmq, keys, unread).await;
+                serve(stream, cmq, keys, response_budget).await;
             }
             drop(permit);
         });

@@ -1,4 +1,5 @@
-//! The login of a connection: the client signs its client id followed by its key pair's id.
+//! The login of a connection: the client signs a text that consists of its client id and the id of
+//! its key pair.
 
 use std::sync::Arc;
 

@@ -78,7 +78,7 @@ async fn manage<O: ServiceOperation>(node: &TestNode, operation: O) {
 /// A client's connection to a node.
 struct Client {
     stream: DuplexStream,
-    unread: Budget,
+    response_budget: Budget,
 }
 
 impl Client {
@@ -86,7 +86,7 @@ impl Client {
         Self::with(node, Budget::new(MAX_TCP_RESPONSE_BYTES))
     }
 
-    fn with(node: &TestNode, unread: Budget) -> Self {
+    fn with(node: &TestNode, response_budget: Budget) -> Self {
         let receive = vec![Grant { pattern: "q".to_owned(), permissions: 2 }];
         let keys = KeyRing::of(vec![
             pair("AKIDx", "key", vec![Grant::everything()]),
@@ -94,8 +94,8 @@ impl Client {
         ]);
         let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
         let (stream, server_stream) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(serve(server_stream, cmq, Arc::new(keys), unread.clone()));
-        Self { stream, unread }
+        tokio::spawn(serve(server_stream, cmq, Arc::new(keys), response_budget.clone()));
+        Self { stream, response_budget }
     }
 
     async fn logged_in(node: &TestNode) -> Self {
@@ -330,8 +330,12 @@ async fn unread_responses_are_bounded_and_reading_frees_their_memory() {
         .await
         .expect("a client that never reads is disconnected");
     let until = tokio::time::Instant::now() + Duration::from_secs(30);
-    while stalled.unread.held() > 0 {
-        assert!(tokio::time::Instant::now() < until, "{} bytes have leaked", stalled.unread.held());
+    while stalled.response_budget.held() > 0 {
+        assert!(
+            tokio::time::Instant::now() < until,
+            "{} bytes have leaked",
+            stalled.response_budget.held()
+        );
         tokio::task::yield_now().await;
     }
     let mut reader = Client::with(&node, Budget::new(BUDGET_BYTES)).log_in().await;

@@ -71,7 +71,7 @@ impl AccessControl {
     }
 
     fn check_key(&self, headers: &HeaderMap) -> Result<Credentials, Denied> {
-        // A caller that lies about the proxy exposes only its own secret.
+        // The header can be forged, but a caller that does so only exposes its own secret.
         if !self.is_encrypted && text(headers, "x-forwarded-proto") != "https" {
             return Err(Denied::Unencrypted);
         }
@@ -100,8 +100,8 @@ fn check_loopback_host(headers: &HeaderMap) -> Result<(), Denied> {
     if is_local_host { Ok(()) } else { Err(Denied::ForeignHost) }
 }
 
-/// Browsers send the origin of every POST. A request without one, or with another, does not come
-/// from the page.
+/// Browsers send the origin of every POST. A request without an origin, or with a foreign one, does
+/// not come from the console's page.
 fn check_origin(headers: &HeaderMap) -> Result<(), Denied> {
     let site = text(headers, "sec-fetch-site");
     let origin = text(headers, "origin").parse::<Uri>().map_err(|_| Denied::Origin)?;

@@ -14,7 +14,7 @@ const PREACT: &str = include_str!("../../../../vendor/preact.js");
 
 macro_rules! web {
     ($($kind:ident $name:literal),* $(,)?) => {
-        /// Name, content type, content.
+        /// The name, the content type and the content of each file.
         const FILES: &[(&str, &str, &str)] =
             &[$(($name, $kind, include_str!(concat!("../../../web/", $name)))),*];
     };
@@ -47,7 +47,7 @@ pub(super) fn file(name: &str) -> Response {
 mod tests {
     use super::*;
 
-    /// The texts between two marks.
+    /// Every part of `text` that lies between `from` and the next `to`.
     fn between<'a>(text: &'a str, from: &str, to: &str) -> Vec<&'a str> {
         text.split(from)
             .skip(1)

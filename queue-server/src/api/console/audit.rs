@@ -39,7 +39,7 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
 /// Compares the replicas of every group; empty if this node may not read them.
 async fn replicas(console: &ConsoleRequest) -> Vec<Value> {
     let members = console.connections.members(console.service.node()).into_iter();
-    // A node without a valid address is missing in the comparison.
+    // A node with an invalid address is left out of the comparison.
     let nodes = members.filter_map(|(node, address)| {
         Some((node.to_string(), console.peers.connect(&address).ok()?))
     });

@@ -1,6 +1,7 @@
 //! Conversion between the messages of the service and the page's JSON.
 //!
-//! Ids are strings, because a browser's numbers have 53 bits. These functions omit receipts.
+//! Ids are strings, because a browser's numbers have 53 bits. Receipts are omitted, because a
+//! receipt is enough to acknowledge a message.
 
 use std::fmt::Write as _;
 

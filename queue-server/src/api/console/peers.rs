@@ -49,7 +49,8 @@ impl NodeConnections {
         Ok(channel)
     }
 
-    /// The members of the directory's group; until they are known, the initial ones.
+    /// The nodes of the cluster, which are the members of the directory's group. Until that group
+    /// is open, the members from the command line are returned.
     pub(super) fn members(&self, node: &Node) -> BTreeMap<u64, String> {
         let directory =
             node.replica().status().into_iter().find(|status| status.group == GroupId::DIRECTORY);

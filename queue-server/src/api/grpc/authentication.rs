@@ -29,8 +29,8 @@ const PUBLIC_SERVICES: [&str; 2] =
     ["/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/"];
 /// Calls without a time limit.
 const STREAMS: [&str; 2] = ["/tercet.queue.v1.Queue/Consume", "/tercet.queue.v1.Queue/Exchange"];
-/// A peek reads many bodies and changes nothing: it is refused before it starts if the response
-/// budget is exhausted.
+/// A peek reserves memory for its response before it starts, because it reads many bodies. If the
+/// response budget is exhausted, the peek is refused.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
 /// The memory that a peek reserves. It holds the bodies twice: as read, and encoded.
 const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;

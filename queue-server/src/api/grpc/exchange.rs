@@ -51,7 +51,8 @@ async fn serve(
     mut replies: ReplySender<ExchangeReply>,
 ) {
     // `FuturesUnordered` wakes its own task after polling all its futures in one pass, which would
-    // cost a thread switch for every single call. A future that never completes prevents that.
+    // cost a thread switch whenever only one call is in flight. The set therefore holds one extra
+    // future that never completes, and `len() > 1` means that a call is in flight.
     let mut in_flight = FuturesUnordered::from_iter([pending().boxed()]);
     let mut is_open = true;
     while is_open || in_flight.len() > 1 {
@@ -67,8 +68,8 @@ async fn serve(
             request = requests.next(), if is_open && in_flight.len() <= MAX_CALLS => match request {
                 Some(Ok(request)) => {
                     let mut call = handle_call(Arc::clone(&client), request).boxed();
-                    // The first poll proposes the command, so polling here keeps the order of the
-                    // stream.
+                    // The future proposes its command when it is first polled. Polling it here,
+                    // before the next request is read, keeps the proposals in request order.
                     match (&mut call).now_or_never() {
                         Some(reply) => {
                             if send(&mut replies, reply).await.is_err() {
@@ -118,7 +119,7 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
 async fn handle_call(client: Arc<StreamClient>, request: ExchangeRequest) -> ExchangeReply {
     let ExchangeRequest { correlation, call, traceparent } = request;
     let span = call_span(call.as_ref(), &traceparent);
-    // Freed early: the client chooses its length, and a receive may wait for a long time.
+    // The client can make `traceparent` very long, so it is freed before a receive starts to wait.
     drop(traceparent);
     let outcome = call_service(&client, call).instrument(span).await;
     let outcome = outcome.unwrap_or_else(|status| Outcome::Failure(failure_of(&status)));
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_call_in_flight_takes_little_memory() {
-        // A stream may have a thousand of them, and the allocator is slower for larger ones.
+        // A stream may have a thousand calls in flight, and large allocations are slower.
         assert!(future_bytes(handle_call) <= 4096, "{} bytes", future_bytes(handle_call));
     }
 }

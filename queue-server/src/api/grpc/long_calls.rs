@@ -36,8 +36,8 @@ impl LongCalls {
         Self { limit, counts: Arc::default() }
     }
 
-    /// Begins a long call on the connection of `client`. Errors: not applied, the connection has
-    /// too many. A call without a connection is not counted.
+    /// Begins a long call on the connection of `client`. Fails as not applied if the connection is
+    /// at its limit. A call without a connection is not counted.
     pub(super) fn begin(&self, client: Option<&PeerInfo>) -> Result<LongCall, Status> {
         let connection = client.and_then(|client| client.address);
         if let Some(connection) = connection {

@@ -1,7 +1,7 @@
 //! Limits unread responses: their total size, and how long each of them is kept.
 //!
-//! With HTTP/2 a client can send many requests and keep its connection alive without ever opening a
-//! window for the responses.
+//! With HTTP/2 a client can send many requests and keep its connection alive without ever opening
+//! its flow-control window, so that the responses pile up in the server.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -24,7 +24,8 @@ use tonic::Status;
 
 use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
 
-/// A buffered response with its permit. It is taken once: by its client, or by its timeout.
+/// A buffered response with its permit. It is removed either when the client reads it or when the
+/// timeout ends.
 struct Buffered<T>(Arc<Slot<T>>);
 
 type Slot<T> = Mutex<Option<(T, BudgetPermit)>>;
@@ -50,7 +51,7 @@ fn read_timeout_error() -> Status {
 }
 
 /// Limits the response of a call that is not a stream. If the budget is exhausted, a large response
-/// becomes `unknown`: the call may have been applied.
+/// is replaced by an error with the outcome `unknown`, because the call may have been applied.
 pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
     let (parts, mut rest) = response.into_parts();
     // The response is encoded here, so that its size is known.
@@ -133,7 +134,8 @@ pub(super) enum SendFailure<T> {
 /// Sends the replies of one stream.
 pub(super) struct ReplySender<T> {
     slots: mpsc::Sender<Result<Buffered<T>, Status>>,
-    /// The newest replies, to be dropped if the client reads nothing. The stream owns them.
+    /// Weak references to the replies that may still wait in the channel, so that they can be freed
+    /// if the client stops reading.
     newest: VecDeque<Weak<Slot<T>>>,
     capacity: usize,
     budget: Budget,

@@ -102,7 +102,7 @@ rpcs! { Queue
             let service = self.service.clone();
             let replies = consume::consume(service, caller, &budget, request.into_inner()).await?;
             let replies = replies.map(move |reply| {
-                // The call ends with its stream.
+                // The closure owns the `LongCall`, so the call counts until the stream is dropped.
                 let _call = &call;
                 reply
             });

@@ -9,7 +9,7 @@ use telemetry::{Labels, MetricsPage, group_label, seconds};
 
 use crate::node::Node;
 use crate::service::QueueService;
-use crate::service::pages::all;
+use crate::service::pages::read_all_pages;
 use crate::service::request_counters::{CountedRequest, RequestCounts};
 
 /// A queue or a topic at the time of the scrape.
@@ -43,7 +43,7 @@ pub(super) fn render(service: &QueueService) -> String {
 
 fn read_queues(node: &Node, group: &Group<QueueMachine>) -> Vec<QueueSample> {
     let queues = group.read_stale(|view| {
-        let queues = all(|offset| {
+        let queues = read_all_pages(|offset| {
             let page = view.machine.queues("", offset, usize::MAX);
             (page.total, page.queues)
         });
@@ -63,7 +63,7 @@ fn read_queues(node: &Node, group: &Group<QueueMachine>) -> Vec<QueueSample> {
 
 fn read_topics(node: &Node, group: &Group<QueueMachine>) -> Vec<Sample<TopicStatus>> {
     let topics = group.read_stale(|view| {
-        let topics = all(|offset| {
+        let topics = read_all_pages(|offset| {
             let page = view.machine.topics("", offset, usize::MAX);
             (page.total, page.topics)
         });

@@ -117,7 +117,8 @@ impl SqsCall<'_> {
         }
     }
 
-    /// The last segment of `QueueUrl`, with any host and account, or else of the request's path.
+    /// The name of the queue: the last segment of `QueueUrl` or, without that parameter, of the
+    /// request's path. The host and the account in the URL are ignored.
     fn queue_name(&self) -> SqsResult<&str> {
         let url = self.params.non_empty("QueueUrl")?.or(self.path_queue);
         let url = url.ok_or_else(|| SqsError::missing("QueueUrl"))?;
@@ -133,7 +134,8 @@ impl SqsCall<'_> {
         arn("sqs", self.region, queue)
     }
 
-    /// `None`: any permission on the name.
+    /// Checks that the caller has `permission` on the queue or topic `name`. With `None`, any
+    /// permission on it is enough.
     pub(super) fn authorize(&self, permission: Option<Permission>, name: &str) -> SqsResult<()> {
         let (needed, text) = match permission {
             Some(permission) => {

@@ -67,7 +67,8 @@ impl<'a> SqsBatch<'a> {
     }
 }
 
-/// Returns one result per entry, in order: an invalid entry's error, or the next of `results`.
+/// Returns one result per entry, in order. An invalid entry keeps its error. `results` has the
+/// results of the valid entries only.
 pub(super) fn merge_results<T>(
     entries: Vec<SqsResult<T>>,
     results: impl IntoIterator<Item = SqsResult<Value>>,

@@ -133,7 +133,7 @@ impl SqsError {
             .because(format!("The action {} is not valid for this endpoint.", echo(action)))
     }
 
-    /// Replaces the error of a missing queue.
+    /// Returns `other()` if this error is `QueueDoesNotExist`, and otherwise this error.
     pub(super) fn or_if_no_queue(self, other: impl FnOnce() -> Self) -> Self {
         if self.kind == SqsErrorKind::QueueDoesNotExist { other() } else { self }
     }

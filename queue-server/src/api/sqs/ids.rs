@@ -38,7 +38,8 @@ pub(super) fn message_uuid(id: u64) -> String {
     uuid(hash & !(0xffff << 80 | LOW) | (id >> 48) << 80 | id & LOW)
 }
 
-/// 20 digits without a leading zero, so that they compare alike as text and as numbers.
+/// Formats a sequence number with exactly 20 digits and no leading zero, so that sequence numbers
+/// sort in the same order as texts and as numbers.
 pub(super) fn sequence_number(sequence: u64) -> String {
     (10_u128.pow(19) + u128::from(sequence)).to_string()
 }
@@ -59,7 +60,7 @@ pub(super) fn queue_in_arn(arn: &str) -> Option<&str> {
     arn_resource("sqs", arn).filter(|name| is_queue_name(name))
 }
 
-/// The token of the page after the name `last`.
+/// The `NextToken` with which a list continues after the name `last`.
 pub(super) fn page_token(last: &str) -> String {
     BASE64_STANDARD.encode(json!({"last": last}).to_string())
 }

@@ -6,8 +6,9 @@
 //!  JSON or XML <── result tree or error <── service <── permission, validation <── action
 //! ```
 //!
-//! The two protocols differ only in `request.rs` and `response.rs`. The API shares the HTTP address
-//! with CMQ and the console; `docs/sqs.md` describes its behaviour.
+//! SQS has two wire protocols: JSON, and the older query protocol (form parameters in, XML out).
+//! They differ only in `request.rs` and `response.rs`. The API shares the HTTP address with CMQ and
+//! the console; `docs/sqs.md` describes its behaviour.
 
 mod actions;
 mod batch;
@@ -76,9 +77,10 @@ pub(crate) struct Sqs {
     keys: Arc<KeyRing>,
     has_tls: bool,
     buffers: BodyBuffers,
-    /// For bodies that come without a key id. They cannot use up the memory of signed requests.
+    /// A separate budget for requests without a key id in their headers or URL, so that they cannot
+    /// use up the memory for signed requests.
     unsigned_buffers: BodyBuffers,
-    unread: Budget,
+    response_budget: Budget,
 }
 
 /// The properties of a request that determine how its response is encoded. They are filled in as
@@ -99,7 +101,7 @@ impl Sqs {
             has_tls,
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             unsigned_buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
-            unread: Budget::new(MAX_HTTP_RESPONSE_BYTES),
+            response_budget: Budget::new(MAX_HTTP_RESPONSE_BYTES),
         }
     }
 
@@ -121,7 +123,8 @@ impl Sqs {
         let result = self.run(parts, body, &mut format).await;
         let mut encoded = format.protocol.encode(&format.action, result, &request_id);
         let bytes = encoded.body.len();
-        let permit = self.unread.hold(if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes });
+        let permit =
+            self.response_budget.hold(if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes });
         if permit.is_none() {
             let error = SqsErrorKind::InternalFailure
                 .because("Too many responses are waiting for their clients. Try again.");
@@ -176,7 +179,8 @@ impl Sqs {
             None => Caller::keyless("dev"),
         };
         let caller = caller.with_protocol("sqs");
-        // The body no longer counts against its address once the signature was checked.
+        // Once the signature is checked, the body no longer counts against the limit for
+        // unauthenticated bytes from the client's IP address.
         let (bytes, _held) = body.into_checked();
         caller.count_call()?;
 
@@ -223,8 +227,8 @@ impl Sqs {
         }
     }
 
-    /// A node accepts connections before its groups are open. Immediate errors would use up the
-    /// three attempts that SDKs make by default.
+    /// Waits until the node's groups are open. A node accepts connections before that, and failing
+    /// at once would use up the three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
         let (node, deadline) = (self.service.node(), Instant::now() + CALL_TIMEOUT);
         let is_open = || node.group_ids().into_iter().all(|id| node.group(id).is_some());
@@ -257,7 +261,8 @@ impl Sqs {
         SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")
     }
 
-    /// A proxy that rewrites `Host` passes the signed one on as `X-Forwarded-Host`.
+    /// Verifies the signature, which covers the host name. A proxy that rewrites `Host` puts the
+    /// original value into `X-Forwarded-Host`, so both headers are tried.
     fn authenticate(
         &self,
         signature: &SigV4<'_>,
@@ -318,7 +323,8 @@ async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -
             if has("Action") && !has("SecretId") {
                 return sqs.serve(&parts, bytes.into()).await;
             }
-            // CMQ may wait for its own budget, so the body keeps its permit until it is read.
+            // CMQ's handler may have to wait for its own memory budget. The body keeps its permit
+            // from this budget until that handler has read it.
             let frames = futures::stream::iter([Ok::<_, BodyReadError>(bytes)]);
             Body::from_stream(frames.inspect(move |_| {
                 let _held_until_read = &held;
@@ -350,7 +356,8 @@ fn idempotency_key(parts: &Parts, caller: &Caller, body_hash: &str) -> String {
     format!("{digest:.32x}")
 }
 
-/// The first value of a header to which each proxy appends one.
+/// The first value of an `X-Forwarded-*` header. Each proxy appends a value, so the first describes
+/// the client's original request.
 fn forwarded<'a>(parts: &'a Parts, name: &str) -> &'a str {
     header(parts, name).split(',').next().unwrap_or_default().trim()
 }

@@ -55,7 +55,8 @@ impl SqsCall<'_> {
         self.replace_statement(queue, self.params.required("Label")?, None).await
     }
 
-    /// Adds the statement with this label, or removes it.
+    /// Adds `statement` to the queue's policy. With `None`, removes the statement that has this
+    /// label.
     async fn replace_statement(
         &self,
         queue: &str,

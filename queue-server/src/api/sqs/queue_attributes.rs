@@ -129,7 +129,8 @@ impl SqsAttributeChange {
         Ok(())
     }
 
-    /// Each kind of encryption switches the other off.
+    /// A queue has either a KMS key or SQS-managed encryption, so setting one of them clears the
+    /// other.
     fn choose_encryption(&mut self) -> SqsResult<()> {
         let has_key = !stored(&self.set, KMS_KEY).is_empty();
         match (has_key, stored(&self.set, MANAGED_SSE) == "true") {
@@ -187,7 +188,8 @@ impl SqsCall<'_> {
         Ok(Value::Null)
     }
 
-    /// The attributes that can be set on this queue. Those that are not set are empty.
+    /// The current values of all attributes that can be set on this queue. An attribute that has
+    /// neither a value nor a default is an empty text.
     fn settings(&self, queue: &str, attributes: &QueueAttributes) -> GivenAttributes<'static> {
         let stored_or = |name: &'static str, default: &str| match stored(attributes, name) {
             "" => (name, default.to_owned()),

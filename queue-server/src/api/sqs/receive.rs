@@ -22,7 +22,8 @@ use crate::service::{ServiceError, ServiceResult};
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl SqsCall<'_> {
-    /// If the client disconnects, this future is dropped and the service returns the messages.
+    /// If the client disconnects, this future is dropped, and the service puts any messages that it
+    /// has leased back into the queue.
     pub(super) async fn receive_message(&self, queue: &str) -> SqsResult<Value> {
         let params = self.params;
         let reason = "Must be between 1 and 10, if provided.";
@@ -52,8 +53,9 @@ impl SqsCall<'_> {
         Ok(json!({"Messages": messages.into_iter().map(tree).collect::<Value>()}))
     }
 
-    /// Repeats a receive across a change of leader, as an SDK would. Celery's workers poll without
-    /// an SDK and exit on a server error. Messages of a lost reply return when their leases end.
+    /// Retries a receive that fails, for example during a change of leader. An AWS SDK would retry
+    /// by itself, but Celery's workers poll without an SDK and exit on a server error. If a failed
+    /// attempt has leased messages, they become visible again when their leases end.
     async fn receive_with_retries(
         &self,
         mut request: ReceiveRequest,

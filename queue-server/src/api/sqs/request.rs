@@ -14,7 +14,8 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 
 /// Values in one request. A full batch with all attributes has less than 500.
 const MAX_VALUES: usize = 4_096;
-/// Levels of the tree of a query. An attribute's value in a batch is at the fourth.
+/// Levels of the tree of a query. The value of a message attribute in a batch is at the fourth
+/// level.
 const MAX_DEPTH: usize = 6;
 
 /// Names and values of a query string or a form, decoded.
@@ -149,8 +150,8 @@ fn node(mut values: FlatValues<'_>, depth: usize) -> SqsResult<Value> {
     }
 }
 
-/// Gaps between indexes are closed. A single element may come without an index, and an empty list
-/// comes as its name without a value.
+/// Builds a list from its flattened elements, ignoring gaps between their indexes. A single element
+/// may come without an index, and an empty list comes as its name without a value.
 fn list(values: FlatValues<'_>, depth: usize) -> SqsResult<Vec<Value>> {
     let mut elements: BTreeMap<u64, FlatValues<'_>> = BTreeMap::new();
     for (name, value) in values {
@@ -213,7 +214,8 @@ impl<'a> SqsParams<'a> {
         self.non_empty(name)?.ok_or_else(|| SqsError::missing(name))
     }
 
-    /// A number, or digits in a text. `reason`: for a value outside `range`.
+    /// Parses a number, which may also be given as a text. `reason` is the error text for a value
+    /// outside `range`.
     pub(super) fn number(
         self,
         name: &str,

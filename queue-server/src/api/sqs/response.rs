@@ -133,7 +133,8 @@ impl SqsProtocol {
         let _ = write!(xml, "</{name}>");
     }
 
-    /// SQS repeats the element of a list or a map; SNS wraps the elements.
+    /// Writes one member of an object. For a list or a map, SQS writes one XML element per item
+    /// directly into the parent, while SNS wraps the items in an element of their own.
     fn write_member(self, xml: &mut String, action: &str, name: &str, member: &Value) {
         match (member, map_names(name)) {
             (Value::Object(entries), Some(_)) if self == Self::Sns => {
@@ -205,7 +206,8 @@ fn remove_empty(value: &mut Value) {
             remove_empty(member);
             match member {
                 Value::Null => false,
-                // The only list that the service model requires and AWS sends when it is empty.
+                // AWS sends `queueUrls` even when it is empty, because its API model requires that
+                // list.
                 Value::Array(elements) => !elements.is_empty() || name == "queueUrls",
                 Value::Object(members) => !members.is_empty(),
                 _ => true,

@@ -53,7 +53,9 @@ impl SqsCall<'_> {
             _ => error,
         })?;
         let mut sent = self.send_entries(queue, &entries).await;
-        // A send stores all messages or none. The queue's limit is read only when it matters.
+        // One message that is too large fails the whole send. Only then is the queue's size limit
+        // read, to mark such entries as failed and send the others again. The read also reports a
+        // missing queue if no entry is valid.
         if sent.as_ref().is_err_and(is_too_large) || entries.iter().all(Result::is_err) {
             let max_bytes = self.attributes(queue).await?.max_message_bytes();
             for entry in &mut entries {
@@ -83,8 +85,9 @@ impl SqsCall<'_> {
             Err(error) if error.is(ServiceRefusal::SeveralPartitions) => {}
             sent => return sent,
         }
-        // Only messages of FIFO queues are bound to a partition, and their deduplication ids make
-        // it safe to repeat them.
+        // The messages belong to several partitions, so they are sent one by one, without an
+        // idempotency key. This happens only in FIFO queues, where deduplication ids make a retry
+        // safe.
         let mut results = Vec::new();
         for message in messages {
             let sent = self.send(queue, vec![message], String::new()).await;

@@ -80,7 +80,8 @@ fn parse_settlement(
     Ok(Settlement { receipt, message_id, action: action.into(), lease_ms })
 }
 
-/// AWS reports success for most stale handles.
+/// Converts the refusal number of one settlement (0 for success) to SQS's result. As at AWS, most
+/// stale receipt handles count as success.
 fn outcome(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<Value> {
     let is_change = settlement.action() == SettleAction::SetLease;
     let invalid_handle = |reason: &str| {

@@ -116,7 +116,8 @@ impl SqsCall<'_> {
     async fn list_topics(&self) -> SqsResult<Value> {
         let mut after = page_start(self.params.non_empty("NextToken")?)?;
         let mut names = Vec::new();
-        // A token must not reveal the name of a topic on which the caller has no permission.
+        // The service's cursor cannot serve as `NextToken`: it may be the name of a topic on which
+        // the caller has no permission. So pages are read until there are enough permitted names.
         while names.len() <= PAGE_SIZE as usize {
             let request = ListTopicsRequest { after, limit: PAGE_SIZE, ..Default::default() };
             let reply = self.read(request).await?;
@@ -166,7 +167,8 @@ impl SqsCall<'_> {
         Ok(json!({"Tags": []}))
     }
 
-    /// The subscription's name derives from the queue's, so a second call finds the first one.
+    /// The name of the subscription is derived from the name of the queue, so a repeated call finds
+    /// the existing subscription.
     async fn subscribe(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
         if self.params.required("Protocol")? != "sqs" {
@@ -233,7 +235,8 @@ impl SqsCall<'_> {
 
     async fn set_subscription_attributes(&self) -> SqsResult<Value> {
         let (topic, name) = self.subscription()?;
-        // The query decoder reads `AttributeName` as SQS's list.
+        // SNS sends a single `AttributeName`, but the query decoder turns that parameter into SQS's
+        // list `AttributeNames`.
         let attribute = self.params.texts("AttributeNames")?.pop().unwrap_or_default();
         let value = self.params.text("AttributeValue")?.unwrap_or_default();
         let format = parse_format(&[(attribute, value.to_owned())].into())?.unwrap_or_default();

@@ -16,12 +16,12 @@ fn header(filter: &wire::MessageFilter) -> Option<Header> {
     named.map(|name| Header { name, value: filter.header_value.clone() })
 }
 
-/// 0 = not given.
+/// On the wire, 0 means that no time is given.
 fn time(ms: u64) -> Option<TimestampMs> {
     (ms > 0).then_some(TimestampMs(ms))
 }
 
-/// A text that is not given is empty.
+/// On the wire, an empty text means that none is given.
 fn text(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }

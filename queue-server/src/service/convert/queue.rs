@@ -12,7 +12,8 @@ use queue_core::{
     SettleAction, Settlement, TransactionPolicy, append_attributes,
 };
 
-/// The body for a command, and the size of the attributes at its end.
+/// Appends the attributes to the body, because they are stored together. Returns the result, and
+/// how many of its bytes are attributes.
 pub(super) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) -> (Bytes, u32) {
     let convert = |wire::MessageAttribute { name, data_type, value }| MessageAttribute {
         name,

@@ -83,8 +83,8 @@ pub(crate) fn target_queues(wire: &wire::Subscription) -> [Option<String>; 2] {
     [endpoint, Some(wire.dead_letter_queue.clone()).filter(|queue| !queue.is_empty())]
 }
 
-/// The attributes of a new subscription. `queues`: the addresses of [`target_queues`]. Errors: it
-/// has no endpoint.
+/// The attributes of a new subscription. `queues` has the addresses of the two queues that
+/// [`target_queues`] returns. Fails if the subscription has no endpoint.
 pub(crate) fn subscription_attributes(
     wire: wire::Subscription,
     queues: [Option<QueueAddress>; 2],
@@ -104,7 +104,8 @@ pub(crate) fn subscription_attributes(
     })
 }
 
-/// The fields of a subscription for which an empty value is a change.
+/// Selects the fields of a subscription that an update replaces. On the wire an empty field looks
+/// like an absent one, so a flag is needed to clear the filters or the dead-letter queue.
 pub(crate) struct SetFields {
     pub(crate) filters: bool,
     pub(crate) dead_letter: bool,

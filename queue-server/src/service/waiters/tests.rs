@@ -76,7 +76,7 @@ async fn apply(mut log: mpsc::UnboundedReceiver<Entry>, state: Arc<State>, mut r
                     // The reply comes after others have seen that the entry was applied.
                     sleep(delay).await;
                     if reply.send(taken).is_err() {
-                        // The leases end.
+                        // The receive was cancelled, so its messages become ready again.
                         state.add(taken);
                     }
                 });
