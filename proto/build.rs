@@ -30,7 +30,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(CONTRACTS, ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("tercet.bin"), descriptors.encode_to_vec())?;
-    // Bodies become slices of the receive buffer; maps have a deterministic order.
+    // With `bytes`, message bodies are slices of the receive buffer and need no copy. With
+    // `btree_map`, maps are encoded in a deterministic order.
     let contracts = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")

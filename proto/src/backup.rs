@@ -5,7 +5,8 @@
 //!  FOLDER/chunks/3f9a…    a chunk, named by its SHA-256, so that equal chunks are stored once
 //! ```
 //!
-//! An incremental backup links the chunks that it shares with an earlier one.
+//! An incremental backup reuses the chunks that an earlier backup already has, as hard links where
+//! that is possible.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -182,7 +183,7 @@ impl Backup {
         self.manifest.queue.iter().chain(&self.manifest.app)
     }
 
-    /// The groups of one server, which must be `expected`. Errors: `Groups`.
+    /// The groups of one kind of server. Errors: `Groups`, if their numbers differ from `expected`.
     pub fn groups(
         &self,
         kind: ServerKind,
@@ -256,7 +257,8 @@ impl ChunkWriter {
         folder.join(CHUNKS).join("incoming")
     }
 
-    /// Starts a chunk of the backup in `folder`; only one at a time. Errors: `Io`.
+    /// Starts a chunk of the backup in `folder`. Only one chunk can be written at a time, because
+    /// all writers use the same temporary file. Errors: `Io`.
     pub fn begin(folder: &Path, chunk: Chunk) -> Result<Self, BackupError> {
         let path = Self::temporary_path(folder);
         let file = File::create(&path).map_err(BackupError::io(&path))?;

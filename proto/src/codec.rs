@@ -49,8 +49,8 @@ where
     }
 }
 
-/// Rejects requests that would need far more memory when decoded: an empty message takes 2 bytes on
-/// the wire and 150 in memory.
+/// Rejects requests that would need far more memory when decoded: an empty queue message takes 2
+/// bytes on the wire and 150 in memory, so a small request could hold very many of them.
 #[derive(Debug)]
 pub struct BoundedDecoder<U>(ProstDecoder<U>);
 

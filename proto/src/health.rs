@@ -11,7 +11,7 @@ use crate::limits::MAX_LAG_ENTRIES;
 pub type NodeState<'a> = (&'a str, &'a Result<StatusReply, String>);
 
 /// A responding node, and its replica of a group.
-type Member<'a> = (&'a str, Option<&'a GroupStatus>);
+type NodeReplica<'a> = (&'a str, Option<&'a GroupStatus>);
 
 /// The health of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,8 +39,8 @@ impl HealthReport {
         }
     }
 
-    /// Adds the nodes of one kind of server. `kind` is the prefix of "group" and "node" in the
-    /// messages: `"queue "` or empty.
+    /// Adds the nodes of one kind of server. `kind` is `"queue "` or empty. It is put before the
+    /// words "group" and "node" in the reasons, as in "queue group 1: no leader".
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
         for (node, status) in nodes {
             match status {
@@ -66,17 +66,17 @@ impl HealthReport {
             let replicas = up.iter().map(|(node, status)| {
                 (*node, status.groups.iter().find(|replica| replica.group == group))
             });
-            let replicas: Vec<Member> = replicas.collect();
+            let replicas: Vec<NodeReplica> = replicas.collect();
             self.add_group(&format!("{kind}group {group}"), &replicas);
         }
     }
 
-    fn add_group(&mut self, group: &str, replicas: &[Member]) {
+    fn add_group(&mut self, group: &str, replicas: &[NodeReplica]) {
         let leaders = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
         let leaders: Vec<(&str, &GroupStatus)> =
             leaders.filter(|(_, replica)| replica.role() == Role::Leader).collect();
         let leader = leader(leaders.iter().copied()).map(|(_, replica)| replica);
-        let members: Vec<&Member> =
+        let members: Vec<&NodeReplica> =
             replicas.iter().filter(|member| is_member(member, leader)).collect();
         for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
             self.reasons.push(format!("{group}: node {node} has no replica"));
@@ -114,7 +114,7 @@ pub fn leader<'a, N>(
 
 /// Whether a node is a member of the group, according to the leader. Without a leader, every node
 /// with a replica counts as a member.
-fn is_member((node, replica): &Member, leader: Option<&GroupStatus>) -> bool {
+fn is_member((node, replica): &NodeReplica, leader: Option<&GroupStatus>) -> bool {
     match leader {
         Some(leader) => {
             leader.members.is_empty() || leader.members.iter().any(|member| member.node == *node)
@@ -149,7 +149,7 @@ fn problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> 
     problems
 }
 
-/// Whether an audit passed. An audit without items does not count.
+/// Whether an audit passed. An audit without items has checked nothing, so it has not passed.
 #[must_use]
 pub fn audit_passed(reply: &AuditReply) -> bool {
     reply.ok && !reply.items.is_empty() && reply.items.iter().all(|item| item.ok)

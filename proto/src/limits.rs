@@ -10,12 +10,12 @@ pub const MAX_WIRE_BYTES: usize = 20 * 1024 * 1024;
 pub const MAX_FRAME_BYTES: u32 = 128 * 1024;
 /// Longest wait of a Receive, in milliseconds.
 pub const MAX_WAIT_MS: u32 = 30_000;
-/// Replies that a session remembers. A client keeps all unanswered sequence numbers within this
-/// span.
+/// Replies that a session remembers. While request N has no reply, a client must not send request
+/// `N + SESSION_WINDOW` or a later one.
 pub const SESSION_WINDOW: usize = 1024;
 
-/// Entries that a replica may lag behind its leader and still count as up to date, because the
-/// nodes' statuses are read at slightly different times.
+/// Entries that a replica may lag behind its leader and still count as up to date. Some lag is
+/// normal, because the statuses of the nodes are read at slightly different times.
 pub const MAX_LAG_ENTRIES: u64 = 256;
 
 // Leaves room for headers, receipts and framing.

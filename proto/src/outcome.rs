@@ -34,12 +34,12 @@ pub const RETRY_AFTER_MS: &str = "tercet-retry-after-ms";
 /// Trailer: the group that holds the queue.
 pub const GROUP: &str = "tercet-group";
 
-/// Lower numbers are refusals by a state machine. Refusals concerning sessions start here.
+/// The start of the error numbers that concern sessions. Lower numbers come from a state machine.
 pub const SESSION_REFUSALS: u16 = 10_000;
-/// Refusals by the API layer (limits, names, keys) start here.
+/// The start of the error numbers of the API layer: limits, names and key pairs.
 pub const API_REFUSALS: u16 = 20_000;
-/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`]. Clients check this themselves, since sending
-/// it would end the stream.
+/// The call exceeds [`crate::limits::MAX_WIRE_BYTES`]. Clients check the size before they send,
+/// because an oversized call would close the `Exchange` stream that other calls share.
 pub const CALL_TOO_LARGE: u16 = API_REFUSALS + 1;
 /// No queue or topic has this name.
 pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
@@ -177,7 +177,7 @@ fn is_unsent(status: &Status) -> bool {
     false
 }
 
-/// Converts a status for an `Exchange` stream.
+/// Converts a status to a `Failure`, the form that an error has on an `Exchange` stream.
 #[must_use]
 pub fn failure_of(status: &Status) -> Failure {
     let (outcome, refusal, hint) = match outcome_of(status) {
@@ -196,7 +196,7 @@ pub fn failure_of(status: &Status) -> Failure {
     }
 }
 
-/// Converts the failure of a call on an `Exchange` stream.
+/// Converts a `Failure` from an `Exchange` stream back to a status with trailers.
 #[must_use]
 pub fn status_of(failure: &Failure) -> Status {
     let hint = Hint {

@@ -27,7 +27,8 @@ fn queue_of(name: &str) -> &str {
     partition.map_or(name, |(queue, _)| queue)
 }
 
-/// The partition that issued a receipt; 0 if the receipt names no existing partition.
+/// The partition that issued a receipt. If bit 63 is set, it is in bits 62 to 57. The result is 0
+/// if bit 63 is clear or that partition does not exist.
 #[must_use]
 pub fn partition_of_receipt(receipt: u64, partitions: u32) -> u32 {
     let partition = if receipt >> 63 == 1 { (receipt >> 57 & 0x3f) as u32 } else { 0 };
@@ -62,9 +63,9 @@ const fn mix_bits(bits: u64) -> u64 {
     bits ^ bits >> 31
 }
 
-/// Indexes of messages by partition. Messages without a key go to the partition of the first
-/// message with a key, so that a send is split as rarely as possible. If no message has a key, all
-/// go to partition `next`.
+/// Groups the indexes of `messages` by partition. The key of a message is its message group or its
+/// deduplication id. Messages without a key go to the partition of the first message with a key, so
+/// that a send is split as rarely as possible. If no message has a key, all go to partition `next`.
 #[must_use]
 pub fn messages_by_partition(
     messages: &[NewMessage],
@@ -75,7 +76,8 @@ pub fn messages_by_partition(
         messages.iter().map(|message| partition_of_message(message, partitions)).collect();
     let fallback = keyed.iter().flatten().next().copied().unwrap_or(next % partitions.max(1));
     if messages.is_empty() {
-        // The server refuses an empty send.
+        // An empty send is still sent to one partition, so that the caller gets the server's
+        // refusal.
         return BTreeMap::from([(fallback, Vec::new())]);
     }
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
@@ -98,7 +100,8 @@ pub fn receipts_by_partition(receipts: &[u64], partitions: u32) -> BTreeMap<u32,
     indexes
 }
 
-/// Adds up the partitions of each queue, in the order of their first appearance.
+/// Merges the overviews of each queue's partitions into one overview with the summed counts. The
+/// queues stay in the order in which they first appear.
 #[must_use]
 pub fn sum_partitions(overviews: Vec<QueueOverview>) -> Vec<QueueOverview> {
     let mut indexes: BTreeMap<String, usize> = BTreeMap::new();

@@ -19,8 +19,9 @@ use crate::health::NodeState;
 /// The default number of replicas of a group.
 pub const REPLICAS: usize = 3;
 
-/// The initial members of a queue group, numbered from 1. Groups are assigned round-robin, so the
-/// numbers of replicas on any two nodes differ by at most one.
+/// The nodes that get the first replicas of a queue group. Queue groups are numbered from 1. Their
+/// replicas are assigned to the nodes round-robin, so the numbers of replicas on any two nodes
+/// differ by at most one.
 #[must_use]
 pub fn initial_members(nodes: &BTreeSet<u64>, group: u32, replicas: usize) -> BTreeSet<u64> {
     let assigned = (group as usize).saturating_sub(1).saturating_mul(replicas);
@@ -99,8 +100,9 @@ impl GroupMembers {
         self.voters.contains(node) || self.learners.contains(node)
     }
 
-    /// The number of replicas to keep: the current one, rounded down to an odd number, because an
-    /// even number tolerates no more failures.
+    /// The number of replicas that the group should have: its number of voters, rounded down to an
+    /// odd number, and at least [`REPLICAS`]. It is odd because four voters, for example, tolerate
+    /// no more failures than three.
     fn target_replicas(&self) -> usize {
         let voters = self.voters.len();
         let odd = if voters.is_multiple_of(2) { voters.saturating_sub(1) } else { voters };
@@ -119,7 +121,7 @@ impl Placement {
         let mut leaders: BTreeMap<u32, &GroupStatus> = BTreeMap::new();
         let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
         for group in statuses.flat_map(|status| &status.groups) {
-            // Of two leaders, the one with the earlier term is deposed.
+            // If two replicas report that they lead, the one with the earlier term is out of date.
             let is_latest = leaders.get(&group.group).is_none_or(|other| other.term < group.term);
             if group.kind() == GroupKind::Queue && group.role() == Role::Leader && is_latest {
                 leaders.insert(group.group, group);
@@ -140,8 +142,8 @@ impl Placement {
         self.0.values().filter(|members| members.voters.contains(node)).count()
     }
 
-    /// The best of `nodes` for a new replica: a learner of the group, so that an interrupted move
-    /// is completed, otherwise the one with the lowest load.
+    /// Chooses one of `nodes` for a new replica. A learner of the group comes first, because that
+    /// completes an interrupted move. Otherwise the node with the lowest load is chosen.
     fn node_to_add(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
         let others = nodes.iter().filter(|node| !members.voters.contains(*node));
         others.min_by_key(|node| (!members.learners.contains(*node), self.load(node))).cloned()
@@ -155,7 +157,7 @@ impl Placement {
             .cloned()
     }
 
-    /// Appends a move to the plan, and updates this placement as if it were complete.
+    /// Appends a move to the plan, and updates this placement as if the move were complete.
     fn apply(&mut self, plan: &mut Vec<ReplicaMove>, step: ReplicaMove) {
         if let Some(members) = self.0.get_mut(&step.group) {
             if let Some(node) = &step.remove {
@@ -170,9 +172,9 @@ impl Placement {
         plan.push(step);
     }
 
-    /// The moves that balance the replicas over `nodes` and give each group `replicas` replicas.
-    /// `None` keeps each group's number, rounded down to an odd one and at least [`REPLICAS`].
-    /// Voters on other nodes are not moved.
+    /// The moves that balance the replicas over `nodes` and give each group `replicas` replicas. If
+    /// `replicas` is `None`, each group keeps its number of voters, rounded down to an odd number
+    /// and at least [`REPLICAS`]. Voters on nodes outside `nodes` are not moved.
     #[must_use]
     pub fn rebalance(
         mut self,
@@ -208,8 +210,9 @@ impl Placement {
         plan
     }
 
-    /// A move to the least loaded node from a node with at least two more replicas. Such a source
-    /// always has a group that the target lacks.
+    /// A move to the least loaded node from a node with at least two more replicas. Since the
+    /// source has more replicas, one of them always belongs to a group that has no voter on the
+    /// target.
     fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
         let candidates = self
@@ -220,8 +223,8 @@ impl Placement {
                 members.voters.iter().map(move |from| (*group, members, from))
             })
             .filter(|(_, _, from)| nodes.contains(*from) && self.load(from) >= self.load(to) + 2);
-        // Prefers followers, because a change of leader pauses the group, and then existing
-        // learners.
+        // Takes a replica from the most loaded node. A follower is preferred, because a change of
+        // leader pauses the group. After that, a group that has a learner on `to` is preferred.
         let cost = |(group, members, from): &(u32, &GroupMembers, &String)| {
             let is_leader = members.leader == **from;
             (Reverse(self.load(from)), is_leader, !members.learners.contains(to), *group)
@@ -230,8 +233,8 @@ impl Placement {
         Some(ReplicaMove { group, add: Some(to.clone()), remove: Some(from.clone()) })
     }
 
-    /// The moves that take all replicas from `node` to the least loaded of `nodes`. Without a
-    /// target the replica is only removed, which the group's leader may refuse.
+    /// The moves that take all replicas from `node` to the least loaded of `nodes`. If no node can
+    /// take a replica, the move only removes it, and the group's leader may refuse that.
     #[must_use]
     pub fn evacuate(mut self, node: &str, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
         let mut plan = Vec::new();
@@ -258,7 +261,8 @@ mod tests {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    /// Groups 1, 2 and so on: `voters | learners`; the first voter leads.
+    /// Parses one text for each group, numbered from 1. The form is `voters|learners`, and the
+    /// first voter is the leader.
     fn placement(groups: &[&str]) -> Placement {
         let members = |text: &&str| {
             let (voters, learners) = text.split_once('|').unwrap_or((text, ""));

@@ -29,7 +29,8 @@ use crate::admin::v1::{
 use crate::credentials::Authorized;
 use crate::health;
 
-/// Longest write pause of each attempt. Later attempts allow more for slow members.
+/// The longest write pause of each attempt. Later attempts pause longer, so that slow members can
+/// reach the index.
 const WRITE_PAUSE_TIMEOUTS: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),
@@ -110,7 +111,8 @@ pub async fn compare(
     within: Duration,
 ) -> Result<BTreeMap<u32, GroupHashes>, String> {
     let until = Instant::now() + within;
-    // A mismatch is final: a later attempt might not reach the diverged replica.
+    // A group with a mismatch is not compared again. A later attempt might not reach the diverged
+    // replica, and would then hide the mismatch.
     let is_done = |result: &GroupHashes| result.is_complete() || result.difference().is_some();
     let mut found: BTreeMap<u32, GroupHashes> = BTreeMap::new();
     for pause_timeout in WRITE_PAUSE_TIMEOUTS {
@@ -260,8 +262,8 @@ async fn hashes(
         stream.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
     });
     let streams = streams.await;
-    // Resumed even after errors. Each member has confirmed its index, so it does not matter whether
-    // the pause lasted until now.
+    // Writes are resumed even if members have failed. The reply is ignored: a member that returns a
+    // hash has confirmed the index, so its hash is valid even if the pause timed out.
     let _ = leader.resume_writes(ResumeWritesRequest { group }).await;
     let result = for_each_node(streams, |parts| async move {
         match parts {

@@ -24,8 +24,8 @@ pub const TARGET: &str = "tercet_trace";
 /// Longer headers are ignored. Version 0 has 55 bytes; later versions may append fields.
 const MAX_TRACEPARENT_BYTES: usize = 256;
 
-/// A span for an incoming request with an optional `traceparent`. It continues that trace or the
-/// current one; without either, the sampler may start a new one.
+/// A span for an incoming request with an optional `traceparent`. The span continues the trace of
+/// that header, or else the current trace. If there is neither, the sampler may start a new trace.
 ///
 /// The other arguments are those of [`tracing::info_span`].
 #[macro_export]

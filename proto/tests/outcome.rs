@@ -1,5 +1,5 @@
-//! The outcome of a failure is the same in trailers and on a stream. A status without one is
-//! unknown.
+//! The outcome of a failed call is the same in trailers and on a stream. A status that carries no
+//! outcome counts as unknown.
 //!
 //! The pinned trailers must not change, because clients of earlier releases read them.
 

@@ -23,9 +23,9 @@ use crate::state::ClientState;
 /// A client of one cluster. Clones share connections and sessions.
 ///
 /// Every call returns a reply, or an [`Error`] after the call timeout. Until then it follows
-/// leaders and retries. Locating the queue may take one more call timeout. A dropped call may or
-/// may not have been applied. Messages of a dropped receive are redelivered when their leases
-/// expire, so cancel a waiting receive with [`Receive::cancel`] instead.
+/// redirects to the leader and retries. Locating the queue may take one more call timeout. A
+/// dropped call may or may not have been applied. Messages of a dropped receive are redelivered
+/// when their leases expire, so cancel a waiting receive with [`Receive::cancel`] instead.
 #[derive(Clone, Debug)]
 pub struct Client {
     state: Arc<ClientState>,
@@ -63,15 +63,15 @@ pub struct Release {
 }
 
 impl Client {
-    /// Connects on first use. Errors: `NotApplied`, an address is invalid, or none is given.
+    /// Connects on first use. Errors: `NotApplied`, if an address is invalid or none is given.
     pub fn new(mut config: ClientConfig) -> Result<Self, Error> {
         config.attempt_timeout = config.attempt_timeout.min(MAX_CALL_TIMEOUT);
         let timeout = config.call_timeout.min(MAX_CALL_TIMEOUT);
         Ok(Self { state: Arc::new(ClientState::new(config)?), timeout, repeats: None })
     }
 
-    /// Creates a client and checks that the cluster responds. Errors: `NotApplied`, no node
-    /// answered within the call timeout; `Refused`, the credentials are invalid.
+    /// Creates a client and checks that the cluster responds. Errors: `NotApplied`, if no node
+    /// answered within the call timeout; `Refused`, if the credentials are invalid.
     pub async fn connect(config: ClientConfig) -> Result<Self, Error> {
         let client = Self::new(config)?;
         match client
@@ -93,15 +93,15 @@ impl Client {
         Self { timeout: timeout.min(MAX_CALL_TIMEOUT), ..self.clone() }
     }
 
-    /// The same client with the rest of the timeout of a call that began at `began`.
+    /// The same client, with its call timeout reduced by the time since `began`.
     pub(crate) fn with_remaining_timeout(&self, began: Instant) -> Self {
         self.with_timeout(self.timeout.saturating_sub(began.elapsed()))
     }
 
     /// A client for repeating a call that ended as `Unknown`: make the same call again with equal
     /// arguments. It is applied at most once; if it already was, its reply is returned. A group
-    /// keeps the replies of a session's last 1024 requests. After that, or without a request id
-    /// (session 0), the outcome stays unknown.
+    /// keeps the replies of a session's last 1024 requests. For an older request, or one without a
+    /// request id (session 0), the outcome stays unknown.
     #[must_use]
     pub fn repeating(&self, request: RequestId) -> Self {
         Self { repeats: Some(request), ..self.clone() }
@@ -153,9 +153,9 @@ impl Client {
         Ok(reply.messages)
     }
 
-    /// Makes a call that waits. An empty reply before the wait is over means that another client
-    /// received the message. The call is then repeated under a new request id, because the empty
-    /// reply is stored under the old one.
+    /// Makes a long poll. An empty reply before the wait is over means that another client received
+    /// the message. The call is then repeated under a new request id, because the empty reply is
+    /// stored under the old one.
     pub(crate) async fn poll<V: RetryableRequest>(
         &self,
         call: V,
@@ -227,8 +227,9 @@ impl Client {
         &self.state
     }
 
-    /// The number of partitions. Errors: the queue cannot be located. A repeated call ignores that
-    /// error and assumes one partition, because it goes to the group of its request id.
+    /// The number of partitions. Errors: the queue cannot be located. A client made by
+    /// [`Self::repeating`] ignores that error and assumes one partition. It needs no location,
+    /// because its call goes to the group of its request id.
     pub(crate) async fn partitions(&self, queue: &str) -> Result<u32, Error> {
         let partitions =
             ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;

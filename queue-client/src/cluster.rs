@@ -3,11 +3,12 @@
 //!
 //! ```text
 //!  leader known ──────────────────────────────────────────> use it
-//!  unknown ─> wait until a search finds it, or search: try the next node that has not failed
+//!  leader unknown ─> wait for this call's turn to search ─> try the next node that has not failed
 //! ```
 //!
 //! Only one call at a time searches for the leader of a group. When a leader dies, all its callers
-//! need the next one, and calling all nodes at once would delay the election.
+//! need the new leader at the same time. If they all searched at once, the load would delay the
+//! election.
 //!
 //! A known leader is a guess that the next reply confirms or corrects.
 
@@ -40,14 +41,14 @@ struct Topology {
     leaders: BTreeMap<u32, Arc<Node>>,
     /// Failed nodes by address, and until when they are skipped.
     suspects: BTreeMap<String, Instant>,
-    /// For each group, a lock that serializes the search for its leader. It holds the time of the
-    /// next try.
+    /// For each group, a lock that serializes the search for its leader. The value in the lock is
+    /// the earliest time of the next try.
     searches: BTreeMap<u32, Arc<tokio::sync::Mutex<Instant>>>,
     next_index: usize,
 }
 
 impl Cluster {
-    /// The configured nodes. Errors: `NotApplied`, an address is invalid, or none is given.
+    /// The configured nodes. Errors: `NotApplied`, if an address is invalid or none is given.
     pub(crate) fn new(config: &ClientConfig) -> Result<Self, Error> {
         let connect = |address: &String| Node::new(address, config).map(Arc::new);
         let nodes =
@@ -112,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// `node` answered for `group`, so it is the leader.
+    /// Records `node` as the leader of `group`, after a call to it has succeeded.
     pub(crate) fn set_leader(&self, group: u32, node: &Arc<Node>) {
         let mut topology = self.topology.lock();
         topology.suspects.remove(node.address());
@@ -124,8 +125,9 @@ impl Cluster {
         }
     }
 
-    /// Records that a call for `group` failed at `node`, which may have named a `leader`. Returns
-    /// false if that leader has failed recently.
+    /// Records that a call for `group` failed at `node`, and caches the `leader` to which that node
+    /// redirected, if any. Returns false, and ignores the redirect, if `leader` has failed
+    /// recently.
     pub(crate) fn record_failure(
         &self,
         group: u32,
@@ -185,9 +187,9 @@ impl Topology {
         Arc::clone(self.searches.entry(group).or_insert_with(new))
     }
 
-    /// The node at `address`. If there are too many, a new one replaces the oldest one that is not
-    /// configured: clusters replace nodes while clients run. `None`: the address is invalid, or all
-    /// nodes are configured ones.
+    /// The node at `address`, which is added if it is new. If the list is full, the oldest node
+    /// that was learned from a redirect is dropped, since it may have left the cluster. `None`: the
+    /// address is invalid, or the configured nodes alone fill the list.
     fn find(&mut self, address: &str, config: &ClientConfig) -> Option<Arc<Node>> {
         if let Some(node) = self.nodes.iter().find(|node| node.address() == address) {
             return Some(Arc::clone(node));

@@ -39,8 +39,8 @@ impl ClientConfig {
             call_timeout: Duration::from_secs(30),
             attempt_timeout: Duration::from_secs(5),
             connect_timeout: Duration::from_millis(500),
-            // Together shorter than an election, so that a hanging leader is detected before the
-            // next one is elected.
+            // The sum of these two is shorter than an election, so that a hanging leader is
+            // detected before the next one is elected.
             keepalive_interval: Duration::from_millis(300),
             keepalive_timeout: Duration::from_millis(400),
             credentials: None,

@@ -35,11 +35,11 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the call itself was refused: by the queue or topic, because it does not exist, or
-    /// for lack of permission.
+    /// Whether the refusal concerns this particular call: the queue or topic rejected it, the name
+    /// does not exist, or the key pair lacks the permission.
     ///
-    /// Other refusals concern the caller, for example an unknown key pair or a lack of free
-    /// sessions. They can be resolved without changing the queue.
+    /// False for the other refusals, such as an unknown key pair or too many sessions. Those do not
+    /// depend on the queue, so the same call may succeed later.
     #[must_use]
     pub const fn is_call_refused(&self) -> bool {
         let Self::Refused { number, .. } = self else { return false };

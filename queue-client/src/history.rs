@@ -1,4 +1,5 @@
-//! Searching, tracing, rewinding and redriving messages, and half messages.
+//! Calls that search, trace, rewind and redrive messages, and calls for half messages. A half
+//! message is a transactional message: it becomes visible when its producer commits it.
 
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use proto::limits as wire;
 
-/// The server remembers the replies of this many sequence numbers of a session. The client keeps
-/// all unanswered ones within this span.
+/// The server remembers the replies of this many sequence numbers of a session. While request N has
+/// no reply, the client does not send request `N + SESSION_SPAN` or a later one.
 pub const SESSION_SPAN: u64 = wire::SESSION_WINDOW as u64;
 /// Idle sessions for long polls that are kept for each group.
 pub const MAX_IDLE_POLL_SESSIONS: usize = 64;
@@ -48,7 +48,7 @@ pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(2);
 /// took the messages.
 pub const PARTITION_BACKOFF_CAP: Duration = Duration::from_millis(200);
 
-/// Time for which a failed node is skipped: followers may still name it as the leader.
+/// Time for which a failed node is skipped, even if followers still redirect to it.
 pub const SUSPECT_DURATION: Duration = Duration::from_millis(300);
 /// Interval of tries while the leader of a group is unknown.
 pub const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(4);

@@ -56,7 +56,7 @@ impl MultiplexedStream {
             return Err(outcome::not_applied("the stream has ended", Hint::default()));
         };
         let _registration = Registration { pending: &self.pending, correlation };
-        // Messages carry their trace in headers.
+        // A send needs no trace context here, because each message has it in its headers.
         let traceparent = if matches!(call, Call::Send(_)) { None } else { traces::traceparent() };
         let traceparent = traceparent.unwrap_or_default();
         let request = ExchangeRequest { correlation, call: Some(call), traceparent };
@@ -66,7 +66,12 @@ impl MultiplexedStream {
             Ok(Err(_)) => {
                 return Err(outcome::not_applied("the stream has ended", Hint::default()));
             }
-            Err(_) => return Err(outcome::not_applied("the stream is full", Hint::default())),
+            Err(_) => {
+                return Err(outcome::not_applied(
+                    "timed out behind other calls on the stream",
+                    Hint::default(),
+                ));
+            }
         }
         match timeout_at(until, answer).await {
             Ok(Ok(Ok(Reply::Failure(failure)))) => Err(outcome::status_of(&failure)),
@@ -122,7 +127,8 @@ impl PendingCalls {
     }
 }
 
-/// Unregisters a call when its caller is gone.
+/// Removes a call from the pending calls on drop, so that a cancelled or timed-out call leaves no
+/// entry.
 struct Registration<'a> {
     pending: &'a PendingCalls,
     correlation: u64,

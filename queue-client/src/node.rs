@@ -1,4 +1,5 @@
-//! One node: its connection, which reconnects on use, and the stream for most calls.
+//! The connection to one node, and the multiplexed stream on it. After a failure, the next call
+//! opens them again.
 
 use std::sync::Arc;
 
@@ -37,8 +38,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Connects on first use. Errors: `NotApplied`, the address is invalid, or requires TLS and no
-    /// authority is configured.
+    /// Connects on first use. Errors: `NotApplied`, if the address is invalid, or if it starts with
+    /// `https://` and [`ClientConfig::tls`] is not set.
     pub(crate) fn new(address: &str, config: &ClientConfig) -> Result<Self, Error> {
         let (scheme, host) = address.split_once("://").unwrap_or(("", address));
         if scheme == "https" && config.tls.is_none() {
@@ -46,7 +47,7 @@ impl Node {
                 reason: format!("{address} requires TLS; set ClientConfig::tls"),
             });
         }
-        // The connector decides about TLS, not the scheme.
+        // The scheme is `http` even with TLS, because `Connector` adds the TLS layer, not tonic.
         let endpoint = Endpoint::from_shared(format!("http://{host}"))
             .map_err(|error| Error::NotApplied {
                 reason: format!("{address} is not a valid address: {error}"),
@@ -81,7 +82,7 @@ impl Node {
         })
     }
 
-    /// The configured or received address.
+    /// The node's address, from the configuration or from a redirect.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
@@ -124,7 +125,7 @@ impl Node {
         if let Some(stream) = slot.as_ref().filter(|stream| !stream.is_broken()) {
             return Ok(Arc::clone(stream));
         }
-        // No call was sent yet, so no outcome is unknown.
+        // If opening fails, the call has not been sent, so `Unknown` becomes `NotApplied`.
         let stream =
             MultiplexedStream::open(self.queues()).await.map_err(
                 |status| match outcome::outcome_of(&status) {
@@ -145,7 +146,7 @@ pub(crate) fn with_deadline<T>(message: T, until: Instant) -> Request<T> {
     request
 }
 
-/// The reply to a separate call, or its failure with an outcome.
+/// Waits for the reply to a unary call. If `until` passes first, the outcome is unknown.
 pub(crate) async fn reply_before<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
     until: Instant,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | send | by message group or deduplication id; otherwise round-robin |
 //! | ack, extend, release | the one that issued the receipt |
-//! | receive | round-robin; if it is empty, any node reports a partition with messages |
+//! | receive | round-robin; if that partition is empty, `FindReady` finds one with messages |
 //!
 //! The client calls the leaders directly, so a partitioned queue needs no additional hop.
 
@@ -59,7 +59,8 @@ impl Client {
                         .to_owned();
                 return Err(Error::Unknown { request, reason });
             }
-            // The original partition is unknown here; the group of the request id identifies it.
+            // This repeats a send that chose its partition round-robin, and that choice was not
+            // kept. The server finds the partition by the group of the request id.
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             return self.run(call, CallTarget::Queue(queue)).await;
         }
@@ -90,7 +91,9 @@ impl Client {
         Ok(combined)
     }
 
-    /// Settles receipts, each in its partition. `make` builds the call for some of them.
+    /// Acknowledges, extends or releases receipts, each in its partition. `make` builds the request
+    /// for one partition from its name and its receipts. `results` extracts the results from a
+    /// reply.
     pub(crate) async fn settle<V: RetryableRequest>(
         &self,
         queue: &str,
@@ -106,7 +109,9 @@ impl Client {
                 .map(results);
         }
         let by_partition = receipts_by_partition(receipts, partitions);
-        // Settling is idempotent. A repeated request id applies only if there is a single call.
+        // A request id identifies one call, so a repeat can reuse it only if all receipts are in
+        // one partition. Otherwise each call gets a new id, which is safe because settling is
+        // idempotent.
         let client = if by_partition.len() == 1 { self.clone() } else { self.without_repeat() };
         let (client, make) = (&client, &make);
         let calls = by_partition.into_iter().map(|(partition, indexes)| async move {
@@ -137,7 +142,8 @@ impl Client {
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + receive.wait;
         if self.repeats().is_some() {
-            // Only the group of the request id has stored the reply.
+            // A repeat goes to the group of its request id, because only that group has stored the
+            // first reply.
             let (call, options) = (receive_request(queue, &receive), self.options(until));
             return Ok(RetryLoop::new(self.state(), call, CallTarget::Queue(queue), options)
                 .run()
@@ -156,7 +162,8 @@ impl Client {
                 break;
             };
             if next == partition {
-                // Another client received the messages, or a node lags behind.
+                // The reported partition is the one that just returned nothing: another client took
+                // its messages, or the reporting node lags behind. Pause to avoid a busy loop.
                 sleep(pause.pause(rand::random())).await;
             }
             partition = next;
@@ -167,9 +174,10 @@ impl Client {
         self.receive_from_each_partition((queue, partitions), partition, &receive).await
     }
 
-    /// Receives from every partition, starting with `first`. Before an empty reply, every leader
-    /// must confirm that it has no messages: a node's view may lag. Errors: a leader did not reply
-    /// within the call's time, or the wait was cancelled.
+    /// Receives from every partition, starting with `first`. The result is empty only if the leader
+    /// of every partition has replied that it has no messages. `FindReady` cannot prove that,
+    /// because it may read a replica that lags behind. Errors: a leader did not reply within the
+    /// call's time, or the wait was cancelled.
     async fn receive_from_each_partition(
         &self,
         (queue, partitions): (&str, u32),
@@ -199,8 +207,9 @@ impl Client {
         }
     }
 
-    /// Receives from one partition without waiting. If the outcome is unknown, a background task
-    /// repeats the call and releases the messages that it returns.
+    /// Receives from one partition without waiting. If the outcome is unknown, the call may have
+    /// leased messages that no consumer gets. A background task then repeats the call to get their
+    /// receipts, and releases them.
     async fn receive_from_partition(
         &self,
         (queue, partition): (&str, u32),
@@ -232,8 +241,8 @@ impl Client {
         result
     }
 
-    /// A partition that has messages, according to any one node; waits for one. `None`: there is
-    /// none, or no node answered.
+    /// Waits until a partition has messages, and returns it. Any node can answer, from its own
+    /// replicas. `None`: there is none, or no node answered.
     async fn find_ready(
         &self,
         queue: &str,
@@ -252,8 +261,9 @@ impl Client {
     }
 }
 
-/// Combines the results of several calls. Errors: the first one, if no call was applied; otherwise
-/// `Unknown`, without a request id.
+/// Combines the results of several calls. If a call failed, returns the first error. But if there
+/// were several calls and one of them may have been applied, the error is `Unknown`, without a
+/// request id.
 fn combine<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
     let is_single_call = results.len() == 1;
     let may_be_applied =
@@ -269,7 +279,8 @@ fn combine<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
     })
 }
 
-/// Idempotent, so it needs no request id; without a reply it may have been applied.
+/// Scaling is idempotent, so it needs no request id. It is still a write: without a reply, its
+/// outcome is unknown.
 impl RetryableRequest for ScaleQueueRequest {
     type Reply = ScaleQueueReply;
     const SESSION: Option<SessionKind> = None;

@@ -29,8 +29,9 @@ use crate::limits::{
 /// Settings of a [`Producer`].
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerConfig {
-    /// Concurrent send calls. More hide latency, fewer make larger batches; 1 keeps the order of
-    /// all messages. The order within a message group is always kept.
+    /// Maximum number of concurrent send calls. A higher value hides latency, and a lower value
+    /// makes batches larger. With 1, all messages keep their order. The order within a message
+    /// group is always kept.
     pub max_sends: usize,
 }
 
@@ -102,7 +103,7 @@ impl Producer {
     }
 
     /// Submits a message; waits only while the buffer is full. Cancel-safe. Errors: `NotApplied`,
-    /// the producer has ended.
+    /// if the producer has ended.
     pub async fn submit(&self, mut message: NewMessage) -> Result<SendResult, Error> {
         traces::inject(&mut message.headers);
         // A body larger than the buffer takes all of it, and is then refused by the queue.
@@ -150,8 +151,8 @@ async fn send_batches(
         };
         // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
         let Ok(permit) = Arc::clone(&sends).acquire_owned().await else { return };
-        // Only one call with message groups is in flight at a time, since a retry could overtake
-        // the next one.
+        // Only one call with message groups is in flight at a time. Otherwise a later call could
+        // overtake one that is being retried, and reorder the messages of a group.
         let ordered_permit = if is_ordered(&first) {
             Arc::clone(&ordered_sends).acquire_owned().await.ok()
         } else {
@@ -187,7 +188,8 @@ impl BatchSender {
     /// Sends a batch, split by partition. A refusal by one partition does not delay the others.
     async fn send(&self, batch: Vec<PendingMessage>) {
         let partitions = match self.client.partitions(&self.queue).await {
-            // The send below reports the same error.
+            // If the queue cannot be located, `send_to_partition` gets the same error and reports
+            // it.
             Ok(1) | Err(_) => return self.send_to_partition(batch).await,
             Ok(partitions) => batch
                 .iter()
@@ -205,7 +207,7 @@ impl BatchSender {
         let messages = batch.iter().map(|pending| pending.message.clone()).collect();
         match self.client.send(&self.queue, messages).await {
             // The queue refuses a whole batch for one invalid message. So each message is retried
-            // alone; together they get one call timeout.
+            // alone. All these retries share one call timeout.
             Err(Error::Refused { .. }) if batch.len() > 1 => {
                 let began = Instant::now();
                 for pending in batch {
@@ -219,7 +221,7 @@ impl BatchSender {
     }
 }
 
-/// Passes each sender its part of the reply.
+/// Completes the `SendResult` of each message in the batch.
 fn send_results(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
     let durability = result.as_ref().ok().and_then(|reply| reply.durability).unwrap_or_default();
     let is_batched = batch.len() > 1;
@@ -233,8 +235,8 @@ fn send_results(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
             Err(Error::Unknown { reason, .. }) if is_batched => Err(unknown(reason)),
             Err(error) => Err(error.clone()),
         };
-        // Buffer space is returned before the sender continues. A sender that is gone needs no
-        // reply.
+        // The buffer space is freed first, so that the caller can use it as soon as it has the
+        // result. Sending fails if the caller has dropped its `SendResult`.
         drop(pending.buffer_space);
         let _ = pending.reply.send(sent);
     }

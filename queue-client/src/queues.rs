@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::retry_loop::CallTarget;
 
-/// The group of the directory.
+/// The directory: the Raft group that maps the names of queues and topics to their groups.
 pub(crate) const DIRECTORY: CallTarget<'static> = CallTarget::Group(0);
 
 impl Client {
@@ -83,7 +83,7 @@ impl Client {
         self.run(call, CallTarget::Queue(queue)).await.map(drop)
     }
 
-    /// Cancels a migration before its cutover.
+    /// Cancels a migration. This is possible until the new group starts to serve the queue.
     pub async fn cancel_migration(&self, queue: &str) -> Result<(), Error> {
         let call = CancelMigrationRequest { request: None, queue: queue.to_owned() };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)

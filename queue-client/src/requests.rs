@@ -1,11 +1,14 @@
 //! The requests that a client can send, and how each is sent.
 //!
-//! | kind | session | sent as | requests |
+//! | macro | session | sent as | requests |
 //! |---|---|---|---|
-//! | read | none | own call | describe, list, search |
-//! | change | `Shared` | own call | changes of queues, publish, confirm |
+//! | read | none | unary call | get, list, search |
+//! | change | `Shared` | unary call | changes of queues, publish, confirm |
 //! | multiplexed | `Shared` | multiplexed stream | send, ack, extend, release |
-//! | poll | `Poll` | own call, since cancelling it must end the wait at the node | receive, transaction checks |
+//! | poll | `Poll` | unary call | receive, transaction checks |
+//!
+//! A long poll does not use the multiplexed stream, because cancelling it must end the wait at the
+//! node. Only a gRPC call of its own can be cancelled.
 
 use std::time::Duration;
 
@@ -23,9 +26,10 @@ use crate::session::SessionKind;
 pub(crate) trait RetryableRequest: Clone + Send + Sync {
     /// Its reply.
     type Reply: Send;
-    /// The kind of session for its request id; `None`: it is idempotent by itself.
+    /// The kind of session that provides its request id. `None`: the request is safe to repeat
+    /// without an id.
     const SESSION: Option<SessionKind>;
-    /// Whether it may have been applied when there is no reply.
+    /// Whether the request changes state. If so, an attempt without a reply has an unknown outcome.
     const IS_WRITE: bool = Self::SESSION.is_some();
 
     /// Sets the request id.

@@ -82,16 +82,19 @@ pub(crate) struct RetryLoop<'a, V> {
     call: V,
     target: CallTarget<'a>,
     options: CallOptions,
-    /// The request id. It has no `permit` if the caller passed it in.
+    /// The request id, taken from `permit` or from `options.repeats`.
     request: Option<RequestId>,
+    /// Reserves the sequence number of `request`. `None` if the call repeats an earlier one.
     permit: Option<Permit>,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
+    /// The text of the error that is returned if the call gives up.
     reason: String,
     /// Whether `reason` comes from a failure other than a redirect to the leader.
     has_non_redirect_reason: bool,
     backoff: Backoff,
-    /// Attempts before the next pause. Each round has one for each node.
+    /// Attempts left before the next backoff. Between two backoffs, the call makes as many attempts
+    /// as there are nodes.
     tries_left: usize,
 }
 
@@ -162,7 +165,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     async fn find_group(&mut self) -> Result<Option<u32>, Error> {
         if let Some(request) = self.request.filter(|_| self.in_doubt) {
             if request.session == 0 {
-                // A node would treat it as a new call.
+                // Without a request id, a node would apply the repeat as a new call.
                 self.reason =
                     "the call had no request id, so its outcome cannot be looked up".to_owned();
                 return Err(self.give_up_error());
@@ -176,7 +179,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         self.state.group_of(kind, name, self.options.deadline).await.map(Some)
     }
 
-    /// Ensures that the request has an id of `group`.
+    /// Gives the request an id from a session of `group`, unless it has one or needs none.
     async fn assign_request_id(&mut self, group: Option<u32>) -> Result<(), Error> {
         let (Some(kind), Some(group)) = (V::SESSION, group) else { return Ok(()) };
         if self.request.is_some_and(|request| request.group == group) {
@@ -271,10 +274,11 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 }
                 return Ok(Hint::default());
             }
-            // If an earlier attempt is in doubt, only a refusal by the state machine is the outcome
-            // of the call: it is the reply stored under the id. Refusals by the API layer or the
-            // directory concern this attempt only. So does `REQUEST_ID_REUSED`: a node of another
-            // release may compute a different digest of the same request.
+            // An earlier attempt may have been applied, and these refusals do not rule that out, so
+            // the outcome stays unknown. Unlike a refusal by the state machine, a refusal by the
+            // API layer or the directory is not the reply stored under the request id.
+            // `REQUEST_ID_REUSED` proves nothing either, because a node of another release may
+            // compute a different digest of the same request.
             Outcome::Refused { number }
                 if self.in_doubt && (number >= API_REFUSALS || number == REQUEST_ID_REUSED) =>
             {
@@ -290,10 +294,12 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
         };
         if hint == Hint::default() && Instant::now() < self.options.deadline {
-            // A failure without hints is taken for a connection failure.
+            // A failure without hints probably comes from the connection, so the node is skipped
+            // for a while.
             self.state.cluster.suspect(node);
         }
-        // If the outcome is in doubt, only the group of the request id can resolve it.
+        // A redirect to another group is not followed while an earlier attempt may have been
+        // applied, because only the group of the request id has stored its outcome.
         if hint.group.is_some() && hint.group != group && !self.in_doubt {
             self.follow_group_redirect(hint.group);
         } else if let Some(group) = group
@@ -344,8 +350,8 @@ pub(crate) fn is_cancelled(cancel: Option<&watch::Receiver<bool>>) -> bool {
     cancel.is_some_and(|cancel| *cancel.borrow() || cancel.has_changed().is_err())
 }
 
-/// Internal calls on which other calls depend: locating a name, opening a session. They are boxed
-/// because they are recursive.
+/// Internal calls on which other calls depend: locating a name, opening a session. Their futures
+/// are boxed, because a `RetryLoop` calls them and they run another `RetryLoop`.
 impl ClientState {
     /// The group of `name`; located if unknown.
     async fn group_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {

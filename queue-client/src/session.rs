@@ -6,8 +6,9 @@
 //!  SessionKind::Poll     one session for each waiting receive, reused afterwards
 //! ```
 //!
-//! Long polls stay unanswered for up to half a minute. In the shared window they would block all
-//! requests that follow.
+//! The window of a session limits how far its sequence numbers may advance beyond the oldest
+//! unanswered one. A long poll stays unanswered for up to half a minute. In the shared session it
+//! would stop the window and block later requests, so it gets a session of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::window::Window;
 /// Which session a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
-    /// The session of all quick requests.
+    /// The one session of a group for all requests except long polls.
     Shared,
     /// A session used by one request at a time.
     Poll,
@@ -83,10 +84,11 @@ impl Permit {
         RequestId { session, sequence: self.sequence, group, ..RequestId::default() }
     }
 
-    /// The group has evicted the session: it is not used again.
+    /// Discards the session, after the Raft group has evicted it on the server.
     pub(crate) fn forget_session(mut self) {
         if std::mem::take(&mut self.is_poll) {
-            // A group evicts the least recently used sessions first, so the idle ones are gone too.
+            // The server evicts the least recently used sessions first, so it has also evicted the
+            // idle poll sessions.
             self.group.idle_polls.lock().clear();
         }
         let mut shared = self.group.shared.lock();
@@ -113,12 +115,13 @@ impl Drop for Permit {
 pub(crate) struct GroupSessions {
     shared: Mutex<Option<Arc<Session>>>,
     idle_polls: Mutex<Vec<Arc<Session>>>,
-    /// Locked while the shared session is opened.
+    /// Locked while the shared session is being opened, so that concurrent calls open only one.
     pub(crate) opening: tokio::sync::Mutex<()>,
 }
 
 impl GroupSessions {
-    /// An open session. A poll session is exclusive until its permit is dropped.
+    /// An open session of this kind, if there is one. A poll session is removed from the idle list,
+    /// and returns to it when its permit is dropped.
     pub(crate) fn take(&self, kind: SessionKind) -> Option<Arc<Session>> {
         match kind {
             SessionKind::Shared => self.shared.lock().clone(),

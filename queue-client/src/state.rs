@@ -73,7 +73,7 @@ impl ClientState {
         let route = routes.get_mut(&(NameKind::Queue, queue.to_owned()))?;
         let is_stale = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
         if is_stale {
-            // Only one caller refreshes it.
+            // Resetting the time ensures that only this caller starts a refresh.
             route.learned_at = Instant::now();
         }
         Some((route.partitions, is_stale))

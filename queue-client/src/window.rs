@@ -1,7 +1,9 @@
 //! The window of a session: which sequence numbers are in flight.
 //!
-//! The server keeps the replies of the latest sequence numbers. The window therefore limits their
-//! span, not their count: a slow request would otherwise be forgotten after many quick ones.
+//! The server keeps the replies of the latest sequence numbers. The window therefore limits the
+//! distance from the oldest unanswered number to the next one, not the count of requests in flight.
+//! Otherwise many quick requests could overtake a slow one, and the server would refuse its retry
+//! as too old.
 
 use std::collections::BTreeSet;
 

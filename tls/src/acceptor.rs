@@ -35,8 +35,8 @@ struct ServerTls {
 }
 
 impl Acceptor {
-    /// `name` is the listener's name in logs. Without a reloader, connections are not encrypted.
-    /// `allows_anonymous`: clients without a certificate are accepted.
+    /// `name` is the listener's name in logs. Without `certificates`, connections are not
+    /// encrypted. `allows_anonymous`: clients without a certificate are accepted.
     #[must_use]
     pub fn new(
         name: &'static str,
@@ -103,8 +103,9 @@ impl Acceptor {
     }
 }
 
-/// Sends the TLS alert and reads what the client still sends: closing a socket with unread bytes
-/// resets the connection, and the client would never see the alert.
+/// Closes a connection after a failed handshake, so that the client can still read the TLS alert.
+/// It first reads and discards the client's remaining bytes, because closing a socket with unread
+/// bytes resets the connection.
 async fn drain(mut stream: TcpStream) {
     let read = async {
         stream.shutdown().await?;

@@ -55,7 +55,7 @@ pub struct LimitedBody<B> {
 struct PartialMessage {
     /// Bytes received, header included.
     bytes: usize,
-    /// The message's length, as far as the header has arrived.
+    /// The length field of the header. It is valid once the whole header has arrived.
     length: u32,
     header_bytes: u8,
 }
@@ -116,7 +116,8 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        // All complete messages have been decoded since the last poll.
+        // The reader has decoded all complete messages before it polls again, so their bytes return
+        // to the budget.
         let arriving = self.arriving.bytes;
         self.permit.shrink_to(arriving);
         let frame = match Pin::new(&mut self.body).poll_frame(context) {

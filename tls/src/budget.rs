@@ -17,7 +17,8 @@ use crate::per_ip_limiter::client_key;
 pub struct Budget {
     held: Arc<AtomicUsize>,
     max_bytes: usize,
-    /// The shared budget, if this is the share of one caller.
+    /// If this budget is one caller's share of a `SharedBudget`, the total budget of all callers.
+    /// Bytes are then taken from both.
     whole: Option<Arc<Budget>>,
 }
 

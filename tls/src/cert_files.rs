@@ -38,7 +38,8 @@ pub(crate) struct CertFiles {
     pub(crate) roots: Arc<RootCertStore>,
     /// `None`: a client without a certificate.
     pub(crate) own: Option<OwnCert>,
-    /// When the certificate expires; without one, when the authority does. Unix time in seconds.
+    /// When `tls.crt` expires. Without that file, the same as `authority_expiry_s`. Unix time in
+    /// seconds.
     pub(crate) own_expiry_s: u64,
     /// When the last authority expires. Unix time in seconds.
     pub(crate) authority_expiry_s: u64,
@@ -96,7 +97,7 @@ impl CertFiles {
     }
 }
 
-/// Checks that peers with the same authorities accept the certificate now.
+/// Verifies this process's own certificate as a peer would that trusts the same authorities.
 fn check(
     file: &Path,
     chain: &[CertificateDer<'static>],
@@ -123,7 +124,7 @@ fn check(
     };
     verify(KeyUsage::client_auth())?;
     let Some(owner) = owner else { return Ok(()) };
-    // Nodes also accept connections.
+    // A node is also a TLS server, so its certificate must be valid for that use too.
     verify(KeyUsage::server_auth())?;
     let names = names(leaf);
     if names.contains(owner) {

@@ -1,4 +1,4 @@
-//! Names in certificates: nodes by their number, clients by their name.
+//! The names in certificates. A node is identified by its service and number, a client by a name.
 //!
 //! ```text
 //!  2.queue.node.tercet      node 2 of the queue server

@@ -128,7 +128,8 @@ impl CertReloader {
             return;
         }
         state.checked_at = Instant::now();
-        // Read before the files: a change in between is detected by the next check.
+        // The stamps are read before the contents. If a file changes between the two reads, the
+        // next check sees a new stamp and reloads it.
         let stamps = FileStamps::read(&self.folder);
         if stamps == state.stamps {
             return;
@@ -152,6 +153,7 @@ impl CertReloader {
                 }
                 state.reload_error = Some(error);
                 // The same files may be valid later, for example after the clock was corrected.
+                // Clearing the stamps makes the next check read them again.
                 state.stamps = FileStamps::default();
             }
         }
@@ -203,7 +205,8 @@ fn client_config(files: &CertFiles) -> Result<ClientConfig, Error> {
         Some(own) => builder.with_client_auth_cert(own.chain.clone(), own.key.clone_key())?,
         None => builder.with_no_client_auth(),
     };
-    // Each connection verifies the certificates again. Connections last long, so the cost is small.
+    // Without session resumption, each connection verifies the certificates again. Connections are
+    // long-lived, so the cost is small.
     config.resumption = Resumption::disabled();
     Ok(config)
 }

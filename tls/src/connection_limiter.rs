@@ -22,8 +22,8 @@ pub struct ConnectionLimits {
     /// Whether `max_per_address` also applies to loopback connections. Otherwise they are
     /// unlimited, since a local proxy may forward many clients.
     pub is_loopback_counted: bool,
-    /// File descriptors that stay free for everything else. A node stops if it cannot open the next
-    /// file of its log.
+    /// File descriptors that connections must leave free, because a node stops if it cannot open
+    /// the next file of its Raft log.
     pub reserved_descriptors: usize,
     /// This listener's share of the remaining descriptors, as numerator and denominator.
     pub share: (usize, usize),
@@ -47,7 +47,7 @@ pub struct ConnectionPermit {
     connections: Arc<Mutex<Connections>>,
     /// Whether a caller has authenticated on the connection.
     pub(crate) is_authenticated: Arc<AtomicBool>,
-    /// Closed when the connection is evicted.
+    /// This channel closes when the connection is evicted to make room for a new one.
     pub(crate) evicted: oneshot::Receiver<()>,
 }
 
@@ -122,7 +122,7 @@ impl ConnectionLimiter {
                     Arc::clone(&self.permits).acquire_owned().await.ok()?
                 }
             };
-            // If this fails, so does the first read.
+            // The error is ignored: if the socket is broken, the first read reports it.
             let _ = stream.set_nodelay(true);
             return Some((stream, self.open(peer.ip(), permit, ip_permit)));
         }
@@ -186,7 +186,7 @@ pub fn raise_open_file_limit() -> usize {
         .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// Connections for a listener, given the limit of open files.
+/// The maximum number of connections of a listener, if the process may open `descriptors` files.
 fn max_connections(limits: &ConnectionLimits, descriptors: usize) -> usize {
     let left = descriptors
         .saturating_sub(limits.reserved_descriptors)

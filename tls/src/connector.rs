@@ -1,8 +1,9 @@
 //! Opens outgoing connections, plain or with TLS, for gRPC channels and other protocols.
 //!
 //! With TLS 1.3 a client completes its handshake before the server has verified the client's
-//! certificate. For gRPC, `stream` therefore waits for the server's first bytes: a rejected
-//! certificate is then a connection error, and no request has been sent.
+//! certificate. For gRPC, `Connector::stream` therefore also waits for the server's first bytes. A
+//! rejected certificate then fails the connection before any request is sent, so the caller can be
+//! sure that nothing was applied.
 
 use std::future::Future;
 use std::io::{Error, ErrorKind};
@@ -38,13 +39,15 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Uses TLS if a reloader is given. The server's certificate must be valid for its host name.
+    /// Uses TLS if `certificates` are given. The server's certificate must be valid for its host
+    /// name.
     #[must_use]
     pub fn new(certificates: Option<Arc<CertReloader>>) -> Self {
         Self { certificates, name: None }
     }
 
-    /// Requires this name in the server's certificate instead of its host name.
+    /// A connector that expects `name` in the server's certificate, instead of the server's host
+    /// name.
     #[must_use]
     pub fn to(&self, name: CertName) -> Self {
         Self { certificates: self.certificates.clone(), name: Some(name) }
@@ -56,7 +59,8 @@ impl Connector {
         self.certificates.is_none()
     }
 
-    /// A channel that connects on first use. The endpoint's scheme must be `http`, even with TLS.
+    /// A channel that connects on first use. The endpoint's scheme must be `http`, even with TLS,
+    /// because this connector adds the TLS layer, not tonic.
     #[must_use]
     pub fn channel(&self, endpoint: &Endpoint) -> Channel {
         if self.is_plain() {

@@ -6,14 +6,15 @@
 //! | `Sec-Fetch-Site` | requests made by another site |
 //! | `Origin` | the same, for browsers that do not send `Sec-Fetch-Site` |
 //!
-//! Programs other than browsers send neither of the last two and are not affected.
+//! Only browsers send `Sec-Fetch-Site` and `Origin`, so these two checks do not affect other
+//! programs.
 
 use std::net::IpAddr;
 
 use http::uri::Authority;
 use http::{HeaderMap, Method, Request, Uri};
 
-/// Why the request is rejected; `None`: it is allowed.
+/// Checks the headers of a request. Returns the reason to reject it, or `None` if it is allowed.
 #[must_use]
 pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
     let headers = request.headers();
@@ -25,7 +26,8 @@ pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
     let is_own = match header_text(headers, "sec-fetch-site") {
         "" => is_own_origin(headers),
         "same-origin" | "none" => true,
-        // A link from another site is allowed if it has no query string.
+        // A user may follow a link from another site. The link must have no query string, because
+        // that could carry the parameters of an API call.
         _ => {
             request.method() == Method::GET
                 && header_text(headers, "sec-fetch-mode") == "navigate"

@@ -16,11 +16,11 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const CONNECTIONS_WAITING: usize = 64;
 /// Interval between log messages about rejected connections.
 pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for a rejected client to read the alert.
+/// Time for a rejected client to read the TLS alert before its connection is closed.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
-/// Bytes that are read from a rejected client.
+/// Maximum number of bytes that are read and discarded before a rejected connection is closed.
 pub(crate) const MAX_DRAIN_BYTES: usize = 64 * 1024;
-/// Size of a certificate or key file.
+/// Maximum size of a certificate or key file.
 pub(crate) const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 const _: () = assert!(MAX_HANDSHAKES_PER_ADDRESS < MAX_HANDSHAKES);

@@ -1,10 +1,10 @@
 //! Decides which listeners of a server may bind to an address other than loopback.
 //!
-//! | listener | beyond loopback |
+//! | listener | on a non-loopback address |
 //! |---|---|
 //! | gRPC (clients and replication) | TLS required |
 //! | HTTP and CMQ's TCP protocol | TLS, or `--plain` |
-//! | any, if a flag for local clusters is given | refused |
+//! | any, if a local-only flag such as `--keyless` is given | refused |
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -26,7 +26,8 @@ pub struct ListenerFlags<'a> {
     pub has_tls: bool,
     /// Whether `--plain` is given.
     pub is_plain: bool,
-    /// The given flags that are for local clusters only, because they disable authentication.
+    /// The local-only flags on the command line, such as `--keyless`. They disable security checks,
+    /// so they are allowed only if all listeners are on loopback.
     pub local_only: &'a [&'static str],
 }
 
@@ -74,7 +75,8 @@ mod tests {
     fn beyond_loopback_grpc_needs_tls_and_the_others_need_tls_or_plain() {
         let local = ["127.0.0.1:1", "127.8.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"];
         let reachable = ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "[2001:db8::1]:1"];
-        // grpc reachable, http reachable, --tls, --plain, a local-only flag, whether it is allowed
+        // Columns: gRPC is not on loopback, HTTP is not on loopback, --tls, --plain, a local-only
+        // flag is given, the combination is allowed.
         let mut cases = Vec::new();
         for bits in 0..32_u8 {
             let [grpc, http, has_tls, is_plain, has_local] =

@@ -15,21 +15,21 @@ const GENERALIZED_TIME: u8 = 0x18;
 /// The certificate's `notAfter`, in Unix seconds. `None`: not a certificate.
 pub(crate) fn not_after_s(certificate: &[u8]) -> Option<u64> {
     let (tag, certificate, _) = element(certificate)?;
-    let (inner, to_be_signed, _) = element(certificate)?;
-    if tag != SEQUENCE || inner != SEQUENCE {
+    let (inner_tag, to_be_signed, _) = element(certificate)?;
+    if tag != SEQUENCE || inner_tag != SEQUENCE {
         return None;
     }
     let mut rest = to_be_signed;
     if rest.first() == Some(&VERSION) {
         rest = element(rest)?.2;
     }
-    // Serial number, algorithm, issuer.
+    // Skips the serial number, the algorithm and the issuer.
     for _ in 0..3 {
         rest = element(rest)?.2;
     }
     let (_, validity, _) = element(rest)?;
-    let (_, _, until) = element(validity)?;
-    let (tag, text, _) = element(until)?;
+    let (_, _, not_after) = element(validity)?;
+    let (tag, text, _) = element(not_after)?;
     time(tag, std::str::from_utf8(text).ok()?)
 }
 
@@ -51,7 +51,7 @@ fn element(input: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, content, after))
 }
 
-/// Parses `YYMMDDhhmmssZ` (years from 50 are 19YY) or `YYYYMMDDhhmmssZ`.
+/// Parses `YYMMDDhhmmssZ` (YY of 50 or more means 19YY) or `YYYYMMDDhhmmssZ`.
 fn time(tag: u8, text: &str) -> Option<u64> {
     let digits = text.strip_suffix('Z')?;
     let number = |from: usize, length: usize| digits.get(from..from + length)?.parse::<u64>().ok();
@@ -68,14 +68,16 @@ fn time(tag: u8, text: &str) -> Option<u64> {
     Some(((days * 24 + hour?) * 60 + minute?) * 60 + second?)
 }
 
-/// Days since 1970-01-01, by the usual days-from-civil formula with years that start in March.
+/// Days since 1970-01-01, by Howard Hinnant's `days_from_civil` algorithm. It counts years from
+/// March, so that the leap day is the last day of a year.
 fn days(year: u64, month: u64, day: u64) -> Option<u64> {
     if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
     }
-    let shifted = if month <= 2 { year - 1 } else { year };
-    let in_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    (shifted * 365 + shifted / 4 - shifted / 100 + shifted / 400 + in_year).checked_sub(719_468)
+    let march_year = if month <= 2 { year - 1 } else { year };
+    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
+    (march_year * 365 + march_year / 4 - march_year / 100 + march_year / 400 + day_of_year)
+        .checked_sub(719_468)
 }
 
 #[cfg(test)]

@@ -19,7 +19,8 @@ use crate::cert_name::CertName;
 #[derive(Debug)]
 pub struct PeerStream {
     transport: Transport,
-    /// Bytes that were read during the handshake.
+    /// The server's first bytes, which `Connector` has read to confirm the handshake. Reads return
+    /// them first.
     head: Vec<u8>,
     peer: PeerInfo,
 }

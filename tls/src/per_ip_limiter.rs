@@ -1,4 +1,5 @@
-//! Counts a resource for each IP address, so that no client can use all of it.
+//! Limits how much of a resource each IP address holds, so that no client can use all of it. The
+//! caller decides what a unit is, for example a connection or a handshake.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

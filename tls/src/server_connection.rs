@@ -1,7 +1,8 @@
-//! A server's connection with its permit and timeouts.
+//! An accepted connection with its timeouts. It holds a permit of the `ConnectionLimiter` while it
+//! is open.
 //!
-//! HTTP/2 keep-alive detects dead clients only after the first request, so the first bytes have a
-//! timeout of their own.
+//! HTTP/2 keep-alive detects dead clients only after the first request, so a new connection must
+//! send its first bytes within a separate timeout.
 
 use std::future::Future as _;
 use std::io::{Error, ErrorKind, IoSlice};
@@ -35,7 +36,7 @@ pub struct ServerConnection {
     stream: PeerStream,
     /// How many of the first bytes have not arrived yet, and their deadline.
     first_bytes: Option<(usize, Pin<Box<Sleep>>)>,
-    stall: WriteTimeout,
+    write_timeout: WriteTimeout,
     permit: ConnectionPermit,
     is_evicted: bool,
 }
@@ -53,7 +54,7 @@ impl ServerConnection {
         Self {
             stream,
             first_bytes,
-            stall: WriteTimeout::new(timeouts.stall),
+            write_timeout: WriteTimeout::new(timeouts.stall),
             permit,
             is_evicted: false,
         }
@@ -99,7 +100,7 @@ impl AsyncWrite for ServerConnection {
         bytes: &[u8],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.stall.timed(outcome, context)
+        self.write_timeout.timed(outcome, context)
     }
 
     fn poll_write_vectored(
@@ -108,7 +109,7 @@ impl AsyncWrite for ServerConnection {
         bytes: &[IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
-        self.stall.timed(outcome, context)
+        self.write_timeout.timed(outcome, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -118,7 +119,7 @@ impl AsyncWrite for ServerConnection {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         // The TLS layer buffers writes: only a flush shows whether the client reads.
         let outcome = Pin::new(&mut self.stream).poll_flush(context);
-        self.stall.timed(outcome, context)
+        self.write_timeout.timed(outcome, context)
     }
 
     fn poll_shutdown(
@@ -126,7 +127,7 @@ impl AsyncWrite for ServerConnection {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), Error>> {
         let outcome = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.stall.timed(outcome, context)
+        self.write_timeout.timed(outcome, context)
     }
 }
 
@@ -135,6 +136,7 @@ impl Connected for ServerConnection {
 
     fn connect_info(&self) -> PeerInfo {
         let peer = self.stream.connect_info();
+        // A client certificate counts as authentication, which protects against eviction.
         if !peer.names.is_empty() {
             self.permit.is_authenticated.store(true, Ordering::Relaxed);
         }

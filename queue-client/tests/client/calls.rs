@@ -1,5 +1,5 @@
-//! Retries of one call: the request id of an unknown call stays the same, calls that were not
-//! applied go to other nodes, refused calls are not retried.
+//! Retries of one call. If the outcome is unknown, the retry keeps the request id. A call that was
+//! not applied goes to another node. A refused call is not retried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +87,7 @@ async fn redirects_are_followed() {
 }
 
 #[tokio::test]
-async fn an_unresponsive_leader_is_replaced_by_the_next_node() {
+async fn calls_go_to_the_next_node_when_the_leader_is_down() {
     let (mut leader, next) = (Node::start(), Node::start());
     let client = client(&[&leader, &next]);
     next.script("OpenSession", Scripted::Fail(redirect_to(&leader.name())));
@@ -130,8 +130,8 @@ async fn a_leader_that_refuses_connections_means_not_applied() {
     assert_not_applied(|| async { client.send("q", vec![message(1)]).await.map(drop) }).await;
 }
 
-/// Checks that a call times out as `NotApplied`. If the deadline interrupts an attempt at a live
-/// node, the call is `Unknown`, and is made again.
+/// Checks that a call times out as `NotApplied`. If the deadline happens to interrupt an attempt at
+/// a live node, the result is `Unknown`; the check then makes the call again.
 async fn assert_not_applied<F: Future<Output = Result<(), Error>>>(call: impl Fn() -> F) {
     for _ in 0..10 {
         match in_time(call()).await {
@@ -327,7 +327,7 @@ async fn a_migrated_queue_is_located_again() {
 }
 
 #[tokio::test]
-async fn an_unknown_deletion_is_repeated_in_the_same_group() {
+async fn a_deletion_with_an_unknown_outcome_is_repeated_in_the_same_group() {
     let node = Node::start();
     let client = client(&[&node]);
     let other_group = outcome::not_applied(
@@ -416,7 +416,7 @@ async fn an_unanswered_deletion_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn retry_after_is_respected_while_others_succeed() {
+async fn a_call_waits_for_retry_after_even_if_other_calls_succeed() {
     let node = Node::start();
     let client = client(&[&node]);
     in_time(client.send("q", vec![message(1)])).await.expect("send");

@@ -13,7 +13,8 @@ use tonic::Code;
 
 use crate::fake::{Node, Scripted, TIMEOUT, client, in_time};
 
-/// Unknown key pair or wrong secret. Temporary, because a new key pair may reach a node late.
+/// Unknown key pair or wrong secret. The consumer treats it as temporary, because a new key pair
+/// may not have reached every node yet.
 const KEY_WRONG: u16 = outcome::API_REFUSALS + 27;
 
 const CONFIG: ConsumerConfig = ConsumerConfig {
@@ -23,8 +24,8 @@ const CONFIG: ConsumerConfig = ConsumerConfig {
     retry_cap: Duration::from_secs(1),
 };
 
-/// Lease time of tests in which it is extended. Half of it is longer than a reply takes on a busy
-/// machine.
+/// The lease time in tests that extend leases. It is long enough that, even on a busy machine, the
+/// reply to an extension arrives within half of it.
 const LEASE: Duration = Duration::from_secs(2);
 
 /// A running consumer and the means to stop it.
@@ -166,7 +167,8 @@ async fn the_lease_of_a_late_message_is_extended_at_once() {
     let node = Node::start();
     node.put(1, 0);
     node.state.lost.lock().push(1);
-    // The message is leased, and only the repeated request is answered, after half of the lease.
+    // The first receive leases the message but never replies. Its retry delivers the message when
+    // half of the lease has already passed.
     node.script("Receive", Scripted::TakeAndHang);
     let config = ConsumerConfig { lease: 2 * LEASE, wait: LEASE / 2, ..CONFIG };
     let (lost, mut waits) = mpsc::unbounded_channel();

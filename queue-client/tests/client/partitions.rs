@@ -27,12 +27,12 @@ fn queues(node: &Node, call: &str) -> Vec<String> {
     node.calls(call).into_iter().map(|recorded| recorded.queue).collect()
 }
 
-fn of_group(group: &str) -> NewMessage {
+fn message_in_group(group: &str) -> NewMessage {
     NewMessage { group: group.to_owned(), ..message(1) }
 }
 
 #[tokio::test]
-async fn messages_use_partitions_in_turn_and_groups_keep_theirs() {
+async fn sends_go_round_robin_but_a_message_group_stays_in_one_partition() {
     let node = node();
     let client = client(&[&node]);
     for _ in 0..PARTITIONS {
@@ -41,7 +41,7 @@ async fn messages_use_partitions_in_turn_and_groups_keep_theirs() {
     let used: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
     assert_eq!(used, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
     for _ in 0..3 {
-        in_time(client.send("q", vec![of_group("a")])).await.expect("send");
+        in_time(client.send("q", vec![message_in_group("a")])).await.expect("send");
     }
     assert_eq!(queues(&node, "Send")[3..], ["q.2"; 3]);
 }
@@ -49,9 +49,10 @@ async fn messages_use_partitions_in_turn_and_groups_keep_theirs() {
 #[tokio::test]
 async fn messages_for_several_partitions_return_their_ids_in_order() {
     let node = node();
-    let sent = in_time(
-        client(&[&node]).send("q", vec![of_group("order-1"), of_group("a"), of_group("order-1")]),
-    )
+    let sent = in_time(client(&[&node]).send(
+        "q",
+        vec![message_in_group("order-1"), message_in_group("a"), message_in_group("order-1")],
+    ))
     .await;
     let sent = sent.expect("send");
     let mut calls: Vec<(String, u64)> = node
@@ -76,13 +77,16 @@ async fn a_partly_applied_send_is_unknown() {
         "Send",
         Scripted::Fail(outcome::refused(tonic::Code::InvalidArgument, 8, "a body is empty")),
     );
-    let sent = in_time(client(&[&node]).send("q", vec![of_group("order-1"), of_group("a")])).await;
+    let sent = in_time(
+        client(&[&node]).send("q", vec![message_in_group("order-1"), message_in_group("a")]),
+    )
+    .await;
     assert!(matches!(sent, Err(Error::Unknown { .. })), "{sent:?}");
     node.script(
         "Send",
         Scripted::Fail(outcome::refused(tonic::Code::InvalidArgument, 8, "a body is empty")),
     );
-    let sent = in_time(client(&[&node]).send("q", vec![of_group("a")])).await;
+    let sent = in_time(client(&[&node]).send("q", vec![message_in_group("a")])).await;
     assert!(matches!(sent, Err(Error::Refused { number: 8, .. })), "{sent:?}");
 }
 
@@ -92,7 +96,7 @@ async fn a_producer_splits_batches_by_partition() {
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
     let mut submissions = Vec::new();
     for group in ["order-1", "a", "order-1", "a", "order-3"] {
-        submissions.push(in_time(producer.submit(of_group(group))).await.expect("submit"));
+        submissions.push(in_time(producer.submit(message_in_group(group))).await.expect("submit"));
     }
     for submission in submissions {
         in_time(submission.sent()).await.expect("send");
@@ -168,7 +172,7 @@ async fn new_partitions_are_discovered() {
     in_time(client.send("q", vec![message(1)])).await.expect("send");
     assert_eq!(queues(&node, "Send"), ["q"]);
     assert_eq!(in_time(client.scale_queue("q", PARTITIONS)).await, Ok(vec![1, 2, 3]));
-    in_time(client.send("q", vec![of_group("a")])).await.expect("send");
+    in_time(client.send("q", vec![message_in_group("a")])).await.expect("send");
     assert_eq!(queues(&node, "Send")[1..], ["q.2"]);
     node.script("FindReady", Scripted::Fail(outcome::not_applied("not now", Hint::default())));
     node.put(receipt(1, 9), 0);
