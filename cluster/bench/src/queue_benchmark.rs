@@ -90,12 +90,14 @@ impl QueueBenchmark {
                 return Ok(is_filled);
             }
         }
-        let is_sent = self.load.print(&load.send("send", sleep(self.load.duration())).await);
+        // Starts when it is first polled, after the warm-up.
+        let timer = || async { sleep(self.load.duration()).await };
+        let is_sent = self.load.print(&load.send("send", timer()).await);
         let is_received = self.load.print(&load.drain("receive").await);
         if self.backlog.is_some() {
             return Ok(is_sent && is_received);
         }
-        let (both, _) = load.end_to_end(sleep(self.load.duration()), IDLE_TIMEOUT).await;
+        let (both, _) = load.end_to_end(timer(), IDLE_TIMEOUT).await;
         Ok(self.load.print(&both) && is_sent && is_received)
     }
 }

@@ -145,7 +145,8 @@ async fn measure_with<C: QueueClient>(
     let place = if point.is_fault() { Placement::Spread } else { Placement::At(leader) };
     let connect = |servers: &Servers, place| connect(servers, shape.producers.clients, place);
     let mut load = QueueLoad::new(connect(servers, place)?, shape, servers.pids().to_vec());
-    let timer = || sleep(Duration::from_secs(arguments.secs));
+    // Starts when it is first polled, after the warm-up.
+    let timer = || async { sleep(Duration::from_secs(arguments.secs)).await };
     match point {
         Point::Idle => {
             sleep(BEFORE_IDLE).await;
