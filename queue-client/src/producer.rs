@@ -151,6 +151,9 @@ async fn send_batches(
         };
         // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
         let Ok(permit) = Arc::clone(&sends).acquire_owned().await else { return };
+        // tokio runs the most recently woken task first. Without this yield, the first of many
+        // senders that one reply has woken would get a call of its own.
+        tokio::task::yield_now().await;
         // Only one call with message groups is in flight at a time. Otherwise a later call could
         // overtake one that is being retried, and reorder the messages of a group.
         let ordered_permit = if is_ordered(&first) {

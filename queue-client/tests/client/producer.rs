@@ -49,6 +49,26 @@ async fn messages_submitted_during_a_send_share_the_next_one() {
     assert!(ids.windows(2).all(|pair| pair[0] < pair[1]), "sequential sends must keep the order");
 }
 
+// With one worker the producer's task runs as soon as the first sender has woken it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn senders_that_become_ready_together_share_a_call() {
+    const SENDERS: usize = 16;
+    let node = Node::start();
+    let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
+    producer.send(message(1)).await.expect("send");
+    let senders = tokio::spawn(async move {
+        let senders = (0..SENDERS).map(|_| {
+            let producer = producer.clone();
+            tokio::spawn(async move { producer.send(message(1)).await.expect("send") })
+        });
+        futures::future::join_all(senders.collect::<Vec<_>>()).await
+    });
+    in_time(senders).await.expect("the senders finish");
+    // The runtime polls its sockets from time to time, which can start a call early.
+    let calls = sizes(&node).split_off(1);
+    assert!(calls.len() <= 2, "{SENDERS} messages were sent as {calls:?}");
+}
+
 #[tokio::test]
 async fn batches_are_limited_in_bytes() {
     let node = Node::start();
