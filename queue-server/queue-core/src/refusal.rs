@@ -9,7 +9,7 @@ macro_rules! refusals {
     ($($name:ident = $number:tt, $text:literal;)*) => {
         /// Why a command was not applied. It changed nothing.
         ///
-        /// Invariant: if several refusals apply, the one with the lowest number is returned.
+        /// Invariant: if several refusals apply, every replica returns the same one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
         #[repr(u8)]
         pub enum Refusal {

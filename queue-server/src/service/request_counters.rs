@@ -69,8 +69,8 @@ pub(crate) type RequestCounts = [u64; CountedRequest::ALL.len()];
 /// A group, and the id of a queue or a topic in it.
 type CounterKey = (GroupId, u32);
 
-/// Capacity, chosen above the number of queues and topics that can exist. At the limit the oldest
-/// entries are evicted.
+/// Capacity, chosen above the number of queues and topics that can exist. At the limit the entry
+/// with the lowest key is evicted.
 const MAX_ENTRIES: usize = 65_536;
 
 /// The counters of a node.

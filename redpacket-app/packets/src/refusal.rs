@@ -7,7 +7,7 @@ use machine::{DecodeError, Layout, Reader, Writer};
 
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)*) => {
-        /// Why a command was refused. If there are several reasons, the lowest number is returned.
+        /// Why a command was refused. If there are several reasons, the first check decides.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Refusal {
