@@ -29,6 +29,7 @@ use crate::units;
 
 const EXIT_CODES: &str = "Examples:
   tercet dev                                             run a server for tests on this machine
+  tercet dev up                                          start three replicated nodes instead
   tercet queue create orders
   tercet queue send orders 'first order'
   tercet queue receive orders --ack
@@ -367,7 +368,8 @@ mod tests {
             assert!(!examples.is_empty(), "{path} has no example");
             for example in examples {
                 assert!(format!("tercet {example}").starts_with(&path), "{path}: {example}");
-                // Quotes belong to the shell.
+                // Redirections and quotes belong to the shell.
+                let example = example.split_once(" > ").map_or(example, |(command, _)| command);
                 if let Err(error) = parse(&example.replace('\'', "").replace(": 7}", ":7}")) {
                     panic!("{example}: {error}");
                 }

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use proto::outcome::NAME_UNKNOWN;
+use proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +128,9 @@ impl Error {
                 queue_client::Error::Refused { number: NAME_UNKNOWN, .. } => format!(
                     "{kind} {name:?} not found; create it with: tercet {kind} create {name}"
                 ),
+                queue_client::Error::Refused { number: DEAD_LETTER_QUEUE_MISSING, text } => {
+                    format!("{kind} {name:?}: {text}; create it with: tercet queue create NAME")
+                }
                 queue_client::Error::Refused { text, .. } => format!("{kind} {name:?}: {text}"),
                 error => format!("{kind} {name:?}: {error}"),
             })
@@ -148,5 +151,7 @@ mod tests {
             r#"queue "orders" not found; create it with: tercet queue create orders"#
         );
         assert_eq!(Error::topic("news")(refused(7)).to_string(), r#"topic "news": is full"#);
+        let error = Error::topic("news")(refused(DEAD_LETTER_QUEUE_MISSING)).to_string();
+        assert!(error.ends_with("; create it with: tercet queue create NAME"), "{error}");
     }
 }

@@ -34,7 +34,11 @@ pub(crate) enum KeyCommand {
         file: PathBuf,
     },
     /// Create a key pair and print its id and secret.
-    #[command(after_help = "Example: tercet key create --grant 'orders*=send,receive'")]
+    #[command(after_help = "Examples:
+  tercet key create --grant 'orders*=send,receive'
+
+To use the key pair with --key, save it in a file with mode 600:
+  (umask 077 && tercet key create --grant 'orders*=send,receive' > orders.key)")]
     Create {
         /// Permissions: PATTERN=send,receive,manage. `orders*` matches a prefix, `*` everything.
         /// Without any, the key can only read the status of nodes. Repeatable.

@@ -215,7 +215,8 @@ pub(crate) enum SubscriptionCommand {
         /// New filters. They replace the present ones.
         #[arg(long = "filter", value_name = "FILTER")]
         filters: Option<Vec<String>>,
-        /// New queue for messages that cannot be delivered; an empty name removes it.
+        /// New queue for messages that cannot be delivered. It must exist already; an empty name
+        /// removes it.
         #[arg(long, value_name = "QUEUE", required_unless_present = "filters")]
         dead_letter_queue: Option<String>,
     },
@@ -251,7 +252,8 @@ pub(crate) struct DeliveryOptions {
     /// Tag, or pattern of routing keys. Up to five; by default all messages are delivered.
     #[arg(long = "filter", value_name = "FILTER")]
     filters: Vec<String>,
-    /// Queue for messages that cannot be delivered. By default they are deleted and counted.
+    /// Queue for messages that cannot be delivered. It must exist already. By default they are
+    /// deleted and counted.
     #[arg(long, value_name = "QUEUE", default_value = "", hide_default_value = true)]
     dead_letter_queue: String,
 }
@@ -278,10 +280,11 @@ pub(crate) async fn run_subscription(
     };
     match command {
         SubscriptionCommand::Create { topic, name, delivery } => {
+            let is_webhook = delivery.url.is_some();
             let made = client.subscribe(&topic, &name, delivery.into()).await;
-            let secret = made.map_err(Error::topic(&topic))?.secret;
+            let secret = is_webhook.then_some(made.map_err(Error::topic(&topic))?.secret);
             let mut text = format!("subscription {name} of topic {topic} created");
-            if !secret.is_empty() {
+            if let Some(secret) = &secret {
                 text += &format!("\nsecret for the signatures of webhooks: {secret}");
             }
             let record = Record::default().with("subscription", name).with("secret", secret);

@@ -23,7 +23,7 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
     let mut found = Vec::new();
     found.extend(clocks(&up));
     found.extend(versions(&up));
-    for (node, status) in up {
+    for &(node, status) in &up {
         if let Some(certificate) = &status.certificate {
             for (what, left) in [
                 ("certificate", certificate.seconds_left),
@@ -41,9 +41,7 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
             found.push(format!("node {node}: only {percent} % of the disk is free"));
         }
         found.extend(status.blocked.iter().cloned());
-        if !status.node_replacement.is_empty() {
-            found.push(status.node_replacement.clone());
-        }
+        found.extend(pending_replacements(&status.node_replacement, &up));
         if status.drained {
             found.push(format!(
                 "node {node} is drained and leads no group; undo with: tercet node undrain {node}"
@@ -51,6 +49,14 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
         }
     }
     found
+}
+
+/// The parts of a replacement status, without those about nodes that respond. The status is as old
+/// as the last poll of the directory's leader.
+fn pending_replacements(status: &str, up: &[(&str, &StatusReply)]) -> Vec<String> {
+    let is_stale =
+        |part: &str| up.iter().any(|(node, _)| part.starts_with(&format!("node {node} ")));
+    status.split_terminator("; ").filter(|part| !is_stale(part)).map(str::to_owned).collect()
 }
 
 /// Nodes with clocks that are far from the median.
@@ -139,6 +145,11 @@ mod tests {
             &["node 3 is drained and leads no group; undo with: tercet node undrain 3"],
         );
         check(|status| status.node_replacement = "node 4 is gone".to_owned(), &["node 4 is gone"]);
+        let stale = "node 2 has been down for 5 s; node 4 has been down for 9 s";
+        check(
+            |status| status.node_replacement = stale.to_owned(),
+            &["node 4 has been down for 9 s"],
+        );
         let expiring = |status: &mut StatusReply| {
             status.certificate = Some(CertificateStatus {
                 seconds_left: 29 * 86_400,

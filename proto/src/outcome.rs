@@ -50,6 +50,8 @@ pub const REQUEST_TOO_OLD: u16 = SESSION_REFUSALS + 1;
 pub const QUEUE_MIGRATED: u16 = 80;
 /// Too many messages are leased. Temporary.
 pub const TOO_MANY_LEASED: u16 = 23;
+/// The refusal of a dead-letter queue that does not exist.
+pub const DEAD_LETTER_QUEUE_MISSING: u16 = 13;
 /// The key pair lacks the permission for this call.
 pub const PERMISSION_DENIED: u16 = API_REFUSALS + 31;
 /// The caller has too many sessions.

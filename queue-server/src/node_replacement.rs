@@ -84,7 +84,8 @@ fn nodes_to_replace(
         .collect()
 }
 
-/// The text for operators; empty if all nodes are up.
+/// The text for operators; empty if all nodes are up. `tercet` splits it at "; " and finds the node
+/// at the start of each part.
 fn describe(downtimes: &BTreeMap<u64, Duration>, replace_after: Duration) -> String {
     let describe_node = |(node, downtime): (&u64, &Duration)| {
         let (downtime, limit) = (downtime.as_secs(), replace_after.as_secs());

@@ -84,18 +84,29 @@ async fn create(
     };
     let record = Record::default()
         .with("directory", name.as_str())
-        .with("queue_groups", queue)
+        .with_text("queue_groups", queue_groups(queue), queue_groups_text(queue))
         .with("app_groups", app)
         .with_duration("pause_ms", crate::units::millis(pause))
-        .with("copied_bytes", store.copied)
+        .with("received_bytes", store.copied)
         .with("linked_bytes", store.linked);
     options.output.details(&record);
     if app == 0 {
-        note(
-            "no payment app is in this backup; if you run one, add one of its nodes with --server",
-        );
+        note("this backup has queue nodes only; to include app nodes, name one with --server");
     }
     Ok(())
+}
+
+/// The value of `--groups`, from the number of groups that were copied from queue nodes. One of
+/// those is the directory group.
+const fn queue_groups(copies: usize) -> usize {
+    copies.saturating_sub(1)
+}
+
+fn queue_groups_text(copies: usize) -> String {
+    if copies == 0 {
+        return "0".to_owned();
+    }
+    format!("{} and the directory group", queue_groups(copies))
 }
 
 /// Writes all copies, then the manifest. Returns the number of queue groups and of app groups, too.
@@ -136,32 +147,44 @@ fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
         progress.show(&format!("{bytes} bytes checked"));
     }
     drop(progress);
+    let queue = backup.manifest.queue.len();
     let record = Record::default()
         .with("ok", damaged == 0)
-        .with("groups", backup.all().count())
+        .with_text("queue_groups", queue_groups(queue), queue_groups_text(queue))
+        .with("app_groups", backup.manifest.app.len())
         .with("files", chunks.len())
         .with("damaged_files", damaged)
-        .with("bytes", bytes);
+        .with_text("stored_bytes", bytes, format!("{bytes} (identical files are stored once)"));
     output.details(&record);
     Ok(damaged == 0)
 }
 
 fn restore_steps(directory: &Path, manifest: &Manifest) -> String {
     let directory = directory.display();
-    let groups = |groups: &[proto::backup::BackupGroup]| groups.len();
     format!(
         "Restore this backup ({} queue groups, {} app groups) into a new cluster:
   1. Check it:             tercet backup verify {directory}
   2. Copy it to every node of the new cluster.
   3. Start every node with empty data and TERCET_RESTORE={directory} in its environment.
 On this machine:           TERCET_RESTORE={directory} tercet dev up --dir NEW",
-        groups(&manifest.queue),
-        groups(&manifest.app),
+        queue_groups(manifest.queue.len()),
+        manifest.app.len(),
     )
 }
 
 impl From<BackupError> for Error {
     fn from(error: BackupError) -> Self {
         Self::Other(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directory_group_is_not_counted_as_a_queue_group() {
+        assert_eq!(queue_groups_text(3), "2 and the directory group");
+        assert_eq!(queue_groups_text(0), "0");
     }
 }

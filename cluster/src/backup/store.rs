@@ -126,7 +126,8 @@ impl Store {
                 let (copied, linked) = (self.copied - copied, self.linked - linked);
                 let index = part.index;
                 progress.note(&format!(
-                    "{name}: {copied} bytes copied, {linked} linked, at index {index} of node {node}"
+                    "{name}: {copied} bytes received, {linked} linked, at index {index} of node \
+                     {node}"
                 ));
                 return Ok(BackupGroup { group, index, hash: to_hex(&part.hash), node, files });
             }

@@ -62,10 +62,11 @@ pub(crate) struct AttributeOptions {
     /// Text that is stored with the queue. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     metadata: Vec<(String, String)>,
-    /// Queue for messages that failed too often.
+    /// Queue for messages that failed too often. It must exist already.
     #[arg(long, value_name = "QUEUE", requires = "dead_letter_after")]
     dead_letter_queue: Option<String>,
-    /// Failures after which a message goes to the dead-letter queue.
+    /// Failures after which a message goes to the dead-letter queue. A failure is a lease that
+    /// expires, or a release of the message as failed.
     #[arg(long, value_name = "FAILURES", requires = "dead_letter_queue")]
     dead_letter_after: Option<u32>,
     #[command(flatten)]

@@ -132,7 +132,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             made.map_err(Error::queue(&queue))?;
             let groups = groups(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
             let text = format!("queue {queue} created in {}", in_groups(&groups));
-            output.result(&text, &Record::default().with("queue", queue).with("groups", groups));
+            output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
         }
         QueueCommand::List { search } => list(options, &client, &search).await?,
         QueueCommand::Describe { queue } => {
@@ -176,7 +176,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             let groups = client.scale_queue(&queue, partitions).await;
             let groups = groups.map_err(Error::queue(&queue))?;
             let text = format!("queue {queue} is in {}", in_groups(&groups));
-            output.result(&text, &Record::default().with("queue", queue).with("groups", groups));
+            output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
         }
         QueueCommand::Migrate(command) => {
             return transfers::migrate_queue(&client, output, command).await;
@@ -207,7 +207,9 @@ async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<bool, Err
     let refused = results.iter().filter(|result| result.refusal != 0);
     let refused =
         refused.map(|result| note(&format!("receipt {}: {}", result.receipt, result.text)));
-    Ok(refused.count() == 0)
+    let refused = refused.count();
+    note(&format!("{} of {} messages acknowledged", results.len() - refused, results.len()));
+    Ok(refused == 0)
 }
 
 /// The groups that hold the partitions of a queue.
@@ -235,7 +237,7 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     let counters = queue.counters.unwrap_or_default();
     let mut record = Record::default()
         .with("queue", queue.queue.as_str())
-        .with("groups", groups(queue))
+        .with("group_ids", groups(queue))
         .with_time("created_ms", queue.created_ms);
     for (name, value) in [
         ("visible", counters.visible),
@@ -286,7 +288,7 @@ mod tests {
             ..GetQueueReply::default()
         };
         let json = queue_record(&queue).json();
-        assert_eq!(json["groups"], json!([2]));
+        assert_eq!(json["group_ids"], json!([2]));
         assert_eq!((&json["visible"], &json["lease_s"]), (&json!(0), &json!(90)));
         assert_eq!(in_groups(&[1, 2]), "2 partitions, in groups 1, 2");
     }

@@ -76,7 +76,7 @@ impl Caller {
     /// Refuses: `KeyWrong` if the key pair was revoked, or `PermissionDenied`.
     pub(crate) fn authorize(&self, needed: &RequiredPermission<'_>) -> ServiceResult<()> {
         let Some(key) = &self.key else { return Ok(()) };
-        Ok(key.keys.authorize(&key.credentials, needed)?)
+        key.keys.authorize(&key.credentials, needed)
     }
 
     /// The id under which groups store the owner of a session.
@@ -108,10 +108,14 @@ mod tests {
     #[test]
     fn a_permission_is_checked_at_each_use() {
         let caller = caller(keys());
+        let lacks = |what: &str| {
+            ServiceRefusal::PermissionDenied.because(format!("the key pair lacks the {what}"))
+        };
         for (permission, queue, expected) in [
             (Permission::Send, "orders", Ok(())),
-            (Permission::Send, "bills", Err(ServiceRefusal::PermissionDenied.into())),
-            (Permission::Receive, "orders", Err(ServiceRefusal::PermissionDenied.into())),
+            (Permission::Send, "bills", Err(lacks(r#"send permission on "bills""#))),
+            (Permission::Receive, "orders", Err(lacks(r#"receive permission on "orders""#))),
+            (Permission::Manage, "", Err(lacks(r#"manage permission on "*""#))),
         ] {
             let needed = RequiredPermission::one(permission, queue);
             assert_eq!(caller.authorize(&needed), expected, "{needed:?}");

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use machine::{SessionRefusal, StoreFailure};
 use proto::outcome::{
-    self, API_REFUSALS, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED, QUEUE_MIGRATED,
-    REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
+    self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
+    QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
 use queue_core::limits::MAX_PARTITIONS;
 use queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
@@ -104,6 +104,7 @@ pub(crate) enum ServiceRefusal {
 
 const _: () = assert!(Refusal::QueueMigrated.number() == QUEUE_MIGRATED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
+const _: () = assert!(Refusal::DeadLetterQueueMissing.number() == DEAD_LETTER_QUEUE_MISSING);
 const _: () = assert!(ServiceRefusal::PermissionDenied.number() == PERMISSION_DENIED);
 const _: () = assert!(ServiceRefusal::QueueNotFound.number() == NAME_UNKNOWN);
 

@@ -10,7 +10,7 @@ use proto::credentials::Credentials;
 use queue_core::{Grant, KeyPair, Secret};
 use subtle::ConstantTimeEq as _;
 
-use super::error::ServiceRefusal;
+use super::error::{ServiceRefusal, ServiceResult};
 use super::permissions::RequiredPermission;
 use super::rate_limits::{RateLimit, RateLimits};
 use crate::node::Node;
@@ -82,19 +82,19 @@ impl KeyRing {
         &self,
         credentials: &Credentials,
         needed: &RequiredPermission<'_>,
-    ) -> Result<(), ServiceRefusal> {
+    ) -> ServiceResult<()> {
         let secret = credentials.secret().as_bytes();
         let is_right = |known: &Secret| known.expose().as_bytes().ct_eq(secret).into();
         let checked = self.with_pair(credentials.id(), |pair, now| {
             if !pair.secrets(now).any(is_right) {
-                Err(ServiceRefusal::KeyWrong)
+                Err(ServiceRefusal::KeyWrong.into())
             } else if needed.is_granted_to(pair) {
                 Ok(())
             } else {
-                Err(ServiceRefusal::PermissionDenied)
+                Err(ServiceRefusal::PermissionDenied.because(needed.denial_text(pair)))
             }
         });
-        checked.unwrap_or(Err(ServiceRefusal::KeyWrong))
+        checked.unwrap_or_else(|| Err(ServiceRefusal::KeyWrong.into()))
     }
 
     /// A key ring with only these pairs.

@@ -63,6 +63,25 @@ impl<'a> RequiredPermission<'a> {
         }
     }
 
+    /// The error text for a key pair that is refused. It names the first missing permission.
+    pub(super) fn denial_text(&self, pair: &KeyPair) -> String {
+        let missing = match self {
+            Self::AnyKey | Self::AnyOn(_) => None,
+            Self::All(permissions) => {
+                permissions.iter().find(|(permission, name)| !pair.allows(*permission, name))
+            }
+        };
+        let (what, name) = match missing {
+            Some((Send, name)) => ("the send permission", *name),
+            Some((Receive, name)) => ("the receive permission", *name),
+            Some((Manage, name)) => ("the manage permission", *name),
+            None => ("a permission", self.name()),
+        };
+        let name = if name == ALL { "*" } else { name };
+        // The name comes from the request and has not been validated, so its length is limited.
+        format!("the key pair lacks {what} on \"{:.200}\"", name.escape_debug().to_string())
+    }
+
     /// The queue or topic that the request is about.
     fn name(&self) -> &str {
         match self {

@@ -203,7 +203,7 @@ async fn check_topic_commands(cluster: &LocalCluster, client: &Client) {
     assert!(listed.lines().count() == 52 && listed.contains("news"), "{listed}");
     let updated = cluster.run_ok(&["topic", "update", "news", "--retention", "10m"]);
     assert!(updated.contains("10m"), "{updated}");
-    cluster.run_ok(&[
+    let created = cluster.run_ok(&[
         "subscription",
         "create",
         "news",
@@ -213,6 +213,7 @@ async fn check_topic_commands(cluster: &LocalCluster, client: &Client) {
         "--filter",
         "sport",
     ]);
+    assert!(!created.contains("secret"), "{created}");
     let subscribed = cluster.run_ok(&["subscription", "list", "news"]);
     assert!(subscribed.contains("queue orders") && subscribed.contains("sport"), "{subscribed}");
     assert!(
