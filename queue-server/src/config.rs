@@ -93,10 +93,9 @@ pub struct Config {
     /// gRPC address of a node of the payment app, for the audit in the console. Once per node.
     #[arg(long = "app")]
     pub apps: Vec<String>,
-    /// The longest time that a command waits for the log entry in flight, so that it shares the
-    /// next entry with other commands. In an idle group it does not wait.
-    #[arg(long, env = "TERCET_LINGER_MS", default_value_t = replica::limits::DEFAULT_LINGER_MS)]
-    #[arg(value_parser = clap::value_parser!(u64).range(..=1000))]
+    /// Milliseconds that a command waits for more commands to batch into its log entry. 0 gives the
+    /// lowest latency.
+    #[arg(long, env = "TERCET_LINGER_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
     /// The log and traces.
     #[command(flatten)]

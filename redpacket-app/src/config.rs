@@ -72,10 +72,9 @@ pub struct Config {
     /// Number of packet groups. It cannot be changed later.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_GROUPS)))]
     pub packet_groups: u32,
-    /// The longest time that a command waits for the log entry in flight, so that it shares the
-    /// next entry with other commands. In an idle group it does not wait.
-    #[arg(long, env = "TERCET_LINGER_MS", default_value_t = replica::limits::DEFAULT_LINGER_MS)]
-    #[arg(value_parser = clap::value_parser!(u64).range(..=1000))]
+    /// Time that a command waits for others that can share its log entry, in milliseconds. 0 gives
+    /// the lowest latency.
+    #[arg(long, env = "TERCET_LINGER_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub linger_ms: u64,
     /// Let everybody register with a funded wallet, and accept calls without a session token. For
     /// local clusters.

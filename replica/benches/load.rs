@@ -138,7 +138,7 @@ async fn start(folder: &std::path::Path) -> Result<Vec<BenchNode>, Failure> {
             data_dir: folder,
             members: members.clone(),
             timers: RaftTimers::default(),
-            linger: Duration::from_millis(replica::limits::DEFAULT_LINGER_MS),
+            linger: Duration::ZERO,
             wall: system_wall_clock(),
             tls: None,
             max_feature_level: machine::FeatureLevel::LATEST,

@@ -58,10 +58,6 @@ pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
 /// Commands of one group that linger at a time. More than this justify a log entry of their own.
 pub const MAX_LINGERING_COMMANDS: usize = 1024;
-/// The same limit in bytes.
-pub const MAX_LINGERING_BYTES: usize = 128 * 1024;
-/// Default for [`crate::RaftNodeConfig::linger`]: longer than a commit takes in a local network.
-pub const DEFAULT_LINGER_MS: u64 = 5;
 /// Proposed entries of one group that have no reply yet. Further commands wait for the next batch.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 32;
 /// Bytes of the entries in flight. A larger entry is in flight alone.

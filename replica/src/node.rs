@@ -55,8 +55,8 @@ pub struct RaftNodeConfig {
     pub members: BTreeMap<u64, String>,
     /// Raft's timeouts.
     pub timers: RaftTimers,
-    /// The longest time that a command waits for the log entries in flight, so that it shares the
-    /// next entry with other commands. In an idle group it does not wait.
+    /// How long a command waits for others to share its log entry. 0, the usual value, gives the
+    /// lowest latency: only commands that are ready at the same time share an entry.
     pub linger: Duration,
     /// The node's wall clock.
     pub wall: WallClock,

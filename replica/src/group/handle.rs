@@ -83,7 +83,7 @@ pub(super) struct GroupInner<M: Machine> {
     pub transport: Arc<dyn Transport>,
     pub proposals: mpsc::Sender<Proposal>,
     pub admission: GroupAdmission,
-    /// See [`crate::RaftNodeConfig::linger`].
+    /// How long a command waits for others before an entry is made for it.
     pub linger: Duration,
     pub in_flight: InFlightSlots,
     /// The byte budget of queued proposals, one permit for each byte.
@@ -236,7 +236,7 @@ impl<M: Machine> Group<M> {
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.submit_with(0, false, request, command).await
+        self.submit_with(0, self.0.linger, request, command).await
     }
 
     pub(crate) async fn submit_with_priority(
@@ -246,7 +246,8 @@ impl<M: Machine> Group<M> {
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
         let is_background = self.0.admission.is_background(priority);
-        self.submit_with(priority, is_background, request, command).await
+        let linger = if is_background { BACKGROUND_LINGER } else { self.0.linger };
+        self.submit_with(priority, linger, request, command).await
     }
 
     /// Proposes a command that no caller waits for: it shares the next entry, if one follows soon.
@@ -254,13 +255,13 @@ impl<M: Machine> Group<M> {
         &self,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.submit_with(0, true, RequestId::NONE, command).await
+        self.submit_with(0, BACKGROUND_LINGER, RequestId::NONE, command).await
     }
 
     async fn submit_with(
         &self,
         priority: u64,
-        is_background: bool,
+        linger: Duration,
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
@@ -288,8 +289,8 @@ impl<M: Machine> Group<M> {
             .try_acquire_many_owned(bytes)
             .map_err(|_| not_applied("too many bytes of commands are waiting"))?;
         let (reply, replied) = oneshot::channel();
-        let due = Instant::now() + if is_background { BACKGROUND_LINGER } else { self.0.linger };
-        let proposal = Proposal { request, command, reply, waiting_bytes, due, is_background };
+        let due = Instant::now() + linger;
+        let proposal = Proposal { request, command, reply, waiting_bytes, due };
         self.0.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => not_applied("too many commands are waiting"),
             mpsc::error::TrySendError::Closed(_) => not_applied("the replica is stopping"),

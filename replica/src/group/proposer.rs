@@ -1,14 +1,13 @@
 //! The proposer: collects the commands of a group into log entries and gives them to Raft.
 //!
-//! Commands that are ready at the same time share an entry. While an earlier entry is in flight, new
-//! commands linger: they wait a limited time for it to complete, and then share the next entry, as
-//! in Nagle's algorithm. In an idle group only background commands linger.
+//! Commands that are ready at the same time share an entry. While the maximum number of entries is
+//! in flight, new commands wait and share the next one. A command may also linger: it waits for a
+//! limited time until others join it.
 //!
 //! Invariants: commands enter the log in the order in which they arrived. An entry is proposed only
 //! while this node leads and its machine time is running.
 
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,14 +17,14 @@ use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::GroupAdmission;
 use super::errors::{Leader, ProposeError};
 use super::leadership::Leadership;
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{MAX_ENTRIES_IN_FLIGHT_BYTES, MAX_LINGERING_BYTES, MAX_LINGERING_COMMANDS};
+use crate::limits::{MAX_ENTRIES_IN_FLIGHT_BYTES, MAX_LINGERING_COMMANDS};
 use crate::raft_types::{Config, LogId, Payload, WriteCallback};
 use crate::rng;
 use crate::state::ApplyLoop;
@@ -44,8 +43,6 @@ pub(super) struct Proposal {
     pub waiting_bytes: OwnedSemaphorePermit,
     /// The command enters an entry at this time at the latest: its arrival plus its linger time.
     pub due: Instant,
-    /// No caller waits for the command, so it lingers also while no entry is in flight.
-    pub is_background: bool,
 }
 
 /// Upper bound of the bytes that a command takes in an entry.
@@ -139,37 +136,24 @@ impl Proposer {
         }
     }
 
-    /// Waits for at least one command, and collects more while all of them may linger. Returns
-    /// `false` if the group is closed.
+    /// Waits for at least one command, and for more while all of them may linger. False: the group
+    /// is closed.
     async fn collect(&mut self) -> bool {
         if self.pending.is_empty() {
             let Some(first) = self.proposals.recv().await else { return false };
             self.pending.push_back(first);
         }
-        let mut idle = pin!(self.in_flight.wait_until_idle());
-        let (mut counted, mut bytes, mut has_caller) = (0, 0, false);
-        let mut due = None::<Instant>;
-        loop {
-            for proposal in self.pending.range(counted..) {
-                bytes += bytes_of(&proposal.command);
-                has_caller |= !proposal.is_background;
-                due = Some(due.map_or(proposal.due, |due| due.min(proposal.due)));
-            }
-            counted = self.pending.len();
-            let is_full = counted >= MAX_LINGERING_COMMANDS || bytes >= MAX_LINGERING_BYTES;
-            let Some(due) = due.filter(|due| !is_full && *due > Instant::now()) else {
-                return true;
-            };
-            tokio::select! {
-                biased;
-                () = &mut idle, if has_caller => return true,
-                proposal = self.proposals.recv() => match proposal {
-                    Some(proposal) => self.pending.push_back(proposal),
-                    None => return false,
-                },
-                () = sleep_until(due) => return true,
+        while self.pending.len() < MAX_LINGERING_COMMANDS
+            && let Some(due) = self.pending.iter().map(|proposal| proposal.due).min()
+            && due > Instant::now()
+        {
+            match timeout_at(due, self.proposals.recv()).await {
+                Ok(Some(proposal)) => self.pending.push_back(proposal),
+                Ok(None) => return false,
+                Err(_) => break,
             }
         }
+        true
     }
 
     /// Waits while this node leads, but its machine time is not running yet or a majority is slow

@@ -47,16 +47,6 @@ impl InFlightSlots {
         Arc::clone(&self.free).acquire_owned().await.ok()
     }
 
-    /// Waits until no entry is in flight and writes are not paused.
-    pub(super) async fn wait_until_idle(&self) {
-        self.acquire_all().await;
-    }
-
-    async fn acquire_all(&self) -> Option<OwnedSemaphorePermit> {
-        let all = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
-        Arc::clone(&self.free).acquire_many_owned(all).await.ok()
-    }
-
     /// The time since `since`, without a pause, because a pause is no sign of load.
     pub(super) fn waited(&self, since: Instant) -> Duration {
         since.max(self.state.lock().ended).elapsed()
@@ -65,10 +55,11 @@ impl InFlightSlots {
     /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
     /// pause.
     pub(super) async fn pause(&self, at_most: Duration) -> Result<(), String> {
-        let permits = timeout(at_most, self.acquire_all())
-            .await
+        let all = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
+        let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(all)).await;
+        let permits = permits
             .ok()
-            .flatten()
+            .and_then(Result::ok)
             .ok_or("the entries in flight did not finish in time")?;
         let number = {
             let mut state = self.state.lock();

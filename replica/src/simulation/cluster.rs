@@ -250,7 +250,7 @@ impl<M: Machine> SimulatedCluster<M> {
             nodes: (1..=self.members).map(|node| (node, node.to_string())).collect(),
             initial_members: (1..=self.members).collect(),
             timers: RaftTimers::default(),
-            linger: Duration::from_millis(crate::limits::DEFAULT_LINGER_MS),
+            linger: Duration::ZERO,
             log,
             rows: Arc::new(FailingRows {
                 inner: rows,

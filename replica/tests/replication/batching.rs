@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use machine::{FeatureLevel, GroupId, RequestId};
 use replica::AdmissionController;
-use replica::limits::{BACKGROUND_LINGER, DEFAULT_LINGER_MS};
+use replica::limits::BACKGROUND_LINGER;
 use replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::{Instant, sleep};
 
@@ -61,32 +61,6 @@ async fn concurrent_commands_share_an_entry() {
     let entries: BTreeSet<u64> = applied.map(|applied| applied.receipt.index).collect();
     // The runtime polls its timers from time to time, which can start an entry early.
     assert!(entries.len() <= 4, "{CLIENTS} commands took {} entries", entries.len());
-    cluster.kill(1).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn commands_linger_only_behind_an_entry_in_flight_and_for_a_limited_time() {
-    const COMMANDS: u32 = 20;
-    let linger = Duration::from_millis(DEFAULT_LINGER_MS);
-    let cluster = SimulatedCluster::<Register>::start(1, 1).await.expect("the node starts");
-    let group = cluster.group(1).expect("the node is running");
-    // The feature level upgrade is an entry too.
-    sleep(Duration::from_secs(2)).await;
-    cluster.network().set_fsync_latency(100..200);
-    let started = Instant::now();
-    group.propose(RequestId::NONE, &write(0, 0)).await.expect("the node is the leader");
-    assert!(started.elapsed() < linger, "a command lingered in an idle group");
-
-    // One command arrives every millisecond, and no entry completes meanwhile.
-    cluster.network().slow_disk(1, Duration::from_millis(50));
-    let proposals = (1..=COMMANDS).map(async |client| {
-        sleep(Duration::from_millis(client.into())).await;
-        group.propose(RequestId::NONE, &write(client, 1)).await.expect("the proposal is applied")
-    });
-    let entries: BTreeSet<u64> =
-        join_all(proposals).await.iter().map(|applied| applied.receipt.index).collect();
-    // Without lingering there would be 20 entries, and without its time limit 2.
-    assert!((4..=6).contains(&entries.len()), "{COMMANDS} commands took {entries:?}");
     cluster.kill(1).await;
 }
 

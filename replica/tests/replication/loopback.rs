@@ -199,7 +199,7 @@ impl LoopbackCluster {
             data_dir: self.directory.path().join(node.to_string()),
             members: self.members.clone(),
             timers: RaftTimers::default(),
-            linger: Duration::from_millis(replica::limits::DEFAULT_LINGER_MS),
+            linger: Duration::ZERO,
             wall: system_wall_clock(),
             tls: None,
             max_feature_level: self
