@@ -37,6 +37,7 @@ export async function signUpAndJoinByQrCode(world) {
   await chen.fill({ 昵称: "小陈", 账号: "13800138000", 密码: PASSWORD });
   await chen.press("注册");
   await chen.isOn("恢复码");
+  await chen.sees("首次付款时设置的 6 位数字");
   await chen.inspect("recovery-code");
   await chen.press("我已保存");
   await chen.follow("发起群聊");

@@ -18,6 +18,7 @@ async function sendByApi(phone, chat, fields) {
 
 export async function sendAndOpen({ ann, ben, chen, chat }) {
   await ann.preparePacket(chat, { Total: "88.88", Quantity: "3", Greeting: "Happy New Year" });
+  await ann.sees("Enter them twice, and this payment is made");
   await ann.enterPin("123456", "Choose a payment password");
   await ann.enterPin("123456", "Enter it once more");
   await ann.sees("That is easy to guess");
@@ -28,9 +29,12 @@ export async function sendAndOpen({ ann, ben, chen, chat }) {
   await ben.button("Open the red packet").waitFor();
   await ben.inspect("envelope");
   await ben.page.evaluate(() => {
-    const recorded = (Object(window).recorded = { amounts: new Set(), vibrations: 0 });
+    const recorded = (Object(window).recorded = { amounts: new Set(), counts: 0, vibrations: 0 });
     navigator.vibrate = () => Boolean(++recorded.vibrations);
-    const record = () => recorded.amounts.add(document.querySelector(".share")?.textContent);
+    const record = () => {
+      recorded.amounts.add(document.querySelector(".share")?.textContent);
+      if (document.querySelector(".share [data-count]")) recorded.counts++;
+    };
     new MutationObserver(record).observe(document.body, {
       subtree: true,
       characterData: true,
@@ -41,14 +45,16 @@ export async function sendAndOpen({ ann, ben, chen, chat }) {
   const release = await ben.holdResponses("**/api/packet?*");
   await ben.press("Open the red packet");
   const bens = await ben.arrivedShare();
-  await eventually(async () => toFen(await ben.page.locator(".share").innerText()), bens);
+  assert.equal(toFen(await ben.page.locator(".share").innerText()), bens);
+  await eventually(() => ben.page.locator(".share [data-count]").count(), 0);
   await release();
   const recorded = () =>
     ben.page.evaluate(() => {
-      const { amounts, vibrations } = Object(window).recorded;
-      return `counted up: ${[...amounts].filter(Boolean).length > 1}, vibrations: ${vibrations}`;
+      const { amounts, counts, vibrations } = Object(window).recorded;
+      const texts = [...amounts].filter(Boolean).length;
+      return `texts: ${texts}, counted up: ${counts > 0}, vibrations: ${vibrations}`;
     });
-  await eventually(recorded, "counted up: true, vibrations: 1");
+  await eventually(recorded, "texts: 1, counted up: true, vibrations: 1");
   await ben.press("Sound and vibration");
 
   await ann.sees("Ben opened your red packet");
@@ -84,6 +90,7 @@ export async function sendAndOpen({ ann, ben, chen, chat }) {
 export async function explainRefusals({ ann, ben, chen, chat }) {
   await ann.preparePacket(chat, { Total: "5000", Quantity: "2" });
   await ann.sees("A share can be at most ¥200.00");
+  await ann.sees("only people who type it can open the packet");
   await ann.inspect("send");
   const balance = await ann.balance();
   await ann.preparePacket(chat, {
@@ -113,6 +120,8 @@ export async function explainRefusals({ ann, ben, chen, chat }) {
   await ben.fill({ "Secret word": "year" });
   await ben.press("Open the red packet");
   assert.equal(await ben.arrivedShare(), 1888);
+  await ben.sees("1 of 1 opened");
+  assert.equal(await ben.page.getByText("Luckiest").count(), 0, "it has a single share");
 
   // A phone on its side shows less than an envelope, and can still close it.
   await chen.go(`chat/${chat}`);

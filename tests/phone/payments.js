@@ -185,11 +185,16 @@ export async function followTheMerchantGuide({ ben, url }) {
     const balance = await ben.balance();
     await withProgram(command, args, variables, async (nextLine) => {
       await ben.page.goto(await nextLine());
+      const payee = `To merchant no. ${env.MERCHANT}`;
+      await ben.sees(payee);
       await ben.press("Pay now");
+      await ben.page.getByRole("dialog").getByText(payee).waitFor();
       await ben.enterPin();
       assert.equal(await nextLine(), "refunded 280");
     });
     await ben.sees("You have paid this order");
+    await ben.press("Done");
+    await ben.isOn("Wallet");
     await ben.hasBalance(balance - 1000);
   }
 }
@@ -223,4 +228,11 @@ export async function findAnEntryInTheStatement({ ann, orderNumber }) {
   await ann.follow("Purchase · Jasmine tea");
   await ann.sees(orderNumber);
   await ann.inspect("entry");
+
+  await ann.follow("Back");
+  await ann.fill({ Search: "" });
+  await ann.follow("Red packet sent · Happy New Year");
+  await ann.sees("Transaction id");
+  const facts = await ann.page.locator("dd").allInnerTexts();
+  assert.deepEqual(facts, [...new Set(facts)], "no value is shown twice");
 }

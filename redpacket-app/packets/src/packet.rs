@@ -242,10 +242,11 @@ impl PacketProgress {
         self.ended = now;
     }
 
-    /// The user with the largest share, once all random shares are claimed.
+    /// The user with the largest share, once all of two or more random shares are claimed.
     #[must_use]
     pub fn luckiest(&self, packet: &Packet) -> Option<UserId> {
-        let is_decided = packet.terms.kind.is_lucky() && self.phase == PacketPhase::SoldOut;
+        let is_contested = packet.terms.kind.is_lucky() && packet.terms.shares > 1;
+        let is_decided = is_contested && self.phase == PacketPhase::SoldOut;
         self.largest.filter(|_| is_decided).map(|largest| largest.user)
     }
 }

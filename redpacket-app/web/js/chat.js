@@ -51,7 +51,7 @@ function messagesOf(item, user) {
     if (claim.user === user) text = isOwn ? t("youOpenedOwn") : t("youOpened", packet.sender_name);
     messages.push(notice(claim.user, claim.at_ms, text));
   }
-  if (luckiest && packet.shares > 1) {
+  if (luckiest) {
     const text = luckiest.user === user ? t("youAreLuckiest") : t("luckiestIs", luckiest.name);
     messages.push(notice("luckiest", luckiest.at_ms, text));
   }

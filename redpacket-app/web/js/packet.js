@@ -12,22 +12,30 @@ import { Avatar, Icon, Loading, Row, Screen, useLoad } from "./ui.js";
 const POLL_MS = 3000;
 const COUNT_UP_MS = 700;
 
-/** An amount that counts up from zero. Screen readers get only the final one. */
+/** An amount that counts up from zero. Its text is always final; CSS draws the count over it. */
 function CountUp({ fen, isAnimated }) {
-  const [shown, setShown] = useState(isAnimated ? 0 : fen);
+  const [progress, setProgress] = useState(isAnimated ? 0 : 1);
   useEffect(() => {
     if (!isAnimated) return;
     const start = performance.now();
     let frame = requestAnimationFrame(function step() {
-      const progress = Math.min(1, (performance.now() - start) / COUNT_UP_MS);
-      setShown(Math.round(fen * (1 - (1 - progress) ** 3)));
-      if (progress < 1) frame = requestAnimationFrame(step);
+      setProgress((performance.now() - start) / COUNT_UP_MS);
+      frame = requestAnimationFrame(step);
     });
-    return () => cancelAnimationFrame(frame);
+    // A timer ends the count, because a hidden or busy page gets no frames.
+    const timer = setTimeout(() => {
+      cancelAnimationFrame(frame);
+      setProgress(1);
+    }, COUNT_UP_MS);
+    return () => {
+      cancelAnimationFrame(frame);
+      clearTimeout(timer);
+    };
   }, [fen]);
+  const count = progress < 1 ? decimal(Math.round(fen * (1 - (1 - progress) ** 3))) : undefined;
   return html`
     <p class="share" role="img" aria-label=${t("youGot", yuan(fen))}>
-      <strong>${decimal(shown)}</strong> ${t("yuan")}
+      <strong data-count=${count}>${decimal(fen)}</strong> ${t("yuan")}
     </p>
   `;
 }

@@ -69,8 +69,8 @@ function forget({ user, id }) {
 
 /**
  * Opens the payment sheet. An unconfirmed payment comes first.
- * @param {{type: string, fen: number, next: string, fields?: object, subject?: string}} terms
- *   `next` is the route after the payment.
+ * @param {{type: string, fen: number, next: string, fields?: object, subject?: string,
+ *   merchant?: string}} terms `next` is the route after the payment.
  */
 export function startPayment(terms) {
   const { user } = session.value;
@@ -211,10 +211,12 @@ export function PaymentSheet({ payment }) {
         </button>
         <h2 aria-live="polite">${isBusy ? t("working") : prompt}</h2>
       </div>
+      ${account && !hasPin && html`<p class="hint centered">${t("choosePinHint")}</p>`}
       <p class="centered">
         ${payment.subject || t(payment.type === "packet" ? "redPacket" : payment.type)}
       </p>
       <p class="amount">${yuan(payment.fen)}</p>
+      ${payment.merchant && html`<p class="payee">${t("payee", payment.merchant)}</p>`}
       ${hasSource && html`<${Select} label=${t("payWith")} value=${source} options=${sources} onChange=${setSource} />`}
       ${usesTestCard && html`<p class="hint centered">${t("testCardHint")}</p>`}
       <p class="error" role="alert">${message}</p>

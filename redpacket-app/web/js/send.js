@@ -105,6 +105,7 @@ function PacketForm({ chat, members, recipient, next }) {
         name="password"
         maxlength="20"
         placeholder=${t("optional")}
+        hint=${t("packetPasswordHint")}
       />
       <fieldset class="covers">
         <legend>${t("cover")}</legend>

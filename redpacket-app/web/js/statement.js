@@ -136,6 +136,7 @@ export function Statement() {
 export function Entry({ args: [number] }) {
   const { data, error } = useLoad(() => get("/api/statement", { cursor: number, limit: 1 }));
   const line = data?.lines.find((line) => String(line.number) === number);
+  const orderNumber = line?.order_number || line?.order;
   const facts =
     line &&
     [
@@ -143,7 +144,7 @@ export function Entry({ args: [number] }) {
       [line.packet ? "greeting" : "subject", line.title],
       ["time", fullTime(line.booked_ms)],
       ["balanceAfter", yuan(line.balance_fen)],
-      ["orderNumber", line.order_number || line.order],
+      ["orderNumber", orderNumber !== line.transfer && orderNumber],
       ["transactionId", line.transfer],
     ].filter(([, value]) => value);
   return html`

@@ -4,7 +4,7 @@ import { html } from "../../../vendor/preact.js";
 import { get } from "./api.js";
 import { parseYuan, yuan } from "./format.js";
 import { startPayment } from "./payment.js";
-import { activePayment, serverSettings, useStore, userState } from "./state.js";
+import { activePayment, navigate, serverSettings, useStore, userState } from "./state.js";
 import { t } from "./text.js";
 import { Field, Form, Icon, InputError, Loading, Row, Screen, useLoad } from "./ui.js";
 
@@ -76,8 +76,9 @@ export function PayOrder({ args: [id] }) {
   );
   const order = error?.outcome === "refused" ? null : data?.order;
   const pay = () => {
-    const { amount_fen: fen, subject } = order;
-    startPayment({ type: "order", fen, subject, fields: { order: id }, next: `pay/${id}` });
+    const { amount_fen: fen, subject, merchant } = order;
+    const fields = { order: id };
+    startPayment({ type: "order", fen, subject, merchant, fields, next: `pay/${id}` });
   };
   return html`
     <${Screen} title=${t("order")} back="wallet">
@@ -87,11 +88,13 @@ export function PayOrder({ args: [id] }) {
               <div class="summary">
                 <strong>${order.subject}</strong>
                 <p class="amount">${yuan(order.amount_fen)}</p>
+                <p class="payee">${t("payee", order.merchant)}</p>
                 <small>${t("orderNumber")} ${order.number}</small>
                 ${order.state === "paid" && html`<p class="credit arrived"><${Icon} name="check" />${t("orderPaid")}</p>`}
                 ${order.refunded_fen > 0 && html`<p>${t("orderRefunded", yuan(order.refunded_fen))}</p>`}
               </div>
               ${order.state === "open" && html`<button class="button primary" onClick=${pay}>${t("payNow")}</button>`}
+              ${order.state === "paid" && html`<button class="button primary" onClick=${() => navigate("wallet")}>${t("done")}</button>`}
             `
           : html`<${Loading} error=${error} />`
       }

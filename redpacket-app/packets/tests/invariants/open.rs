@@ -73,6 +73,16 @@ fn a_packet_with_equal_shares_has_no_luckiest_user() {
 }
 
 #[test]
+fn a_packet_with_a_single_share_has_no_luckiest_user() {
+    let mut group = TestGroup::with_users(2);
+    let packet = group.send(lucky(1, 300, 1));
+    group.open(packet, 2).expect("a share is left");
+    let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
+    assert_eq!((view.luckiest(), view.progress.phase), (None, PacketPhase::SoldOut));
+    group.check();
+}
+
+#[test]
 fn only_named_users_can_open_an_exclusive_packet() {
     let mut group = TestGroup::with_users(4);
     let packet = group.send(exclusive(1, &[2, 3], 200));
