@@ -120,6 +120,10 @@ impl QueueService {
             key if key.is_empty() => Command::Send { queue, messages },
             key => Command::SendWithKey { queue, key, messages },
         };
+        // In a busy group, a receive for each send would cost more than the saved commit.
+        if group.is_idle() {
+            self.waiters().announce_send(group.id(), queue);
+        }
         let applied = propose(group, request, &command).await;
         spans.end(self.node().replica(), group.id(), applied.as_ref().ok().map(|it| it.receipt));
         let applied = applied?;

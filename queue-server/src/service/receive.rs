@@ -126,6 +126,7 @@ struct QueueSource<'a> {
     request: RequestId,
     /// An invalid receive is proposed at once, so that the state machine refuses it.
     is_valid: bool,
+    has_key: bool,
 }
 
 impl MessageSource for QueueSource<'_> {
@@ -142,6 +143,10 @@ impl MessageSource for QueueSource<'_> {
         // If the queue is gone, the state machine refuses the command under the request id.
         let ready = self.group.with_machine(|machine| machine.ready(self.queue))?;
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
+    }
+
+    fn can_retry(&self) -> bool {
+        self.request == RequestId::NONE && !self.has_key
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -334,12 +339,12 @@ impl QueueService {
         let until = Instant::now() + wait;
         let count = messages_to_lease(group, queue, &attributes, call.max_messages)?;
         let mut is_repeat = !key.is_empty() && is_repeated_receive(group, queue, &key).await?;
+        let source = QueueSource { group, queue, request, is_valid, has_key: !key.is_empty() };
         let command = if key.is_empty() {
             Command::Receive { queue, count, lease_ms }
         } else {
             Command::ReceiveWithKey { queue, key, count, lease_ms }
         };
-        let source = QueueSource { group, queue, request, is_valid };
         let waiter = self.waiters().join(group.id(), queue);
         loop {
             // A repeated receive gets the messages of its first attempt again, so it does not wait

@@ -1,7 +1,10 @@
 //! Requests that combine several features, on a real node.
 
+use std::time::Duration;
+
 use proto::queue::v1::*;
 use queue_core::{NameKind, Refusal};
+use tokio::time::sleep;
 
 use super::test_node::TestNode;
 use super::{Caller, ServiceOperation, ServiceRefusal};
@@ -141,4 +144,33 @@ async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
     }
     let listed = node.run(ListQueuesRequest { prefix: "o".to_owned(), ..Default::default() }).await;
     assert_eq!(listed.queues.iter().map(|it| &it.queue).collect::<Vec<_>>(), ["orders", "other"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_waiting_receive_shares_the_log_entry_of_a_send_to_an_idle_group() {
+    const MESSAGES: u64 = 20;
+    let node = std::sync::Arc::new(TestNode::start().await);
+    node.create("q", QueueAttributes::default(), 1).await;
+    let exchange = async move {
+        let mut indexes = Vec::new();
+        // The last message is delayed, so the receive behind its send finds nothing at first.
+        for delay_ms in (0..=MESSAGES).map(|number| (number == MESSAGES).then_some(50)) {
+            let (queue, wait_ms) = (|| "q".to_owned(), Some(20_000));
+            let receive =
+                ReceiveRequest { queue: queue(), max_messages: 1, wait_ms, ..Default::default() };
+            let messages = vec![NewMessage { body: "x".into(), delay_ms, ..Default::default() }];
+            let send = async {
+                sleep(Duration::from_millis(20)).await;
+                node.run(SendRequest { queue: queue(), messages, ..Default::default() }).await
+            };
+            let (received, sent) = tokio::join!(node.run(receive), send);
+            assert_eq!(received.messages.len(), 1);
+            indexes.extend(sent.durability.map(|durability| durability.index));
+        }
+        indexes
+    };
+    let indexes = tokio::spawn(exchange).await.expect("every message is received");
+    // Background commands take some entries too.
+    let shared = indexes.windows(2).filter(|pair| pair[1] == pair[0] + 1).count();
+    assert!(shared > 0, "each receive had an entry of its own; the sends were at {indexes:?}");
 }

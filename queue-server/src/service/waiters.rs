@@ -4,6 +4,9 @@
 //! messages, it reserves them and proposes its command, and the next waiter becomes the first. So a
 //! message costs one command, however many receives wait for it, and they are served in order.
 //!
+//! In an idle group the first waiter does not wait until a send is applied. It proposes its command
+//! right behind the send, so that both share a log entry and the message arrives one commit earlier.
+//!
 //! Invariant: a waiter is polled while it waits, because it may be the first.
 
 use std::collections::BTreeMap;
@@ -35,6 +38,9 @@ pub(super) trait MessageSource {
     /// Errors: there is nothing to wait for.
     fn ready(&self) -> ServiceResult<ReadyMessages>;
 
+    /// Whether the receive can be proposed again if it finds no message.
+    fn can_retry(&self) -> bool;
+
     /// Changes when there may be more messages.
     fn applied(&self) -> watch::Receiver<u64>;
 }
@@ -59,6 +65,8 @@ struct QueueWaiters {
     reserved: AtomicU64,
     /// Notified when a proposed receive has ended.
     released: Notify,
+    /// Notified by [`Waiters::announce_send`].
+    send_announced: Notify,
 }
 
 /// A receive among the waiters of its queue.
@@ -81,6 +89,14 @@ impl Waiters {
         let entry = entries.entry(key).or_default();
         entry.users += 1;
         Waiter { waiters: self, key, queue: Arc::clone(&entry.queue) }
+    }
+
+    /// Wakes the first waiter of a queue because a send is being proposed. If the receive overtakes
+    /// the send, or the message is delayed or refused, the receive finds nothing and waits again.
+    pub(super) fn announce_send(&self, group: GroupId, queue: QueueId) {
+        if let Some(entry) = self.0.lock().get(&(group, queue)) {
+            entry.queue.send_announced.notify_waiters();
+        }
     }
 }
 
@@ -109,6 +125,11 @@ impl Waiter<'_> {
             tokio::select! {
                 Ok(()) = applied.changed() => {}
                 () = self.queue.released.notified() => {}
+                () = self.queue.send_announced.notified(), if source.can_retry() => {
+                    if let Some(reservation) = self.take(ReadyMessages::Count(1), count, true) {
+                        return Ok(Some(reservation));
+                    }
+                }
                 () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
             }
         }

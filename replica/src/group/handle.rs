@@ -22,7 +22,7 @@ use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, bytes_of};
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
+use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES, MAX_PROPOSALS_WAITING_BYTES};
 use crate::log::GroupLog;
 use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
@@ -109,6 +109,14 @@ impl<M: Machine> Group<M> {
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.0.id
+    }
+
+    /// Whether no command waits for a log entry on this node, and no entry is in flight.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let is_none_waiting =
+            self.0.waiting_bytes.available_permits() == MAX_PROPOSALS_WAITING_BYTES;
+        is_none_waiting && self.0.in_flight.is_idle()
     }
 
     /// Proposes a command on this node, which must lead.

@@ -47,6 +47,11 @@ impl InFlightSlots {
         Arc::clone(&self.free).acquire_owned().await.ok()
     }
 
+    /// Whether all slots are free.
+    pub(super) fn is_idle(&self) -> bool {
+        self.free.available_permits() == MAX_ENTRIES_IN_FLIGHT
+    }
+
     /// The time since `since`, without a pause, because a pause is no sign of load.
     pub(super) fn waited(&self, since: Instant) -> Duration {
         since.max(self.state.lock().ended).elapsed()

@@ -51,6 +51,10 @@ impl MessageSource for State {
         Ok(ReadyMessages::Count(self.ready.load(Ordering::SeqCst)))
     }
 
+    fn can_retry(&self) -> bool {
+        true
+    }
+
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
