@@ -6,7 +6,7 @@ use tests::repository::read;
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 12] = [
+const SCRIPTS: [&str; 13] = [
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
