@@ -199,9 +199,13 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;
     let mut cluster = ClusterFile::default();
     let (mut reason, mut silent) = (String::new(), Vec::new());
+    let mut are_members_known = false;
     for (view, server) in views.into_iter().flatten().zip(servers) {
         match view.reply {
-            Ok(status) => add(&mut cluster, &status, server),
+            Ok(status) => {
+                are_members_known |= status.groups.iter().any(|group| !group.members.is_empty());
+                add(&mut cluster, &status, server);
+            }
             Err(why) => {
                 reason = format!("{server}: {why}");
                 silent.push(server);
@@ -211,16 +215,24 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     if cluster.nodes().next().is_none() {
         return Err(Error::Other(format!("no node responds: {reason}")));
     }
-    // Nodes report only nodes of their own kind. An unreachable server is assigned to the kind that
-    // has no responding node.
+    add_unreachable(&mut cluster, &silent, are_members_known);
+    Ok(cluster)
+}
+
+/// Adds the servers that did not respond and that no node has reported.
+///
+/// Nodes report only nodes of their own kind, so such a server is of the kind that has no responding
+/// node. But the groups of a new cluster have no members until all of its nodes have started. Then
+/// the server is of the kind that has responded.
+fn add_unreachable(cluster: &mut ClusterFile, servers: &[&String], are_members_known: bool) {
     let (lacks_queue, lacks_app) = (cluster.queue.is_empty(), cluster.app.is_empty());
-    for server in silent {
-        if cluster.nodes().all(|(_, node)| node.grpc != *server) && (lacks_queue || lacks_app) {
-            let list = if lacks_app { &mut cluster.app } else { &mut cluster.queue };
+    let is_app = if are_members_known { lacks_app } else { lacks_queue };
+    for server in servers {
+        if cluster.nodes().all(|(_, node)| node.grpc != **server) && (lacks_queue || lacks_app) {
+            let list = if is_app { &mut cluster.app } else { &mut cluster.queue };
             list.push(entry(server, server));
         }
     }
-    Ok(cluster)
 }
 
 fn entry(name: &str, grpc: &str) -> NodeEntry {
@@ -252,6 +264,16 @@ mod tests {
     use proto::admin::v1::{GroupStatus, Member};
 
     use super::*;
+
+    #[test]
+    fn an_unreachable_server_of_a_new_queue_cluster_is_a_queue_node() {
+        for (are_members_known, expected) in [(false, (2, 0)), (true, (1, 1))] {
+            let queue = vec![entry("1", "one:1")];
+            let mut cluster = ClusterFile { queue, ..ClusterFile::default() };
+            add_unreachable(&mut cluster, &[&"two:1".to_owned()], are_members_known);
+            assert_eq!((cluster.queue.len(), cluster.app.len()), expected);
+        }
+    }
 
     #[test]
     fn one_node_is_enough_to_discover_the_others() {
