@@ -153,7 +153,11 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Receive(receive) => {
             return messages::receive(&client, output, &receive).await;
         }
-        QueueCommand::Ack { queue, receipts } => return ack(&client, &queue, &receipts).await,
+        QueueCommand::Ack { queue, receipts } => {
+            let accepted = ack(&client, &queue, &receipts).await?;
+            note(&format!("{accepted} of {} messages acknowledged", receipts.len()));
+            return Ok(accepted == receipts.len());
+        }
         QueueCommand::Tail(tail) => messages::tail(&client, output, &tail).await?,
         QueueCommand::Peek(peek) => messages::peek(&client, output, &peek).await?,
         QueueCommand::Purge { queue, confirmation } => {
@@ -201,15 +205,13 @@ async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<
     Ok(())
 }
 
-/// Acknowledges receipts one by one; `false` if one was refused.
-async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<bool, Error> {
+/// Acknowledges receipts and reports each refusal. Returns how many were accepted.
+async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<usize, Error> {
     let results = client.ack(queue, receipts).await.map_err(Error::queue(queue))?;
     let refused = results.iter().filter(|result| result.refusal != 0);
     let refused =
         refused.map(|result| note(&format!("receipt {}: {}", result.receipt, result.text)));
-    let refused = refused.count();
-    note(&format!("{} of {} messages acknowledged", results.len() - refused, results.len()));
-    Ok(refused == 0)
+    Ok(results.len() - refused.count())
 }
 
 /// The groups that hold the partitions of a queue.
