@@ -152,8 +152,11 @@ fn check_session_key(installed: &Path, scripts: &Path) {
 fn unit_environment(installed: &Path) -> BTreeMap<String, String> {
     let unit = read("deploy/systemd/tercet-app.service");
     let files = unit.lines().filter_map(|line| line.strip_prefix("EnvironmentFile="));
-    let files = files.map(|file| installed.join(file.trim_start_matches(['-', '/'])));
-    let texts =
-        files.map(|file: PathBuf| fs::read_to_string(file).expect("the unit's file is there"));
+    let texts = files.filter_map(|file| {
+        let text = fs::read_to_string(installed.join(file.trim_start_matches(['-', '/'])));
+        // A leading minus marks a file as optional.
+        assert!(text.is_ok() || file.starts_with('-'), "{file} is not installed");
+        text.ok()
+    });
     texts.flat_map(|text| variables(&text)).collect()
 }

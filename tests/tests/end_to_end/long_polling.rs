@@ -112,7 +112,7 @@ async fn waiting_receives_leave_room_for_other_calls_on_their_connection() {
         match result.expect("join the task") {
             Ok(reply) => received += reply.into_inner().messages.len(),
             Err(status) => {
-                assert!(status.message().contains("wait on this connection"), "{status:?}");
+                assert!(status.message().contains("this connection already has"), "{status:?}");
                 refused += 1;
             }
         }
