@@ -4,7 +4,8 @@
 //! the metrics. The peer's address is not used: behind a proxy, all requests come from loopback.
 
 use std::fmt;
-use std::hint::black_box;
+
+use subtle::ConstantTimeEq as _;
 
 const TOKEN_VARIABLE: &str = "TERCET_METRICS_TOKEN";
 const MIN_TOKEN_BYTES: usize = 32;
@@ -44,20 +45,16 @@ impl MetricsAccess {
     /// Checks the `Authorization` header of a request. Errors: text for a response with status 401.
     pub fn check(&self, authorization: Option<&str>) -> Result<(), &'static str> {
         let given = authorization.and_then(|header| header.strip_prefix("Bearer "));
+        let is_given = |token: &str| {
+            given.is_some_and(|given| given.as_bytes().ct_eq(token.as_bytes()).into())
+        };
         match &self.token {
-            Some(token) if given.is_some_and(|given| constant_time_eq(given, token)) => Ok(()),
+            Some(token) if is_given(token) => Ok(()),
             Some(_) => Err("send the metrics token as: Authorization: Bearer TOKEN\n"),
             None if self.is_local_cluster => Ok(()),
             None => Err("metrics are disabled; start the node with TERCET_METRICS_TOKEN\n"),
         }
     }
-}
-
-/// Compares in constant time, to prevent timing attacks.
-fn constant_time_eq(given: &str, token: &str) -> bool {
-    let pairs = given.bytes().zip(token.bytes());
-    let difference = pairs.fold(0, |bits: u8, (left, right)| black_box(bits | (left ^ right)));
-    given.len() == token.len() && difference == 0
 }
 
 #[cfg(test)]
