@@ -23,16 +23,18 @@ use machine::{
     RequestId, RowSource, StoreFailure, TimestampMs,
 };
 
-const BATCH: u64 = 8_000;
+const BATCH_TRANSFERS: u64 = 8_000;
 const ROUNDS: u64 = 24;
+/// The first byte of the key of an account's row.
+const ACCOUNT_ROW_TAG: u8 = 0x10;
 
-/// Rows in memory that measure the time of reads.
-struct Timed<'a> {
+/// A store in memory that measures the time of its batched reads.
+struct TimedStore<'a> {
     store: &'a MemoryStore,
     reading: Cell<Duration>,
 }
 
-impl RowSource for Timed<'_> {
+impl RowSource for TimedStore<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
         self.store.get(key)
     }
@@ -86,7 +88,7 @@ struct Cost {
 }
 
 impl Shard {
-    fn of(accounts: u64) -> Self {
+    fn with_accounts(accounts: u64) -> Self {
         let store = MemoryStore::with_feature_level(FeatureLevel::LATEST);
         let host = store.host(GroupId(1)).expect("an empty store loads");
         let mut shard = Self { store, host, index: 0 };
@@ -115,7 +117,7 @@ impl Shard {
         entry.push(RequestId::NONE, &machine::Command::Machine(command.to_bytes()));
         let entry = entry.finish(TimestampMs(1_700_000_000_000 + self.index), self.index);
         cost.entry_bytes += entry.len() as u64;
-        let source = Timed { store: &self.store, reading: Cell::default() };
+        let source = TimedStore { store: &self.store, reading: Cell::default() };
         let start = Instant::now();
         let outcome = self
             .host
@@ -130,7 +132,7 @@ impl Shard {
             let bytes = (key.len() + value.map_or(0, Bytes::len)) as u64;
             cost.rows += 1;
             cost.row_bytes += bytes;
-            cost.account_bytes += if key.first() == Some(&0x10) { bytes } else { 0 };
+            cost.account_bytes += if key.first() == Some(&ACCOUNT_ROW_TAG) { bytes } else { 0 };
         }
     }
 }
@@ -139,8 +141,8 @@ fn batch(operations: Vec<Operation>) -> Command {
     Command::Batch(operations.into_iter().map(BatchItem::single).collect())
 }
 
-/// Pseudorandom ids.
-fn mixed(number: u64) -> u128 {
+/// Hashes `number` with SplitMix64.
+fn pseudorandom_id(number: u64) -> u128 {
     let mix = |z: u64| {
         let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -150,33 +152,35 @@ fn mixed(number: u64) -> u128 {
 }
 
 fn account(number: u64) -> AccountId {
-    AccountId(mixed(number))
+    AccountId(pseudorandom_id(number))
 }
 
 /// The order of ids: ascending, as from `app_client::IdGenerator`, or random.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ids {
-    InOrder,
-    ByLot,
+    Ascending,
+    Random,
 }
 
-fn measure(name: &str, ids: Ids, accounts: u64, pair: impl Fn(u64) -> (u64, u64)) {
-    let words: Vec<String> =
-        std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    if !words.iter().all(|word| name.contains(word)) {
+/// Runs one case and prints its line. `accounts_of` returns the debit and the credit account for
+/// the number of a transfer.
+fn measure(name: &str, ids: Ids, accounts: u64, accounts_of: impl Fn(u64) -> (u64, u64)) {
+    let filters: Vec<String> =
+        std::env::args().skip(1).filter(|filter| !filter.starts_with('-')).collect();
+    if !filters.iter().all(|filter| name.contains(filter)) {
         return;
     }
-    let mut shard = Shard::of(accounts);
+    let mut shard = Shard::with_accounts(accounts);
     let mut cost = Cost::default();
     for round in 0..ROUNDS {
-        let transfers = (0..BATCH).map(|place| {
-            let number = round * BATCH + place;
-            let (debit, credit) = pair(number);
+        let transfers = (0..BATCH_TRANSFERS).map(|position| {
+            let number = round * BATCH_TRANSFERS + position;
+            let (debit, credit) = accounts_of(number);
             Operation::Transfer(Transfer {
-                id: TransferId(if ids == Ids::InOrder {
+                id: TransferId(if ids == Ids::Ascending {
                     1 << 120 | u128::from(number)
                 } else {
-                    mixed(number ^ 1 << 50)
+                    pseudorandom_id(number ^ 1 << 50)
                 }),
                 debit: account(debit),
                 credit: account(credit),
@@ -188,16 +192,16 @@ fn measure(name: &str, ids: Ids, accounts: u64, pair: impl Fn(u64) -> (u64, u64)
         shard.apply(&batch(transfers.collect()), &mut cost);
     }
     cost.applying.sort_unstable();
-    let count = ROUNDS * BATCH;
-    let rate = |time: Duration| BATCH as u128 * 1_000_000 / time.as_micros().max(1);
-    let each = |time: Duration| time.as_nanos() / u128::from(count);
+    let count = ROUNDS * BATCH_TRANSFERS;
+    let rate = |time: Duration| BATCH_TRANSFERS as u128 * 1_000_000 / time.as_micros().max(1);
+    let nanos_per_transfer = |time: Duration| time.as_nanos() / u128::from(count);
     println!(
         "{name:<20} {:>9}/s best {:>9}/s median | read {:>5} ns commit {:>5} ns | {:>4} bytes of rows, {:>3} of them \
          accounts, {:>3}.{:02} rows | entry {:>3} bytes",
         rate(cost.applying[0]),
         rate(cost.applying[cost.applying.len() / 2]),
-        each(cost.reading),
-        each(cost.committing),
+        nanos_per_transfer(cost.reading),
+        nanos_per_transfer(cost.committing),
         cost.row_bytes / count,
         cost.account_bytes / count,
         cost.rows / count,
@@ -207,12 +211,15 @@ fn measure(name: &str, ids: Ids, accounts: u64, pair: impl Fn(u64) -> (u64, u64)
 }
 
 fn main() {
-    let spread = |number: u64, accounts: u64| {
-        let debit = u64::try_from(mixed(number) & 0xffff_ffff).expect("32 bits") % accounts;
+    let random_pair = |number: u64, accounts: u64| {
+        let debit =
+            u64::try_from(pseudorandom_id(number) & 0xffff_ffff).expect("32 bits") % accounts;
         (debit, (debit + 1 + number % (accounts - 1)) % accounts)
     };
-    measure("64 accounts", Ids::InOrder, 64, |number| spread(number, 64));
-    measure("64, random ids", Ids::ByLot, 64, |number| spread(number, 64));
-    measure("200,000 accounts", Ids::InOrder, 200_000, |number| spread(number, 200_000));
-    measure("one hot account", Ids::InOrder, 200_000, |number| (1 + spread(number, 199_999).0, 0));
+    measure("64 accounts", Ids::Ascending, 64, |number| random_pair(number, 64));
+    measure("64, random ids", Ids::Random, 64, |number| random_pair(number, 64));
+    measure("200,000 accounts", Ids::Ascending, 200_000, |number| random_pair(number, 200_000));
+    measure("one hot account", Ids::Ascending, 200_000, |number| {
+        (1 + random_pair(number, 199_999).0, 0)
+    });
 }

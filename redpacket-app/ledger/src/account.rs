@@ -1,9 +1,10 @@
-//! Accounts: their keys and rows; opening, restricting and closing customers' accounts.
+//! The keys and rows of accounts, and the operations that open, restrict and close the account of a
+//! customer.
 //!
 //! A caller can name only customers' accounts. The ledger creates its own accounts
-//! (clearing, issue, suspense) when they are first needed.
+//! (clearing, issue, suspense) when they are first needed. [`AccountKey`] explains each kind.
 //!
-//! Invariant: an account's row does not grow with its entries.
+//! Invariant: an account's row does not grow with the number of its journal entries.
 
 use machine::{GroupId, Layout, TimestampMs};
 
@@ -31,8 +32,8 @@ pub enum AccountKey {
     /// The account of a user or merchant. Its available balance is never negative.
     #[layout(tag = CUSTOMER)]
     Customer(AccountId),
-    /// The money of a packet that is neither claimed nor refunded; in the group of the payer. Never
-    /// negative.
+    /// The money of a packet that is neither claimed nor refunded. The escrow is in the payer's
+    /// shard, and its balance is never negative.
     #[layout(tag = ESCROW)]
     Escrow(PacketId),
     /// What this shard owes to the given shard. It is negative if that shard owes money to this
@@ -109,16 +110,17 @@ pub struct Customer {
     pub kind: CustomerKind,
     /// Which transfers the account takes part in.
     pub status: AccountStatus,
-    /// Sum of the holds that debit the account.
+    /// The part of the balance that is reserved: the sum of the holds that debit the account.
     pub held: Fen,
     /// Sum of the holds that credit the account.
     pub incoming: Fen,
-    /// The maximum of the balance plus `incoming`; 0: only `MAX_BALANCE_FEN` applies.
+    /// The limit for the sum of the balance and `incoming`. If it is 0, only `MAX_BALANCE_FEN`
+    /// applies.
     pub max_balance: Fen,
     /// Number of holds that debit or credit the account.
     #[layout(with = varint)]
     pub holds: u32,
-    /// Number of pending credits.
+    /// Number of shares of packets that the customer has claimed and the ledger has not booked yet.
     #[layout(with = varint)]
     pub pending_credits: u32,
     /// Number of packets paid by the account that have money in escrow.
@@ -160,10 +162,10 @@ pub enum AccountBody {
     /// For [`AccountKey::Escrow`].
     #[layout(tag = 2)]
     Escrow {
-        /// The account that paid for the packet; in the same group.
+        /// The account that paid for the packet. It is in the same shard as the escrow.
         payer: AccountId,
-        /// The day on which the payment counts towards the payer's spending limit, as
-        /// [`crate::SpendingLimit::day`]; 0: it does not count.
+        /// The day on which the payment counts towards the payer's spending limit, in the format of
+        /// [`crate::SpendingLimit::day`]. It is 0 if the payment does not count.
         #[layout(with = varint)]
         limit_day: u64,
     },
@@ -174,7 +176,7 @@ pub enum AccountBody {
         /// Payments sent to the other group.
         #[layout(with = varint)]
         sent: u64,
-        /// Payments received from it.
+        /// Payments received from the other group.
         #[layout(with = varint)]
         received: u64,
     },
@@ -191,7 +193,7 @@ pub struct Account {
     pub currency: Currency,
     /// Credits minus debits.
     pub balance: Fen,
-    /// Machine time of the first command for the account.
+    /// The time of the command that created the account.
     #[layout(with = varint)]
     pub opened: TimestampMs,
     /// The fields that depend on the kind of account.
@@ -204,7 +206,7 @@ impl Account {
         Self { currency, balance: Fen::ZERO, opened, body }
     }
 
-    /// The customer's fields; `None`: it is not a customer's account.
+    /// The customer's fields, or `None` if this is not a customer's account.
     #[must_use]
     pub const fn customer(&self) -> Option<&Customer> {
         if let AccountBody::Customer(customer) = &self.body { Some(customer) } else { None }
@@ -235,8 +237,9 @@ impl Account {
     /// Checks that a credit of `amount` stays within the account's own limit. Refuses:
     /// `MaxBalanceExceeded`.
     pub(crate) fn check_max_balance(&self, amount: Fen) -> Result<(), Refusal> {
-        let limited = self.customer().filter(|customer| customer.max_balance > Fen::ZERO);
-        let Some(customer) = limited else { return Ok(()) };
+        let customer_with_limit =
+            self.customer().filter(|customer| customer.max_balance > Fen::ZERO);
+        let Some(customer) = customer_with_limit else { return Ok(()) };
         let balance = self.balance.0.saturating_add(customer.incoming.0);
         if balance.saturating_add(amount.0) > customer.max_balance.0 {
             Err(Refusal::MaxBalanceExceeded)
@@ -245,15 +248,14 @@ impl Account {
         }
     }
 
-    /// The balance after a debit. Refuses: `InsufficientEscrow`, `InsufficientFunds`,
-    /// `BalanceLimit`.
-    pub(crate) fn debited(&self, amount: Fen) -> Result<Fen, Refusal> {
+    /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
+    pub(crate) fn balance_after_debit(&self, amount: Fen) -> Result<Fen, Refusal> {
         self.check_available(amount)?;
         self.balance.minus(amount).ok_or(Refusal::BalanceLimit)
     }
 
-    /// The balance after a credit. Refuses: `BalanceLimit`.
-    pub(crate) fn credited(&self, amount: Fen) -> Result<Fen, Refusal> {
+    /// Refuses: `BalanceLimit`.
+    pub(crate) fn balance_after_credit(&self, amount: Fen) -> Result<Fen, Refusal> {
         self.balance.plus(amount).ok_or(Refusal::BalanceLimit)
     }
 }

@@ -21,12 +21,13 @@ pub(crate) enum CacheState {
     /// written. The next lookup creates it again, so that its opening time is that of the first
     /// command that changes it.
     Unsaved,
-    /// Changed: it will be written.
+    /// The account was changed, and is written at the end of the batch.
     Dirty,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct CachedAccount {
+    /// The number of the account's row among the rows that the batch declared.
     row: usize,
     state: CacheState,
     account: Account,
@@ -39,13 +40,13 @@ pub(crate) struct AccountCache {
     accounts: Vec<CachedAccount>,
 }
 
-/// A fallback that saves [`AccountCache::get`] an `unwrap`. It is never returned, because the
-/// assertion there fails first.
+/// A placeholder that [`AccountCache::get`] uses instead of `unwrap`, which the lints forbid. It is
+/// never returned, because the assertion in that function fails first.
 static NO_ACCOUNT: Account = Account::new(Currency(0), TimestampMs(0), AccountBody::Internal);
 
 impl AccountCache {
-    /// The slot of the account with the row index `row`. `None`: it is not cached, or it is
-    /// [`CacheState::Unsaved`].
+    /// The slot of the account in the batch's row number `row`, or `None` if the account is not
+    /// cached or is [`CacheState::Unsaved`].
     pub(crate) fn find(&self, row: usize) -> Option<AccountSlot> {
         let position = self.index.get(row)?;
         let is_unsaved =
@@ -132,20 +133,21 @@ mod tests {
     #[test]
     fn an_unsaved_account_is_created_again_and_not_written() {
         let mut cache = AccountCache::default();
-        let opened = |time| Account::new(Currency::CNY, TimestampMs(time), AccountBody::Internal);
-        let slot = cache.insert(3, opened(1), CacheState::Unsaved);
-        assert_eq!(cache.find(3), None, "no command has changed it");
-        assert_eq!(cache.insert(3, opened(2), CacheState::Unsaved), slot);
+        let opened_at =
+            |time| Account::new(Currency::CNY, TimestampMs(time), AccountBody::Internal);
+        let slot = cache.insert(3, opened_at(1), CacheState::Unsaved);
+        assert_eq!(cache.find(3), None, "an unsaved account is not found");
+        assert_eq!(cache.insert(3, opened_at(2), CacheState::Unsaved), slot);
         cache.get_mut(slot);
-        assert_eq!(cache.find(3).map(|slot| *cache.get(slot)), Some(opened(2)));
+        assert_eq!(cache.find(3).map(|slot| *cache.get(slot)), Some(opened_at(2)));
 
         let mut target = AccountCache::default();
-        target.insert(1, opened(5), CacheState::Clean);
-        cache.insert(1, opened(6), CacheState::Clean);
+        target.insert(1, opened_at(5), CacheState::Clean);
+        cache.insert(1, opened_at(6), CacheState::Clean);
         cache.move_changes_to(&mut target);
         let in_target = |row| target.find(row).map(|slot| *target.get(slot));
-        assert_eq!(in_target(1), Some(opened(5)), "an unchanged account is not moved");
-        assert_eq!(in_target(3), Some(opened(2)));
+        assert_eq!(in_target(1), Some(opened_at(5)), "an unchanged account is not moved");
+        assert_eq!(in_target(3), Some(opened_at(2)));
         assert_eq!((cache.find(1), cache.find(3)), (None, None));
     }
 }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The audit does not rely on the code that maintains the invariants. It scans all rows, and looks
-//! up the journal entry of each statement line and each transfer. Here a "transfer" is the result
-//! that is stored under an idempotency key. The audit is too slow to run during a request.
+//! up the journal entry of each statement line and each transfer. In this file, a "transfer" is the
+//! result that is stored under an idempotency key. The audit is too slow to run during a request.
 //!
 //! It needs memory for each account, packet and order that it checks. To bound that memory, a large
 //! shard is audited in several passes, each of which checks one [`AuditSlice`] of the ids.
@@ -56,6 +56,7 @@ impl AuditSlice {
     /// Whether an id is in the slice.
     #[must_use]
     pub fn contains(self, id: u128) -> bool {
+        // Fibonacci hashing spreads consecutive ids evenly over the slices.
         let hash = id.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) >> 96;
         hash.checked_rem(u128::from(self.count)).is_none_or(|slice| slice == self.index.into())
     }
@@ -105,24 +106,29 @@ struct ExpectedAccount {
     packets: u32,
 }
 
-/// The payment of an order according to the journal.
+/// The payment and the refunds of an order according to the journal.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ExpectedOrder {
     paid: i128,
     refunded: i128,
+    /// The journal entry of the payment.
     entry: JournalNumber,
 }
 
+/// The totals that an audit has computed from the rows so far.
 struct Auditor<'a> {
     rows: &'a dyn RowSource,
     slice: AuditSlice,
     accounts: BTreeMap<AccountKey, ExpectedAccount>,
     orders: BTreeMap<OrderId, ExpectedOrder>,
     sums: BTreeMap<Currency, BalanceSums>,
+    /// The sum of the suspense items of each currency.
     suspense: BTreeMap<Currency, i128>,
     paid_packets: u64,
     counts: LedgerCounts,
+    /// The last journal entry that was read.
     last: JournalNumber,
+    /// The hash of the last journal page that was read.
     hash: ChainHash,
     audit: ShardAudit,
 }
@@ -174,7 +180,7 @@ fn scan_all<K: Layout, V: Layout>(
     })
 }
 
-fn increment(count: &mut u64) {
+pub(crate) const fn increment(count: &mut u64) {
     *count = count.saturating_add(1);
 }
 
@@ -193,7 +199,8 @@ impl Auditor<'_> {
         }
     }
 
-    /// The journal has no gaps, its hashes are correct, and each balance is the sum of the entries.
+    /// Checks that the journal has no gaps, that its hashes are correct, and that each balance is
+    /// the sum of the entries.
     fn check_journal(&mut self) -> Result<(), LoadError> {
         let mut decode_error = None;
         scan_all(self.rows, rows::JOURNAL, &mut |first: JournalNumber, page: HashedPage| {
@@ -269,38 +276,38 @@ impl Auditor<'_> {
     /// idempotency key, and that each journal entry has a stored result.
     fn check_transfers(&mut self) -> Result<(), LoadError> {
         let view = LedgerView::over(self.rows);
-        let (mut booked, mut failed) = (0, None);
+        let (mut booked_transfers, mut load_error) = (0, None);
         buckets::for_each(self.rows, &mut |key, stored| {
             let Some(number) = stored.effect.journal_number() else { return };
-            increment(&mut booked);
+            increment(&mut booked_transfers);
             if !self.slice.contains_transfer(key) {
                 return;
             }
             match view.journal_entry(number) {
                 Ok(entry) if entry.is_some_and(|entry| entry.key == key) => {}
                 Ok(_) => self.report(Discrepancy::TransferEntryDiffers { key }),
-                Err(error) => failed = Some(error),
+                Err(error) => load_error = Some(error),
             }
         })?;
-        failed.map_or(Ok(()), Err)?;
-        self.compare("transfers", self.last.0, booked);
-        if self.last.0 == booked { Ok(()) } else { self.find_lost_transfers() }
+        load_error.map_or(Ok(()), Err)?;
+        self.compare("transfers", self.last.0, booked_transfers);
+        if self.last.0 == booked_transfers { Ok(()) } else { self.find_lost_transfers() }
     }
 
     /// Finds entries without a transfer. It needs a lookup for each entry, so it runs only if the
     /// counts of entries and transfers differ.
     fn find_lost_transfers(&mut self) -> Result<(), LoadError> {
         let view = LedgerView::over(self.rows);
-        let mut failed = None;
+        let mut load_error = None;
         let (from, to) = ([rows::JOURNAL], prefix_end(&[rows::JOURNAL]));
         rows::scan(self.rows, &from, &to, &mut |first: JournalNumber, page| {
-            failed = self.find_lost_transfers_of(&view, first, &page).err();
-            failed.is_none()
+            load_error = self.find_lost_transfers_in_page(&view, first, &page).err();
+            load_error.is_none()
         })?;
-        failed.map_or(Ok(()), Err)
+        load_error.map_or(Ok(()), Err)
     }
 
-    fn find_lost_transfers_of(
+    fn find_lost_transfers_in_page(
         &mut self,
         view: &LedgerView<'_>,
         first: JournalNumber,
@@ -319,16 +326,16 @@ impl Auditor<'_> {
     /// `check_accounts` checks those.
     fn check_statement_rows(&mut self) -> Result<(), LoadError> {
         let mut journal = JournalReader::new(self.rows);
-        let mut failed = None;
+        let mut load_error = None;
         let (from, to) = ([rows::STATEMENT], prefix_end(&[rows::STATEMENT]));
         self.rows.scan(&from, &to, &mut |key, row| {
             let lines = statement::decode_row(row).map_err(|error| LoadError::row(key, error));
-            let checked = rows::decode_key::<(AccountId, JournalNumber)>(key)
+            let result = rows::decode_key::<(AccountId, JournalNumber)>(key)
                 .and_then(|(account, _)| self.check_lines(account, &lines?, &mut journal));
-            failed = checked.err();
-            failed.is_none()
+            load_error = result.err();
+            load_error.is_none()
         })?;
-        failed.map_or(Ok(()), Err)
+        load_error.map_or(Ok(()), Err)
     }
 
     /// Checks that each line refers to a journal entry of this account and has that entry's kind.
@@ -349,6 +356,7 @@ impl Auditor<'_> {
             if entry.is_some_and(|entry| entry.kind() == *kind) {
                 increment(&mut self.expected(key).statement_lines);
             } else {
+                // The statement has one line for which the journal has no matching entry.
                 let (what, stored, counted) = ("statement line", 1, 0);
                 self.report(Discrepancy::AccountCountDiffers { account, what, stored, counted });
             }
@@ -356,24 +364,26 @@ impl Auditor<'_> {
         Ok(())
     }
 
-    /// Each hold has its deadline row, and is counted in both accounts.
+    /// Checks that each hold has its deadline row, and adds the hold to the expected totals of its
+    /// accounts.
     fn check_holds(&mut self) -> Result<(), LoadError> {
-        let mut failed = None;
-        scan_all(self.rows, rows::HOLD, &mut |hold: TransferId, held: ActiveHold| {
+        let mut load_error = None;
+        scan_all(self.rows, rows::HOLD, &mut |hold: TransferId, active_hold: ActiveHold| {
             increment(&mut self.counts.holds);
-            match self.rows.get(rows::deadline(held.deadline, hold).as_slice()) {
+            match self.rows.get(rows::deadline(active_hold.deadline, hold).as_slice()) {
                 Ok(Some(_)) => {}
                 Ok(None) => self.report(Discrepancy::HoldWithoutDeadline { hold }),
-                Err(failure) => failed = Some(LoadError::from(failure)),
+                Err(failure) => load_error = Some(LoadError::from(failure)),
             }
-            let fen = i128::from(held.money.amount.0);
-            let (debit, credit) = (AccountKey::Customer(held.debit), held.credit_key());
+            let fen = i128::from(active_hold.money.amount.0);
+            let (debit, credit) =
+                (AccountKey::Customer(active_hold.debit), active_hold.credit_key());
             if self.slice.contains_account(debit) {
                 let debit = self.expected(debit);
                 debit.held = debit.held.saturating_add(fen);
                 debit.holds = debit.holds.saturating_add(1);
             }
-            if held.to_group.is_none() && self.slice.contains_account(credit) {
+            if active_hold.to_group.is_none() && self.slice.contains_account(credit) {
                 let credit = self.expected(credit);
                 credit.incoming = credit.incoming.saturating_add(fen);
                 credit.holds = credit.holds.saturating_add(1);
@@ -386,7 +396,7 @@ impl Auditor<'_> {
             &mut |_: (TimestampMs, TransferId), _: HoldAccounts| increment(&mut deadlines),
         )?;
         self.compare("deadlines", self.counts.holds, deadlines);
-        failed.map_or(Ok(()), Err)
+        load_error.map_or(Ok(()), Err)
     }
 
     /// Counts pending credits, paid packets and suspense items.
@@ -417,7 +427,7 @@ impl Auditor<'_> {
         })
     }
 
-    /// The row of each account matches the journal and the other rows.
+    /// Checks that the row of each account matches the journal and the other rows.
     fn check_accounts(&mut self) -> Result<(), LoadError> {
         // Two scans are needed. Checking a customer needs the number of its escrows that hold
         // money, but escrows sort after customers. So the first scan counts the escrows.
@@ -437,7 +447,7 @@ impl Auditor<'_> {
                 }
             }
         })?;
-        let (mut journal, mut failed) = (JournalReader::new(self.rows), None);
+        let (mut journal, mut load_error) = (JournalReader::new(self.rows), None);
         scan_all(self.rows, rows::ACCOUNT, &mut |key: AccountKey, account: Account| {
             self.add_to_sums(key, &account);
             if !self.slice.contains_account(key) {
@@ -445,15 +455,15 @@ impl Auditor<'_> {
             }
             if let (AccountKey::Customer(id), Some(customer)) = (key, account.customer()) {
                 let tail = customer.statement.read();
-                let checked = tail
+                let result = tail
                     .map_err(|error| LoadError::row(rows::account(key).as_slice(), error))
                     .and_then(|lines| self.check_lines(id, &lines, &mut journal));
-                failed = checked.err().or(failed.take());
+                load_error = result.err().or(load_error.take());
             }
             let expected = self.accounts.remove(&key).unwrap_or_default();
             self.check_account(key, &account, &expected);
         })?;
-        failed.map_or(Ok(()), Err)?;
+        load_error.map_or(Ok(()), Err)?;
         self.compare("paid packets", self.paid_packets, self.counts.packets);
         for account in core::mem::take(&mut self.accounts).into_keys() {
             self.report(Discrepancy::AccountMissing { account });
@@ -487,12 +497,13 @@ impl Auditor<'_> {
         match (key, account.body) {
             (AccountKey::Customer(id), _) => self.check_customer(id, account, expected),
             (AccountKey::Clearing(peer, currency), AccountBody::Clearing { sent, received }) => {
-                let count = |payments: Option<&PaymentSummary>| payments.map_or(0, |all| all.count);
+                let count =
+                    |summary: Option<&PaymentSummary>| summary.map_or(0, |summary| summary.count);
                 let summary = &self.audit.summary;
-                let all_sent = count(summary.sent.get(&(peer, currency)));
-                let all_received = count(summary.received.get(&(peer, currency)));
-                self.compare("payments sent", sent, all_sent);
-                self.compare("payments received", received, all_received);
+                let sent_in_journal = count(summary.sent.get(&(peer, currency)));
+                let received_in_journal = count(summary.received.get(&(peer, currency)));
+                self.compare("payments sent", sent, sent_in_journal);
+                self.compare("payments received", received, received_in_journal);
             }
             _ => {}
         }
@@ -527,9 +538,9 @@ impl Auditor<'_> {
         }
     }
 
-    /// The payment and the refunds of each order match the journal.
+    /// Checks that the payment and the refunds of each order match the journal.
     fn check_orders(&mut self) -> Result<(), LoadError> {
-        let mut differing = Vec::new();
+        let mut wrong_orders = Vec::new();
         scan_all(self.rows, rows::ORDER, &mut |order: OrderId, row: Order| {
             increment(&mut self.counts.orders);
             if !self.slice.contains(order.0) {
@@ -545,20 +556,22 @@ impl Auditor<'_> {
                 OrderState::Open | OrderState::Closed(_) => ExpectedOrder::default(),
             };
             if stored != expected || stored.refunded > stored.paid {
-                differing.push(order);
+                wrong_orders.push(order);
             }
         })?;
-        differing.extend(core::mem::take(&mut self.orders).into_keys());
-        for order in differing {
+        wrong_orders.extend(core::mem::take(&mut self.orders).into_keys());
+        for order in wrong_orders {
             self.report(Discrepancy::OrderDiffers { order });
         }
         Ok(())
     }
 
-    /// The state in memory matches the rows, and all balances add up to zero.
+    /// Checks that the saved [`State`] matches the other rows, and that all balances add up to
+    /// zero.
     fn check_state(&mut self) -> Result<(), LoadError> {
         let state = State::load(self.rows)?;
-        for ((what, stored), (_, counted)) in state.counts.all().into_iter().zip(self.counts.all())
+        for ((what, stored), (_, counted)) in
+            state.counts.with_names().into_iter().zip(self.counts.with_names())
         {
             self.compare(what, stored, counted);
         }

@@ -1,5 +1,8 @@
-//! Applies operations: single ones, batches, and linked chains. A chain is applied as a whole or
-//! not at all, and never leaves its shard. A refusal affects no operation outside its chain.
+//! Applies single operations and batches of operations.
+//!
+//! Consecutive items of a batch can be linked into a chain (see [`BatchItem::is_linked`]). A chain
+//! is applied as a whole or not at all, and never leaves its shard. A refusal affects no operation
+//! outside its chain.
 
 use crate::account::{Account, AccountKey};
 use crate::operation::{BatchItem, Operation};
@@ -8,7 +11,8 @@ use crate::reply::OperationResult;
 use crate::transaction::Transaction;
 
 impl Transaction<'_> {
-    /// Applies an operation, or returns the stored result if it is a repeat.
+    /// Applies an operation, or returns the stored result if it is a repeat. For
+    /// `is_first_attempt`, see [`BatchItem::is_first_attempt`].
     pub(crate) fn apply(
         &mut self,
         operation: &Operation,
@@ -16,7 +20,7 @@ impl Transaction<'_> {
     ) -> OperationResult {
         let Some(key) = operation.idempotency_key() else { return self.execute(operation) };
         let slot = self.result_slot(key);
-        if let Some(result) = self.first_result(&slot, operation) {
+        if let Some(result) = self.earlier_result(&slot, operation) {
             return result;
         }
         let result = self.execute(operation);
@@ -71,18 +75,19 @@ impl Transaction<'_> {
     /// Applies the items of a batch in order, chain by chain.
     pub(crate) fn apply_batch(&mut self, items: &[BatchItem]) -> Vec<OperationResult> {
         let mut results = Vec::with_capacity(items.len());
-        let mut rest = items;
-        while let Some(first) = rest.first() {
+        let mut remaining = items;
+        while let Some(first) = remaining.first() {
             if first.is_linked {
-                let linked = rest.iter().take_while(|item| item.is_linked).count();
-                let is_open = linked == rest.len();
-                let length = if is_open { linked } else { linked.saturating_add(1) };
-                let (chain, after) = rest.split_at(length);
-                self.apply_chain(chain, is_open, &mut results);
-                rest = after;
+                let linked_items = remaining.iter().take_while(|item| item.is_linked).count();
+                let is_unterminated = linked_items == remaining.len();
+                let length =
+                    if is_unterminated { linked_items } else { linked_items.saturating_add(1) };
+                let (chain, after_chain) = remaining.split_at(length);
+                self.apply_chain(chain, is_unterminated, &mut results);
+                remaining = after_chain;
             } else {
                 results.push(self.apply(&first.operation, first.is_first_attempt));
-                rest = rest.split_at(1).1;
+                remaining = remaining.split_at(1).1;
             }
         }
         results
@@ -91,7 +96,7 @@ impl Transaction<'_> {
     /// Applies all operations of a chain, or none. If one is refused, the rest get `LinkedFailed`.
     /// An operation that was applied before this chain still returns its stored result.
     ///
-    /// `is_open` means that the batch ends with a linked item. That item is refused with
+    /// `is_unterminated` means that the batch ends with a linked item. That item is refused with
     /// `ChainOpen`, and nothing is applied.
     ///
     /// `LinkedFailed` is never stored. If the refusal of the failed operation is stored, every
@@ -99,23 +104,25 @@ impl Transaction<'_> {
     fn apply_chain(
         &mut self,
         chain: &[BatchItem],
-        is_open: bool,
+        is_unterminated: bool,
         results: &mut Vec<OperationResult>,
     ) {
-        let mut failed = is_open.then(|| (chain.len().saturating_sub(1), Refusal::ChainOpen));
-        if failed.is_none() {
+        // The position of the item that was refused, and its refusal.
+        let mut failure =
+            is_unterminated.then(|| (chain.len().saturating_sub(1), Refusal::ChainOpen));
+        if failure.is_none() {
             self.begin_chain();
             let start = results.len();
             for (position, item) in chain.iter().enumerate() {
                 match self.apply(&item.operation, item.is_first_attempt) {
                     Ok(effect) => results.push(Ok(effect)),
                     Err(refusal) => {
-                        failed = Some((position, refusal));
+                        failure = Some((position, refusal));
                         break;
                     }
                 }
             }
-            let Some((position, refusal)) = failed else { return self.commit_chain() };
+            let Some((position, refusal)) = failure else { return self.commit_chain() };
             self.roll_back_chain();
             results.truncate(start);
             if let Some(item) = chain.get(position) {
@@ -124,12 +131,12 @@ impl Transaction<'_> {
         }
         for (position, item) in chain.iter().enumerate() {
             let slot = item.operation.idempotency_key().map(|key| self.result_slot(key));
-            let earlier = slot
-                .and_then(|slot| self.first_result(&slot, &item.operation))
+            let earlier_success = slot
+                .and_then(|slot| self.earlier_result(&slot, &item.operation))
                 .filter(Result::is_ok);
-            let own_failure = failed.filter(|(failed, _)| *failed == position);
+            let own_failure = failure.filter(|(failed_position, _)| *failed_position == position);
             let refusal = own_failure.map_or(Refusal::LinkedFailed, |(_, refusal)| refusal);
-            results.push(earlier.unwrap_or(Err(refusal)));
+            results.push(earlier_success.unwrap_or(Err(refusal)));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Buckets: stored results share a row if their idempotency keys differ only in the last six bits.
+//! Packs the stored results of operations into rows. A bucket is one row, which holds the results
+//! of all idempotency keys that differ only in the last six bits.
 //!
 //! ```text
 //!  0x11 | kind | id, the last six bits zero  ->  { last byte of the id u8 | StoredResult } ...
@@ -31,7 +32,7 @@ struct Bucket {
     /// The results from before the batch.
     stored: Bytes,
     /// The head of a linked list of the results that the batch added to this bucket: the position
-    /// of the newest one in [`Buckets::added`] plus one. 0: the list is empty.
+    /// of the newest one in [`Buckets::added`] plus one, or 0 if the list is empty.
     newest: u32,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct Buckets {
     added: Vec<AddedResult>,
 }
 
-/// The bit of an id in [`Bucket::ids`].
+/// The bit of an id in [`Bucket::ids`]. `wrapping_shl` uses only the last six bits of the byte.
 const fn bit(last_byte: u8) -> u64 {
     1_u64.wrapping_shl(last_byte as u32)
 }
@@ -71,7 +72,8 @@ impl Buckets {
         stored: Option<&Bytes>,
     ) -> Result<BucketSlot, DecodeError> {
         let stored = stored.cloned().unwrap_or_default();
-        let ids = results(&stored).try_fold(0, |ids, one| one.map(|(last, _)| ids | bit(last)))?;
+        let ids = results(&stored)
+            .try_fold(0, |ids, decoded| decoded.map(|(last_byte, _)| ids | bit(last_byte)))?;
         let bucket = self.buckets.len();
         self.buckets.push(Bucket { row, ids, stored, newest: 0 });
         self.index.set(row, bucket);
@@ -89,8 +91,9 @@ impl Buckets {
 
     /// The results that the batch added to a bucket, the newest first.
     fn added_to(&self, bucket: &Bucket) -> impl Iterator<Item = &AddedResult> {
-        let at = |position: u32| self.added.get(usize::try_from(position.checked_sub(1)?).ok()?);
-        std::iter::successors(at(bucket.newest), move |added| at(added.previous))
+        let result_at =
+            |position: u32| self.added.get(usize::try_from(position.checked_sub(1)?).ok()?);
+        std::iter::successors(result_at(bucket.newest), move |added| result_at(added.previous))
     }
 
     /// Stores a result, and replaces an older one with the same id.
@@ -104,18 +107,19 @@ impl Buckets {
         bucket.ids |= bit(slot.last_byte);
     }
 
-    /// Removes a result by rewriting its bucket. Rare: only posted holds replace a result.
+    /// Removes a result by rewriting its bucket. This is rare, because a result is replaced only
+    /// when a hold is posted (paid).
     fn remove(&mut self, slot: BucketSlot) {
         let Some(bucket) = self.buckets.get(slot.bucket) else { return };
         let added = self.added_to(bucket).map(|added| (added.last_byte, added.result));
-        let mut rest = Writer::default();
+        let mut remaining_results = Writer::default();
         for (last_byte, result) in added.chain(results(&bucket.stored).flatten()) {
             if last_byte != slot.last_byte {
-                encode_result(last_byte, &result, &mut rest);
+                encode_result(last_byte, &result, &mut remaining_results);
             }
         }
         if let Some(bucket) = self.buckets.get_mut(slot.bucket) {
-            (bucket.stored, bucket.newest) = (rest.finish(), 0);
+            (bucket.stored, bucket.newest) = (remaining_results.finish(), 0);
         }
     }
 
@@ -155,9 +159,10 @@ fn results(bucket: &Bytes) -> impl Iterator<Item = Result<(u8, StoredResult), De
 /// The result of the id with this last byte. Errors: the row is damaged.
 pub(crate) fn find(bucket: &Bytes, last_byte: u8) -> Result<Option<StoredResult>, DecodeError> {
     results(bucket)
-        .find(|one| one.as_ref().map_or(true, |(last, _)| *last == last_byte))
+        // The search also stops at an error, so that the error is returned.
+        .find(|decoded| decoded.as_ref().map_or(true, |(byte, _)| *byte == last_byte))
         .transpose()
-        .map(|one| one.map(|(_, result)| result))
+        .map(|decoded| decoded.map(|(_, result)| result))
 }
 
 /// All results in a row, with their keys. Errors: the row is damaged.
@@ -166,8 +171,8 @@ pub(crate) fn decode_row(
     value: &[u8],
 ) -> Result<Vec<(IdempotencyKey, StoredResult)>, LoadError> {
     let mut row_key = key.to_vec();
-    let with_key = |one: Result<(u8, StoredResult), DecodeError>| {
-        let (last_byte, result) = one.map_err(|error| LoadError::row(key, error))?;
+    let with_key = |decoded: Result<(u8, StoredResult), DecodeError>| {
+        let (last_byte, result) = decoded.map_err(|error| LoadError::row(key, error))?;
         if let Some(last) = row_key.last_mut() {
             *last = last_byte;
         }

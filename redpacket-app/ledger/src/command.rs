@@ -2,7 +2,7 @@
 //! a whole batch at once before it applies the commands.
 //!
 //! Invariant: a command declares every row that it may read, regardless of the effects of earlier
-//! commands.
+//! commands. To declare a row is to list its key in [`Command::keys`].
 
 use machine::{Key, Layout};
 
@@ -16,6 +16,10 @@ use crate::rows;
 
 /// Bytes of a typical item: a transfer with a caller's reference.
 const ITEM_BYTES: usize = 80;
+/// Bytes of a batch without its items.
+const BATCH_HEADER_BYTES: usize = 8;
+/// Bytes that are enough for most commands other than batches.
+const SINGLE_COMMAND_BYTES: usize = 128;
 
 /// A command of a ledger shard.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
@@ -24,11 +28,12 @@ pub enum Command {
     /// One operation.
     #[layout(flatten)]
     Single(Operation),
-    /// Many operations, each with its own result. Refuses as a whole: `BatchTooLarge`.
+    /// Many operations, each with its own result. A batch with too many items is refused as a whole
+    /// with `BatchTooLarge`.
     #[layout(tag = 64)]
     Batch(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<BatchItem>),
-    /// Ends the listed holds if they have expired by machine time. Proposed by the leader. Refuses
-    /// as a whole: `BatchTooLarge`.
+    /// Ends the listed holds if they have expired by machine time. The leader proposes this
+    /// command. A list that is too long is refused with `BatchTooLarge`.
     #[layout(tag = 65)]
     Tick(#[layout(max = MAX_BATCH_ITEMS_DECODED)] Vec<DueHold>),
     /// Stores the number of the last journal entry that was published to the journal topic. The
@@ -37,7 +42,8 @@ pub enum Command {
     Published(JournalNumber),
 }
 
-/// An expired hold, with its accounts.
+/// An expired hold (a reservation of money). The accounts are named so that a `Tick` can declare
+/// their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct DueHold {
     /// The hold.
@@ -51,14 +57,14 @@ pub struct DueHold {
 impl Command {
     fn expected_bytes(&self) -> usize {
         if let Self::Batch(items) = self {
-            items.len().saturating_mul(ITEM_BYTES).saturating_add(8)
+            items.len().saturating_mul(ITEM_BYTES).saturating_add(BATCH_HEADER_BYTES)
         } else {
-            128
+            SINGLE_COMMAND_BYTES
         }
     }
 
-    /// Whether it has more items than allowed. Such a command still decodes, so that it is refused
-    /// and does not halt the group.
+    /// Whether the command has more items than allowed. Such a command still decodes, so that it is
+    /// refused and does not halt the group.
     pub(crate) const fn is_too_large(&self) -> bool {
         match self {
             Self::Single(_) | Self::Published(_) => false,
@@ -67,7 +73,7 @@ impl Command {
         }
     }
 
-    /// Appends the keys of the rows that it reads.
+    /// Appends the keys of the rows that the command reads.
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         if self.is_too_large() {
             return;
@@ -78,8 +84,8 @@ impl Command {
             Self::Single(operation) => operation.keys(&mut list),
             Self::Published(_) => {}
             Self::Batch(items) => items.iter().for_each(|item| item.operation.keys(&mut list)),
-            Self::Tick(due) => {
-                for due in due {
+            Self::Tick(due_holds) => {
+                for due in due_holds {
                     list.push(&rows::hold(due.hold));
                     list.push(&rows::account(AccountKey::Customer(due.debit)));
                     list.push(&rows::account(due.credit));
@@ -91,7 +97,7 @@ impl Command {
 }
 
 impl Operation {
-    /// Appends the keys of the rows that it reads; at most `MAX_KEYS_PER_OPERATION`.
+    /// Appends the keys of the rows that the operation reads, at most `MAX_KEYS_PER_OPERATION`.
     fn keys(&self, list: &mut KeyList) {
         let mut add = |key: RowKey| list.push(&key);
         self.for_each_idempotency_key(&mut |key| add(rows::bucket(key).0));
@@ -169,7 +175,7 @@ impl Operation {
                     add(rows::password_slot(slot));
                 }
             }
-            Self::CreditShare(credit) => credit_keys(credit, &mut add),
+            Self::CreditShare(credit) => add_credit_share_keys(credit, &mut add),
             Self::RefundPacket(refund) => {
                 add(account(AccountKey::Escrow(refund.packet)));
                 add(customer(refund.payer));
@@ -210,8 +216,9 @@ impl Operation {
     }
 }
 
-/// Whether the payee is in this group is not known here, so the rows of both cases are declared.
-fn credit_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
+/// Adds the keys that a `CreditShare` reads. The payee may be in this group or in another one. The
+/// id of this group is not available here, so the rows of both cases are declared.
+fn add_credit_share_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
     let CreditShare { share, payer, account, to_group, money } = *credit;
     for key in [
         AccountKey::Escrow(share.packet),

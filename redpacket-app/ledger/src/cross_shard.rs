@@ -1,4 +1,5 @@
-//! Payments between shards, and the records of the outbox.
+//! Payments between shards, and the records of the outbox. The outbox is a queue that a shard
+//! writes atomically with its rows. A clearing account holds what one shard owes to another.
 //!
 //! ```text
 //!  in the source shard                    in the target shard
@@ -13,7 +14,8 @@
 //! counted it and the target has not.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
-//! to its escrow, so it becomes a suspense item, as does the refund of an order.
+//! to its escrow, so it stays in the target's suspense account until an operator resolves it. So
+//! does the refund of an order.
 //!
 //! Invariant: a target refuses a record only for temporary reasons, because a refused record blocks
 //! all records after it.
@@ -41,8 +43,8 @@ use crate::{rows, varint};
 /// events do not delay new packets.
 pub const ORDER_EVENTS: OutboxStream = OutboxStream(1);
 
-/// Identifies a payment between two shards. Invariant: unique for each direction between two
-/// shards.
+/// Identifies a payment between two shards. No two payments with the same source and target have
+/// the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub enum PaymentId {
     /// A share of a red packet.
@@ -71,7 +73,7 @@ impl PaymentId {
 /// A record of the outbox.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum LedgerRecord {
-    /// For the servers: a packet was paid and can be created from
+    /// An event for the app's servers: a packet was paid for. They create it from
     /// [`crate::LedgerView::paid_packet`].
     #[layout(tag = 1)]
     PacketPaid {
@@ -80,7 +82,7 @@ pub enum LedgerRecord {
         /// The packet.
         packet: PacketId,
     },
-    /// For another shard: money for one of its customers.
+    /// Money for a customer of another shard.
     #[layout(tag = 2)]
     Payment {
         /// The shard that sent it.
@@ -94,7 +96,7 @@ pub enum LedgerRecord {
         account: AccountId,
         /// The amount.
         money: Money,
-        /// The code of the transfer. For a reversal: the number of the refusal.
+        /// The code of the transfer. A reversal has the number of the [`Refusal`] that caused it.
         code: u16,
         /// The caller's reference.
         #[layout(with = memo)]
@@ -103,12 +105,12 @@ pub enum LedgerRecord {
         /// It starts at 1 and has no gaps.
         #[layout(with = varint)]
         serial: u64,
-        /// The day on which the payment counts towards the payer's spending limit, as
-        /// [`crate::SpendingLimit::day`]; 0: it does not count.
+        /// The day on which the payment counts towards the payer's spending limit, in the format of
+        /// [`crate::SpendingLimit::day`]. It is 0 if the payment does not count.
         #[layout(with = varint)]
         limit_day: u64,
     },
-    /// For the servers: an order was paid.
+    /// An event for the app's servers: an order was paid.
     #[layout(tag = 3)]
     OrderPaid {
         /// The merchant's group.
@@ -126,7 +128,7 @@ pub enum LedgerRecord {
         /// The merchant's order number.
         number: Bytes,
     },
-    /// For the servers: an order was refunded in whole or in part.
+    /// An event for the app's servers: an order was refunded in whole or in part.
     #[layout(tag = 4)]
     OrderRefunded {
         /// The merchant's group.
@@ -189,7 +191,9 @@ pub(crate) struct OutgoingPayment {
     pub(crate) posting: Posting,
     pub(crate) to_group: GroupId,
     pub(crate) payment_id: PaymentId,
+    /// The account that pays.
     pub(crate) from: AccountId,
+    /// The account in `to_group` that is paid.
     pub(crate) account: AccountId,
     /// See [`LedgerRecord::Payment`].
     pub(crate) limit_day: u64,
@@ -209,8 +213,8 @@ impl Transaction<'_> {
         }
         let payer = AccountKey::Customer(debit);
         let clearing = AccountKey::Clearing(to_group, money.currency);
-        let (row, _) = self.transfer_accounts(payer, clearing, money.currency)?;
-        row.check_available(money.amount)?;
+        let (payer_row, _) = self.transfer_accounts(payer, clearing, money.currency)?;
+        payer_row.check_available(money.amount)?;
         check_code(code)?;
         let posting = Posting::new(IdempotencyKey::Client(id), payer, clearing, money);
         let payment = OutgoingPayment {
@@ -221,7 +225,7 @@ impl Transaction<'_> {
             account: credit,
             limit_day: 0,
         };
-        self.send_payment(&payment, row).map(Effect::Sent)
+        self.send_payment(&payment, payer_row).map(Effect::Sent)
     }
 
     /// Books a payment into the clearing account of the other group, and puts it into the outbox.
@@ -297,10 +301,10 @@ impl Transaction<'_> {
         let posting = Posting::new(key, clearing_key, AccountKey::Customer(account), money);
         let posting = Posting { code, memo, serial, ..posting };
         let credit = IncomingCredit { posting, source, payment_id, account };
-        let check = self.check_credit(&credit).and_then(|_| self.check_order_of(&credit));
-        let result = match (payment_id, check) {
+        let credit_check = self.check_credit(&credit).and_then(|_| self.check_order_of(&credit));
+        let result = match (payment_id, credit_check) {
             (PaymentId::Transfer(id), Err(reason)) if !credit.is_order_refund() => {
-                self.reverse(&credit, (id, from, limit_day), reason, clearing)
+                self.reverse_transfer(&credit, id, from, limit_day, reason, clearing)
             }
             _ => self.credit_or_suspend(&credit, clearing),
         };
@@ -315,13 +319,15 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Returns a transfer that cannot be credited. The incoming payment and the outgoing reversal
-    /// each have a serial number, and a journal entry can store only one. So there are two entries:
-    /// into the suspense account, and out of it.
-    fn reverse(
+    /// Sends a transfer that cannot be credited back to its source. The incoming payment and the
+    /// outgoing reversal each have a serial number, and a journal entry can store only one. So
+    /// there are two entries: into the suspense account, and out of it.
+    fn reverse_transfer(
         &mut self,
         credit: &IncomingCredit,
-        (id, from, limit_day): (TransferId, AccountId, u64),
+        id: TransferId,
+        payer: AccountId,
+        limit_day: u64,
         reason: Refusal,
         clearing: Account,
     ) -> OperationResult {
@@ -330,14 +336,14 @@ impl Transaction<'_> {
         let key = IdempotencyKey::Reversal(source, id);
         let suspense_key = AccountKey::Suspense(posting.money.currency);
         let suspense = self.account(suspense_key).ok_or(Refusal::CreditUnknown)?;
-        let back = Posting::new(key, suspense_key, posting.debit, posting.money);
+        let reversal = Posting::new(key, suspense_key, posting.debit, posting.money);
         // Payer and payee are swapped.
         let payment = OutgoingPayment {
-            posting: Posting { code: reason.number(), memo: posting.memo, ..back },
+            posting: Posting { code: reason.number(), memo: posting.memo, ..reversal },
             to_group: source,
             payment_id: PaymentId::Reversal(id),
             from: account,
-            account: from,
+            account: payer,
             limit_day,
         };
         let effect = Effect::Sent(self.send_payment(&payment, suspense)?);

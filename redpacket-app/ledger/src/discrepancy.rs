@@ -1,4 +1,5 @@
-//! The findings of an audit. Money in transit between shards is normal, so it is not a finding.
+//! The findings of an audit, which recomputes the ledger's invariants from its rows. Money in
+//! transit between shards is normal, so it is not a finding.
 
 use machine::GroupId;
 
@@ -46,7 +47,7 @@ pub enum Discrepancy {
     /// A checksum over all accounts differs. Only the incremental audit reports this.
     /// [`crate::LedgerView::audit_slice`] can then find the account.
     ChecksumDiffers {
-        /// The checksum: balances, statements or transfers.
+        /// The name of the checksum: "balances", "statements" or "transfers".
         what: &'static str,
     },
     /// An account with entries has no row.
@@ -73,7 +74,8 @@ pub enum Discrepancy {
         /// Their sum.
         sum: i128,
     },
-    /// The balance of the suspense account is not the sum of its items.
+    /// The balance of the suspense account, which holds money that could not be credited, is not
+    /// the sum of its items.
     SuspenseDiffers {
         /// The currency.
         currency: Currency,
@@ -95,11 +97,11 @@ pub enum Discrepancy {
     },
     /// A stored count differs from what the audit counted.
     CountDiffers {
-        /// The kind of row.
+        /// What was counted.
         what: &'static str,
         /// The stored number.
         stored: u64,
-        /// The number of rows.
+        /// The number that the audit counted.
         counted: u64,
     },
     /// The stored sums of balances do not match the rows.
@@ -107,12 +109,13 @@ pub enum Discrepancy {
         /// The currency.
         currency: Currency,
     },
-    /// The stored effect of a transfer refers to an entry with another idempotency key.
+    /// The stored result of a transfer refers to a journal entry with another idempotency key.
     TransferEntryDiffers {
         /// The key.
         key: IdempotencyKey,
     },
-    /// An entry has no stored effect, so its transfer could be booked again.
+    /// A journal entry has no result under its idempotency key, so a repeat of its transfer could
+    /// be booked again.
     TransferLost {
         /// The key.
         key: IdempotencyKey,

@@ -1,4 +1,5 @@
-//! The escrow of a red packet: its payment, the credits of its shares, and the refund of the rest.
+//! The escrow of a red packet is the account that holds the packet's money. The payer fills it,
+//! each share (the part that one user claims) is paid from it, and the unclaimed rest is refunded.
 //!
 //! ```text
 //!  PayPacket     payer ──> escrow(packet)        stores the details, sends `PacketPaid`
@@ -91,7 +92,8 @@ impl Transaction<'_> {
         Ok(Effect::Booked(number))
     }
 
-    /// The effect of the order's payment. If there is none yet, the order is cancelled forever.
+    /// Returns the effect of the order's payment. If the order has not been paid, cancels it
+    /// permanently, so that a payment that is still on its way is refused.
     pub(crate) fn settle_or_cancel(&mut self, order: OrderId) -> Effect {
         let slot = self.result_slot(IdempotencyKey::Order(order));
         if let Some(stored) = self.stored_result(&slot) {
@@ -107,7 +109,7 @@ impl Transaction<'_> {
         money.amount.check_amount()?;
         check_group(to_group)?;
         let escrow = self.escrow(share.packet, payer, money.currency)?;
-        let is_last = escrow.balance == money.amount;
+        let empties_escrow = escrow.balance == money.amount;
         let (key, payment_id) = (IdempotencyKey::Credit(share), PaymentId::Share(share));
         let from = AccountKey::Escrow(share.packet);
         let effect = if to_group == self.context.group {
@@ -127,7 +129,7 @@ impl Transaction<'_> {
             };
             Effect::Sent(self.send_payment(&payment, escrow)?)
         };
-        if is_last {
+        if empties_escrow {
             self.delete_paid_packet(share.packet, payer);
         }
         Ok(effect)
@@ -137,22 +139,24 @@ impl Transaction<'_> {
         let RefundPacket { packet, payer, money, is_undone } = *refund;
         money.amount.check_amount()?;
         let escrow = self.escrow(packet, payer, money.currency)?;
-        let is_last = escrow.balance == money.amount;
+        let empties_escrow = escrow.balance == money.amount;
         // An account cannot be closed while its packets hold money, so the payer can be credited.
         let payee = AccountKey::Customer(payer);
         let credit = self.account(payee).ok_or(Refusal::CreditUnknown)?;
         let key = IdempotencyKey::Refund(packet);
         let posting = Posting::new(key, AccountKey::Escrow(packet), payee, money);
         let number = self.book(&posting, escrow, credit)?;
-        if let (true, AccountBody::Escrow { limit_day, .. }) = (is_undone, escrow.body) {
+        if is_undone && let AccountBody::Escrow { limit_day, .. } = escrow.body {
             self.undo_spending(payer, money.amount, limit_day);
         }
-        if is_last {
+        if empties_escrow {
             self.delete_paid_packet(packet, payer);
         }
         Ok(Effect::Booked(number))
     }
 
+    /// The escrow account of a packet that `payer` paid for in `currency`.
+    ///
     /// Refuses: `PacketUnknown`, `CurrencyMismatch`, `PayerDiffers`.
     fn escrow(
         &self,
@@ -204,14 +208,15 @@ impl LedgerView<'_> {
             page.push((packet, row));
             page.len() < limit
         })?;
-        let last = page.last().map(|(packet, _)| *packet).filter(|_| page.len() >= limit);
+        let next_cursor = page.last().map(|(packet, _)| *packet).filter(|_| page.len() >= limit);
         let mut packets = Vec::new();
         for (packet, row) in page {
             packets.extend(self.with_escrow(packet, row)?.filter(|packet| packet.paid <= until));
         }
-        Ok((packets, last))
+        Ok((packets, next_cursor))
     }
 
+    /// Completes the row of a paid packet with the fields of its escrow account.
     fn with_escrow(
         &self,
         packet: PacketId,

@@ -34,7 +34,7 @@ pub struct ActiveHold {
     pub debit: AccountId,
     /// The account that will be paid.
     pub credit: AccountId,
-    /// The group of the credit account, if it is another one.
+    /// The group of the credit account, or `None` if that account is in this shard.
     pub to_group: Option<GroupId>,
     /// The reserved amount.
     pub money: Money,
@@ -81,8 +81,8 @@ impl Transaction<'_> {
         }
         let deadline = self.context.now.plus(hold_ms);
         let to_group = Some(to_group).filter(|group| *group != self.context.group);
-        let held = ActiveHold { debit, credit, to_group, money, deadline, code, memo };
-        let credit_key = held.credit_key();
+        let active = ActiveHold { debit, credit, to_group, money, deadline, code, memo };
+        let credit_key = active.credit_key();
         let (payer, payee) =
             self.transfer_slots(AccountKey::Customer(debit), credit_key, money.currency)?;
         self.account_at(payer).check_available(money.amount)?;
@@ -100,7 +100,7 @@ impl Transaction<'_> {
         }
         self.state.add_held(money.currency, i128::from(money.amount.0));
         self.state.counts.holds = self.state.counts.holds.saturating_add(1);
-        self.put(rows::hold(id), held.to_bytes());
+        self.put(rows::hold(id), active.to_bytes());
         let accounts = HoldAccounts { debit, credit: credit_key };
         self.put(rows::deadline(deadline, id), accounts.to_bytes());
         Ok(Effect::Held)
@@ -108,26 +108,26 @@ impl Transaction<'_> {
 
     pub(crate) fn post_hold(&mut self, post: &PostHold) -> OperationResult {
         post.amount.map_or(Ok(()), Fen::check_amount)?;
-        let held = self.active_hold(post.hold, post.debit, post.credit)?;
-        let amount = post.amount.unwrap_or(held.money.amount);
-        if amount > held.money.amount {
+        let active = self.active_hold(post.hold, post.debit, post.credit)?;
+        let amount = post.amount.unwrap_or(active.money.amount);
+        if amount > active.money.amount {
             return Err(Refusal::AmountExceedsHold);
         }
-        let (debit, credit) = (AccountKey::Customer(held.debit), held.credit_key());
+        let (debit, credit) = (AccountKey::Customer(active.debit), active.credit_key());
         // Accounts with holds cannot be closed. Freezing the payer does not block existing holds.
         let mut payer = self.account(debit).ok_or(Refusal::DebitUnknown)?;
         let mut payee = self.account(credit).ok_or(Refusal::CreditUnknown)?;
-        release(&held, &mut payer, &mut payee);
-        let money = Money { amount, ..held.money };
+        release_reservation(&active, &mut payer, &mut payee);
+        let money = Money { amount, ..active.money };
         let posting = Posting::new(IdempotencyKey::Client(post.id), debit, credit, money);
-        let posting = Posting { code: held.code, memo: post.hold.0, ..posting };
-        let (number, effect) = if let Some(to_group) = held.to_group {
+        let posting = Posting { code: active.code, memo: post.hold.0, ..posting };
+        let (number, effect) = if let Some(to_group) = active.to_group {
             let payment = OutgoingPayment {
                 posting,
                 to_group,
                 payment_id: PaymentId::Transfer(post.id),
-                from: held.debit,
-                account: held.credit,
+                from: active.debit,
+                account: active.credit,
                 limit_day: 0,
             };
             let number = self.send_payment(&payment, payer)?;
@@ -136,7 +136,7 @@ impl Transaction<'_> {
             let number = self.book(&posting, payer, payee)?;
             (number, Effect::Booked(number))
         };
-        self.delete_hold(post.hold, &held);
+        self.delete_hold(post.hold, &active);
         let slot = self.result_slot(IdempotencyKey::Client(post.hold));
         if let Some(stored) = self.stored_result(&slot) {
             let posted = StoredResult { effect: Effect::Posted(number), ..stored };
@@ -146,26 +146,28 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn void_hold(&mut self, void: &VoidHold) -> OperationResult {
-        let held = self.active_hold(void.hold, void.debit, void.credit)?;
-        self.end_hold(void.hold, &held);
+        let active = self.active_hold(void.hold, void.debit, void.credit)?;
+        self.end_hold(void.hold, &active);
         Ok(Effect::Voided)
     }
 
     /// Ends expired holds and returns their number. It skips holds that have ended, have not
     /// expired, or have accounts that differ from those in `due`.
     pub(crate) fn tick(&mut self, due: &[DueHold]) -> u32 {
-        let mut ended: u32 = 0;
+        let mut ended_count: u32 = 0;
         for DueHold { hold, debit, credit } in due {
-            let Some(held) = self.get::<ActiveHold>(rows::hold(*hold)) else { continue };
-            let is_same = held.debit == *debit && held.credit_key() == *credit;
-            if is_same && held.deadline <= self.context.now {
-                self.end_hold(*hold, &held);
-                ended = ended.saturating_add(1);
+            let Some(active) = self.get::<ActiveHold>(rows::hold(*hold)) else { continue };
+            let has_same_accounts = active.debit == *debit && active.credit_key() == *credit;
+            if has_same_accounts && active.deadline <= self.context.now {
+                self.end_hold(*hold, &active);
+                ended_count = ended_count.saturating_add(1);
             }
         }
-        ended
+        ended_count
     }
 
+    /// The hold, if it has not ended and is between these accounts.
+    ///
     /// Refuses: `HoldUnknown`, `HoldEnded`, `HoldDiffers`.
     fn active_hold(
         &mut self,
@@ -174,48 +176,49 @@ impl Transaction<'_> {
         credit: AccountKey,
     ) -> Result<ActiveHold, Refusal> {
         let slot = self.result_slot(IdempotencyKey::Client(hold));
-        let stored = self.stored_result(&slot).map(|stored| stored.effect);
-        if !matches!(stored, Some(Effect::Held | Effect::Posted(_))) {
+        let stored_effect = self.stored_result(&slot).map(|stored| stored.effect);
+        if !matches!(stored_effect, Some(Effect::Held | Effect::Posted(_))) {
             return Err(Refusal::HoldUnknown);
         }
-        let held: Option<ActiveHold> = self.get(rows::hold(hold));
-        let held = held.filter(|held| self.context.now < held.deadline);
-        let held = held.ok_or(Refusal::HoldEnded)?;
-        if held.debit != debit || held.credit_key() != credit {
+        let active: Option<ActiveHold> = self.get(rows::hold(hold));
+        let active = active.filter(|active| self.context.now < active.deadline);
+        let active = active.ok_or(Refusal::HoldEnded)?;
+        if active.debit != debit || active.credit_key() != credit {
             return Err(Refusal::HoldDiffers);
         }
-        Ok(held)
+        Ok(active)
     }
 
-    fn end_hold(&mut self, hold: TransferId, held: &ActiveHold) {
-        let (debit, credit) = (AccountKey::Customer(held.debit), held.credit_key());
+    /// Ends a hold without a payment, so that its money is available again.
+    fn end_hold(&mut self, hold: TransferId, active: &ActiveHold) {
+        let (debit, credit) = (AccountKey::Customer(active.debit), active.credit_key());
         if let (Some(mut payer), Some(mut payee)) = (self.account(debit), self.account(credit)) {
-            release(held, &mut payer, &mut payee);
+            release_reservation(active, &mut payer, &mut payee);
             self.put_account(debit, payer);
-            if held.to_group.is_none() {
+            if active.to_group.is_none() {
                 self.put_account(credit, payee);
             }
         }
-        self.delete_hold(hold, held);
+        self.delete_hold(hold, active);
     }
 
-    fn delete_hold(&mut self, hold: TransferId, held: &ActiveHold) {
+    fn delete_hold(&mut self, hold: TransferId, active: &ActiveHold) {
         self.delete(rows::hold(hold));
-        self.delete(rows::deadline(held.deadline, hold));
-        let money = held.money;
+        self.delete(rows::deadline(active.deadline, hold));
+        let money = active.money;
         self.state.add_held(money.currency, i128::from(money.amount.0).saturating_neg());
         self.state.counts.holds = self.state.counts.holds.saturating_sub(1);
     }
 }
 
 /// Removes a hold from the fields of both accounts. A clearing account has no such fields.
-fn release(held: &ActiveHold, payer: &mut Account, payee: &mut Account) {
+fn release_reservation(active: &ActiveHold, payer: &mut Account, payee: &mut Account) {
     if let Some(customer) = payer.customer_mut() {
-        customer.held = Fen(customer.held.0.saturating_sub(held.money.amount.0));
+        customer.held = Fen(customer.held.0.saturating_sub(active.money.amount.0));
         customer.holds = customer.holds.saturating_sub(1);
     }
     if let Some(customer) = payee.customer_mut() {
-        customer.incoming = Fen(customer.incoming.0.saturating_sub(held.money.amount.0));
+        customer.incoming = Fen(customer.incoming.0.saturating_sub(active.money.amount.0));
         customer.holds = customer.holds.saturating_sub(1);
     }
 }

@@ -1,4 +1,5 @@
-//! Idempotency keys: money moves once under each of them, and the result is stored forever.
+//! Idempotency keys. An operation with a given key is applied once. Its result is stored forever,
+//! and is returned for every repeat.
 //!
 //! Each kind of key has a separate key space. So an id that a caller chose can never collide with
 //! the key of a share's credit, for example.
@@ -17,7 +18,7 @@ pub enum IdempotencyKey {
     Client(TransferId),
     /// The payment of a packet, or its cancellation.
     Order(OrderId),
-    /// The credit of a share, in the group of the packet's payer.
+    /// The payout of one user's share of a packet, in the group of the packet's payer.
     Credit(ShareId),
     /// The credit of a share that arrives from another group.
     IncomingShare(GroupId, ShareId),
@@ -34,7 +35,7 @@ pub enum IdempotencyKey {
 /// The encoding is written by hand and not derived, because journal entries store the kind in three
 /// bits of their flags.
 impl IdempotencyKey {
-    /// The kind, in three bits.
+    /// The number of the variant. It fits into three bits.
     pub(crate) const fn kind(self) -> u8 {
         match self {
             Self::Client(_) => 0,
@@ -48,9 +49,14 @@ impl IdempotencyKey {
         }
     }
 
+    /// The first byte of an encoded key. Tags start at 1, and kinds at 0.
+    const fn tag(self) -> u8 {
+        self.kind().saturating_add(1)
+    }
+
     /// Appends the same bytes as [`Layout::encode`], without an allocation.
     pub(crate) fn append_to(self, key: &mut RowKey) {
-        key.u8(self.kind().saturating_add(1));
+        key.u8(self.tag());
         self.append_id_to(key);
     }
 
@@ -108,7 +114,7 @@ impl IdempotencyKey {
 
 impl Layout for IdempotencyKey {
     fn encode(&self, out: &mut Writer) {
-        out.u8(self.kind().saturating_add(1));
+        out.u8(self.tag());
         self.encode_id(out);
     }
 
@@ -136,7 +142,7 @@ impl Fingerprint {
 /// The record that is stored permanently under an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub struct StoredResult {
-    /// The effect; every repeat gets it again.
+    /// What the operation did. Every repeat gets this effect as its result.
     pub effect: Effect,
     /// The fingerprint of the operation or the received record. It is all zeros for a cancelled
     /// order and for a sent reversal, where it is never compared.

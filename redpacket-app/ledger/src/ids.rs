@@ -1,4 +1,4 @@
-//! Identifiers, and the shard of an account.
+//! The identifiers of the ledger, and the function that assigns an account to a shard.
 
 use machine::{GroupId, Layout};
 
@@ -18,7 +18,7 @@ pub struct OrderId(pub u128);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct TransferId(pub u128);
 
-/// The position of an entry in the journal of a shard: from 1, without gaps.
+/// The position of an entry in the journal of a shard. Numbers start at 1 and have no gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct JournalNumber(pub u64);
 
@@ -30,7 +30,7 @@ impl JournalNumber {
     }
 }
 
-/// One share of a packet.
+/// One share of a red packet: the part of its money that one user claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Layout)]
 pub struct ShareId {
     /// The packet.
@@ -39,12 +39,12 @@ pub struct ShareId {
     pub share: u32,
 }
 
-/// A pending credit: which share an account will receive, and from which group.
+/// Identifies a pending credit: a share that was claimed but is not booked to the account yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Layout)]
 pub struct PendingCreditKey {
-    /// The account that will be credited; in this shard.
+    /// The account that will be credited. It is in this shard.
     pub account: AccountId,
-    /// The group of the packet's payer; may be this one.
+    /// The group of the packet's payer, which may be this group.
     pub source: GroupId,
     /// The share.
     pub share: ShareId,
@@ -77,12 +77,13 @@ pub(crate) mod memo {
 pub fn shard_for(account: AccountId, groups: &[GroupId]) -> GroupId {
     let bytes = account.0.to_be_bytes();
     let (high, low) = bytes.split_at(8);
-    let folded = fold(low).wrapping_add(mix(fold(high)));
-    let weight = |group: &GroupId| (mix(folded ^ mix(u64::from(group.0).wrapping_add(1))), *group);
+    let account_hash = big_endian_u64(low).wrapping_add(mix(big_endian_u64(high)));
+    let weight =
+        |group: &GroupId| (mix(account_hash ^ mix(u64::from(group.0).wrapping_add(1))), *group);
     groups.iter().map(weight).max().map_or(GroupId::DIRECTORY, |(_, group)| group)
 }
 
-fn fold(bytes: &[u8]) -> u64 {
+fn big_endian_u64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |sum, byte| sum.wrapping_shl(8) | u64::from(*byte))
 }
 

@@ -5,19 +5,19 @@
 //! and of transfers (the results stored under idempotency keys). It adds what the journal contains
 //! and subtracts what the other rows contain, so all three must end at zero.
 //!
-//! The accounts are read in slices. Here a slice is the range of accounts that one call of
-//! [`IncrementalAudit::advance`] reads, not an [`crate::AuditSlice`]. The steps are:
+//! The accounts are read in chunks, one for each call of [`IncrementalAudit::advance`]. The steps
+//! are:
 //!
 //! ```text
 //!  step                                                   balances       lines       transfers
 //!  journal up to N      no gaps, hashes, serial numbers   + each change  + each line + each id
-//!  accounts, slice by slice, with their statements        - balance      - each line
+//!  accounts, chunk by chunk, with their statements        - balance      - each line
 //!  transfers up to N                                                                 - each id
-//!  journal after N      if booked before the slice's read + each change
+//!  journal after N      if booked before the chunk's read + each change
 //!  end                                                    = 0            = 0         = 0
 //! ```
 //!
-//! N is the last journal entry when the first step ends. A slice that is read later may already
+//! N is the last journal entry when the first step ends. A chunk that is read later may already
 //! include entries after N, so the fourth step adds the balance changes of those entries.
 //!
 //! For each journal entry, the checksum of the new balance is added and that of the old one
@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use machine::{GroupId, Key, LoadError, RowSource, prefix_end};
 
 use crate::account::{Account, AccountKey};
-use crate::audit::may_be_negative;
+use crate::audit::{increment, may_be_negative};
 use crate::buckets;
 use crate::discrepancy::Discrepancy;
 use crate::idempotency::{IdempotencyKey, StoredResult};
@@ -62,8 +62,8 @@ pub struct IncrementalAuditReport {
 #[derive(Debug)]
 enum AuditStep {
     Journal,
-    /// `next` is the first key of the next slice, or `None` after the last slice. `statements` are
-    /// the unread statement rows of the previous slice.
+    /// `next` is the first key of the next chunk, or `None` after the last chunk. `statements` are
+    /// the unread statement rows of the previous chunk.
     Accounts {
         next: Option<Key>,
         statements: Vec<StatementRange>,
@@ -72,7 +72,7 @@ enum AuditStep {
         next: Key,
     },
     /// The journal entries that were appended while the accounts were read.
-    NewJournal {
+    NewEntries {
         until: JournalNumber,
     },
 }
@@ -85,22 +85,32 @@ struct StatementRange {
     before: JournalNumber,
 }
 
+/// A range of accounts that was read while the journal did not change.
+#[derive(Debug)]
+struct AccountChunk {
+    last_key: Key,
+    /// The last journal entry that the balances of these accounts included.
+    journal_end: JournalNumber,
+}
+
 /// A running audit.
 #[derive(Debug)]
 pub struct IncrementalAudit {
     step: AuditStep,
     report: IncrementalAuditReport,
+    /// The last journal entry that was read.
     last: JournalNumber,
+    /// The hash of the last journal page that was read.
     hash: ChainHash,
-    /// The last entry that the journal step read: N in the table above.
-    end: JournalNumber,
-    /// For each slice of accounts: its last key, and the end of the journal when it was read.
-    slices: Vec<(Key, JournalNumber)>,
-    /// Numbers of payments sent to and received from other shards.
+    /// The last entry that the first step read. The module comment calls it N.
+    audited_end: JournalNumber,
+    /// The chunks that were read so far, in key order.
+    chunks: Vec<AccountChunk>,
+    /// For each other shard and currency, how many payments were sent and how many were received.
     serials: BTreeMap<(GroupId, Currency), (u64, u64)>,
-    balances: u128,
-    lines: u128,
-    transfers: u128,
+    balances_checksum: u128,
+    lines_checksum: u128,
+    transfers_checksum: u128,
 }
 
 impl Default for IncrementalAudit {
@@ -110,12 +120,12 @@ impl Default for IncrementalAudit {
             report: IncrementalAuditReport::default(),
             last: JournalNumber(0),
             hash: ChainHash::default(),
-            end: JournalNumber(0),
-            slices: Vec::new(),
+            audited_end: JournalNumber(0),
+            chunks: Vec::new(),
             serials: BTreeMap::new(),
-            balances: 0,
-            lines: 0,
-            transfers: 0,
+            balances_checksum: 0,
+            lines_checksum: 0,
+            transfers_checksum: 0,
         }
     }
 }
@@ -123,7 +133,7 @@ impl Default for IncrementalAudit {
 /// A 128-bit checksum. It detects bugs and corruption; the hash chain of the journal detects
 /// tampering.
 fn checksum(parts: [u128; 3]) -> u128 {
-    let half = |seed: u64| {
+    let hash_with = |seed: u64| {
         parts.iter().fold(seed, |sum, part| {
             let [low, high] = [*part, *part >> 64]
                 .map(|half| u64::try_from(half & u128::from(u64::MAX)).unwrap_or(0));
@@ -131,7 +141,9 @@ fn checksum(parts: [u128; 3]) -> u128 {
             mix_bits(sum.wrapping_mul(0x9e37_79b9_7f4a_7c15))
         })
     };
-    u128::from(half(0x2545_f491_4f6c_dd1d)) << 64 | u128::from(half(0x9e6c_63d0_876a_9a47))
+    // Two 64-bit hashes with different seeds make up the checksum.
+    u128::from(hash_with(0x2545_f491_4f6c_dd1d)) << 64
+        | u128::from(hash_with(0x9e6c_63d0_876a_9a47))
 }
 
 fn balance_checksum(key: AccountKey, balance: i128) -> u128 {
@@ -165,12 +177,8 @@ fn transfer_checksum(key: IdempotencyKey, number: JournalNumber) -> u128 {
         | IdempotencyKey::IncomingReversal(group, TransferId(id)) => (group.0, 0, id),
     };
     let kind = u128::from(key.kind());
-    let rest = kind << 64 | u128::from(group) << 32 | u128::from(share);
-    checksum([rest, id, u128::from(number.0)])
-}
-
-const fn increment(count: &mut u64) {
-    *count = count.saturating_add(1);
+    let kind_group_and_share = kind << 64 | u128::from(group) << 32 | u128::from(share);
+    checksum([kind_group_and_share, id, u128::from(number.0)])
 }
 
 impl IncrementalAudit {
@@ -188,7 +196,7 @@ impl IncrementalAudit {
             AuditStep::Journal => self.check_journal(source, budget)?,
             AuditStep::Accounts { .. } => self.check_accounts(source, budget)?,
             AuditStep::Transfers { .. } => self.check_transfers(source, budget)?,
-            AuditStep::NewJournal { until } => {
+            AuditStep::NewEntries { until } => {
                 let until = *until;
                 if self.last >= until {
                     self.check_checksums();
@@ -218,7 +226,7 @@ impl IncrementalAudit {
         if state.hash != self.hash {
             self.report(Discrepancy::ChainBroken { last: self.last });
         }
-        self.end = self.last;
+        self.audited_end = self.last;
         let next = Some(Key::from_static(&[rows::ACCOUNT]));
         self.step = AuditStep::Accounts { next, statements: Vec::new() };
         Ok(())
@@ -226,17 +234,17 @@ impl IncrementalAudit {
 
     /// Reads the next journal pages with about `budget` entries, and returns the number of entries.
     fn read_journal(&mut self, source: &dyn RowSource, budget: usize) -> Result<usize, LoadError> {
-        let (mut read, mut decode_error) = (0_usize, None);
+        let (mut read_count, mut decode_error) = (0_usize, None);
         let (from, end) = (rows::journal(self.last.next()), prefix_end(&[rows::JOURNAL]));
         rows::scan(source, from.as_slice(), &end, &mut |first, page: HashedPage| {
             match self.add_page(first, &page) {
                 // An empty page uses up budget too.
-                Ok(entries) => read = read.saturating_add(entries.max(1)),
+                Ok(entries) => read_count = read_count.saturating_add(entries.max(1)),
                 Err(error) => decode_error = Some(error),
             }
-            decode_error.is_none() && read < budget
+            decode_error.is_none() && read_count < budget
         })?;
-        decode_error.map_or(Ok(read), Err)
+        decode_error.map_or(Ok(read_count), Err)
     }
 
     /// Checks a page, and returns the number of its entries.
@@ -269,34 +277,36 @@ impl IncrementalAudit {
             if self.is_in_audited_balance(key, number) {
                 let change =
                     balance_checksum(key, after).wrapping_sub(balance_checksum(key, before));
-                self.balances = self.balances.wrapping_add(change);
+                self.balances_checksum = self.balances_checksum.wrapping_add(change);
             }
         }
-        if matches!(self.step, AuditStep::NewJournal { .. }) {
+        if matches!(self.step, AuditStep::NewEntries { .. }) {
             return;
         }
         if fen <= 0 {
             self.report(Discrepancy::AmountNotPositive { number });
         }
-        self.transfers = self.transfers.wrapping_add(transfer_checksum(entry.key, number));
+        self.transfers_checksum =
+            self.transfers_checksum.wrapping_add(transfer_checksum(entry.key, number));
         for key in [entry.debit, entry.credit] {
             if let AccountKey::Customer(account) = key {
                 let line = line_checksum(account, (number, entry.kind()));
-                self.lines = self.lines.wrapping_add(line);
+                self.lines_checksum = self.lines_checksum.wrapping_add(line);
             }
         }
         self.check_serial(number, entry);
     }
 
     /// Whether the audit sees this entry in the account's balance, that is, whether the entry was
-    /// booked before the account's slice was read.
+    /// booked before the account's chunk was read.
     fn is_in_audited_balance(&self, key: AccountKey, number: JournalNumber) -> bool {
-        if !matches!(self.step, AuditStep::NewJournal { .. }) {
+        if !matches!(self.step, AuditStep::NewEntries { .. }) {
             return true;
         }
         let row = rows::account(key);
-        let slice = self.slices.partition_point(|(last, _)| last.as_ref() < row.as_slice());
-        self.slices.get(slice).is_some_and(|(_, end)| number <= *end)
+        let position =
+            self.chunks.partition_point(|chunk| chunk.last_key.as_ref() < row.as_slice());
+        self.chunks.get(position).is_some_and(|chunk| number <= chunk.journal_end)
     }
 
     fn check_serial(&mut self, number: JournalNumber, entry: &JournalEntry) {
@@ -310,14 +320,14 @@ impl IncrementalAudit {
         }
     }
 
-    /// Reads unread statement rows of the previous slice. If there are none, reads the next slice
+    /// Reads unread statement rows of the previous chunk. If there are none, reads the next chunk
     /// of accounts.
     fn check_accounts(&mut self, source: &dyn RowSource, budget: usize) -> Result<(), LoadError> {
         let AuditStep::Accounts { next, statements } = &mut self.step else { return Ok(()) };
         if let Some(range) = statements.pop() {
-            let rest = self.check_statement(source, range, budget)?;
+            let unread_range = self.check_statement(source, range, budget)?;
             if let AuditStep::Accounts { statements, .. } = &mut self.step {
-                statements.extend(rest);
+                statements.extend(unread_range);
             }
             return Ok(());
         }
@@ -325,39 +335,40 @@ impl IncrementalAudit {
             self.step = AuditStep::Transfers { next: Key::from_static(&[rows::TRANSFER]) };
             return Ok(());
         };
-        let end = State::load(source)?.last;
-        let (mut read, mut last, mut decode_error) = (0_usize, None, None);
+        let journal_end = State::load(source)?.last;
+        let (mut read_count, mut last_key, mut decode_error) = (0_usize, None, None);
         let mut statements = Vec::new();
         source.scan(&from, &prefix_end(&[rows::ACCOUNT]), &mut |key, value| {
-            let checked = rows::decode_key(key)
-                .and_then(|id| self.check_account(id, &rows::decode_value(key, value)?, end));
-            match checked {
-                // The rows of statements never change, so they can be read after this slice.
+            let result = rows::decode_key(key).and_then(|id| {
+                self.check_account(id, &rows::decode_value(key, value)?, journal_end)
+            });
+            match result {
+                // The rows of statements never change, so they can be read after this chunk.
                 Ok(range) => statements.extend(range),
                 Err(error) => decode_error = Some(error),
             }
-            read = read.saturating_add(1);
-            last = Some(Key::copy_from_slice(key));
-            decode_error.is_none() && read < budget
+            read_count = read_count.saturating_add(1);
+            last_key = Some(Key::copy_from_slice(key));
+            decode_error.is_none() && read_count < budget
         })?;
         decode_error.map_or(Ok(()), Err)?;
         let mut next = None;
-        if let Some(last) = last {
-            // A slice that is not full is the last one. Reading on until a slice is empty might
+        if let Some(last_key) = last_key {
+            // A chunk that is not full is the last one. Reading on until a chunk is empty might
             // never end, because new accounts may be opened all the time.
-            next = (read >= budget).then(|| Key::from([last.as_ref(), &[0]].concat()));
-            self.add_slice(last, end);
+            next = (read_count >= budget).then(|| Key::from([last_key.as_ref(), &[0]].concat()));
+            self.add_chunk(last_key, journal_end);
         }
         self.step = AuditStep::Accounts { next, statements };
         Ok(())
     }
 
-    /// Merges the slice with the previous one if the journal has not grown in between, so an idle
-    /// shard has only one slice.
-    fn add_slice(&mut self, last: Key, end: JournalNumber) {
-        match self.slices.last_mut() {
-            Some(slice) if slice.1 == end => slice.0 = last,
-            _ => self.slices.push((last, end)),
+    /// Merges the chunk with the previous one if the journal has not grown in between, so an idle
+    /// shard has only one chunk.
+    fn add_chunk(&mut self, last_key: Key, journal_end: JournalNumber) {
+        match self.chunks.last_mut() {
+            Some(chunk) if chunk.journal_end == journal_end => chunk.last_key = last_key,
+            _ => self.chunks.push(AccountChunk { last_key, journal_end }),
         }
     }
 
@@ -366,12 +377,12 @@ impl IncrementalAudit {
         &mut self,
         key: AccountKey,
         account: &Account,
-        end: JournalNumber,
+        journal_end: JournalNumber,
     ) -> Result<Option<StatementRange>, LoadError> {
         increment(&mut self.report.accounts);
         let balance = balance_checksum(key, i128::from(account.balance.0));
         let change = balance.wrapping_sub(balance_checksum(key, 0));
-        self.balances = self.balances.wrapping_sub(change);
+        self.balances_checksum = self.balances_checksum.wrapping_sub(change);
         let available = account.available();
         if available < Fen::ZERO && !may_be_negative(key) {
             self.report(Discrepancy::BelowZero { account: key, available });
@@ -383,15 +394,15 @@ impl IncrementalAudit {
         let tail = tail.map_err(|error| LoadError::row(rows::account(key).as_slice(), error))?;
         let has_rows =
             u64::try_from(tail.len()).is_ok_and(|lines| lines < customer.statement.lines);
-        let before = tail.first().map_or(end.next(), |(number, _)| *number);
+        let before = tail.first().map_or(journal_end.next(), |(number, _)| *number);
         self.subtract_lines(id, &tail);
         let range = StatementRange { account: id, from: JournalNumber(0), before };
         Ok(has_rows.then_some(range))
     }
 
     fn subtract_lines(&mut self, account: AccountId, lines: &[StoredLine]) {
-        for line in lines.iter().filter(|(number, _)| *number <= self.end) {
-            self.lines = self.lines.wrapping_sub(line_checksum(account, *line));
+        for line in lines.iter().filter(|(number, _)| *number <= self.audited_end) {
+            self.lines_checksum = self.lines_checksum.wrapping_sub(line_checksum(account, *line));
         }
     }
 
@@ -403,7 +414,7 @@ impl IncrementalAudit {
         budget: usize,
     ) -> Result<Option<StatementRange>, LoadError> {
         let StatementRange { account, from, before } = range;
-        let (mut read, mut decode_error, mut next) = (0_usize, None, from);
+        let (mut read_count, mut decode_error, mut next) = (0_usize, None, from);
         let (start, end) = (rows::statement(account, from), rows::statement(account, before));
         source.scan(start.as_slice(), end.as_slice(), &mut |key, value| {
             match statement::decode_row(value) {
@@ -413,34 +424,35 @@ impl IncrementalAudit {
                 }
                 Err(error) => decode_error = Some(LoadError::row(key, error)),
             }
-            read = read.saturating_add(1);
-            decode_error.is_none() && read < budget
+            read_count = read_count.saturating_add(1);
+            decode_error.is_none() && read_count < budget
         })?;
         decode_error.map_or(Ok(()), Err)?;
-        Ok((read >= budget).then_some(StatementRange { account, from: next, before }))
+        Ok((read_count >= budget).then_some(StatementRange { account, from: next, before }))
     }
 
     fn check_transfers(&mut self, source: &dyn RowSource, budget: usize) -> Result<(), LoadError> {
         let AuditStep::Transfers { next } = &self.step else { return Ok(()) };
         let from = next.clone();
-        let (mut read, mut last, mut decode_error) = (0_usize, None, None);
+        let (mut read_count, mut resume_key, mut decode_error) = (0_usize, None, None);
         source.scan(&from, &prefix_end(&[rows::TRANSFER]), &mut |key, value| {
             match buckets::decode_row(key, value) {
                 Ok(results) => {
-                    read = read.saturating_add(results.len());
+                    read_count = read_count.saturating_add(results.len());
                     results.into_iter().for_each(|(key, stored)| self.add_transfer(key, &stored));
                 }
                 Err(error) => decode_error = Some(error),
             }
-            last = Some(Key::from([key, &[0]].concat()));
-            decode_error.is_none() && read < budget
+            resume_key = Some(Key::from([key, &[0]].concat()));
+            decode_error.is_none() && read_count < budget
         })?;
         decode_error.map_or(Ok(()), Err)?;
-        self.step = match last.filter(|_| read >= budget) {
+        self.step = match resume_key.filter(|_| read_count >= budget) {
             Some(next) => AuditStep::Transfers { next },
             None => {
-                let until = self.slices.iter().map(|(_, end)| *end).max().unwrap_or_default();
-                AuditStep::NewJournal { until }
+                let until =
+                    self.chunks.iter().map(|chunk| chunk.journal_end).max().unwrap_or_default();
+                AuditStep::NewEntries { until }
             }
         };
         Ok(())
@@ -448,17 +460,22 @@ impl IncrementalAudit {
 
     fn add_transfer(&mut self, key: IdempotencyKey, stored: &StoredResult) {
         increment(&mut self.report.transfers);
-        if let Some(number) = stored.effect.journal_number().filter(|number| *number <= self.end) {
-            self.transfers = self.transfers.wrapping_sub(transfer_checksum(key, number));
+        if let Some(number) =
+            stored.effect.journal_number().filter(|number| *number <= self.audited_end)
+        {
+            self.transfers_checksum =
+                self.transfers_checksum.wrapping_sub(transfer_checksum(key, number));
         }
     }
 
     /// All checksums must be zero at the end.
     fn check_checksums(&mut self) {
-        for (what, rest) in
-            [("balances", self.balances), ("statements", self.lines), ("transfers", self.transfers)]
-        {
-            if rest != 0 {
+        for (what, remainder) in [
+            ("balances", self.balances_checksum),
+            ("statements", self.lines_checksum),
+            ("transfers", self.transfers_checksum),
+        ] {
+            if remainder != 0 {
                 self.report(Discrepancy::ChecksumDiffers { what });
             }
         }
@@ -494,21 +511,21 @@ mod tests {
     }
 
     #[test]
-    fn memory_depends_on_slices_and_not_on_accounts() {
+    fn memory_depends_on_chunks_and_not_on_accounts() {
         let mut store = MemoryStore::default();
         let mut host = store.host(GroupId(1)).expect("an empty store loads");
         let mut numbers = 1_u64..;
-        let mut next = || numbers.next().expect("endless");
+        let mut next_number = || numbers.next().expect("endless");
         for account in 1..=ACCOUNTS {
             let open = OpenAccount {
                 account: AccountId(account),
                 kind: CustomerKind::User,
                 currency: Currency::CNY,
             };
-            run(&mut store, &mut host, next(), Operation::OpenAccount(open));
+            run(&mut store, &mut host, next_number(), Operation::OpenAccount(open));
             // Enough lines to move the tail of the statement into a separate row.
             for _ in 0..=STATEMENT_TAIL_LINES {
-                let id = next();
+                let id = next_number();
                 run(&mut store, &mut host, id, fund(id, account));
             }
         }
@@ -517,10 +534,11 @@ mod tests {
             if let Some(report) = audit.advance(&store, 16).expect("rows decode") {
                 break report;
             }
-            let id = next();
+            let id = next_number();
             run(&mut store, &mut host, id, fund(id, 1));
         };
+        // The 40 customers and the issue account, in chunks of 16.
         assert_eq!((report.discrepancies, report.accounts), (vec![], 41));
-        assert_eq!(audit.slices.len(), 3);
+        assert_eq!(audit.chunks.len(), 3);
     }
 }

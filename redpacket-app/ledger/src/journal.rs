@@ -1,4 +1,5 @@
-//! The journal: every movement of money in order, in pages that form a hash chain.
+//! The journal records every movement of money in order. Its entries are stored in pages, one page
+//! in each row, and the pages form a hash chain.
 //!
 //! ```text
 //!  row 0x14 first number u64 -> version u8=1 | hash 32 bytes | body
@@ -34,17 +35,17 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 1 + 32 + 1;
 /// Estimated bytes of the entries of a full page: three ids each, and some small numbers.
 const ENTRIES_BYTES: usize = 72 * MAX_JOURNAL_PAGE_ENTRIES as usize;
-const KEY_KIND: u8 = 0x07;
+const KEY_KIND_MASK: u8 = 0x07;
 const DEBIT_IS_CUSTOMER: u8 = 0x08;
 const CREDIT_IS_CUSTOMER: u8 = 0x10;
 const HAS_CODE: u8 = 0x20;
 const HAS_MEMO: u8 = 0x40;
 const HAS_SERIAL: u8 = 0x80;
 
-/// A booked posting: one movement of money, with both balances after it.
+/// One movement of money, with the balances of both accounts after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalEntry {
-    /// The idempotency key of the operation; each entry has its own.
+    /// The idempotency key of the operation. No two entries have the same key.
     pub key: IdempotencyKey,
     /// The account that was debited.
     pub debit: AccountKey,
@@ -52,8 +53,9 @@ pub struct JournalEntry {
     pub credit: AccountKey,
     /// The amount.
     pub money: Money,
-    /// The caller's code, or [`PAYMENT_CODE`] or [`REFUND_CODE`]; 0 if the ledger moved the money.
-    /// For a reversal: the number of the refusal that caused it.
+    /// The caller's code for the kind of transfer, or 0 if the operation has no code. An order uses
+    /// [`PAYMENT_CODE`] and [`REFUND_CODE`]. A reversal has the number of the refusal that caused
+    /// it.
     pub code: u16,
     /// The caller's reference, except in three cases. A payment or refund of an order has the order
     /// id, a posted hold has the hold id, and a retried suspense item has the journal number of
@@ -71,8 +73,8 @@ pub struct JournalEntry {
 }
 
 impl JournalEntry {
-    /// The signed change of a customer's account, and the balance after it. `None`: the entry does
-    /// not touch the account.
+    /// The signed change of a customer's account, and the balance after it. Returns `None` if the
+    /// entry does not touch the account.
     #[must_use]
     pub fn change_of(&self, account: AccountId) -> Option<(Fen, Fen)> {
         let key = AccountKey::Customer(account);
@@ -111,7 +113,7 @@ impl JournalEntry {
 
     fn encode(&self, out: &mut Writer) {
         let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-        let flags = (self.key.kind() & KEY_KIND)
+        let flags = (self.key.kind() & KEY_KIND_MASK)
             | bit(matches!(self.debit, AccountKey::Customer(_)), DEBIT_IS_CUSTOMER)
             | bit(matches!(self.credit, AccountKey::Customer(_)), CREDIT_IS_CUSTOMER)
             | bit(self.code != 0, HAS_CODE)
@@ -142,7 +144,7 @@ impl JournalEntry {
     fn decode(at: TimestampMs, input: &mut Reader) -> Result<Self, DecodeError> {
         let flags = input.u8()?;
         let has = |bit: u8| flags & bit != 0;
-        let key = IdempotencyKey::decode_id(flags & KEY_KIND, input)?;
+        let key = IdempotencyKey::decode_id(flags & KEY_KIND_MASK, input)?;
         let account = |is_customer: bool, input: &mut Reader| match is_customer {
             true => AccountId::decode(input).map(AccountKey::Customer),
             false => AccountKey::decode(input),
@@ -179,7 +181,7 @@ impl ChainHash {
 pub struct HashedPage {
     /// The hash of the journal up to the end of this page.
     pub hash: ChainHash,
-    /// The encoded time and entries.
+    /// The encoded time, entry count and entries.
     pub body: Bytes,
 }
 
@@ -262,11 +264,14 @@ impl OpenPage {
 
     /// Hashes and encodes the page. `previous` is the hash of the preceding page.
     pub(crate) fn to_row(&self, previous: ChainHash) -> PageRow {
-        let (at, length) = varint::bytes_of(self.at.0);
-        let body: [&[u8]; 3] =
-            [at.get(..length).unwrap_or_default(), &[self.count], self.entries.as_slice()];
+        let (time_buffer, time_length) = varint::bytes_of(self.at.0);
+        let body: [&[u8]; 3] = [
+            time_buffer.get(..time_length).unwrap_or_default(),
+            &[self.count],
+            self.entries.as_slice(),
+        ];
         let hash = ChainHash::after(previous, self.first, &body);
-        let bytes = self.entries.written().saturating_add(length);
+        let bytes = self.entries.written().saturating_add(time_length);
         let mut row = Writer::with_capacity(bytes.saturating_add(HEADER_BYTES));
         encode_page(hash, &body, &mut row);
         PageRow { first: self.first, hash, value: row.finish() }
@@ -279,15 +284,15 @@ pub(crate) struct PageRow {
     /// The first journal number, which is the key.
     pub(crate) first: JournalNumber,
     pub(crate) hash: ChainHash,
-    /// The layout of a [`HashedPage`].
+    /// An encoded [`HashedPage`].
     pub(crate) value: Bytes,
 }
 
-/// A range of the journal.
+/// The result of reading a range of the journal. It may span several stored pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JournalPage {
     /// Entries in order.
     pub entries: Vec<(JournalNumber, JournalEntry)>,
-    /// For each page that ends in the range: its last journal number and its hash.
+    /// The last journal number and the hash of each stored page that ends in the range.
     pub hashes: Vec<(JournalNumber, ChainHash)>,
 }

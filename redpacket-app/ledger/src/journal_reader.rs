@@ -1,5 +1,6 @@
-//! Reads journal entries by number, by range and by time. It caches one page, because neighbours
-//! are often read one after the other.
+//! Reads journal entries by number, by range and by time. The journal is stored in pages of
+//! consecutive entries, and the key of a page is the number of its first entry. The reader caches
+//! one page, because consecutive entries are often read one after the other.
 
 use machine::{LoadError, RowSource, TimestampMs, prefix_end};
 
@@ -9,6 +10,7 @@ use crate::rows;
 
 pub(crate) struct JournalReader<'a> {
     rows: &'a dyn RowSource,
+    /// The number of the first entry of the cached page, and the page's entries.
     page: Option<(JournalNumber, Vec<JournalEntry>)>,
 }
 
@@ -29,16 +31,16 @@ impl<'a> JournalReader<'a> {
         number: JournalNumber,
     ) -> Result<Option<(JournalNumber, HashedPage)>, LoadError> {
         let (from, to) = (rows::journal(JournalNumber(0)), rows::journal(number.next()));
-        let mut found = None;
+        let mut page = None;
         let mut visit = |key: &[u8], value: &[u8]| {
-            found = Some(
+            page = Some(
                 rows::decode_key(key)
                     .and_then(|first| Ok((first, rows::decode_value(key, value)?))),
             );
             false
         };
         self.rows.scan_back(from.as_slice(), to.as_slice(), &mut visit)?;
-        found.transpose()
+        page.transpose()
     }
 
     /// The entry with this number.
@@ -78,15 +80,17 @@ impl<'a> JournalReader<'a> {
                     return false;
                 }
             };
-            let mut last = None;
+            let mut last_of_page = None;
             for (number, entry) in (first.0..).map(JournalNumber).zip(entries) {
                 if number >= from && range.entries.len() < limit {
                     range.entries.push((number, entry));
                 }
-                last = Some(number);
+                last_of_page = Some(number);
             }
-            let is_complete = range.entries.last().map(|(number, _)| *number) == last;
-            range.hashes.extend(last.filter(|_| is_complete).map(|last| (last, page.hash)));
+            let includes_page_end = range.entries.last().map(|(number, _)| *number) == last_of_page;
+            range
+                .hashes
+                .extend(last_of_page.filter(|_| includes_page_end).map(|last| (last, page.hash)));
             range.entries.len() < limit
         })?;
         decode_error.map_or(Ok(range), Err)

@@ -1,8 +1,8 @@
 //! The ledger: one shard of a double-entry ledger, as a deterministic state machine.
 //!
 //! Every account lives in one shard (a Raft group), and every journal entry touches one shard only.
-//! Money moves between shards through two clearing accounts and the outbox, so no lock and no
-//! transaction spans two groups.
+//! Money moves between shards through two clearing accounts and an outbox (a queue that is written
+//! atomically with the rows), so no lock and no transaction spans two groups.
 //!
 //! ```text
 //!  Fund        issue ──────> customer          Transfer  customer ───────> customer
@@ -17,6 +17,9 @@
 //!
 //! Terms:
 //!
+//! - [`AccountKey`] explains the kinds of accounts: customer, escrow, clearing, issue and suspense.
+//! - A *share* is the part of a red packet that one user claims.
+//! - A *hold* reserves money of an account for a later payment, like a card authorization.
 //! - A *posting* is one movement of money from a debit account to a credit account. To *book* a
 //!   posting is to change both balances and append a journal entry.
 //! - To *post* a hold is to complete it, so that the reserved money is paid. Card payments call

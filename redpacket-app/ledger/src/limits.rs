@@ -7,28 +7,28 @@ use machine::limits::{MAX_COMMAND_BYTES, MAX_OUTBOX_RECORD_BYTES, MAX_ROWS_PER_C
 pub const MAX_AMOUNT_FEN: i64 = 1_000_000_000_000_000;
 /// Maximum absolute value of a balance.
 pub const MAX_BALANCE_FEN: i64 = 4_000_000_000_000_000_000;
-/// Operations of one batch.
+/// Maximum number of operations in one batch.
 pub const MAX_BATCH_ITEMS: usize = 8192;
-/// Rows that one operation reads.
+/// Maximum number of rows that one operation reads.
 pub const MAX_KEYS_PER_OPERATION: usize = 8;
 /// Fewest bytes of an operation in a batch: two flags, a tag and one 128-bit id.
 pub const MIN_BATCH_ITEM_BYTES: usize = 19;
-/// Operations that are decoded from one command. It is above [`MAX_BATCH_ITEMS`], so that an
-/// oversized batch is refused instead of failing to decode.
+/// Maximum number of operations that are decoded from one command. It is above [`MAX_BATCH_ITEMS`],
+/// so that an oversized batch is refused instead of failing to decode.
 pub const MAX_BATCH_ITEMS_DECODED: usize = MAX_COMMAND_BYTES / MIN_BATCH_ITEM_BYTES;
 /// Maximum bytes of an operation in a batch, without the description of a packet.
 pub const MAX_BATCH_ITEM_BYTES: usize = 256;
-/// Bytes of the description of a packet. The ledger only stores it.
+/// Maximum bytes of the description of a packet. The ledger only stores it.
 pub const MAX_DETAILS_BYTES: usize = 4096;
 /// Longest duration of a hold: 30 days.
 pub const MAX_HOLD_MS: u64 = 30 * 24 * 3_600_000;
 /// Longest time in which an order can be paid: 7 days.
 pub const MAX_ORDER_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
-/// Bytes of a merchant's order or refund number.
+/// Maximum bytes of a merchant's order or refund number.
 pub const MAX_ORDER_NUMBER_BYTES: usize = 32;
-/// Bytes of the subject of an order.
+/// Maximum bytes of the subject of an order.
 pub const MAX_ORDER_SUBJECT_BYTES: usize = 127;
-/// Bytes of the hash of a payment password.
+/// Maximum bytes of the hash of a payment password.
 pub const MAX_PASSWORD_HASH_BYTES: usize = 128;
 /// Attempts at a payment password before the first delay. A correct password resets the counter.
 pub const PASSWORD_FREE_ATTEMPTS: u32 = 5;
@@ -37,30 +37,35 @@ pub const PASSWORD_DELAYS_MS: [u64; 5] =
     [60_000, 5 * 60_000, 30 * 60_000, 3 * 3_600_000, 24 * 3_600_000];
 /// Highest transfer code that a caller may use. The ledger uses the codes above it.
 pub const MAX_CODE: u16 = 0xfeff;
-/// Pending credits of one account. For comparison, the highest known number of packets that one
-/// user received in a day is 10,069.
+/// Maximum number of claimed shares that wait to be booked to one account. For comparison, the
+/// highest known number of packets that one user received in a day is 10,069.
 pub const MAX_PENDING_CREDITS_PER_ACCOUNT: u32 = 16_384;
-/// Currencies of the accounts of one shard.
+/// Maximum number of currencies in one shard.
 pub const MAX_CURRENCIES: usize = 16;
-/// Expired holds that one `Tick` command releases.
+/// Maximum number of expired holds that one `Tick` command releases.
 pub const MAX_TICK_HOLDS: usize = 1024;
-/// Items that one read returns: statement lines, journal entries, orders or suspense items.
+/// Maximum number of items that one read returns: statement lines, journal entries, orders or
+/// suspense items.
 pub const MAX_PAGE_ITEMS: usize = 1000;
-/// Journal entries of one row. Larger pages mean fewer rows, but more to read for a single entry.
+/// Maximum number of journal entries in one row. Larger pages mean fewer rows, but more to read for
+/// a single entry.
 pub const MAX_JOURNAL_PAGE_ENTRIES: u8 = 32;
-/// Newest lines of a statement that are stored in the row of the account.
+/// The newest lines of a statement are stored in the account's row. At this number of lines, they
+/// move to a row of their own.
 pub const STATEMENT_TAIL_LINES: u8 = 16;
-/// Bytes of the statement lines in the row of the account.
+/// Maximum bytes of the statement lines in the row of the account.
 pub const STATEMENT_TAIL_BYTES: usize = 96;
-/// Lines that are read for one page of a filtered statement.
+/// Maximum number of lines that are read for one page of a filtered statement.
 pub const MAX_STATEMENT_LINES_SCANNED: usize = 65_536;
 
 const _: () = assert!(MAX_BALANCE_FEN <= i64::MAX - MAX_AMOUNT_FEN);
 const _: () = assert!(MAX_AMOUNT_FEN < MAX_BALANCE_FEN);
 const _: () = assert!(MAX_BATCH_ITEMS * MAX_KEYS_PER_OPERATION <= MAX_ROWS_PER_COMMAND);
+// A tick reads three rows for each hold: the hold and its two accounts.
 const _: () = assert!(MAX_TICK_HOLDS * 3 <= MAX_ROWS_PER_COMMAND);
 const _: () = assert!(MAX_BATCH_ITEMS < MAX_BATCH_ITEMS_DECODED);
 const _: () = assert!(MAX_BATCH_ITEMS * MAX_BATCH_ITEM_BYTES <= MAX_COMMAND_BYTES);
+// The fields of `PlaceOrder` other than its two texts take less than 64 bytes.
 const _: () =
     assert!(64 + MAX_ORDER_NUMBER_BYTES + MAX_ORDER_SUBJECT_BYTES <= MAX_BATCH_ITEM_BYTES);
 const _: () = assert!(

@@ -17,16 +17,19 @@ impl Fen {
     /// The sum, if it is within the limit of a balance.
     #[must_use]
     pub fn plus(self, other: Self) -> Option<Self> {
-        self.0.checked_add(other.0).map(Self).filter(|sum| sum.is_balance())
+        self.0.checked_add(other.0).map(Self).filter(|sum| sum.is_within_balance_limit())
     }
 
     /// The difference, if it is within the limit of a balance.
     #[must_use]
     pub fn minus(self, other: Self) -> Option<Self> {
-        self.0.checked_sub(other.0).map(Self).filter(|difference| difference.is_balance())
+        self.0
+            .checked_sub(other.0)
+            .map(Self)
+            .filter(|difference| difference.is_within_balance_limit())
     }
 
-    const fn is_balance(self) -> bool {
+    const fn is_within_balance_limit(self) -> bool {
         self.0 <= MAX_BALANCE_FEN && self.0 >= -MAX_BALANCE_FEN
     }
 
@@ -79,7 +82,7 @@ pub struct Money {
 }
 
 impl Money {
-    /// An amount of yuan, in fen.
+    /// `fen` hundredths of a yuan.
     #[must_use]
     pub const fn cny(fen: i64) -> Self {
         Self { amount: Fen(fen), currency: Currency::CNY }

@@ -1,8 +1,9 @@
 //! The operations of the ledger.
 //!
 //! Each operation names the accounts that it touches and their currency, so the keys of the rows
-//! that it reads are known without a lookup. Every operation may be repeated: a repeat gets the
-//! result of the first one.
+//! that it reads are known without a lookup. Every operation may be repeated safely, except that
+//! each `BeginPasswordCheck` counts as an attempt. If an operation has an idempotency key, a repeat
+//! gets the stored result. The "Refuses" lists name variants of [`crate::Refusal`].
 //!
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
 
@@ -102,8 +103,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The key under which the operation is applied once. `None`: the operation is idempotent by
-    /// itself.
+    /// The key under which the operation is applied once. Returns `None` for operations that move
+    /// no money and need no key.
     #[must_use]
     pub const fn idempotency_key(&self) -> Option<IdempotencyKey> {
         match self {
@@ -139,7 +140,7 @@ impl Operation {
     /// that succeeds would pay twice.
     ///
     /// Payments of packets and orders may be retried under the same id, because a packet or an
-    /// order is paid once anyway. The same holds for refunds of orders and for suspense items.
+    /// order is paid once anyway. The same is true for refunds of orders and for suspense items.
     pub(crate) const fn stores_refusals(&self) -> bool {
         matches!(
             self,
@@ -170,8 +171,8 @@ impl Operation {
 /// One operation of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub struct BatchItem {
-    /// Linked to the next item: both are applied, or neither. A chain ends at its first item that
-    /// is not linked.
+    /// Whether this item is linked to the next one. Linked items form a chain, which is applied as
+    /// a whole or not at all. A chain ends at its first item that is not linked.
     pub is_linked: bool,
     /// Set if the server is prepared to book the payer's pending credits and then try again. If the
     /// payer lacks funds but has pending credits, the refusal is then `InsufficientUntilCredited`
@@ -210,9 +211,9 @@ pub struct OpenAccount {
 pub struct RestrictAccount {
     /// The account.
     pub account: AccountId,
-    /// The maximum of the balance plus incoming holds; 0: only `MAX_BALANCE_FEN` applies. A share
-    /// of a packet that would exceed it goes to the suspense account. Refunds and reversals are
-    /// always accepted.
+    /// The limit for the sum of the balance and incoming holds. If it is 0, only `MAX_BALANCE_FEN`
+    /// applies. A share of a packet that would exceed it goes to the suspense account. Refunds and
+    /// reversals are always accepted.
     pub max_balance: Option<Fen>,
     /// Whether the account can only be credited.
     pub is_frozen: Option<bool>,
@@ -226,9 +227,9 @@ pub struct RestrictAccount {
 pub struct SetSpendingLimit {
     /// The account.
     pub account: AccountId,
-    /// Maximum of one payment; 0: no limit.
+    /// The maximum amount of one payment, or 0 for no limit.
     pub max_payment: Option<Fen>,
-    /// Maximum sum of the payments of a day; 0: no limit.
+    /// The maximum sum of the payments of a day, or 0 for no limit.
     pub max_day: Option<Fen>,
     /// If true, existing limits are kept. Used to set the default limits of a new account.
     pub is_initial: bool,
@@ -243,8 +244,8 @@ pub struct PasswordCheck {
     /// lock the others.
     pub scope: u128,
     /// Bounds the number of counters for unknown usernames. If this attempt creates a counter, the
-    /// counter takes this slot and evicts the previous counter in it. `None`: the new counter takes
-    /// no slot and is never evicted. `ClearPasswordChecks` ignores this field.
+    /// counter takes this slot and evicts the previous counter in it. With `None`, the new counter
+    /// takes no slot and is never evicted. `ClearPasswordChecks` ignores this field.
     pub slot: Option<u32>,
 }
 
@@ -255,7 +256,8 @@ pub struct PasswordCheck {
 pub struct SetPasswordHash {
     /// The account.
     pub account: AccountId,
-    /// The fingerprint of the hash that is replaced; zeros: the account has none.
+    /// The fingerprint of the hash that is replaced, or all zeros if the account has no password
+    /// yet.
     pub previous: Fingerprint,
     /// The new hash.
     pub hash: Bytes,
@@ -312,7 +314,7 @@ pub struct Transfer {
 pub struct CrossShardTransfer {
     /// The transfer. Only its debit account is in this shard.
     pub transfer: Transfer,
-    /// The group of the credit account; not this one.
+    /// The group of the credit account. It must differ from this group.
     pub to_group: GroupId,
 }
 
@@ -361,7 +363,7 @@ pub struct PostHold {
     pub debit: AccountId,
     /// The account that is credited: [`crate::ActiveHold::credit_key`].
     pub credit: AccountKey,
-    /// The amount; `None`: all of it.
+    /// The amount to pay, or `None` to pay everything that is reserved.
     pub amount: Option<Fen>,
 }
 
@@ -389,9 +391,9 @@ pub struct VoidHold {
 pub struct PayPacket {
     /// Idempotency key.
     pub order: OrderId,
-    /// The packet; it is paid once.
+    /// The packet. Only one order can pay for it.
     pub packet: PacketId,
-    /// The account that pays; in this shard.
+    /// The account that pays. It must be in this shard.
     pub payer: AccountId,
     /// The amount.
     pub money: Money,
@@ -399,7 +401,8 @@ pub struct PayPacket {
     pub details: Bytes,
 }
 
-/// Pays a share from the escrow of its packet. The share is the idempotency key.
+/// Pays a share (the part of a packet that one user claimed) from the packet's escrow account. The
+/// share is the idempotency key.
 ///
 /// If the account cannot be credited, the money goes to the suspense account; the operation still
 /// succeeds.
@@ -438,7 +441,8 @@ pub struct RefundPacket {
     pub is_undone: bool,
 }
 
-/// Adds an unbooked credit to the account's index of pending credits, so that it can be spent.
+/// Records that a claimed share is on its way to an account. If the account then lacks funds for a
+/// payment, the server finds this pending credit and books it first.
 ///
 /// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `AccountUnknown`, `AccountClosed`,
 /// `CurrencyMismatch`, `TooManyPendingCredits`.
@@ -450,7 +454,8 @@ pub struct AddPendingCredit {
     pub money: Money,
 }
 
-/// Credits a suspense item to its account or to another one, on behalf of an operator.
+/// Pays out a suspense item (money that could not be credited) to its original account or to
+/// another one, on behalf of an operator.
 ///
 /// If the account is in another group and cannot be credited, the money returns to the item's
 /// original account, or becomes a suspense item again.
@@ -505,7 +510,7 @@ pub struct PayOrder {
     pub id: TransferId,
     /// The order.
     pub order: OrderId,
-    /// The account that pays; in this shard.
+    /// The account that pays. It must be in this shard.
     pub payer: AccountId,
     /// The account that is paid.
     pub merchant: AccountId,
@@ -541,7 +546,7 @@ pub struct RefundOrder {
     pub id: TransferId,
     /// The order.
     pub order: OrderId,
-    /// The account that was paid; in this shard.
+    /// The account that was paid. It must be in this shard.
     pub merchant: AccountId,
     /// The account that paid.
     pub payer: AccountId,

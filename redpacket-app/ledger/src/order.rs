@@ -1,12 +1,12 @@
-//! Orders of merchants.
+//! Orders that merchants place and users pay, and their refunds.
 //!
 //! ```text
 //!  place ─> open ──pay──> paid ──refund, refund ...──> paid, refunded in full
 //!             └──close, or expiry──> closed
 //!
 //!  payer in this shard     payer ─> merchant, and the order is marked as paid, in one entry
-//!  payer in another shard  the same when the payment arrives;
-//!                          it is returned if the order is already closed or paid
+//!  payer in another shard  the merchant is paid and the order marked when the payment arrives;
+//!                          the money is returned if the order is already closed or paid
 //!  refund                  merchant ─> payer, or to another shard, or to the suspense account
 //! ```
 //!
@@ -126,8 +126,8 @@ impl Order {
         }
     }
 
-    /// The payment that `refund` returns. Refuses: `MerchantDiffers`, `OrderUnpaid`,
-    /// `OrderDiffers`.
+    /// The payment of this order, if `refund` matches it. Refuses: `MerchantDiffers`,
+    /// `OrderUnpaid`, `OrderDiffers`.
     fn refundable_payment(&self, refund: &RefundOrder) -> Result<OrderPayment, Refusal> {
         if self.merchant != refund.merchant {
             return Err(Refusal::MerchantDiffers);
@@ -145,12 +145,12 @@ impl Order {
 impl Transaction<'_> {
     pub(crate) fn place_order(&mut self, place: &PlaceOrder) -> OperationResult {
         let PlaceOrder { order, merchant, money, lifetime_ms, ref number, ref subject } = *place;
-        if let Some(known) = self.get::<Order>(rows::order(order)) {
-            let is_same = known.merchant == merchant
-                && known.money == money
-                && known.number == *number
-                && known.subject == *subject
-                && known.deadline == known.placed.plus(lifetime_ms);
+        if let Some(existing) = self.get::<Order>(rows::order(order)) {
+            let is_same = existing.merchant == merchant
+                && existing.money == money
+                && existing.number == *number
+                && existing.subject == *subject
+                && existing.deadline == existing.placed.plus(lifetime_ms);
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::IdReused) };
         }
         money.amount.check_amount()?;
@@ -200,7 +200,7 @@ impl Transaction<'_> {
         let (debit, credit) = self.transfer_accounts(from, to, money.currency)?;
         debit.check_available(money.amount)?;
         credit.check_max_balance(money.amount)?;
-        let limit = self.spending_limit_after(payer, money.amount)?;
+        let updated_limit = self.spending_limit_after(payer, money.amount)?;
         let posting = Posting::new(IdempotencyKey::Client(id), from, to, money);
         let posting = Posting { code: PAYMENT_CODE, memo: order.0, ..posting };
         let effect = if is_local {
@@ -215,11 +215,11 @@ impl Transaction<'_> {
                 payment_id: PaymentId::Transfer(id),
                 from: payer,
                 account: merchant,
-                limit_day: limit.map_or(0, |limit| limit.day),
+                limit_day: updated_limit.map_or(0, |limit| limit.day),
             };
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
-        if let Some(limit) = limit {
+        if let Some(limit) = updated_limit {
             self.put(rows::spending_limit(payer), limit.to_bytes());
         }
         Ok(effect)

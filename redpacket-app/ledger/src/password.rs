@@ -31,7 +31,8 @@ use crate::{rows, varint};
 pub struct PasswordHash(pub Bytes);
 
 impl PasswordHash {
-    /// Identifies the hash when it is replaced.
+    /// A digest of the hash. [`SetPasswordHash::previous`] uses it to name the hash that is
+    /// replaced.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.0)
@@ -47,6 +48,7 @@ struct PasswordAttempts {
     /// Machine time of the last attempt.
     #[layout(with = varint)]
     last: TimestampMs,
+    /// The slot that this counter occupies. Only counters of unknown usernames have one.
     slot: Option<u32>,
 }
 
@@ -57,13 +59,14 @@ struct SlotOwner(PasswordCheck);
 
 impl PasswordAttempts {
     /// Machine time from which the next attempt is allowed.
-    fn next_allowed(self) -> TimestampMs {
-        let Some(over) = self.count.checked_sub(PASSWORD_FREE_ATTEMPTS) else {
+    fn next_attempt_at(self) -> TimestampMs {
+        let Some(delay_index) = self.count.checked_sub(PASSWORD_FREE_ATTEMPTS) else {
             return TimestampMs(0);
         };
-        let delay = usize::try_from(over).ok().and_then(|over| PASSWORD_DELAYS_MS.get(over));
-        let longest = PASSWORD_DELAYS_MS.last();
-        self.last.plus(delay.or(longest).copied().unwrap_or_default())
+        let delay =
+            usize::try_from(delay_index).ok().and_then(|index| PASSWORD_DELAYS_MS.get(index));
+        let longest_delay = PASSWORD_DELAYS_MS.last();
+        self.last.plus(delay.or(longest_delay).copied().unwrap_or_default())
     }
 }
 
@@ -90,7 +93,7 @@ impl Transaction<'_> {
         let (key, now) = (rows::password_attempts(check), self.context.now);
         let attempts: PasswordAttempts =
             self.get(key).unwrap_or_else(|| self.create_counter(check));
-        if now < attempts.next_allowed() {
+        if now < attempts.next_attempt_at() {
             return Err(Refusal::PasswordLocked);
         }
         let count = attempts.count.saturating_add(1);

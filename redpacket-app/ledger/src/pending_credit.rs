@@ -1,9 +1,9 @@
 //! Pending credits: an index of the credits that are on their way to an account. The app shows the
-//! amount of a share as soon as the user draws it, before the ledger has booked it. If the user
-//! spends that money in the meantime, the server finds the credit here and books it first.
+//! user's share of a red packet as soon as it is claimed, before the ledger has booked it. If the
+//! user spends that money in the meantime, the server finds the credit here and books it first.
 //!
-//! The index moves no money. An entry is removed when its credit is booked, even if the money goes
-//! to the suspense account.
+//! The index moves no money. An entry is removed when its credit is booked, even if the account
+//! cannot take the money and it goes to the suspense account instead.
 
 use machine::{Layout, TimestampMs};
 
@@ -41,8 +41,8 @@ impl Transaction<'_> {
         if let Some(booked) = self.stored_result(&slot) {
             return Ok(booked.effect);
         }
-        if let Some(known) = self.get::<PendingCredit>(rows::pending_credit(&key)) {
-            return if known.money == money {
+        if let Some(existing) = self.get::<PendingCredit>(rows::pending_credit(&key)) {
+            return if existing.money == money {
                 Ok(Effect::PendingCreditAdded)
             } else {
                 Err(Refusal::IdReused)
@@ -53,8 +53,8 @@ impl Transaction<'_> {
         if account.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }
-        let pending = account.customer().map_or(0, |customer| customer.pending_credits);
-        if pending >= MAX_PENDING_CREDITS_PER_ACCOUNT {
+        let pending_count = account.customer().map_or(0, |customer| customer.pending_credits);
+        if pending_count >= MAX_PENDING_CREDITS_PER_ACCOUNT {
             return Err(Refusal::TooManyPendingCredits);
         }
         self.update_customer(key.account, |customer| {

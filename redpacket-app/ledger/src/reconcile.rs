@@ -39,18 +39,18 @@ pub struct ShardSummary {
     pub sent: BTreeMap<(GroupId, Currency), PaymentSummary>,
     /// Payments received from a group.
     pub received: BTreeMap<(GroupId, Currency), PaymentSummary>,
-    /// Suspense items by source.
+    /// The amounts that could not be credited, by source group and payment.
     pub suspense_items: BTreeMap<(GroupId, PaymentId), Fen>,
 }
 
 /// The payments of one currency from one shard to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PaymentSummary {
-    /// Their count, which equals the last serial number.
+    /// The number of payments, which equals the last serial number.
     pub count: u64,
-    /// Their sum in fen.
+    /// The sum of the payments in fen.
     pub sum: i128,
-    /// The payments of the audited slice by serial number.
+    /// The payments by serial number. Only those in the [`AuditSlice`] of this audit are listed.
     pub payments: BTreeMap<u64, (PaymentId, Fen)>,
 }
 
@@ -65,8 +65,9 @@ impl PaymentSummary {
 }
 
 impl ShardSummary {
-    /// Adds a journal entry, and returns whether its serial number is the next one. Payments
-    /// outside `slice` are only counted and summed.
+    /// Adds a journal entry, and returns whether its serial number is correct: the next in its
+    /// sequence for a payment between shards, and 0 for any other entry. Payments outside `slice`
+    /// are only counted and summed.
     pub(crate) fn add(&mut self, entry: &JournalEntry, slice: AuditSlice) -> bool {
         let Money { amount, currency } = entry.money;
         match entry.key {
@@ -156,11 +157,11 @@ pub fn reconcile(shards: &BTreeMap<GroupId, ShardSummary>) -> Reconciliation {
         for ((target, currency), sent) in &summary.sent {
             let received =
                 shards.get(target).and_then(|target| target.received.get(&(*group, *currency)));
-            let arrived = received.map_or(0, |received| received.count);
+            let last_received_serial = received.map_or(0, |received| received.count);
             let in_transit = result.in_transit.entry((*group, *target)).or_default();
             for (serial, payment) in &sent.payments {
                 let counterpart = received.and_then(|received| received.payments.get(serial));
-                if *serial > arrived {
+                if *serial > last_received_serial {
                     in_transit.push(*payment);
                 } else if counterpart != Some(payment) {
                     let (source, target, serial) = (*group, *target, *serial);
@@ -176,22 +177,23 @@ pub fn reconcile(shards: &BTreeMap<GroupId, ShardSummary>) -> Reconciliation {
 
 /// Checks that the balance of each clearing account is what was sent, less what was received.
 fn check_clearing(group: GroupId, summary: &ShardSummary, result: &mut Reconciliation) {
-    let mut balances: BTreeMap<(GroupId, Currency), i128> = BTreeMap::new();
+    let mut expected_balances: BTreeMap<(GroupId, Currency), i128> = BTreeMap::new();
     for (peer, sent) in &summary.sent {
-        let balance = balances.entry(*peer).or_default();
+        let balance = expected_balances.entry(*peer).or_default();
         *balance = balance.saturating_add(sent.sum);
     }
     for (peer, received) in &summary.received {
-        let balance = balances.entry(*peer).or_default();
+        let balance = expected_balances.entry(*peer).or_default();
         *balance = balance.saturating_sub(received.sum);
     }
     let mut report = |(peer, currency)| {
         result.discrepancies.push(Discrepancy::ClearingDiffers { group, peer, currency });
     };
     for (peer, stored) in &summary.clearing {
-        if balances.remove(peer).unwrap_or_default() != i128::from(stored.0) {
+        if expected_balances.remove(peer).unwrap_or_default() != i128::from(stored.0) {
             report(*peer);
         }
     }
-    balances.into_keys().for_each(report);
+    // What remains are payments for which there is no clearing account.
+    expected_balances.into_keys().for_each(report);
 }

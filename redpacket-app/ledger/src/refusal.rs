@@ -1,4 +1,5 @@
-//! Refusals of the ledger. A refused operation moved no money.
+//! The reasons for which the ledger refuses an operation. A refused operation moved no money. The
+//! crate documentation explains terms such as hold, escrow and share.
 //!
 //! Invariant: the number of a refusal never changes, because it is stored.
 
@@ -49,7 +50,7 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// The batch has more operations, or the tick more holds, than allowed.
+    /// A `Batch` command has too many operations, or a `Tick` command has too many holds.
     BatchTooLarge = 1, "the batch has too many operations";
     /// Another operation of the linked chain was refused, so none of them was applied.
     LinkedFailed = 2, "another operation of the linked chain was refused";
@@ -65,7 +66,8 @@ refusals! {
     AmountNotPositive = 7, "the amount must be positive";
     /// The amount is above the limit of one entry.
     AmountTooLarge = 8, "the amount is too large";
-    /// A description, a number, a subject or a password hash is too long.
+    /// A description, a number, a subject or a password hash is too long, or a password hash is
+    /// empty.
     DetailsTooLarge = 9, "a text field is too long";
     /// The duration of the hold or order is zero or too long.
     DurationInvalid = 10, "the duration is zero or too long";
@@ -86,7 +88,7 @@ refusals! {
     HoldDiffers = 17, "the hold is between other accounts";
     /// The amount is more than the hold reserves.
     AmountExceedsHold = 18, "the amount is more than the hold reserves";
-    /// There is no such suspense item, or it was credited already.
+    /// The suspense account has no such item of uncredited money, or the item was paid out already.
     SuspenseItemUnknown = 19, "suspense item not found";
     /// The account does not exist in this shard.
     AccountUnknown = 20, "account not found";

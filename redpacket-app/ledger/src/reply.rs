@@ -12,6 +12,8 @@ use crate::varint;
 
 /// Bytes of a typical result: two tags, and a number below 2^35.
 const RESULT_BYTES: usize = 7;
+/// Bytes that are enough for a reply without its results.
+const HEADER_BYTES: usize = 32;
 
 /// What an operation did. The journal entry with the given number has the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
@@ -22,7 +24,7 @@ pub enum Effect {
     /// The money was debited and is on its way to another group.
     #[layout(tag = 2)]
     Sent(#[layout(with = varint)] JournalNumber),
-    /// The account could not be credited: the money is in the suspense account.
+    /// The account could not be credited. The money waits in the suspense account for an operator.
     #[layout(tag = 3)]
     InSuspense(#[layout(with = varint)] JournalNumber),
     /// The money is reserved.
@@ -56,8 +58,8 @@ pub enum Effect {
     /// returned in a reply: a repeat of the hold gets [`Self::Held`].
     #[layout(tag = 13)]
     Posted(#[layout(with = varint)] JournalNumber),
-    /// Stored for an operation that was refused forever. Never returned in a reply: a repeat gets
-    /// the refusal as an error.
+    /// Stored for a refused operation if every repeat of it must be refused too. Never returned in
+    /// a reply: a repeat gets the refusal as an error.
     #[layout(tag = 14)]
     Refused(Refusal),
     /// The attempt at a password was counted, or the count was reset.
@@ -100,8 +102,8 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// The time at which this command booked `effect`. `None`: no money moved, or an earlier
-    /// command booked it; its journal entry then has the time.
+    /// The time at which this command booked `effect`. Returns `None` if no money moved, or if an
+    /// earlier command booked the effect. In the second case, the journal entry has the time.
     #[must_use]
     pub fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
         effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
@@ -109,7 +111,7 @@ impl Reply {
 
     fn expected_bytes(&self) -> usize {
         let results = if let ReplyBody::Batch(results) = &self.body { results.len() } else { 1 };
-        results.saturating_mul(RESULT_BYTES).saturating_add(32)
+        results.saturating_mul(RESULT_BYTES).saturating_add(HEADER_BYTES)
     }
 }
 
@@ -122,7 +124,7 @@ pub enum ReplyBody {
     /// For a batch: one result for each item, in order.
     #[layout(tag = 2)]
     Batch(#[layout(max = MAX_BATCH_ITEMS)] Vec<OperationResult>),
-    /// For a tick: how many holds it ended.
+    /// For [`crate::Command::Tick`]: the number of expired holds that it ended.
     #[layout(tag = 3)]
     Ticked(u32),
     /// For [`crate::Command::Published`]: the last published journal entry.

@@ -1,6 +1,7 @@
-//! Finds a row in a cache. The rows that a batch declared are numbered from 0, so a plain array can
-//! map that number to the position in the cache. A batch may declare tens of thousands of rows and
-//! read some of them many times, so the lookup must be fast.
+//! Maps a row to its position in a cache. The rows that a batch of commands may read are loaded
+//! beforehand and numbered from 0, so a plain array can map that number to the position in the
+//! cache. A batch may load tens of thousands of rows and read some of them many times, so the
+//! lookup must be fast.
 
 /// Indexed by row. Each element is the position in the cache plus one, or 0 if the row is not
 /// cached.
@@ -13,9 +14,9 @@ impl RowIndex {
     }
 
     pub(crate) fn set(&mut self, row: usize, position: usize) {
-        let rows = row.saturating_add(1);
-        if self.0.len() < rows {
-            self.0.resize(rows, 0);
+        let min_length = row.saturating_add(1);
+        if self.0.len() < min_length {
+            self.0.resize(min_length, 0);
         }
         if let Some(entry) = self.0.get_mut(row) {
             *entry = u32::try_from(position.saturating_add(1)).unwrap_or_default();

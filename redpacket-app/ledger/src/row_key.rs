@@ -1,4 +1,5 @@
-//! Row keys without allocations: a single key on the stack, and the keys of a batch in one buffer.
+//! Builds the keys of rows without an allocation for each key. [`RowKey`] is a single key on the
+//! stack, and [`KeyList`] holds all keys of a batch in one buffer.
 
 use bytes::Bytes;
 use machine::Key;
@@ -7,10 +8,12 @@ use machine::Key;
 const MAX_KEY_BYTES: usize = 48;
 /// Bytes of a typical key: two tags and an id.
 const TYPICAL_KEY_BYTES: usize = 18;
+/// A transfer reads its stored result and two accounts.
+const KEYS_PER_TRANSFER: usize = 3;
 
 const _: () = assert!(MAX_KEY_BYTES <= u8::MAX as usize);
 
-/// A key on the stack. Most keys are only looked up.
+/// A key on the stack. Most keys are only used for a lookup, so they never need to be on the heap.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowKey {
     bytes: [u8; MAX_KEY_BYTES],
@@ -31,10 +34,10 @@ impl RowKey {
 
     fn push(&mut self, bytes: &[u8]) {
         let end = self.length.saturating_add(bytes.len());
-        let free = self.bytes.get_mut(self.length..end);
-        assert!(free.is_some(), "a row key is too long");
-        if let Some(free) = free {
-            free.copy_from_slice(bytes);
+        let target = self.bytes.get_mut(self.length..end);
+        assert!(target.is_some(), "a row key is too long");
+        if let Some(target) = target {
+            target.copy_from_slice(bytes);
         }
         self.length = end;
     }
@@ -59,7 +62,8 @@ impl RowKey {
         self.push(&value.to_be_bytes());
     }
 
-    /// Sets the last six bits to zero and returns the former last byte.
+    /// Sets the last six bits to zero, which turns an idempotency key into the key of the row that
+    /// stores its result (see `buckets.rs`). Returns the last byte as it was before.
     pub(crate) fn clear_last_bits(&mut self) -> u8 {
         let last = self.length.checked_sub(1).and_then(|last| self.bytes.get_mut(last));
         last.map_or(0, |last| std::mem::replace(last, *last & !0x3f))
@@ -85,7 +89,7 @@ pub(crate) struct KeyList {
 impl KeyList {
     /// Preallocates for the keys of `operations` transfers.
     pub(crate) fn for_operations(operations: usize) -> Self {
-        let keys = operations.saturating_mul(3);
+        let keys = operations.saturating_mul(KEYS_PER_TRANSFER);
         Self {
             bytes: Vec::with_capacity(keys.saturating_mul(TYPICAL_KEY_BYTES)),
             lengths: Vec::with_capacity(keys),

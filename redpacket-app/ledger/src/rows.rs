@@ -1,4 +1,5 @@
-//! The keys of all rows.
+//! The keys of all rows in a shard's key-value store, and helpers that decode rows. The first byte
+//! of a key is a tag for the kind of row.
 //!
 //! | tag | key | value |
 //! |---|---|---|
@@ -66,10 +67,11 @@ pub(crate) fn account(account: AccountKey) -> RowKey {
     key
 }
 
-/// The bucket of an idempotency key, and the last byte of that key.
-pub(crate) fn bucket(transfer: IdempotencyKey) -> (RowKey, u8) {
+/// The key of the row (bucket) that stores the result of an idempotency key. Also returns the last
+/// byte of the idempotency key, which identifies the result within that row.
+pub(crate) fn bucket(idempotency_key: IdempotencyKey) -> (RowKey, u8) {
     let mut key = RowKey::tagged(TRANSFER);
-    transfer.append_to(&mut key);
+    idempotency_key.append_to(&mut key);
     let last_byte = key.clear_last_bits();
     (key, last_byte)
 }
@@ -164,8 +166,8 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
 }
 
 impl AccountId {
-    /// The customer that owns an account row or a pending credit row. `None` for all other rows,
-    /// because clients do not display them.
+    /// The customer that owns an account row or a pending credit row. Returns `None` for all other
+    /// rows, because a change of those does not affect what a client displays.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {

@@ -1,4 +1,6 @@
-//! The state machine of one ledger shard.
+//! The state machine of one ledger shard. It implements [`Machine`], through which a replica
+//! applies commands and delivers payments from other shards. The operations themselves are methods
+//! of [`Transaction`].
 //!
 //! Invariant: memory does not grow with accounts or transfers.
 
@@ -53,7 +55,7 @@ impl LedgerMachine {
         self.state.counts
     }
 
-    /// Up to `MAX_TICK_HOLDS` holds that have expired at `now`.
+    /// Up to `MAX_TICK_HOLDS` holds (reservations of money) that have expired at `now`.
     fn due_holds(
         &self,
         rows: &dyn RowSource,
@@ -103,7 +105,9 @@ impl Machine for LedgerMachine {
                 Transaction::begin(context, &mut self.state, &mut self.cache, rows);
             match command {
                 Command::Single(operation) => {
-                    ReplyBody::Single(transaction.apply(&operation, false))
+                    // Only the items of a batch can be marked as first attempts.
+                    let is_first_attempt = false;
+                    ReplyBody::Single(transaction.apply(&operation, is_first_attempt))
                 }
                 Command::Batch(items) => ReplyBody::Batch(transaction.apply_batch(&items)),
                 Command::Tick(due) => ReplyBody::Ticked(transaction.tick(&due)),

@@ -1,7 +1,7 @@
 //! Spending limits: how much an account may pay for packets and orders, per payment and per day.
 //!
-//! The limit is checked here, so it holds for every server and for concurrent payments. The time of
-//! the log entry decides which day it is.
+//! The state machine checks the limit, so the limit applies to every server and to concurrent
+//! payments. The time of the log entry decides which day it is.
 //!
 //! A payment stops counting if it is undone. That happens if the merchant could not be credited,
 //! the order could not be paid, or the packet was never created. Ordinary refunds of packets and
@@ -19,21 +19,21 @@ use crate::transaction::Transaction;
 use crate::{rows, varint};
 
 /// A day begins at midnight in China, which is UTC+8.
-const ZONE_MS: u64 = 8 * 3_600_000;
+const UTC_OFFSET_MS: u64 = 8 * 3_600_000;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// The day of `now`, counted from 1970.
 const fn day_of(now: TimestampMs) -> u64 {
-    now.0.saturating_add(ZONE_MS) / DAY_MS
+    now.0.saturating_add(UTC_OFFSET_MS) / DAY_MS
 }
 
 /// The limits of an account, and what it paid on the day of its last payment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct SpendingLimit {
-    /// Maximum of one payment; 0: no limit.
+    /// The maximum amount of one payment, or 0 for no limit.
     pub max_payment: Fen,
-    /// Maximum sum of the payments of a day; 0: no limit.
+    /// The maximum sum of the payments of a day, or 0 for no limit.
     pub max_day: Fen,
     /// The day of the last payment, in days since 1970 in China's time zone.
     #[layout(with = varint)]
@@ -50,7 +50,7 @@ impl SpendingLimit {
     }
 
     /// The row after a payment. Refuses: `PaymentLimit`, `DayLimit`.
-    fn after(self, amount: Fen, now: TimestampMs) -> Result<Self, Refusal> {
+    fn after_payment(self, amount: Fen, now: TimestampMs) -> Result<Self, Refusal> {
         let spent = Fen(self.spent_on(now).0.saturating_add(amount.0));
         if self.max_payment > Fen::ZERO && amount > self.max_payment {
             return Err(Refusal::PaymentLimit);
@@ -72,7 +72,7 @@ impl Transaction<'_> {
         if is_initial && current.is_some() {
             return Ok(Effect::Updated);
         }
-        // The payments of today still count.
+        // Keep `day` and `spent`, so that today's payments count towards the new limits.
         let mut limit = current.unwrap_or_default();
         limit.max_payment = max_payment.unwrap_or(limit.max_payment);
         limit.max_day = max_day.unwrap_or(limit.max_day);
@@ -80,8 +80,8 @@ impl Transaction<'_> {
         Ok(Effect::Updated)
     }
 
-    /// Subtracts an undone payment from the spent amount. Does nothing if the row has moved on from
-    /// `limit_day`, the day of that payment.
+    /// Subtracts an undone payment from the spent amount. `limit_day` is the day of that payment.
+    /// Does nothing if the row now counts the payments of another day.
     pub(crate) fn undo_spending(&mut self, payer: AccountId, amount: Fen, limit_day: u64) {
         let limit: Option<SpendingLimit> = self.get(rows::spending_limit(payer));
         if let Some(limit) = limit.filter(|limit| limit.day == limit_day) {
@@ -92,7 +92,7 @@ impl Transaction<'_> {
     }
 
     /// Checks a payment against the payer's limits, and returns the updated row for the caller to
-    /// write. `None`: the payer has no limits.
+    /// write. Returns `None` if the payer has no limits.
     ///
     /// Refuses: `PaymentLimit`, `DayLimit`.
     pub(crate) fn spending_limit_after(
@@ -101,6 +101,6 @@ impl Transaction<'_> {
         amount: Fen,
     ) -> Result<Option<SpendingLimit>, Refusal> {
         let limit: Option<SpendingLimit> = self.get(rows::spending_limit(payer));
-        limit.map(|limit| limit.after(amount, self.context.now)).transpose()
+        limit.map(|limit| limit.after_payment(amount, self.context.now)).transpose()
     }
 }

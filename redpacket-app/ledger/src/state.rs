@@ -1,5 +1,6 @@
-//! What a shard keeps in memory: the end of its journal, sums and counts. Everything else is in
-//! rows.
+//! What a shard keeps in memory: the end of its journal, the sums of its balances, and counts of
+//! its records. This state is saved in one row after each batch of commands. Accounts and all other
+//! records are only in rows.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,9 @@ use crate::journal::ChainHash;
 use crate::money::{Currency, Fen};
 use crate::rows;
 
-/// Sums of the balances of one currency, in fen. Invariant: all of them except `held` add up to
-/// zero.
+/// Sums of the balances of one currency, in fen. [`AccountKey`] explains the kinds of accounts.
+///
+/// Invariant: all fields except `held` add up to zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct BalanceSums {
     /// The balance of the issue account: minus the net amount that has entered the ledger through
@@ -20,13 +22,13 @@ pub struct BalanceSums {
     pub issue: i128,
     /// The sum of all customers' accounts.
     pub customers: i128,
-    /// The sum of all holds; a part of `customers`.
+    /// The sum of all holds. This money is also included in `customers`.
     pub held: i128,
     /// The sum of all escrows.
     pub escrow: i128,
     /// The sum of all clearing accounts: what this shard owes to others, less what they owe to it.
     pub clearing: i128,
-    /// The sum of all suspense items.
+    /// The balance of the suspense account, which holds money that could not be credited.
     pub suspense: i128,
 }
 
@@ -69,7 +71,8 @@ pub struct LedgerCounts {
 }
 
 impl LedgerCounts {
-    pub(crate) const fn all(&self) -> [(&'static str, u64); 6] {
+    /// Each count with the name that an audit reports for it.
+    pub(crate) const fn with_names(&self) -> [(&'static str, u64); 6] {
         [
             ("accounts", self.accounts),
             ("packets", self.packets),
@@ -87,7 +90,7 @@ impl LedgerCounts {
 pub(crate) struct State {
     /// The last journal entry.
     pub(crate) last: JournalNumber,
-    /// The hash of the journal up to it.
+    /// The hash of the journal up to `last`.
     pub(crate) hash: ChainHash,
     /// The last journal entry that the servers have published to the journal topic.
     pub(crate) published: JournalNumber,

@@ -26,6 +26,9 @@ use crate::state::State;
 use crate::{rows, varint};
 
 const VERSION: u8 = 1;
+/// The lowest bits of an encoded line are its [`EntryKind`].
+const KIND_BITS: u32 = 3;
+const KIND_MASK: u64 = 0b111;
 
 /// The kind of a journal entry, as a statement shows it. Invariant: numbers never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,8 +77,9 @@ pub(crate) type StoredLine = (JournalNumber, EntryKind);
 /// The newest lines of a statement, in the row of the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatementTail {
-    /// Number of all lines of the statement.
+    /// The number of lines in the whole statement, not only in this tail.
     pub lines: u64,
+    /// How much of `bytes` is in use.
     length: u8,
     bytes: [u8; STATEMENT_TAIL_BYTES],
     /// The number of lines in `bytes`. This field and `last`, the journal number of the newest
@@ -107,7 +111,8 @@ impl StatementTail {
     /// the caller to store.
     pub(crate) fn push(&mut self, (number, kind): StoredLine) -> Option<StatementRow> {
         let delta = number.0.wrapping_sub(self.last.0);
-        let (line, length) = varint::bytes_of(delta.wrapping_shl(3) | u64::from(kind as u8));
+        let (line, length) =
+            varint::bytes_of(delta.wrapping_shl(KIND_BITS) | u64::from(kind as u8));
         let start = usize::from(self.length);
         let end = start.saturating_add(length);
         let free = self.bytes.get_mut(start..end).zip(line.get(..length));
@@ -122,7 +127,7 @@ impl StatementTail {
         if self.count < STATEMENT_TAIL_LINES && free_bytes >= varint::MAX_VARINT_BYTES {
             return None;
         }
-        let first = decode_first(self.as_slice()).unwrap_or(number);
+        let first = decode_first_number(self.as_slice()).unwrap_or(number);
         let mut row = Writer::with_capacity(self.as_slice().len().saturating_add(1));
         row.u8(VERSION);
         row.raw(self.as_slice());
@@ -165,10 +170,10 @@ pub(crate) fn decode_row(row: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
     }
 }
 
-fn decode_first(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
+fn decode_first_number(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
     let mut bytes = lines.iter().copied();
     let line = varint::read(|| bytes.next().ok_or(DecodeError::Short))?;
-    Ok(JournalNumber(line >> 3))
+    Ok(JournalNumber(line.wrapping_shr(KIND_BITS)))
 }
 
 fn decode_lines(lines: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
@@ -190,8 +195,8 @@ fn visit_lines(
     let (mut bytes, mut last) = (lines.iter().copied().peekable(), 0_u64);
     while bytes.peek().is_some() {
         let line = varint::read(|| bytes.next().ok_or(DecodeError::Short))?;
-        last = last.wrapping_add(line >> 3);
-        visit((JournalNumber(last), line & 7));
+        last = last.wrapping_add(line.wrapping_shr(KIND_BITS));
+        visit((JournalNumber(last), line & KIND_MASK));
     }
     Ok(JournalNumber(last))
 }
@@ -215,9 +220,9 @@ pub struct StatementQuery {
     pub from: Option<TimestampMs>,
     /// Exclusive upper bound of the machine time.
     pub before: Option<TimestampMs>,
-    /// The kinds to return; empty: all.
+    /// The kinds to return. An empty list selects all kinds.
     pub kinds: Vec<EntryKind>,
-    /// [`StatementPage::next`] of the page before; `None`: the first page.
+    /// [`StatementPage::next`] of the previous page, or `None` for the first page.
     pub cursor: Option<JournalNumber>,
     /// Maximum lines to return, up to `MAX_PAGE_ITEMS`.
     pub limit: usize,
@@ -244,7 +249,7 @@ pub struct StatementPage {
     /// The lines. A page that is filtered by kind may have fewer lines than the limit even if more
     /// pages follow.
     pub lines: Vec<StatementLine>,
-    /// Cursor of the next page; `None`: this is the last one.
+    /// The cursor of the next page, or `None` if this is the last page.
     pub next: Option<JournalNumber>,
 }
 
@@ -256,8 +261,10 @@ struct LineFilter<'a> {
     /// The exclusive end of that range.
     before: JournalNumber,
     limit: usize,
-    found: Vec<StoredLine>,
+    selected: Vec<StoredLine>,
+    /// The number of lines in the range that were examined, including those of other kinds.
     scanned: usize,
+    /// The cursor of the next page.
     next: Option<JournalNumber>,
 }
 
@@ -278,18 +285,20 @@ impl LineFilter<'_> {
         self.scanned = self.scanned.saturating_add(1);
         let is_match = self.query.kinds.is_empty() || self.query.kinds.contains(&kind);
         if self.scanned > MAX_STATEMENT_LINES_SCANNED
-            || (is_match && self.found.len() >= self.limit)
+            || (is_match && self.selected.len() >= self.limit)
         {
             self.next = Some(number);
             return false;
         }
         if is_match {
-            self.found.push(line);
+            self.selected.push(line);
         }
         true
     }
 
-    fn push_all(&mut self, lines: Vec<StoredLine>) -> bool {
+    /// Adds the lines of one row in the order of the query, and returns whether more lines are
+    /// needed.
+    fn push_lines(&mut self, lines: Vec<StoredLine>) -> bool {
         match self.query.order {
             StatementOrder::NewestFirst => lines.into_iter().rev().all(|line| self.push(line)),
             StatementOrder::OldestFirst => lines.into_iter().all(|line| self.push(line)),
@@ -312,20 +321,20 @@ pub(crate) fn page(
     let (from, before) = number_range(rows, query, tail.last().copied())?;
     let limit = query.limit.clamp(1, MAX_PAGE_ITEMS);
     let mut filter =
-        LineFilter { query, from, before, limit, found: Vec::new(), scanned: 0, next: None };
+        LineFilter { query, from, before, limit, selected: Vec::new(), scanned: 0, next: None };
     match query.order {
         StatementOrder::NewestFirst => {
-            if filter.push_all(tail) {
-                scan_rows_back(rows, account, &mut filter)?;
+            if filter.push_lines(tail) {
+                scan_rows_newest_first(rows, account, &mut filter)?;
             }
         }
         StatementOrder::OldestFirst => {
-            if scan_rows(rows, account, &mut filter)? {
-                filter.push_all(tail);
+            if scan_rows_oldest_first(rows, account, &mut filter)? {
+                filter.push_lines(tail);
             }
         }
     }
-    with_entries(rows, account, filter)
+    load_entries(rows, account, filter)
 }
 
 /// The range of journal numbers that match the query by time and cursor.
@@ -351,7 +360,7 @@ fn number_range(
     Ok((from, before))
 }
 
-fn scan_rows_back(
+fn scan_rows_newest_first(
     rows: &dyn RowSource,
     account: AccountId,
     filter: &mut LineFilter<'_>,
@@ -360,7 +369,7 @@ fn scan_rows_back(
     let to = rows::statement(account, filter.before);
     let mut decode_error = None;
     rows.scan_back(from.as_slice(), to.as_slice(), &mut |key, value| match decode_row(value) {
-        Ok(lines) => filter.push_all(lines),
+        Ok(lines) => filter.push_lines(lines),
         Err(error) => {
             decode_error = Some(LoadError::row(key, error));
             false
@@ -371,7 +380,7 @@ fn scan_rows_back(
 
 /// Passes the statement rows to `filter`, the oldest first. Returns whether the page needs more
 /// lines, which then come from the tail.
-fn scan_rows(
+fn scan_rows_oldest_first(
     rows: &dyn RowSource,
     account: AccountId,
     filter: &mut LineFilter<'_>,
@@ -389,7 +398,7 @@ fn scan_rows(
     let (mut decode_error, mut needs_more) = (None, true);
     rows.scan(&start, end.as_slice(), &mut |key, value| {
         needs_more = match decode_row(value) {
-            Ok(lines) => filter.push_all(lines),
+            Ok(lines) => filter.push_lines(lines),
             Err(error) => {
                 decode_error = Some(LoadError::row(key, error));
                 false
@@ -400,14 +409,15 @@ fn scan_rows(
     decode_error.map_or(Ok(needs_more), Err)
 }
 
-fn with_entries(
+/// Builds the page from the selected lines and their journal entries.
+fn load_entries(
     rows: &dyn RowSource,
     account: AccountId,
     filter: LineFilter<'_>,
 ) -> Result<StatementPage, LoadError> {
     let mut journal = JournalReader::new(rows);
-    let mut lines = Vec::with_capacity(filter.found.len());
-    for (number, kind) in filter.found {
+    let mut lines = Vec::with_capacity(filter.selected.len());
+    for (number, kind) in filter.selected {
         if let Some(entry) = journal.entry(number)?
             && let Some((change, balance)) = entry.change_of(account)
         {

@@ -1,8 +1,9 @@
 //! Credits incoming payments to customers' accounts, or to the suspense account if that fails.
 //!
 //! An account may be closed, unknown, or at its maximum balance. Its credit must neither be lost
-//! nor block the credits after it, so the money moves to the suspense account until an operator
-//! retries it. This is rare: an account with pending credits cannot be closed.
+//! nor block the credits after it, so the money moves to the suspense account, which is the
+//! ledger's own account for such money. It stays there as a [`SuspenseItem`] until an operator
+//! retries the credit. This is rare, because an account with pending credits cannot be closed.
 
 use machine::{GroupId, Layout, TimestampMs};
 
@@ -32,7 +33,7 @@ pub struct SuspenseItem {
     pub money: Money,
     /// Why the account was not credited.
     pub reason: Refusal,
-    /// Machine time.
+    /// When the money was put into the suspense account.
     pub since: TimestampMs,
 }
 
@@ -47,7 +48,7 @@ pub(crate) struct IncomingCredit {
 }
 
 impl IncomingCredit {
-    /// The order that it pays, if there is one.
+    /// The order that this credit pays, if there is one.
     pub(crate) const fn paid_order(&self) -> Option<OrderId> {
         match (self.payment_id, self.posting.code) {
             (PaymentId::Transfer(_), PAYMENT_CODE) => Some(OrderId(self.posting.memo)),
@@ -100,7 +101,7 @@ impl Transaction<'_> {
         self.book(&Posting { credit: suspense, ..*posting }, debit, credit)
     }
 
-    /// A copy of the account, if it can be credited.
+    /// Checks that the payee can be credited, and returns a copy of the payee's account.
     ///
     /// Refuses: `CreditUnknown`, `CreditClosed`, `CurrencyMismatch`, `MaxBalanceExceeded`,
     /// `BalanceLimit`.
@@ -120,7 +121,7 @@ impl Transaction<'_> {
         if !is_returned {
             row.check_max_balance(money.amount)?;
         }
-        row.credited(money.amount)?;
+        row.balance_after_credit(money.amount)?;
         Ok(row)
     }
 

@@ -1,7 +1,8 @@
 //! A transaction: what one command reads and changes, and the only place where money moves.
 //!
-//! An operation does all its checks before it writes, so a single operation needs no rollback. Only
-//! a chain of linked operations does: its changes are buffered until the whole chain has succeeded.
+//! An operation does all its checks before it writes, so a single operation needs no rollback. A
+//! chain of linked operations must succeed or fail as a whole, so its changes are buffered until
+//! the whole chain has succeeded.
 //!
 //! ```text
 //!  operation ─> checks ─> book(debit, credit) ─> cached accounts, open journal page, sums
@@ -161,7 +162,7 @@ impl<'a> Transaction<'a> {
         self.cache.chain_accounts.remove_all();
     }
 
-    /// Reads a row that the command declared.
+    /// Reads a row. The command must have declared its key, so that the row is loaded already.
     pub(crate) fn get<T: Layout>(&self, key: RowKey) -> Option<T> {
         let key = key.as_slice();
         let changed = self.chain.as_ref().and_then(|chain| chain.rows.get(key));
@@ -204,7 +205,7 @@ impl<'a> Transaction<'a> {
         let balances = balances_after(posting, &debit, &credit)?;
         let slots =
             (self.put_account(posting.debit, debit), self.put_account(posting.credit, credit));
-        Ok(self.record(posting, slots, balances))
+        Ok(self.write_entry(posting, slots, balances))
     }
 
     /// As [`Self::book`], but changes the cached accounts in place. It saves two copies when only
@@ -215,14 +216,14 @@ impl<'a> Transaction<'a> {
         (debit, credit): (AccountSlot, AccountSlot),
     ) -> Result<JournalNumber, Refusal> {
         let balances = balances_after(posting, self.account_at(debit), self.account_at(credit))?;
-        Ok(self.record(posting, (debit, credit), balances))
+        Ok(self.write_entry(posting, (debit, credit), balances))
     }
 
     /// Writes the journal entry and both balances. All checks have passed.
-    fn record(
+    fn write_entry(
         &mut self,
         posting: &Posting,
-        slots: (AccountSlot, AccountSlot),
+        (debit_slot, credit_slot): (AccountSlot, AccountSlot),
         (debit_balance, credit_balance): (Fen, Fen),
     ) -> JournalNumber {
         let Posting { key, debit, credit, money, code, memo, serial } = *posting;
@@ -242,13 +243,12 @@ impl<'a> Transaction<'a> {
         self.state.last = number;
         self.state.move_sum(money.currency, debit, credit, money.amount);
         let line = (number, entry.kind());
-        self.set_balance((debit, slots.0), debit_balance, line);
-        self.set_balance((credit, slots.1), credit_balance, line);
+        self.set_balance(debit, debit_slot, debit_balance, line);
+        self.set_balance(credit, credit_slot, credit_balance, line);
         let index = self.context.index;
         let page = self.cache.page.get_or_insert_with(|| OpenPage::new(index, number, at));
-        if page.push(&entry)
-            && let Some(page) = self.cache.page.take()
-        {
+        let is_page_full = page.push(&entry);
+        if is_page_full && let Some(page) = self.cache.page.take() {
             let page = page.to_row(self.state.hash);
             self.state.hash = page.hash;
             match &mut self.chain {
@@ -259,13 +259,8 @@ impl<'a> Transaction<'a> {
         number
     }
 
-    /// Sets the balance of one side, and adds the line to the account's statement.
-    fn set_balance(
-        &mut self,
-        (key, slot): (AccountKey, AccountSlot),
-        balance: Fen,
-        line: StoredLine,
-    ) {
+    /// Sets the balance of one account of a posting, and adds the line to the account's statement.
+    fn set_balance(&mut self, key: AccountKey, slot: AccountSlot, balance: Fen, line: StoredLine) {
         let Some(account) = self.accounts_mut().get_mut(slot) else { return };
         account.balance = balance;
         let full_row = account.customer_mut().and_then(|customer| customer.statement.push(line));
@@ -282,10 +277,14 @@ fn balances_after(
     debit: &Account,
     credit: &Account,
 ) -> Result<(Fen, Fen), Refusal> {
-    Ok((debit.debited(posting.money.amount)?, credit.credited(posting.money.amount)?))
+    Ok((
+        debit.balance_after_debit(posting.money.amount)?,
+        credit.balance_after_credit(posting.money.amount)?,
+    ))
 }
 
-/// Decodes a row that the ledger itself wrote.
+/// Decodes a row that the ledger itself wrote, and panics if the row is damaged. The result is
+/// never `None`. It is an `Option` only to avoid `unwrap`, which the lints forbid.
 fn decode_or_panic<T: Layout>(key: &[u8], value: &Bytes) -> Option<T> {
     let value = T::from_bytes(value);
     assert!(value.is_ok(), "the row {key:02x?} is damaged");

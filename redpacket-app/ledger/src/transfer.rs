@@ -1,5 +1,7 @@
 //! Transfers within a shard: top-ups, withdrawals, and transfers between two customers. Each is
 //! booked immediately, as one journal entry.
+//!
+//! Top-ups and withdrawals use the issue account, which represents the world outside the ledger.
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
@@ -9,7 +11,8 @@ use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
 use crate::transaction::{Posting, Transaction};
 
-/// Checks that a caller may use the code. Refuses: `CodeReserved`.
+/// Checks that a caller may use this transfer code. The highest codes are reserved for the ledger.
+/// Refuses: `CodeReserved`.
 pub(crate) const fn check_code(code: u16) -> Result<(), Refusal> {
     if code > MAX_CODE { Err(Refusal::CodeReserved) } else { Ok(()) }
 }

@@ -14,7 +14,7 @@ pub(crate) const MAX_VARINT_BYTES: usize = 10;
 pub(crate) trait Varint: Copy {
     fn to_u64(self) -> u64;
 
-    /// `None`: `value` is too large for the type.
+    /// Returns `None` if `value` is too large for the type.
     fn from_u64(value: u64) -> Option<Self>;
 }
 
@@ -89,12 +89,15 @@ pub(crate) fn decode<T: Varint>(input: &mut Reader) -> Result<T, DecodeError> {
     T::from_u64(value).ok_or(DecodeError::Invalid("variable-length integer"))
 }
 
-/// Reads an integer from the bytes that `next` returns.
-pub(crate) fn read(mut next: impl FnMut() -> Result<u8, DecodeError>) -> Result<u64, DecodeError> {
+/// Reads an integer from the bytes that `next_byte` returns.
+pub(crate) fn read(
+    mut next_byte: impl FnMut() -> Result<u8, DecodeError>,
+) -> Result<u64, DecodeError> {
     let (mut value, mut shift) = (0_u64, 0_u32);
     loop {
-        let byte = next()?;
+        let byte = next_byte()?;
         let bits = u64::from(byte & 0x7f);
+        // The integer is invalid if the shift would lose bits.
         let shifted =
             bits.checked_shl(shift).filter(|shifted| shifted.checked_shr(shift) == Some(bits));
         value |= shifted.ok_or(DecodeError::Invalid("variable-length integer"))?;

@@ -1,4 +1,5 @@
-//! Reads of committed rows. They need a consistent view of the rows, but not the state machine.
+//! Read-only queries of a shard: accounts, orders, the journal and statements. They read committed
+//! rows from a consistent view of the store, and do not need the state machine.
 
 use machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
@@ -41,7 +42,7 @@ impl<'a> LedgerView<'a> {
         self.get(rows::account(key))
     }
 
-    /// The spending limits of an account; `None`: there are none.
+    /// The spending limits of an account, or `None` if it has no limits.
     pub fn spending_limit(&self, account: AccountId) -> Result<Option<SpendingLimit>, LoadError> {
         self.get(rows::spending_limit(account))
     }
@@ -78,7 +79,7 @@ impl<'a> LedgerView<'a> {
         Ok(orders)
     }
 
-    /// The hash of an account's payment password; `None`: it has none.
+    /// The hash of an account's payment password, or `None` if no password is set.
     pub fn password_hash(&self, account: AccountId) -> Result<Option<PasswordHash>, LoadError> {
         self.get(rows::password_hash(account))
     }
@@ -107,16 +108,6 @@ impl<'a> LedgerView<'a> {
         JournalReader::new(self.rows).range(from, limit.min(MAX_PAGE_ITEMS))
     }
 
-    /// The first entry booked at `at` or later. `last` is the end of the journal. If there is no
-    /// such entry, returns the number after `last`.
-    pub fn journal_at(
-        &self,
-        at: TimestampMs,
-        last: JournalNumber,
-    ) -> Result<JournalNumber, LoadError> {
-        JournalReader::new(self.rows).first_at(at, last)
-    }
-
     /// A page of the statement of a customer's account.
     pub fn statement(
         &self,
@@ -133,7 +124,8 @@ impl<'a> LedgerView<'a> {
         Ok(page.lines.first().map_or(Fen::ZERO, |line| line.balance))
     }
 
-    /// All pending credits of an account, the oldest first.
+    /// All pending credits of an account (shares that are claimed but not booked), the oldest
+    /// first.
     pub fn pending_credits(
         &self,
         account: AccountId,
@@ -147,7 +139,8 @@ impl<'a> LedgerView<'a> {
         Ok(credits)
     }
 
-    /// Up to `limit` suspense items (at most `MAX_PAGE_ITEMS`) after the journal number `after`.
+    /// Up to `limit` suspense items (at most `MAX_PAGE_ITEMS`) after the journal number `after`. A
+    /// suspense item is money that could not be credited.
     pub fn suspense_items(
         &self,
         after: JournalNumber,

@@ -1,8 +1,8 @@
-//! The audit of a group: reads all rows and reports violated invariants.
+//! The audit reads all rows of one Raft group of packets and reports violated invariants.
 //!
-//! It also returns a summary of each packet, for the comparison with the ledger: each packet has an
-//! escrow account there, which holds its money until it is paid out. The balance must equal the
-//! unclaimed amount, plus the credits and the refund that are not booked yet.
+//! It also returns a summary of each packet, for the comparison with the ledger. Each packet has an
+//! escrow account in the ledger, which holds its money until it is paid out. The balance must equal
+//! the unclaimed amount, plus the credits and the refund that are not booked yet.
 
 use machine::{Layout, LoadError, RowSource, prefix_end};
 
@@ -29,7 +29,7 @@ pub enum Invariant {
 /// A violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvariantViolation {
-    /// The packet; `None`: the whole group.
+    /// The packet, or `None` if the invariant is about the whole group.
     pub packet: Option<PacketId>,
     /// The kind of invariant.
     pub invariant: Invariant,
@@ -55,14 +55,14 @@ impl AuditReport {
         self.violation_count == 0
     }
 
-    /// Adds a violation unless `holds`.
+    /// Records the result of one check. If `is_satisfied` is false, a violation is added.
     pub(crate) fn check(
         &mut self,
         packet: Option<PacketId>,
-        holds: bool,
+        is_satisfied: bool,
         (invariant, what): (Invariant, &'static str),
     ) {
-        if holds {
+        if is_satisfied {
             return;
         }
         self.violation_count = self.violation_count.saturating_add(1);
@@ -87,7 +87,7 @@ pub struct PacketSummary {
     pub left: Fen,
     /// The refund, booked or not.
     pub refund: Fen,
-    /// Number and amount of the shares that are not marked as credited.
+    /// The share number and the amount of each share that is not marked as credited.
     pub uncredited: Vec<(u16, Fen)>,
 }
 
@@ -129,19 +129,19 @@ pub fn audit(
             invariants::check_packet(&mut report, &view);
             invariants::check_claims(&mut report, source, &view)?;
             invariants::check_indexes(&mut report, source, &view)?;
-            count(&mut report.counts, &view);
-            visit(&summary(&view));
+            add_to_counts(&mut report.counts, &view);
+            visit(&summarize(&view));
         }
     }
     invariants::check_users(&mut report, source)?;
     invariants::check_row_counts(&mut report, source, luckiest_rows)?;
     let stored = rows::read::<PacketCounts>(source, &rows::counts())?.unwrap_or_default();
-    let is_equal = stored == report.counts;
-    report.check(None, is_equal, (Invariant::Sums, "the stored counts differ from the rows"));
+    let counts_match = stored == report.counts;
+    report.check(None, counts_match, (Invariant::Sums, "the stored counts differ from the rows"));
     Ok(report)
 }
 
-fn summary(view: &PacketView) -> PacketSummary {
+fn summarize(view: &PacketView) -> PacketSummary {
     let uncredited = (1_u16..).zip(&view.shares).filter(|(_, share)| !share.is_credited());
     PacketSummary {
         packet: view.id,
@@ -154,7 +154,7 @@ fn summary(view: &PacketView) -> PacketSummary {
     }
 }
 
-fn count(counts: &mut PacketCounts, view: &PacketView) {
+fn add_to_counts(counts: &mut PacketCounts, view: &PacketView) {
     counts.create(view.packet.terms.total);
     for share in &view.shares {
         counts.claim(share.fen);

@@ -1,7 +1,8 @@
 //! Chats. The members of a chat see its packets and can open them.
 //!
-//! Like users, chats are copied to every group. Members cannot leave a chat, so a user that is
-//! allowed to open a packet stays allowed when the request is repeated.
+//! Like users, chats are copied to every Raft group of packets, so that opening a packet needs only
+//! one group. Members cannot leave a chat, so a user that may open a packet may still do so when
+//! the request is repeated.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};

@@ -1,4 +1,5 @@
-//! Claimed shares, and the state of their credits.
+//! Claimed shares, and the state of their credits. A share is the part of a packet that one user
+//! gets.
 //!
 //! A claimed share has two rows. The [`Claim`] is keyed by packet and user. It never changes, and
 //! provides the reply if the user opens the packet again. The [`Share`] is keyed by packet and
@@ -10,8 +11,8 @@
 //! ```
 //!
 //! The share row is the source of truth for a credit; a message in the queue only triggers the
-//! booking. Shares that are not credited are indexed by age. `MarkQueued` resets the age, so the
-//! leader queues a credit again only after the retry time.
+//! transfer in the ledger. Shares that are not credited are indexed by age. `MarkQueued` resets the
+//! age, so the leader queues a credit again only after the retry time.
 
 use bytes::Bytes;
 use machine::{Layout, TimestampMs};
@@ -23,7 +24,7 @@ use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
 
-/// The share of a user. Never changes.
+/// Records which share a user got from a packet. It never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct Claim {
@@ -59,7 +60,7 @@ impl CreditState {
         matches!(self, Self::Credited | Self::CreditedFromQueue)
     }
 
-    const fn credited(self) -> Self {
+    const fn after_booking(self) -> Self {
         match self {
             Self::Waiting | Self::Credited => Self::Credited,
             Self::Queued | Self::CreditedFromQueue => Self::CreditedFromQueue,
@@ -112,7 +113,7 @@ pub struct Credit {
 }
 
 impl Credit {
-    /// The id of the transfer, equal for every retry.
+    /// The id of the transfer. Every retry uses the same id.
     #[must_use]
     pub fn id(&self) -> TransferId {
         credit_id(self.packet, self.share)
@@ -126,9 +127,9 @@ pub struct Refund {
     pub packet: PacketId,
     /// The account that is credited.
     pub payer: AccountId,
-    /// The amount; 0 if the packet was sold out.
+    /// The amount, which is 0 if the packet was sold out.
     pub fen: Fen,
-    /// When the packet ended.
+    /// When the packet was sold out or closed.
     pub ended: TimestampMs,
     /// True if the payment is undone as a whole, because the packet that it paid for was never
     /// created. False for the refund of an expired packet.
@@ -136,7 +137,7 @@ pub struct Refund {
 }
 
 impl Refund {
-    /// The id of the transfer, equal for every retry.
+    /// The id of the transfer. Every retry uses the same id.
     #[must_use]
     pub const fn id(&self) -> TransferId {
         refund_id(self.packet)
@@ -158,14 +159,14 @@ pub(crate) fn mark_credited(
     id: PacketId,
     number: u16,
 ) -> Result<Reply, Refusal> {
-    set_state(context, id, number, CreditState::credited)
+    set_state(context, id, number, CreditState::after_booking)
 }
 
 fn set_state(
     context: &mut CommandContext<'_>,
     id: PacketId,
     number: u16,
-    next: impl FnOnce(CreditState) -> CreditState,
+    next_state: impl FnOnce(CreditState) -> CreditState,
 ) -> Result<Reply, Refusal> {
     let key = rows::share(id, number);
     let mut share = rows::get::<Share>(context.rows, &key).ok_or(Refusal::ClaimUnknown)?;
@@ -173,7 +174,7 @@ fn set_state(
         return Ok(Reply::Done);
     }
     context.rows.delete(rows::uncredited(share.since, id, number));
-    share.state = next(share.state);
+    share.state = next_state(share.state);
     share.since = context.now();
     if share.is_credited() {
         context.counts.credit(share.fen);

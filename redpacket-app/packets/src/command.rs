@@ -51,7 +51,7 @@ impl OrphanedPayment {
     }
 }
 
-/// A command to a group of packets.
+/// A command to a Raft group of packets. The "Refuses" lists name variants of [`Refusal`].
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub enum Command {
     /// Registers a user. Refuses: `AlreadyExists`, `BadName`.
@@ -92,11 +92,13 @@ pub enum Command {
         /// The terms of the packet.
         terms: Box<PacketTerms>,
     },
-    /// Claims a share. Refuses: `PacketUnknown`, `UserUnknown`; then, for a user without a share,
-    /// `NotRecipient`, `WrongPassword`, `SoldOut`, `Expired`.
+    /// Claims a share of the packet's money. A user that already has a share gets it again.
+    /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassword`, `SoldOut`,
+    /// `Expired`.
     #[layout(tag = 5)]
     OpenPacket(OpenPacket),
-    /// Marks that the credit of a share is in the queue. Refuses: `ClaimUnknown`.
+    /// Marks that the credit of a share (its transfer to the user's account) is in the message
+    /// queue. Refuses: `ClaimUnknown`.
     #[layout(tag = 6)]
     MarkQueued {
         /// The packet.
@@ -158,7 +160,7 @@ impl Command {
             Self::JoinChat { chat, user } => {
                 keys.extend([rows::chat(*chat), rows::user(*user), rows::member(*chat, *user)]);
             }
-            Self::CreatePacket { packet, terms } => create_keys(*packet, terms, keys),
+            Self::CreatePacket { packet, terms } => add_create_packet_keys(*packet, terms, keys),
             Self::OpenPacket(open) => {
                 keys.extend([
                     rows::packet(open.packet),
@@ -197,7 +199,7 @@ impl Command {
     }
 }
 
-fn create_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<Key>) {
+fn add_create_packet_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<Key>) {
     keys.extend([rows::packet(packet), rows::order(terms.order), rows::user(terms.sender)]);
     if let Some(chat) = terms.kind.chat() {
         keys.extend([rows::chat(chat), rows::member(chat, terms.sender)]);
@@ -220,10 +222,10 @@ pub enum Reply {
     /// Nothing was changed.
     #[layout(tag = 0)]
     Refused(Refusal),
-    /// Done, now or by an earlier command.
+    /// The change was made, now or by an earlier command.
     #[layout(tag = 1)]
     Done,
-    /// The packet exists.
+    /// The packet was created, now or by an earlier command.
     #[layout(tag = 2)]
     Created {
         /// When it was created.
@@ -234,7 +236,7 @@ pub enum Reply {
     /// The user has this share.
     #[layout(tag = 3)]
     Opened(Credit),
-    /// The packets are closed. Refunds of 0 fen need no booking.
+    /// The refunds of the closed packets. A refund of 0 fen need not be sent to the ledger.
     #[layout(tag = 4)]
     Closed(Vec<Refund>),
 }

@@ -1,5 +1,5 @@
-//! Totals over all users, chats and packets of a group. They are the only state that the state
-//! machine keeps in memory.
+//! Totals over all users, chats and packets of one Raft group. They are the only state that the
+//! state machine keeps in memory.
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
 
@@ -10,11 +10,11 @@ use crate::fen::Fen;
 /// The amounts of all packets of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Layout)]
 pub struct PacketAmounts {
-    /// All packets ever created.
+    /// The total of all packets ever created.
     pub sent: Fen,
     /// The unclaimed money in live packets: those that are neither sold out nor closed.
     pub left: Fen,
-    /// All claimed shares.
+    /// The total of all claimed shares.
     pub claimed: Fen,
     /// The part of `claimed` that the ledger has not booked.
     pub uncredited: Fen,
@@ -47,6 +47,7 @@ pub struct PacketCounts {
 }
 
 impl PacketCounts {
+    /// Counts a new packet.
     pub(crate) fn create(&mut self, total: Fen) {
         self.packets = self.packets.saturating_add(1);
         self.live = self.live.saturating_add(1);
@@ -54,6 +55,7 @@ impl PacketCounts {
         self.fen.left = self.fen.left.plus(total);
     }
 
+    /// Counts a claimed share.
     pub(crate) fn claim(&mut self, fen: Fen) {
         self.claims = self.claims.saturating_add(1);
         self.uncredited = self.uncredited.saturating_add(1);
@@ -62,11 +64,13 @@ impl PacketCounts {
         self.fen.uncredited = self.fen.uncredited.plus(fen);
     }
 
+    /// Counts a claimed share that the ledger has paid to its user.
     pub(crate) fn credit(&mut self, fen: Fen) {
         self.uncredited = self.uncredited.saturating_sub(1);
         self.fen.uncredited = self.fen.uncredited.minus(fen);
     }
 
+    /// Counts a packet of which the last share was claimed.
     pub(crate) const fn sell_out(&mut self) {
         self.live = self.live.saturating_sub(1);
     }

@@ -87,7 +87,7 @@ pub(crate) fn create(
 ) -> Result<Reply, Refusal> {
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms == terms;
-        return if is_same { Ok(created(&existing)) } else { Err(Refusal::AlreadyExists) };
+        return if is_same { Ok(created_reply(&existing)) } else { Err(Refusal::AlreadyExists) };
     }
     if context.rows.get(&rows::order(terms.order)).is_some() {
         return Err(Refusal::AlreadyExists);
@@ -96,11 +96,11 @@ pub(crate) fn create(
     let sender =
         rows::get::<User>(context.rows, &rows::user(terms.sender)).ok_or(Refusal::UserUnknown)?;
     check_members(context, &terms)?;
-    Ok(created(&insert(context, id, terms, sender)))
+    Ok(created_reply(&insert_packet(context, id, terms, sender)))
 }
 
 /// Writes the rows and index entries of a new packet.
-fn insert(
+fn insert_packet(
     context: &mut CommandContext<'_>,
     id: PacketId,
     terms: PacketTerms,
@@ -121,6 +121,8 @@ fn insert(
     packet
 }
 
+/// Checks that the recipient or the chat exists, and that the users belong to that chat.
+///
 /// Refuses: `UserUnknown` (the recipient), `ChatUnknown`, `NotMember` (the sender or a named user).
 fn check_members(context: &CommandContext<'_>, terms: &PacketTerms) -> Result<(), Refusal> {
     if let PacketType::Direct { recipient } = terms.kind {
@@ -130,20 +132,20 @@ fn check_members(context: &CommandContext<'_>, terms: &PacketTerms) -> Result<()
     if context.rows.get(&rows::chat(chat)).is_none() {
         return Err(Refusal::ChatUnknown);
     }
-    let are_members = match &terms.kind {
+    let recipients_are_members = match &terms.kind {
         PacketType::Exclusive { users, .. } => {
             users.iter().all(|user| context.is_member(chat, *user))
         }
         _ => true,
     };
-    if are_members && context.is_member(chat, terms.sender) {
+    if recipients_are_members && context.is_member(chat, terms.sender) {
         Ok(())
     } else {
         Err(Refusal::NotMember)
     }
 }
 
-const fn created(packet: &Packet) -> Reply {
+const fn created_reply(packet: &Packet) -> Reply {
     Reply::Created { created: packet.created, expires: packet.expires() }
 }
 
@@ -159,7 +161,7 @@ pub(crate) fn refund_orphaned_payment(
     let (OrphanedPayment { order, sender, payer, total }, id) = (*payment, payment.packet());
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms.payer == payer;
-        return if is_same { Ok(created(&existing)) } else { Err(Refusal::AlreadyExists) };
+        return if is_same { Ok(created_reply(&existing)) } else { Err(Refusal::AlreadyExists) };
     }
     if context.rows.get(&rows::order(order)).is_some() {
         return Err(Refusal::AlreadyExists);
@@ -181,9 +183,10 @@ pub(crate) fn refund_orphaned_payment(
         greeting: String::new(),
         cover: String::new(),
         password: None,
+        // A lifetime of zero marks the packet as orphaned: see `PacketTerms::is_orphaned`.
         lifetime_ms: 0,
     };
-    let packet = insert(context, id, terms, user);
+    let packet = insert_packet(context, id, terms, user);
     close(context, id, &packet, &mut PacketProgress::new(total));
-    Ok(created(&packet))
+    Ok(created_reply(&packet))
 }

@@ -1,4 +1,4 @@
-//! The amount of a share, decided when the packet is opened.
+//! Decides how much money a user gets when opening a packet. That amount is the user's share.
 //!
 //! Shares are not calculated in advance, so a packet stores no list of them. The next share depends
 //! only on the remaining amount, the number of remaining shares and a random seed. The expected
@@ -46,8 +46,8 @@ impl SplitMix {
 /// A share is at most twice the mean, so that early and late users can expect about the same
 /// amount. Both bounds also leave an amount that can be divided into the remaining shares.
 ///
-/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN` holds before the share is taken, it
-/// also holds for the amount and the shares that remain.
+/// Invariant: if `shares <= left <= shares * MAX_SHARE_FEN` is true before the share is taken, it
+/// is also true for the amount and the shares that remain.
 #[must_use]
 pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
     let count = i64::from(shares).max(1);
@@ -68,9 +68,9 @@ pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
 #[must_use]
 pub fn draw_lucky(left: Fen, shares: u16, seed: u64) -> Fen {
     let (min, max) = bounds(left, shares);
-    let width = u64::try_from(max.minus(min).0);
-    assert!(width.is_ok(), "{left} cannot be divided into {shares} shares");
-    let extra = i64::try_from(SplitMix(seed).up_to(width.unwrap_or(0)));
+    let max_extra = u64::try_from(max.minus(min).0);
+    assert!(max_extra.is_ok(), "{left} cannot be divided into {shares} shares");
+    let extra = i64::try_from(SplitMix(seed).up_to(max_extra.unwrap_or(0)));
     min.plus(Fen(extra.unwrap_or(0)))
 }
 

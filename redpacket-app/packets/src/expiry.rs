@@ -1,4 +1,4 @@
-//! Expiry: closes packets and records their refunds.
+//! Closes packets when they expire, and records the refund of their unclaimed money.
 //!
 //! Two commands close a packet. The leader proposes a `Tick` for the packets that are due in the
 //! index of expiry times. A delayed message in the queue triggers `CloseExpired` for one packet.
@@ -13,12 +13,12 @@ use crate::command::{Command, Reply};
 use crate::ids::PacketId;
 use crate::limits::MAX_TICK_PACKETS;
 use crate::machine::CommandContext;
-use crate::open::{end, read_progress};
+use crate::open::{read_progress, record_end};
 use crate::packet::{Packet, PacketPhase, PacketProgress};
 use crate::refusal::Refusal;
 use crate::rows::{self, ScanDirection};
 
-/// Closes those of `packets` that have expired.
+/// Closes each listed packet that has expired, and returns the refunds.
 pub(crate) fn tick(context: &mut CommandContext<'_>, packets: &[PacketId]) -> Reply {
     let mut refunds = Vec::new();
     for id in packets.iter().copied().take(MAX_TICK_PACKETS) {
@@ -43,7 +43,7 @@ pub(crate) fn close_expired(
     let refund = match progress.phase {
         PacketPhase::Live => close(context, id, &packet, &mut progress),
         PacketPhase::SoldOut | PacketPhase::RefundPending | PacketPhase::Refunded => {
-            refund(id, &packet, &progress)
+            refund_of(id, &packet, &progress)
         }
     };
     Ok(Reply::Closed(vec![refund]))
@@ -68,7 +68,7 @@ pub(crate) fn mark_refunded(
     }
 }
 
-/// A `Tick` for the packets that have expired at `now`, or `None`.
+/// A `Tick` for the packets that have expired at `now`, or `None` if there are none.
 pub(crate) fn due(
     source: &dyn RowSource,
     now: TimestampMs,
@@ -90,8 +90,8 @@ pub(crate) fn due(
     }
 }
 
-/// The refund of an ended packet.
-pub(crate) const fn refund(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Refund {
+/// The refund of a packet that is sold out or closed.
+pub(crate) const fn refund_of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Refund {
     let PacketProgress { refund: fen, ended, .. } = *progress;
     let is_undone = packet.terms.is_orphaned();
     Refund { packet: id, payer: packet.terms.payer, fen, ended, is_undone }
@@ -108,8 +108,8 @@ pub(crate) fn close(
     context.counts.close(progress.refund);
     context.rows.put(rows::progress(id), progress.to_bytes());
     context.rows.put(rows::timed(rows::REFUND, progress.ended, id), Bytes::new());
-    end(context, id, packet, progress);
-    refund(id, packet, progress)
+    record_end(context, id, packet, progress);
+    refund_of(id, packet, progress)
 }
 
 fn read_packet(

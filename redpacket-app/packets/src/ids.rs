@@ -1,9 +1,12 @@
-//! Identifiers, the ids derived from a packet's id, and the group of a packet.
+//! Identifiers, and the function that assigns a packet to a Raft group.
+//!
+//! The ids of a packet's transfers in the ledger are derived from the packet id. A credit pays one
+//! user's share, and the refund returns the unclaimed money.
 //!
 //! ```text
-//!  packet id    120 bits | 00
-//!  credit id    120 bits | number of the share, 01 to 64 (hexadecimal)
-//!  refund id    120 bits | ff
+//!  packet id    120 bits | 0x00
+//!  credit id    120 bits | number of the share, 0x01 to 0x64 (1 to 100)
+//!  refund id    120 bits | 0xff
 //! ```
 //!
 //! The ledger books each transfer id once. Because these ids are derived from the packet, every
@@ -43,7 +46,8 @@ const TRANSFER_BITS: u128 = 0xff;
 pub struct PacketId(u128);
 
 impl PacketId {
-    /// The packet for a packet id, or for the id of one of its transfers.
+    /// Makes a packet id from `bits` by clearing the lowest byte. The id of one of a packet's
+    /// transfers therefore gives the id of that packet.
     #[must_use]
     pub const fn new(bits: u128) -> Self {
         Self(bits & !TRANSFER_BITS)

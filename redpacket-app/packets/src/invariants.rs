@@ -1,4 +1,5 @@
-//! The invariants that an audit checks. Stored sums are calculated again from the rows.
+//! The checks of an audit (see `audit.rs`). They compute the stored sums, lists and indexes again
+//! from the rows of packets and shares, and report each difference.
 
 use machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
 
@@ -11,13 +12,13 @@ use crate::limits::{MAX_SHARE_FEN, MAX_SHARES, MAX_YEARS, MIN_SHARE_FEN};
 use crate::packet::{LargestShare, PacketPhase};
 use crate::read::{PacketView, from_slice};
 use crate::rows::{self, ScanDirection};
-use crate::user::{User, year_of};
+use crate::user::{User, YearTotals, year_of};
 
 /// Checks a packet, its progress and its shares.
 pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
     let (terms, progress, shares) = (&view.packet.terms, &view.progress, &view.shares);
     let claimed: Fen = shares.iter().map(|share| share.fen).sum();
-    let first = shares.first().map(|share| share.fen);
+    let first_amount = shares.first().map(|share| share.fen);
     let (has_left, has_refund) = (progress.left > Fen::ZERO, progress.refund > Fen::ZERO);
     let is_valid_phase = match progress.phase {
         PacketPhase::Live => has_left && !has_refund && progress.taken < terms.shares,
@@ -39,7 +40,7 @@ pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
             "a share is below the minimum or above the maximum",
         ),
         (
-            terms.kind.is_lucky() || shares.iter().all(|share| Some(share.fen) == first),
+            terms.kind.is_lucky() || shares.iter().all(|share| Some(share.fen) == first_amount),
             "the shares of a packet with equal shares differ",
         ),
         (is_valid_phase, "the phase does not match the unclaimed and refunded amounts"),
@@ -48,8 +49,8 @@ pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
             "a share was claimed after the expiry",
         ),
     ];
-    for (holds, what) in checks {
-        report.check(Some(view.id), holds, (Invariant::Sums, what));
+    for (is_satisfied, what) in checks {
+        report.check(Some(view.id), is_satisfied, (Invariant::Sums, what));
     }
     report.check(
         Some(view.id),
@@ -75,13 +76,13 @@ pub(crate) fn check_claims(
     view: &PacketView,
 ) -> Result<(), LoadError> {
     let keys: Vec<Key> = view.shares.iter().map(|share| rows::claim(view.id, share.user)).collect();
-    let mut are_equal = true;
+    let mut claims_match = true;
     for ((number, share), value) in (1_u16..).zip(&view.shares).zip(source.get_many(&keys)?) {
         let claim = Claim { share: number, fen: share.fen, claimed: share.claimed };
-        are_equal = are_equal && value == Some(claim.to_bytes());
+        claims_match = claims_match && value == Some(claim.to_bytes());
     }
     let what = "a share differs from the claim of its user";
-    report.check(Some(view.id), are_equal, (Invariant::Sums, what));
+    report.check(Some(view.id), claims_match, (Invariant::Sums, what));
     let prefix = rows::prefix(rows::CLAIM, view.id.bits());
     let range = (&*prefix, &*prefix_end(&prefix));
     let limit = usize::from(MAX_SHARES).saturating_add(1);
@@ -99,6 +100,7 @@ pub(crate) fn check_indexes(
 ) -> Result<(), LoadError> {
     let (id, created, terms) = (view.id, view.packet.created, &view.packet.terms);
     let (progress, phase) = (&view.progress, view.progress.phase);
+    // Each key, and whether its row must exist.
     let mut expected = vec![
         (rows::timed(rows::EXPIRY, view.packet.expires(), id), phase == PacketPhase::Live),
         (rows::timed(rows::REFUND, progress.ended, id), phase == PacketPhase::RefundPending),
@@ -113,13 +115,18 @@ pub(crate) fn check_indexes(
         expected.push((rows::uncredited(share.since, id, number), !share.is_credited()));
     }
     let (keys, should_exist): (Vec<Key>, Vec<bool>) = expected.into_iter().unzip();
-    let rows_found = source.get_many(&keys)?;
-    let holds = rows_found.iter().zip(should_exist).all(|(row, exists)| row.is_some() == exists);
+    let stored_rows = source.get_many(&keys)?;
+    let is_satisfied =
+        stored_rows.iter().zip(should_exist).all(|(row, expected)| row.is_some() == expected);
     let what = "a list or index does not match the packet";
-    report.check(Some(id), holds, (Invariant::Lists, what));
+    report.check(Some(id), is_satisfied, (Invariant::Lists, what));
     let order = source.get(&rows::order(terms.order))?;
-    let holds = order == Some(OrderPacket(id).to_bytes());
-    report.check(Some(id), holds, (Invariant::Lists, "the order does not refer to the packet"));
+    let is_satisfied = order == Some(OrderPacket(id).to_bytes());
+    report.check(
+        Some(id),
+        is_satisfied,
+        (Invariant::Lists, "the order does not refer to the packet"),
+    );
     Ok(())
 }
 
@@ -128,16 +135,14 @@ pub(crate) fn check_users(
     report: &mut AuditReport,
     source: &dyn RowSource,
 ) -> Result<(), LoadError> {
-    let (mut sent, mut received) = ((0_u64, Fen::ZERO), (0_u64, Fen::ZERO));
+    let mut totals = YearTotals::default();
     let mut has_all_years = true;
     let users = visit_rows(source, rows::USER, from_slice::<User>, &mut |user| {
         // Totals are kept for `MAX_YEARS` years. If a user has that many, older totals may have
         // been deleted, and the sums cannot be compared.
         has_all_years = has_all_years && user.years.len() < MAX_YEARS;
         for year in user.years.values() {
-            sent = (sent.0.saturating_add(year.sent), sent.1.plus(year.sent_fen));
-            received =
-                (received.0.saturating_add(year.received), received.1.plus(year.received_fen));
+            totals = totals.plus(*year);
         }
     })?;
     let mut members = 0_u64;
@@ -147,10 +152,10 @@ pub(crate) fn check_users(
     report.counts.users = users;
     report.counts.chats = chats;
     let counts = report.counts;
-    let is_equal = sent == (counts.packets, counts.fen.sent)
-        && received == (counts.claims, counts.fen.claimed);
+    let totals_match = (totals.sent, totals.sent_fen) == (counts.packets, counts.fen.sent)
+        && (totals.received, totals.received_fen) == (counts.claims, counts.fen.claimed);
     let what = "the totals of the users differ from the packets and claims";
-    report.check(None, is_equal || !has_all_years, (Invariant::Sums, what));
+    report.check(None, totals_match || !has_all_years, (Invariant::Sums, what));
     for (tag, what) in [
         (rows::MEMBER, "the member counts of the chats differ from the members"),
         (rows::CHAT_OF, "the users' lists of chats differ from the members"),
@@ -160,12 +165,12 @@ pub(crate) fn check_users(
     Ok(())
 }
 
-/// Checks the number of rows of each kind. [`check_indexes`] finds missing rows; this finds extra
-/// rows without a packet or claim.
+/// Checks the number of rows of each kind. [`check_indexes`] finds missing rows. This function
+/// finds extra rows that have no packet or claim.
 pub(crate) fn check_row_counts(
     report: &mut AuditReport,
     source: &dyn RowSource,
-    luckiest: u64,
+    luckiest_rows: u64,
 ) -> Result<(), LoadError> {
     let counts = report.counts;
     let table = [
@@ -178,7 +183,7 @@ pub(crate) fn check_row_counts(
         (rows::REFUND, counts.refunds, "the index of pending refunds has an extra row"),
         (rows::SENT, counts.packets, "a list of sent packets has an extra row"),
         (rows::RECEIVED, counts.claims, "a list of received shares has an extra row"),
-        (rows::LUCKIEST, luckiest, "a list of luckiest users has an extra row"),
+        (rows::LUCKIEST, luckiest_rows, "a list of luckiest users has an extra row"),
     ];
     for (tag, count, what) in table {
         let invariant = if tag == rows::LUCKIEST { Invariant::Luckiest } else { Invariant::Lists };

@@ -4,9 +4,9 @@
 //! one share. The transfer of a share to the user's account is called a credit. Money that is
 //! unclaimed when the packet expires is refunded to the payer.
 //!
-//! Each packet lives in one group. Its shares are assigned in log order, without locks. The state
-//! machine does not move money: it records that a credit or a refund is due, the ledger books the
-//! transfer, and a later command marks it as booked.
+//! Each packet lives in one group. Its shares are assigned in the order of the Raft log, without
+//! locks. The state machine does not move money: it records that a credit or a refund is due, the
+//! ledger (another state machine) books the transfer, and a later command marks it as booked.
 //!
 //! ```text
 //!  CreatePacket ──> Live ──OpenPacket──> share: Waiting ──> Queued ──> Credited

@@ -1,9 +1,9 @@
 //! The limits of packets, users and chats. They are not configurable: the reply to a command
 //! depends on them, so all replicas must use the same values.
 
-/// Minimum of a share in fen.
+/// Minimum amount of a share (the part of a packet that one user gets), in fen.
 pub const MIN_SHARE_FEN: i64 = 1;
-/// Maximum of a share in fen: 200 yuan.
+/// Maximum amount of a share in fen: 200 yuan.
 pub const MAX_SHARE_FEN: i64 = 20_000;
 /// Maximum number of shares of a packet.
 pub const MAX_SHARES: u16 = 100;
@@ -24,23 +24,23 @@ pub const DEFAULT_LIFETIME_MS: u64 = 24 * 3_600_000;
 pub const MAX_LIFETIME_MS: u64 = DEFAULT_LIFETIME_MS;
 /// Minimum lifetime of a packet.
 pub const MIN_LIFETIME_MS: u64 = 1;
-/// Time after which an unbooked credit is queued again.
+/// How long the ledger may take to pay out a claimed share before the share is queued again.
 pub const CREDIT_RETRY_MS: u64 = 60_000;
 
 /// Maximum number of packets closed by one `Tick`.
 pub const MAX_TICK_PACKETS: usize = 256;
 /// Maximum number of items in a page of a list.
 pub const MAX_PAGE_ITEMS: usize = 100;
-/// Maximum number of claims or refunds read by one sweep.
+/// Maximum number of claims or refunds read by one sweep (see [`crate::sweep`]).
 pub const MAX_SWEEP_ITEMS: usize = 1024;
 /// Number of years for which a user has totals. The oldest year is deleted first.
 pub const MAX_YEARS: usize = 32;
 /// Offset from UTC of the time zone in which yearly totals are counted: China, UTC+8.
 pub const YEAR_ZONE_MS: u64 = 8 * 3_600_000;
 
-/// Maximum number of ended packets in a result cache.
+/// Maximum number of sold-out or expired packets in a [`crate::ResultCache`].
 pub const MAX_CACHED_PACKETS: usize = 16_384;
-/// Maximum number of claims in a result cache.
+/// Maximum number of claims in a [`crate::ResultCache`].
 pub const MAX_CACHED_CLAIMS: usize = 65_536;
 /// Number of packets that an audit reads at a time.
 pub const AUDIT_PAGE_PACKETS: usize = 256;

@@ -1,7 +1,8 @@
 //! Lists of packets and shares, newest first, in pages.
 //!
-//! A cursor consists of a time and a packet, so it is valid in every group. Servers read a page
-//! from each group with the same cursor and merge the pages.
+//! The packets of a list are spread over several Raft groups. A cursor consists of a time and a
+//! packet, so it is valid in every group. Servers read a page from each group with the same cursor
+//! and merge the pages.
 
 use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
@@ -25,7 +26,7 @@ pub struct ListCursor {
 pub struct ListPage<T> {
     /// The items with their positions, newest first.
     pub items: Vec<(ListCursor, T)>,
-    /// The position of the next page; `None`: this is the last one.
+    /// The cursor for the next page, or `None` if this is the last page.
     pub next: Option<ListCursor>,
 }
 
@@ -73,7 +74,7 @@ pub fn sent(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    packets(source, &rows::prefix(rows::SENT, user.0), after, limit)
+    read_packet_page(source, &rows::prefix(rows::SENT, user.0), after, limit)
 }
 
 /// Direct packets for `user`, opened or not, by time of creation.
@@ -83,7 +84,7 @@ pub fn direct_to(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    packets(source, &rows::prefix(rows::DIRECT_TO, user.0), after, limit)
+    read_packet_page(source, &rows::prefix(rows::DIRECT_TO, user.0), after, limit)
 }
 
 /// Packets in `chat`, by time of creation.
@@ -93,7 +94,7 @@ pub fn of_chat(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    packets(source, &rows::prefix(rows::OF_CHAT, chat.0), after, limit)
+    read_packet_page(source, &rows::prefix(rows::OF_CHAT, chat.0), after, limit)
 }
 
 /// Shares claimed by `user`, by time of the claim.
@@ -103,7 +104,8 @@ pub fn received(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<ReceivedItem>, LoadError> {
-    let (cursors, next) = page(source, &rows::prefix(rows::RECEIVED, user.0), after, limit)?;
+    let (cursors, next) =
+        read_cursors(source, &rows::prefix(rows::RECEIVED, user.0), after, limit)?;
     let items = packet_items(source, &cursors)?;
     let keys: Vec<Key> = cursors.iter().map(|cursor| rows::claim(cursor.packet, user)).collect();
     let claims = rows::read_all::<Claim>(source, &keys)?;
@@ -128,7 +130,7 @@ pub fn members(
     limit: usize,
 ) -> Result<Vec<UserId>, LoadError> {
     let after = after.map(|user| rows::member(chat, user));
-    ids(source, &rows::prefix(rows::MEMBER, chat.0), after, limit)
+    read_ids(source, &rows::prefix(rows::MEMBER, chat.0), after, limit)
 }
 
 /// Chats of `user` in the order of their ids, starting after the chat `after`.
@@ -139,16 +141,16 @@ pub fn chats_of(
     limit: usize,
 ) -> Result<Vec<ChatId>, LoadError> {
     let after = after.map(|chat| rows::chat_of(user, chat));
-    ids(source, &rows::prefix(rows::CHAT_OF, user.0), after, limit)
+    read_ids(source, &rows::prefix(rows::CHAT_OF, user.0), after, limit)
 }
 
-fn packets(
+fn read_packet_page(
     source: &dyn RowSource,
     prefix: &Key,
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    let (cursors, next) = page(source, prefix, after, limit)?;
+    let (cursors, next) = read_cursors(source, prefix, after, limit)?;
     let items = packet_items(source, &cursors)?;
     Ok(ListPage { items: cursors.into_iter().zip(items).collect(), next })
 }
@@ -167,7 +169,7 @@ fn packet_items(
 }
 
 /// The cursors of the items on one page, and the cursor for the next page, if there is one.
-fn page(
+fn read_cursors(
     source: &dyn RowSource,
     prefix: &Key,
     after: Option<ListCursor>,
@@ -179,9 +181,10 @@ fn page(
         None => prefix_end(prefix),
     };
     // Read one item more than the limit, to find out whether there is a next page.
-    let count = limit.saturating_add(1);
+    let scan_limit = limit.saturating_add(1);
     let mut cursors =
-        rows::scan(source, (prefix, &end), ScanDirection::Backward, count, |key, _| {
+        rows::scan(source, (prefix, &end), ScanDirection::Backward, scan_limit, |key, _| {
+            // Skip the id of the user or chat that owns the list.
             key.u128()?;
             ListCursor::decode(key)
         })?;
@@ -192,7 +195,7 @@ fn page(
 }
 
 /// The id that follows `prefix` in each key, starting after the key `after`.
-fn ids<T: Layout>(
+fn read_ids<T: Layout>(
     source: &dyn RowSource,
     prefix: &Key,
     after: Option<Key>,
@@ -201,6 +204,7 @@ fn ids<T: Layout>(
     let from = after.map_or_else(|| prefix.to_vec(), |key| rows::after(&key));
     let limit = limit.clamp(1, MAX_PAGE_ITEMS);
     rows::scan(source, (&from, &prefix_end(prefix)), ScanDirection::Forward, limit, |key, _| {
+        // Skip the id of the user or chat that owns the list.
         key.u128()?;
         T::decode(key)
     })

@@ -18,11 +18,11 @@ use crate::rows;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct Login {
-    /// Number of writes so far.
+    /// The number of writes so far. Each write must increase it by exactly one.
     pub revision: u64,
-    /// The name for signing in. It never changes. It is empty if another program registered the
-    /// user through the API. Such a user cannot sign in by name; a program must start the user's
-    /// sessions.
+    /// The name for signing in. It never changes. It is empty if a client program registered the
+    /// user through the API. Such a user cannot sign in by name, so that program must start the
+    /// user's sessions.
     pub username: String,
     /// Hash of the password. Opaque to the state machine.
     pub password_hash: Bytes,
@@ -90,6 +90,7 @@ pub(crate) fn put(
     if is_renamed || stored.revision.checked_add(1) != Some(login.revision) {
         return Err(Refusal::LoginChanged);
     }
+    // The first revision reserves the username.
     if stored.revision == 0 && !login.username.is_empty() {
         let key = rows::username(&login.username);
         if context.rows.get(&key).is_some() {

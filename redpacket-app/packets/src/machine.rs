@@ -1,4 +1,5 @@
-//! The state machine of a group of packets.
+//! The state machine of one Raft group of packets. It implements [`Machine`], through which a
+//! replica applies commands, and passes each command to the module that handles it.
 
 use machine::{
     Context, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
@@ -83,7 +84,7 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) entry: &'a Context,
     /// The counts of the group.
     pub(crate) counts: &'a mut PacketCounts,
-    /// The rows declared by the command.
+    /// The rows that the command listed in `Command::keys`. They are loaded before it is applied.
     pub(crate) rows: &'a mut Rows,
 }
 
@@ -93,7 +94,7 @@ impl CommandContext<'_> {
         self.entry.now
     }
 
-    /// Refuses: `UserUnknown`.
+    /// Checks that the user is registered. Refuses: `UserUnknown`.
     pub(crate) fn check_user(&self, user: UserId) -> Result<(), Refusal> {
         if self.rows.get(&rows::user(user)).is_some() { Ok(()) } else { Err(Refusal::UserUnknown) }
     }

@@ -1,4 +1,5 @@
-//! Opening a packet: decides the amount of a share and records the claim.
+//! Opens a packet for a user: decides the user's share of the money and records the claim. The
+//! ledger pays (credits) the share later.
 //!
 //! The claim and its entry in the index of uncredited shares are written atomically. The leader
 //! scans that index (see `sweep`), so every claimed share is eventually credited, even after a
@@ -18,8 +19,9 @@ use crate::refusal::Refusal;
 use crate::rows;
 use crate::user::{User, year_of};
 
-/// Opens a packet. Refuses: `PacketUnknown`, `UserUnknown`; then, for a user without a share,
-/// `NotRecipient`, `WrongPassword`, `SoldOut`, `Expired`.
+/// Opens a packet. A user that already has a share gets the same share again.
+///
+/// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassword`, `SoldOut`, `Expired`.
 pub(crate) fn open(
     context: &mut CommandContext<'_>,
     command: &OpenPacket,
@@ -30,8 +32,10 @@ pub(crate) fn open(
         rows::get::<User>(context.rows, &rows::user(command.user)).ok_or(Refusal::UserUnknown)?;
     let claim_key = rows::claim(command.packet, command.user);
     if let Some(claim) = rows::get::<Claim>(context.rows, &claim_key) {
-        return Ok(Reply::Opened(credit(command, &packet, &user, &claim)));
+        return Ok(Reply::Opened(credit_of(command, &packet, &user, &claim)));
     }
+    // Only the membership in `command.chat` was loaded. If that is not the packet's chat, the user
+    // counts as a non-member.
     let chat = packet.terms.kind.chat().filter(|chat| command.chat == Some(*chat));
     let is_member = chat.is_some_and(|chat| context.is_member(chat, command.user));
     if !packet.terms.kind.admits(command.user, is_member) {
@@ -52,9 +56,9 @@ pub(crate) fn open(
     context.rows.put(rows::progress(command.packet), progress.to_bytes());
     if progress.phase == PacketPhase::SoldOut {
         context.counts.sell_out();
-        end(context, command.packet, &packet, &progress);
+        record_end(context, command.packet, &packet, &progress);
     }
-    Ok(Reply::Opened(credit(command, &packet, &user, &claim)))
+    Ok(Reply::Opened(credit_of(command, &packet, &user, &claim)))
 }
 
 /// Refuses: `PacketUnknown`.
@@ -65,9 +69,9 @@ pub(crate) fn read_progress(
     rows::get(context.rows, &rows::progress(id)).ok_or(Refusal::PacketUnknown)
 }
 
-/// Removes an ended packet from the index of expiry times, and records the user with the largest
-/// share.
-pub(crate) fn end(
+/// Removes a sold-out or closed packet from the index of expiry times, and records the user with
+/// the largest share.
+pub(crate) fn record_end(
     context: &mut CommandContext<'_>,
     id: PacketId,
     packet: &Packet,
@@ -99,7 +103,7 @@ fn insert_claim(context: &mut CommandContext<'_>, command: &OpenPacket, claim: &
     context.counts.claim(fen);
 }
 
-fn credit(command: &OpenPacket, packet: &Packet, user: &User, claim: &Claim) -> Credit {
+fn credit_of(command: &OpenPacket, packet: &Packet, user: &User, claim: &Claim) -> Credit {
     Credit {
         packet: command.packet,
         share: claim.share,

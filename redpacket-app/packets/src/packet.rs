@@ -1,5 +1,5 @@
-//! Packets: the terms, which never change, and the progress, a small row that changes with every
-//! open.
+//! A red packet is stored in two rows. [`Packet`] has the terms, which never change.
+//! [`PacketProgress`] is a small row that changes each time a user claims a share of the money.
 //!
 //! ```text
 //!  Live ──last share──> SoldOut
@@ -65,7 +65,8 @@ impl PacketType {
         matches!(self, Self::GroupLucky { .. })
     }
 
-    /// Whether `user` can open the packet. `is_member`: the user is in [`PacketType::chat`].
+    /// Whether `user` can open the packet. `is_member` is whether the user is in
+    /// [`PacketType::chat`].
     #[must_use]
     pub fn admits(&self, user: UserId, is_member: bool) -> bool {
         match self {
@@ -92,7 +93,7 @@ pub struct PacketTerms {
     pub payer: AccountId,
     /// The recipients, and how the total is divided.
     pub kind: PacketType,
-    /// The amount of the whole packet: between 1 and 20,000 fen times the number of shares.
+    /// The amount of the whole packet. It must be between 1 and 20,000 fen per share.
     pub total: Fen,
     /// Number of shares, 1 to 100.
     pub shares: u16,
@@ -136,16 +137,16 @@ impl Packet {
 /// The phase of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 pub enum PacketPhase {
-    /// Has shares left and is not closed.
+    /// The packet has unclaimed shares and is not closed.
     #[layout(tag = 1)]
     Live,
     /// All shares are claimed.
     #[layout(tag = 2)]
     SoldOut,
-    /// Closed with money left. The ledger has not booked the refund.
+    /// The packet was closed with money left, and the ledger has not booked the refund yet.
     #[layout(tag = 3)]
     RefundPending,
-    /// Closed and refunded.
+    /// The packet was closed, and the ledger has booked the refund.
     #[layout(tag = 4)]
     Refunded,
 }
@@ -169,7 +170,7 @@ pub struct PacketProgress {
     pub taken: u16,
     /// The amount that can still be claimed.
     pub left: Fen,
-    /// The amount that is refunded, booked or not.
+    /// The unclaimed amount that goes back to the payer, whether or not the ledger has booked it.
     pub refund: Fen,
     /// The phase.
     pub phase: PacketPhase,
@@ -234,7 +235,7 @@ impl PacketProgress {
         self.taken
     }
 
-    /// Closes a live packet. The rest becomes the refund.
+    /// Closes a live packet. The unclaimed money becomes the refund.
     pub(crate) const fn close(&mut self, now: TimestampMs) {
         self.refund = self.left;
         self.left = Fen::ZERO;
@@ -242,11 +243,12 @@ impl PacketProgress {
         self.ended = now;
     }
 
-    /// The user with the largest share, once all of two or more random shares are claimed.
+    /// The user with the largest share. Returns `None` unless the packet has at least two random
+    /// shares and all of them are claimed.
     #[must_use]
     pub fn luckiest(&self, packet: &Packet) -> Option<UserId> {
-        let is_contested = packet.terms.kind.is_lucky() && packet.terms.shares > 1;
-        let is_decided = is_contested && self.phase == PacketPhase::SoldOut;
+        let has_several_random_shares = packet.terms.kind.is_lucky() && packet.terms.shares > 1;
+        let is_decided = has_several_random_shares && self.phase == PacketPhase::SoldOut;
         self.largest.filter(|_| is_decided).map(|largest| largest.user)
     }
 }

@@ -1,4 +1,7 @@
-//! Reads of single packets, users and chats, and the check before an open.
+//! Reads of single packets, users and chats, and the [`grab`] check.
+//!
+//! Claiming a share takes two steps. A grab only checks whether the user could get a share. An open
+//! then claims the share through the Raft log.
 //!
 //! These functions read committed rows without a log entry. For a linearizable read, the caller
 //! runs Raft's ReadIndex first.
@@ -68,7 +71,7 @@ pub struct YearView {
     pub luckiest: u64,
 }
 
-/// Whether `user` could open `packet` at `now`. Reserves nothing.
+/// Checks whether `user` could open the packet `id` at `now`. It reserves nothing.
 ///
 /// Refuses like `OpenPacket`: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
 pub fn grab(
@@ -143,7 +146,7 @@ pub fn credit(
     Ok(Some((credit, share.state)))
 }
 
-/// The claimed shares of a packet by number.
+/// The claimed shares of a packet, in the order of their numbers.
 pub(crate) fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>, LoadError> {
     let prefix = rows::prefix(rows::SHARE, id.bits());
     let range = (&*prefix, &*prefix_end(&prefix));
@@ -151,7 +154,7 @@ pub(crate) fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>,
     rows::scan(source, range, ScanDirection::Forward, limit, |_, value| from_slice(value))
 }
 
-/// A user, with the totals of this group.
+/// A user. The yearly totals include only the packets of this Raft group.
 pub fn user(source: &dyn RowSource, id: UserId) -> Result<Option<User>, LoadError> {
     rows::read(source, &rows::user(id))
 }

@@ -1,7 +1,7 @@
-//! Refusals of a group of packets. A refused command changed nothing.
+//! The reasons for which a Raft group of packets refuses a command. A refused command changed
+//! nothing.
 //!
-//! Invariant: the number of a refusal never changes. A command checks for refusals in the order of
-//! their numbers.
+//! Invariant: the number of a refusal never changes. Most checks run in the order of the numbers.
 
 use machine::{DecodeError, Layout, Reader, Writer};
 
@@ -55,7 +55,7 @@ refusals! {
     GreetingTooLong = 5, "the greeting is too long";
     /// The name of the cover picture is too long.
     CoverTooLong = 6, "the name of the cover picture is too long";
-    /// The packet has no shares, or not one for each recipient.
+    /// The number of shares is zero, or it differs from the number of named recipients.
     BadShares = 7, "the number of shares does not match the type of packet";
     /// The packet has too many shares.
     TooManyShares = 8, "the packet has too many shares";
@@ -89,14 +89,15 @@ refusals! {
     NotDue = 22, "the packet has not expired yet";
     /// The packet has no refund.
     NothingToRefund = 23, "the packet has no refund";
-    /// The login is not the next revision of the stored one.
+    /// The login is not the next revision of the stored one, or it has another username.
     LoginChanged = 24, "the login was changed by another request";
     /// Another user has the username.
     UsernameTaken = 25, "the username is taken: choose another one";
 }
 
 impl Refusal {
-    /// Whether a user without a share will always get this refusal, so that it can be cached.
+    /// Whether the refusal is permanent for all users without a share of the packet, so that it can
+    /// be cached.
     #[must_use]
     pub const fn is_final(self) -> bool {
         matches!(self, Self::SoldOut | Self::Expired)

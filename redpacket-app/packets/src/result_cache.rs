@@ -1,5 +1,6 @@
-//! A cache of the results of opening a packet that can never change. With it, a repeated open, or
-//! an open of a packet that has ended, needs no log entry.
+//! Caches those results of opening a packet that can never change: a user's share, and the refusal
+//! of a packet that has ended (sold out or expired). A request that hits the cache needs no entry
+//! in the Raft log.
 //!
 //! A popular packet gets hundreds of opens within a second. All but the first few are refused, and
 //! these refusals are final. The cache is not replicated; after a miss, the open goes through the
@@ -25,24 +26,30 @@ pub enum CachedResult {
 #[derive(Debug)]
 struct BoundedMap<K, V> {
     entries: BTreeMap<K, V>,
-    by_age: BTreeMap<u64, K>,
-    next: u64,
-    max: usize,
+    /// The keys in the order of their insertion.
+    keys_by_sequence: BTreeMap<u64, K>,
+    next_sequence: u64,
+    capacity: usize,
 }
 
 impl<K: Ord + Copy, V> BoundedMap<K, V> {
-    const fn new(max: usize) -> Self {
-        Self { entries: BTreeMap::new(), by_age: BTreeMap::new(), next: 0, max }
+    const fn new(capacity: usize) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            keys_by_sequence: BTreeMap::new(),
+            next_sequence: 0,
+            capacity,
+        }
     }
 
     fn insert(&mut self, key: K, value: V) {
         if self.entries.insert(key, value).is_some() {
             return;
         }
-        self.by_age.insert(self.next, key);
-        self.next = self.next.saturating_add(1);
-        while self.entries.len() > self.max {
-            let Some((_, oldest)) = self.by_age.pop_first() else { break };
+        self.keys_by_sequence.insert(self.next_sequence, key);
+        self.next_sequence = self.next_sequence.saturating_add(1);
+        while self.entries.len() > self.capacity {
+            let Some((_, oldest)) = self.keys_by_sequence.pop_first() else { break };
             self.entries.remove(&oldest);
         }
     }
@@ -92,9 +99,9 @@ impl ResultCache {
         self.claims.insert((credit.packet, credit.user), *credit);
     }
 
-    /// Adds an ended packet, unless `refusal` is not final. `holders` are all users with a share.
-    /// The caller must read them after it got the refusal: an earlier list could miss a user, and
-    /// the cache would then refuse a user that has a share.
+    /// Adds an ended packet if `refusal` is final, and otherwise does nothing. `holders` are all
+    /// users with a share. The caller must read them after it got the refusal: an earlier list
+    /// could miss a user, and the cache would then refuse a user that has a share.
     pub fn insert_ended(
         &mut self,
         packet: PacketId,

@@ -1,4 +1,4 @@
-//! Keys of all rows, and functions to read rows.
+//! The keys of all rows in a group's key-value store, and functions that read rows.
 //!
 //! Each item of the table has the tag (the first byte of the key, in hexadecimal), the other parts
 //! of the key, and the type of the value. For an index row, it has the purpose of the index
@@ -119,7 +119,7 @@ pub(crate) fn prefix(tag: u8, id: u128) -> Key {
     key!(tag, id)
 }
 
-/// A row of an index by time: [`EXPIRY`] or [`REFUND`].
+/// The key of a row in an index by time: [`EXPIRY`] or [`REFUND`].
 pub(crate) fn timed(tag: u8, at: TimestampMs, packet: PacketId) -> Key {
     key!(tag, at, packet)
 }
@@ -133,12 +133,13 @@ pub(crate) fn uncredited(since: TimestampMs, packet: PacketId, share: u16) -> Ke
     key!(UNCREDITED, since, packet, share)
 }
 
-/// A row of a list: [`SENT`], [`RECEIVED`], [`DIRECT_TO`] or [`OF_CHAT`].
+/// The key of a row in a list: [`SENT`], [`RECEIVED`], [`DIRECT_TO`] or [`OF_CHAT`]. `owner` is the
+/// id of the user or chat that the list belongs to.
 pub(crate) fn listed(tag: u8, owner: u128, at: TimestampMs, packet: PacketId) -> Key {
     key!(tag, owner, at, packet)
 }
 
-/// The packet's row in the list of its recipient or chat.
+/// The key of the packet's row in the list of its recipient or chat.
 pub(crate) fn recipient_list_entry(packet: &Packet, id: PacketId) -> Key {
     let (tag, owner) = match &packet.terms.kind {
         PacketType::Direct { recipient } => (DIRECT_TO, recipient.0),
@@ -180,7 +181,7 @@ pub(crate) fn read<T: Layout>(source: &dyn RowSource, key: &[u8]) -> Result<Opti
     source.get(key)?.map(|value| decode(key, &value)).transpose()
 }
 
-/// Reads rows with one call to the store. Errors: a row is missing.
+/// Reads rows with one call to the store. Fails if a row is missing.
 pub(crate) fn read_all<T: Layout>(
     source: &dyn RowSource,
     keys: &[Key],
@@ -213,7 +214,7 @@ pub(crate) enum ScanDirection {
 /// Parses at most `limit` rows of a range. `parse` gets the key without its tag, and the value.
 pub(crate) fn scan<T>(
     source: &dyn RowSource,
-    range: (&[u8], &[u8]),
+    (from, to): (&[u8], &[u8]),
     direction: ScanDirection,
     limit: usize,
     parse: impl Fn(&mut Reader, &[u8]) -> Result<T, DecodeError>,
@@ -232,8 +233,8 @@ pub(crate) fn scan<T>(
         failure.is_none()
     };
     match direction {
-        ScanDirection::Forward => source.scan(range.0, range.1, &mut visit)?,
-        ScanDirection::Backward => source.scan_back(range.0, range.1, &mut visit)?,
+        ScanDirection::Forward => source.scan(from, to, &mut visit)?,
+        ScanDirection::Backward => source.scan_back(from, to, &mut visit)?,
     }
     failure.map_or(Ok(items), Err)
 }

@@ -1,4 +1,5 @@
-//! Sweeps: periodic scans by the leader for credits and refunds that the ledger has not booked.
+//! A sweep is a periodic scan by the leader for credits and refunds that the ledger has not booked.
+//! A credit is the transfer of a claimed share to its user's account.
 //!
 //! A credit normally reaches the ledger through a message queue, but a server can crash before it
 //! sends the message. The leader therefore sends overdue credits to the queue, and pending refunds
@@ -8,7 +9,7 @@
 use machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::claim::{Credit, CreditState, Refund, Share};
-use crate::expiry::refund;
+use crate::expiry::refund_of;
 use crate::ids::PacketId;
 use crate::limits::MAX_SWEEP_ITEMS;
 use crate::lists::ListCursor;
@@ -33,7 +34,7 @@ pub fn uncredited(
     older_than: TimestampMs,
     limit: usize,
 ) -> Result<Vec<Credit>, LoadError> {
-    credits(source, &uncredited_shares(source, None, older_than, limit)?)
+    read_credits(source, &uncredited_shares(source, None, older_than, limit)?)
 }
 
 /// Scans up to `limit` uncredited shares after the cursor `after`, and returns the credits that
@@ -49,9 +50,9 @@ pub fn unqueued(
     limit: usize,
 ) -> Result<(Vec<Credit>, Option<UncreditedCursor>), LoadError> {
     let mut shares = uncredited_shares(source, after, older_than, limit)?;
-    let last = shares.last().map(|(cursor, _)| *cursor);
+    let next_cursor = shares.last().map(|(cursor, _)| *cursor);
     shares.retain(|(_, share)| share.state == CreditState::Waiting);
-    Ok((credits(source, &shares)?, last))
+    Ok((read_credits(source, &shares)?, next_cursor))
 }
 
 fn uncredited_shares(
@@ -75,7 +76,7 @@ fn uncredited_shares(
     Ok(cursors.into_iter().zip(shares).collect())
 }
 
-fn credits(
+fn read_credits(
     source: &dyn RowSource,
     shares: &[(UncreditedCursor, Share)],
 ) -> Result<Vec<Credit>, LoadError> {
@@ -100,9 +101,9 @@ fn credits(
 pub fn uncredited_since(source: &dyn RowSource) -> Result<Option<TimestampMs>, LoadError> {
     let from = [rows::UNCREDITED];
     let range = (&from[..], &*prefix_end(&from));
-    let first =
+    let oldest =
         rows::scan(source, range, ScanDirection::Forward, 1, |key, _| TimestampMs::decode(key))?;
-    Ok(first.first().copied())
+    Ok(oldest.first().copied())
 }
 
 /// Refunds that are not booked, oldest first, starting after the cursor `after`.
@@ -123,7 +124,7 @@ pub fn pending_refunds(
     let packets = rows::read_all::<Packet>(source, &keys_of(&ids, rows::packet))?;
     let progress = rows::read_all::<PacketProgress>(source, &keys_of(&ids, rows::progress))?;
     let refunds = ids.iter().zip(packets.iter().zip(&progress));
-    Ok(refunds.map(|(id, (packet, progress))| refund(*id, packet, progress)).collect())
+    Ok(refunds.map(|(id, (packet, progress))| refund_of(*id, packet, progress)).collect())
 }
 
 fn keys_of(ids: &[PacketId], key: fn(PacketId) -> Key) -> Vec<Key> {

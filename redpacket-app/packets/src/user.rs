@@ -46,13 +46,13 @@ impl YearTotals {
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 #[layout(version = 1)]
 pub struct User {
-    /// The account for credits.
+    /// The ledger account that receives the user's shares.
     pub account: AccountId,
     /// The displayed name.
     pub name: String,
     /// When the user was registered.
     pub registered: TimestampMs,
-    /// Totals by year: the last [`MAX_YEARS`] years with any packets.
+    /// The totals of the last [`MAX_YEARS`] years in which the user sent or opened a packet.
     pub years: BTreeMap<u16, YearTotals>,
 }
 
@@ -74,7 +74,7 @@ impl User {
     }
 }
 
-/// Refuses: `BadName`.
+/// Checks the length of the name of a user or chat. Refuses: `BadName`.
 pub(crate) const fn check_name(name: &str) -> Result<(), Refusal> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES { Err(Refusal::BadName) } else { Ok(()) }
 }
@@ -112,13 +112,16 @@ const MARCH_TO_JANUARY_DAYS: u64 = 306;
 #[must_use]
 pub fn year_of(at: TimestampMs) -> u16 {
     let days = (at.plus(YEAR_ZONE_MS).0 / DAY_MS).saturating_add(EPOCH_DAYS);
-    let (cycle, day) = (days / CYCLE_DAYS, days % CYCLE_DAYS);
-    // Years begin on 1 March here, so a leap day is the last day of its year.
-    let leap_days = (day / 1_460).saturating_add(day / 146_096).saturating_sub(day / 36_524);
-    let year = day.saturating_sub(leap_days) / 365;
+    let (cycle, day_of_cycle) = (days / CYCLE_DAYS, days % CYCLE_DAYS);
+    // Years begin on 1 March here, so a leap day is the last day of its year. The divisors come
+    // from the rule for leap years: every 4 years, not every 100, but every 400.
+    let leap_days = (day_of_cycle / 1_460)
+        .saturating_add(day_of_cycle / 146_096)
+        .saturating_sub(day_of_cycle / 36_524);
+    let year = day_of_cycle.saturating_sub(leap_days) / 365;
     let days_before_year =
         year.saturating_mul(365).saturating_add(year / 4).saturating_sub(year / 100);
-    let day_of_year = day.saturating_sub(days_before_year);
+    let day_of_year = day_of_cycle.saturating_sub(days_before_year);
     let year = cycle
         .saturating_mul(400)
         .saturating_add(year)

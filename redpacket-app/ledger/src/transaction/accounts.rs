@@ -1,5 +1,6 @@
-//! Reads and changes accounts through a cache. A chain of linked operations uses a separate cache,
-//! so that its changes can be discarded.
+//! Reads and changes accounts through a cache. A slot is the position of an account in that cache.
+//! A chain of linked operations must succeed or fail as a whole, so it uses a separate cache that
+//! can be discarded.
 
 use super::{Transaction, decode_or_panic};
 use crate::account::{Account, AccountBody, AccountKey, AccountStatus, Customer};
@@ -18,7 +19,8 @@ impl Transaction<'_> {
         if self.chain.is_some() { &mut self.cache.chain_accounts } else { &mut self.cache.accounts }
     }
 
-    /// The number of the account's row in the batch. Invariant: the command declared it.
+    /// The number of the account's row among the rows that were loaded for the batch. Panics if the
+    /// command did not declare that row.
     fn row_of(&self, key: AccountKey) -> usize {
         let row = self.rows.index_of(rows::account(key).as_slice());
         assert!(row.is_some(), "a command reads an account that it did not declare");
@@ -50,7 +52,7 @@ impl Transaction<'_> {
         Some((Account::new(currency, self.context.now, body), CacheState::Unsaved))
     }
 
-    /// The slot of an account. `None`: there is no such account.
+    /// The slot of an account, or `None` if the account does not exist.
     pub(crate) fn account_slot(&mut self, key: AccountKey) -> Option<AccountSlot> {
         let row = self.row_of(key);
         if let Some(slot) = self.accounts().find(row) {
@@ -64,7 +66,7 @@ impl Transaction<'_> {
         self.accounts().get(slot)
     }
 
-    /// A copy of an account. `None`: there is no such account.
+    /// A copy of an account, or `None` if the account does not exist.
     pub(crate) fn account(&self, key: AccountKey) -> Option<Account> {
         let row = self.row_of(key);
         match self.accounts().find(row) {
@@ -122,7 +124,7 @@ impl Transaction<'_> {
         Ok(slots)
     }
 
-    /// Copies of both accounts of a transfer. Refuses: as [`Self::transfer_slots`].
+    /// Copies of both accounts of a transfer. It makes the checks of [`Self::transfer_slots`].
     pub(crate) fn transfer_accounts(
         &mut self,
         debit: AccountKey,

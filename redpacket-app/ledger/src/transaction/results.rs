@@ -1,5 +1,6 @@
-//! Stored results of idempotency keys: each operation is applied once, and a repeat gets the first
-//! result.
+//! Reads and stores the results of operations under their idempotency keys, so that an operation is
+//! applied once and a repeat gets the first result. Results with neighbouring keys share a row,
+//! called a bucket (see `buckets.rs`).
 
 use super::Transaction;
 use crate::buckets::BucketSlot;
@@ -18,7 +19,7 @@ pub(crate) struct ResultSlot {
 }
 
 impl Transaction<'_> {
-    /// Looks up the slot of a key's result. Invariant: the command declared the bucket.
+    /// Looks up the slot of a key's result. Panics if the command did not declare the bucket's row.
     pub(crate) fn result_slot(&mut self, key: IdempotencyKey) -> ResultSlot {
         let (bucket_key, last_byte) = rows::bucket(key);
         let row = self.rows.index_of(bucket_key.as_slice());
@@ -47,11 +48,12 @@ impl Transaction<'_> {
     }
 
     /// The result to return if the idempotency key of `operation` was used before: the stored
-    /// result for a repeat, or a refusal for a different operation. `None`: the key is unused.
+    /// result for a repeat, or a refusal for a different operation. Returns `None` if the key is
+    /// unused.
     ///
     /// Refuses: `IdReused`, `AlreadyRefunded`, `OrderCancelled`, or the stored refusal of the first
     /// attempt.
-    pub(crate) fn first_result(
+    pub(crate) fn earlier_result(
         &self,
         slot: &ResultSlot,
         operation: &Operation,
@@ -68,7 +70,8 @@ impl Transaction<'_> {
         })
     }
 
-    /// Stores a temporary refusal, so that a later repeat is refused too.
+    /// Stores a refusal that could otherwise turn into a success, such as `InsufficientFunds`, so
+    /// that a delayed repeat is refused too. [`Operation::stores_refusals`] gives the reason.
     pub(crate) fn store_refusal(&mut self, operation: &Operation, refusal: Refusal) {
         if !refusal.is_temporary() || !operation.stores_refusals() {
             return;

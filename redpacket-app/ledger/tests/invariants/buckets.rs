@@ -1,4 +1,5 @@
-//! Results of neighbouring idempotency keys in one row.
+//! The results of idempotency keys that differ only in the last six bits share one row, which is
+//! called a bucket.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use bytes::Bytes;
 use ledger::{Effect, StoredResult};
 use machine::{Key, Layout, Reader, Writer};
 
-use crate::shard::{ANN, BEN, HERE, Shard, hex_of, hold, post, transfer};
+use crate::shard::{ANN, BEN, HERE, Shard, hex_of, hold, post, tags, transfer};
 
 /// Changes the bucket that contains the client's transfer `id`. Each result is identified by the
 /// last byte of its key.
@@ -15,7 +16,8 @@ pub(crate) fn change(
     id: u128,
     change: impl FnOnce(&mut Vec<(u8, StoredResult)>),
 ) {
-    let key = Key::from([&[0x11, 0x01], (id & !0x3f).to_be_bytes().as_slice()].concat());
+    // 0x01 marks an idempotency key that a client chose.
+    let key = Key::from([&[tags::BUCKET, 0x01], (id & !0x3f).to_be_bytes().as_slice()].concat());
     let row = rows.get_mut(&key).expect("the bucket is there");
     let (mut input, mut bucket) = (Reader::new(row.clone()), Vec::new());
     while input.left() > 0 {
@@ -31,7 +33,8 @@ pub(crate) fn change(
     *row = out.finish();
 }
 
-/// Each entry has the last byte of the key, the effect and a fingerprint.
+/// The key and the value of each bucket. In a value, each result consists of the last byte of its
+/// idempotency key, the effect and a fingerprint.
 const BUCKETS: [&str; 3] = [
     "110100000000000000000000000000000000 01010194a51ce2cf6494848a4313a06a89882e",
     "110100000000000000000000000000000040 400d048225688363a197b3aa2d4bf6508b694f4101036bfc8b08843392e77a0dc26d8e69871a7f01028963fbed9a822d1c70447fafaa7be195",
@@ -44,15 +47,15 @@ fn results_of_neighbouring_ids_share_a_row() {
     for operation in
         [transfer(0x7f, ANN, BEN, 1), hold(0x40, ANN, BEN, 30, 60_000), transfer(0x41, ANN, BEN, 1)]
     {
-        shard.one(operation).expect("Ann has enough");
+        shard.apply(operation).expect("Ann has enough");
     }
-    shard.one(post(0x80, 0x40, ANN, BEN, None)).expect("the hold is posted");
-    let rows = shard.store.rows().filter(|(key, _)| key.first() == Some(&0x11));
-    let found: Vec<String> =
+    shard.apply(post(0x80, 0x40, ANN, BEN, None)).expect("the hold is posted");
+    let rows = shard.store.rows().filter(|(key, _)| key.first() == Some(&tags::BUCKET));
+    let actual: Vec<String> =
         rows.map(|(key, value)| format!("{} {}", hex_of(key), hex_of(value))).collect();
-    assert_eq!(found, BUCKETS);
+    assert_eq!(actual, BUCKETS);
     assert_eq!(
-        shard.one(hold(0x40, ANN, BEN, 30, 60_000)),
+        shard.apply(hold(0x40, ANN, BEN, 30, 60_000)),
         Ok(Effect::Held),
         "a repeated hold gets its first result"
     );

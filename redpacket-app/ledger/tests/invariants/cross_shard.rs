@@ -1,4 +1,7 @@
 //! Payments between two shards, with records that are lost, repeated or reordered.
+//!
+//! The source shard puts each payment into its outbox as a record. These tests deliver the records
+//! by hand. Money that cannot be credited is returned, or kept as a suspense item.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +16,9 @@ use machine::{DeliveryReply, GroupId, Layout, OutboxStream, SystemCommand};
 use proptest::prelude::*;
 
 use crate::shard::{
-    ANN, BEN, DAN, EVE, HERE, NOBODY, SHOP, Shard, THERE, add_pending, booked, credit,
-    cross_shard_transfer, fund, hold_for, pay, refused, restrict, retry, retry_credit, share,
-    transfer, withdraw,
+    ANN, BEN, DAN, EVE, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, add_pending, booked,
+    credit, cross_shard_transfer, fund, hold_for, pay, refused, restrict, retry, retry_credit,
+    share, transfer, withdraw,
 };
 
 pub(crate) struct ShardPair {
@@ -23,21 +26,23 @@ pub(crate) struct ShardPair {
 }
 
 impl ShardPair {
-    /// Two shards. In each, Ann paid 900 fen into the packet with the group's number.
+    /// Two shards. In each shard, Ann has paid 900 fen for a packet. The packet's id is the number
+    /// of the shard's group.
     pub(crate) fn new() -> Self {
         let shards = [HERE, THERE].map(|group| {
             let mut shard = Shard::with_accounts(group);
-            shard.one(pay(2, u128::from(group.0), ANN, 900)).expect("the packet is paid");
+            shard.apply(pay(2, u128::from(group.0), ANN, 900)).expect("the packet is paid");
             (group, shard)
         });
         Self { shards: BTreeMap::from(shards) }
     }
 
     pub(crate) fn at(&mut self, group: GroupId) -> &mut Shard {
-        self.shards.get_mut(&group).expect("one of the two")
+        self.shards.get_mut(&group).expect("the group is HERE or THERE")
     }
 
-    fn send(
+    /// Pays share `number` of the packet in `source` to `account` in the other shard.
+    fn send_share(
         &mut self,
         source: GroupId,
         number: u32,
@@ -45,10 +50,17 @@ impl ShardPair {
         fen: i64,
     ) -> ledger::OperationResult {
         let target = other(source);
-        self.at(source).one(credit(share(u128::from(source.0), number), ANN, account, target, fen))
+        self.at(source).apply(credit(
+            share(u128::from(source.0), number),
+            ANN,
+            account,
+            target,
+            fen,
+        ))
     }
 
-    fn waiting(&mut self, source: GroupId) -> (u64, Vec<Bytes>) {
+    /// The records in the outbox of `source`, and the sequence number of the first one.
+    fn outbox(&mut self, source: GroupId) -> (u64, Vec<Bytes>) {
         let shard = self.at(source);
         let records =
             shard.host.outbox_records(other(source), 1 << 20, &shard.store).expect("records read");
@@ -71,16 +83,17 @@ impl ShardPair {
         self.at(source).system(SystemCommand::Acknowledge { target: other(source).into(), upto });
     }
 
+    /// Delivers and acknowledges all records, first from `HERE` to `THERE` and then back.
     pub(crate) fn deliver_all(&mut self) {
         for source in [HERE, THERE] {
-            let (first, records) = self.waiting(source);
+            let (first, records) = self.outbox(source);
             let delivery = self.deliver(source, first, records);
             assert_eq!(delivery.refused, None);
             self.acknowledge(source, delivery.applied);
         }
     }
 
-    fn summary(&self) -> BTreeMap<GroupId, ShardSummary> {
+    pub(crate) fn summary(&self) -> BTreeMap<GroupId, ShardSummary> {
         self.shards.iter().map(|(group, shard)| (*group, shard.audit().summary)).collect()
     }
 
@@ -89,18 +102,21 @@ impl ShardPair {
         for shard in self.shards.values() {
             shard.check();
         }
-        let all = reconcile(&self.summary());
-        assert_eq!(all.discrepancies, []);
+        let reconciliation = reconcile(&self.summary());
+        assert_eq!(reconciliation.discrepancies, []);
         let in_transit: i128 =
-            all.in_transit.values().flatten().map(|(_, fen)| i128::from(fen.0)).sum();
-        let held = |summary: &ShardSummary| {
+            reconciliation.in_transit.values().flatten().map(|(_, fen)| i128::from(fen.0)).sum();
+        let money_in_shard = |summary: &ShardSummary| {
             summary
                 .sums
                 .get(&Currency::CNY)
                 .map_or(0, |sums| sums.customers + sums.escrow + sums.suspense)
         };
-        let everywhere: i128 = self.summary().values().map(held).sum();
-        assert_eq!(all.issued.get(&Currency::CNY), Some(&(everywhere + in_transit)));
+        let money_in_shards: i128 = self.summary().values().map(money_in_shard).sum();
+        assert_eq!(
+            reconciliation.issued.get(&Currency::CNY),
+            Some(&(money_in_shards + in_transit))
+        );
     }
 }
 
@@ -112,10 +128,10 @@ fn other(group: GroupId) -> GroupId {
 fn a_credit_to_another_shard_is_applied_once() {
     let mut pair = ShardPair::new();
     pair.at(THERE)
-        .one(add_pending(BEN, HERE, share(1, 1), 250))
+        .apply(add_pending(BEN, HERE, share(1, 1), 250))
         .expect("the pending credit is added");
     for _ in 0..2 {
-        assert_eq!(pair.send(HERE, 1, BEN, 250), Ok(Effect::Sent(JournalNumber(3))));
+        assert_eq!(pair.send_share(HERE, 1, BEN, 250), Ok(Effect::Sent(JournalNumber(3))));
     }
     pair.check();
     let clearing = |pair: &mut ShardPair, group| {
@@ -123,7 +139,7 @@ fn a_credit_to_another_shard_is_applied_once() {
         pair.at(group).account(key).map(|account| account.balance)
     };
     assert_eq!(clearing(&mut pair, HERE), Some(Fen(250)));
-    let (first, records) = pair.waiting(HERE);
+    let (first, records) = pair.outbox(HERE);
     for _ in 0..3 {
         let delivery = pair.deliver(HERE, first, records.clone());
         assert_eq!(delivery, DeliveryReply { applied: 1, refused: None });
@@ -133,23 +149,23 @@ fn a_credit_to_another_shard_is_applied_once() {
     assert_eq!(clearing(&mut pair, THERE), Some(Fen(-250)));
     assert_eq!(pair.at(THERE).host.machine().counts().pending_credits, 0);
     pair.acknowledge(HERE, 1);
-    assert_eq!(pair.waiting(HERE).1.len(), 0);
+    assert_eq!(pair.outbox(HERE).1.len(), 0);
     assert_eq!(
-        pair.send(HERE, 1, BEN, 250),
+        pair.send_share(HERE, 1, BEN, 250),
         Ok(Effect::Sent(JournalNumber(3))),
         "a repeat sends nothing"
     );
-    assert_eq!(pair.waiting(HERE).1.len(), 0);
+    assert_eq!(pair.outbox(HERE).1.len(), 0);
     let late = add_pending(BEN, HERE, share(1, 1), 250);
-    assert_eq!(pair.at(THERE).one(late), booked(3));
+    assert_eq!(pair.at(THERE).apply(late), booked(3));
     pair.check();
 }
 
 #[test]
 fn a_payment_sent_again_in_a_new_epoch_is_not_applied_twice() {
     let mut pair = ShardPair::new();
-    pair.send(HERE, 1, BEN, 250).expect("sent");
-    let (_, records) = pair.waiting(HERE);
+    pair.send_share(HERE, 1, BEN, 250).expect("sent");
+    let (_, records) = pair.outbox(HERE);
     pair.deliver(HERE, 1, records.clone());
     let reply = pair.at(THERE).system(SystemCommand::Deliver {
         source: HERE,
@@ -167,7 +183,7 @@ fn a_payment_sent_again_in_a_new_epoch_is_not_applied_twice() {
 fn a_credit_without_an_account_becomes_a_suspense_item_and_blocks_no_other() {
     let mut pair = ShardPair::new();
     for (number, account) in [(1, NOBODY), (2, BEN), (3, EVE), (4, DAN)] {
-        pair.send(HERE, number, account, 100).expect("sent");
+        pair.send_share(HERE, number, account, 100).expect("sent");
     }
     pair.deliver_all();
     assert_eq!(pair.at(THERE).balance(BEN), 100);
@@ -178,7 +194,7 @@ fn a_credit_without_an_account_becomes_a_suspense_item_and_blocks_no_other() {
     pair.check();
     let (number, _) = suspended[0];
     pair.at(THERE)
-        .one(retry_credit(20, number.0, (SHOP, THERE)))
+        .apply(retry_credit(20, number.0, (SHOP, THERE)))
         .expect("the retry credits the account");
     assert_eq!(pair.at(THERE).balance(SHOP), 100);
     pair.check();
@@ -188,15 +204,18 @@ fn a_credit_without_an_account_becomes_a_suspense_item_and_blocks_no_other() {
 fn a_credit_to_a_full_account_becomes_a_suspense_item() {
     let mut pair = ShardPair::new();
     let there = pair.at(THERE);
-    let full = u128::try_from(MAX_BALANCE_FEN / MAX_AMOUNT_FEN).expect("a positive limit");
-    there.batch((0..full - 1).map(|n| (false, fund(100 + n, BEN, MAX_AMOUNT_FEN))).collect());
-    there.one(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)).expect("up to the limit");
-    pair.send(HERE, 1, BEN, 900).expect("sent");
+    let amounts_to_fill =
+        u128::try_from(MAX_BALANCE_FEN / MAX_AMOUNT_FEN).expect("a positive limit");
+    there.batch(
+        (0..amounts_to_fill - 1).map(|n| (UNLINKED, fund(100 + n, BEN, MAX_AMOUNT_FEN))).collect(),
+    );
+    there.apply(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)).expect("up to the limit");
+    pair.send_share(HERE, 1, BEN, 900).expect("sent");
     pair.deliver_all();
     let here = pair.at(HERE);
-    here.one(fund(50, ANN, 1_000)).expect("funded");
-    here.one(pay(51, 9, ANN, 1_000)).expect("the packet is paid");
-    here.one(credit(share(9, 1), ANN, BEN, THERE, 101)).expect("sent");
+    here.apply(fund(50, ANN, 1_000)).expect("funded");
+    here.apply(pay(51, 9, ANN, 1_000)).expect("the packet is paid");
+    here.apply(credit(share(9, 1), ANN, BEN, THERE, 101)).expect("sent");
     pair.deliver_all();
     let suspended =
         pair.at(THERE).view().suspense_items(JournalNumber(0), 10).expect("suspense rows decode");
@@ -206,19 +225,19 @@ fn a_credit_to_a_full_account_becomes_a_suspense_item() {
     );
     let number = suspended[0].0.0;
     assert_eq!(
-        pair.at(THERE).one(retry_credit(60, number, (BEN, THERE))),
+        pair.at(THERE).apply(retry_credit(60, number, (BEN, THERE))),
         Err(Refusal::BalanceLimit)
     );
-    pair.at(THERE).one(withdraw(61, BEN, 1)).expect("money can leave");
-    assert!(pair.at(THERE).one(retry_credit(60, number, (BEN, THERE))).is_ok());
+    pair.at(THERE).apply(withdraw(61, BEN, 1)).expect("a full account can be debited");
+    assert!(pair.at(THERE).apply(retry_credit(60, number, (BEN, THERE))).is_ok());
     pair.check();
 }
 
 #[test]
 fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
     let mut pair = ShardPair::new();
-    pair.send(HERE, 1, BEN, 10).expect("sent");
-    let (_, records) = pair.waiting(HERE);
+    pair.send_share(HERE, 1, BEN, 10).expect("sent");
+    let (_, records) = pair.outbox(HERE);
     let forged = LedgerRecord::Payment {
         source: GroupId(9),
         payment_id: PaymentId::Share(share(1, 2)),
@@ -245,10 +264,10 @@ fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
 #[test]
 fn shards_may_be_read_at_different_times_but_a_changed_credit_is_found() {
     let mut pair = ShardPair::new();
-    pair.send(HERE, 1, BEN, 10).expect("sent");
+    pair.send_share(HERE, 1, BEN, 10).expect("sent");
     pair.deliver_all();
     let early = pair.summary();
-    pair.send(HERE, 2, BEN, 20).expect("sent");
+    pair.send_share(HERE, 2, BEN, 20).expect("sent");
     pair.deliver_all();
     let late = pair.summary();
     for (here, there) in [(&early, &late), (&late, &early), (&late, &late)] {
@@ -256,7 +275,7 @@ fn shards_may_be_read_at_different_times_but_a_changed_credit_is_found() {
         assert_eq!(reconcile(&mixed).discrepancies, []);
     }
     let mut changed = late.clone();
-    let summary = changed.get_mut(&THERE).expect("one of the two");
+    let summary = changed.get_mut(&THERE).expect("the group is HERE or THERE");
     let payments = summary.received.get_mut(&(HERE, Currency::CNY)).expect("two were received");
     payments.payments.insert(2, (PaymentId::Share(share(1, 2)), Fen(21)));
     payments.sum += 1;
@@ -272,11 +291,11 @@ fn shards_may_be_read_at_different_times_but_a_changed_credit_is_found() {
 #[test]
 fn shards_audited_in_slices_match() {
     let mut pair = ShardPair::new();
-    pair.send(HERE, 1, BEN, 10).expect("sent");
+    pair.send_share(HERE, 1, BEN, 10).expect("sent");
     pair.deliver_all();
     for index in 0..3 {
-        let part = ledger::AuditSlice { index, count: 3 };
-        let summary = |shard: &Shard| shard.view().audit_slice(part).expect("rows decode").summary;
+        let slice = ledger::AuditSlice { index, count: 3 };
+        let summary = |shard: &Shard| shard.view().audit_slice(slice).expect("rows decode").summary;
         let summary = pair.shards.iter().map(|(group, shard)| (*group, summary(shard))).collect();
         assert_eq!(reconcile(&summary).discrepancies, []);
     }
@@ -287,13 +306,13 @@ fn a_cross_shard_transfer_is_applied_once_and_is_in_both_statements() {
     let mut pair = ShardPair::new();
     for _ in 0..2 {
         assert_eq!(
-            pair.at(HERE).one(cross_shard_transfer(20, ANN, BEN, THERE, 60)),
+            pair.at(HERE).apply(cross_shard_transfer(20, ANN, BEN, THERE, 60)),
             Ok(Effect::Sent(JournalNumber(3)))
         );
     }
-    assert_eq!(pair.at(HERE).one(transfer(20, ANN, BEN, 60)), refused(Refusal::IdReused));
+    assert_eq!(pair.at(HERE).apply(transfer(20, ANN, BEN, 60)), refused(Refusal::IdReused));
     pair.check();
-    let (first, records) = pair.waiting(HERE);
+    let (first, records) = pair.outbox(HERE);
     for _ in 0..3 {
         assert_eq!(
             pair.deliver(HERE, first, records.clone()),
@@ -302,6 +321,7 @@ fn a_cross_shard_transfer_is_applied_once_and_is_in_both_statements() {
     }
     pair.acknowledge(HERE, 1);
     assert_eq!((pair.at(HERE).balance(ANN), pair.at(THERE).balance(BEN)), (40, 60));
+    // The change, the balance and the code of the newest line of a statement.
     let line = |pair: &mut ShardPair, group, account| {
         let page = pair.at(group).view().statement(
             ledger::AccountId(account),
@@ -322,7 +342,7 @@ fn a_cross_shard_transfer_is_applied_once_and_is_in_both_statements() {
 #[test]
 fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
     let mut pair = ShardPair::new();
-    pair.at(THERE).one(restrict(SHOP, 5, false)).expect("the maximum balance is set");
+    pair.at(THERE).apply(restrict(SHOP, 5, UNFROZEN)).expect("the maximum balance is set");
     let table = [
         (20, NOBODY, Refusal::CreditUnknown),
         (21, EVE, Refusal::CreditClosed),
@@ -330,7 +350,7 @@ fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
         (23, SHOP, Refusal::MaxBalanceExceeded),
     ];
     for (id, account, _) in table {
-        pair.at(HERE).one(cross_shard_transfer(id, ANN, account, THERE, 10)).expect("sent");
+        pair.at(HERE).apply(cross_shard_transfer(id, ANN, account, THERE, 10)).expect("sent");
     }
     assert_eq!(pair.at(HERE).balance(ANN), 60);
     pair.deliver_all();
@@ -361,20 +381,20 @@ fn a_transfer_that_cannot_be_credited_is_reversed_with_the_reason() {
 #[test]
 fn a_reversal_to_a_closed_account_becomes_a_suspense_item() {
     let mut pair = ShardPair::new();
-    pair.at(HERE).one(fund(30, SHOP, 10)).expect("funded");
-    pair.at(HERE).one(cross_shard_transfer(20, SHOP, NOBODY, THERE, 10)).expect("sent");
+    pair.at(HERE).apply(fund(30, SHOP, 10)).expect("funded");
+    pair.at(HERE).apply(cross_shard_transfer(20, SHOP, NOBODY, THERE, 10)).expect("sent");
     pair.at(HERE)
-        .one(ledger::Operation::CloseAccount(ledger::AccountId(SHOP)))
-        .expect("it is empty");
+        .apply(ledger::Operation::CloseAccount(ledger::AccountId(SHOP)))
+        .expect("the empty account is closed");
     pair.deliver_all();
     let suspended =
         pair.at(HERE).view().suspense_items(JournalNumber(0), 10).expect("suspense rows decode");
-    let found: Vec<_> =
+    let actual: Vec<_> =
         suspended.iter().map(|(_, credit)| (credit.payment_id, credit.reason)).collect();
-    assert_eq!(found, [(PaymentId::Reversal(ledger::TransferId(20)), Refusal::CreditClosed)]);
+    assert_eq!(actual, [(PaymentId::Reversal(ledger::TransferId(20)), Refusal::CreditClosed)]);
     pair.check();
     let number = suspended[0].0.0;
-    pair.at(HERE).one(retry(31, number, BEN)).expect("the retry credits the account");
+    pair.at(HERE).apply(retry(31, number, BEN)).expect("the retry credits the account");
     pair.check();
 }
 
@@ -391,26 +411,26 @@ fn a_hold_pays_an_account_of_another_shard() {
             amount: fen.map(Fen),
         })
     };
-    // Posted in part, posted to a missing account, voided, and expired.
+    // Hold 20 will be posted in part, 21 posted to a missing account, and 22 voided. 23 expires.
     let payees = [(20, BEN), (21, NOBODY), (22, BEN), (23, BEN)];
     for (id, payee) in payees {
-        let held = pair.at(HERE).one(hold_for(id, ANN, (payee, THERE), 20, 1_000));
-        assert_eq!(held, Ok(Effect::Held));
+        let result = pair.at(HERE).apply(hold_for(id, ANN, (payee, THERE), 20, 1_000));
+        assert_eq!(result, Ok(Effect::Held));
         pair.check();
     }
     assert_eq!((pair.at(HERE).balance(ANN), pair.at(HERE).available(ANN)), (100, 20));
-    assert_eq!(pair.at(HERE).one(post(30, 20, Some(21))), refused(Refusal::AmountExceedsHold));
+    assert_eq!(pair.at(HERE).apply(post(30, 20, Some(21))), refused(Refusal::AmountExceedsHold));
     for _ in 0..2 {
         let sent = Ok(Effect::Sent(JournalNumber(3)));
-        assert_eq!(pair.at(HERE).one(post(31, 20, Some(15))), sent);
+        assert_eq!(pair.at(HERE).apply(post(31, 20, Some(15))), sent);
     }
-    assert_eq!(pair.at(HERE).one(post(32, 20, None)), refused(Refusal::HoldEnded));
-    assert_eq!(pair.at(HERE).one(post(33, 21, None)), Ok(Effect::Sent(JournalNumber(4))));
+    assert_eq!(pair.at(HERE).apply(post(32, 20, None)), refused(Refusal::HoldEnded));
+    assert_eq!(pair.at(HERE).apply(post(33, 21, None)), Ok(Effect::Sent(JournalNumber(4))));
     let (id, hold, debit) = (TransferId(34), TransferId(22), AccountId(ANN));
     let void = |credit| Operation::VoidHold(VoidHold { id, hold, debit, credit });
-    let differs = AccountKey::Customer(AccountId(BEN));
-    assert_eq!(pair.at(HERE).one(void(differs)), refused(Refusal::HoldDiffers));
-    assert_eq!(pair.at(HERE).one(void(clearing)), Ok(Effect::Voided));
+    let wrong_account = AccountKey::Customer(AccountId(BEN));
+    assert_eq!(pair.at(HERE).apply(void(wrong_account)), refused(Refusal::HoldDiffers));
+    assert_eq!(pair.at(HERE).apply(void(clearing)), Ok(Effect::Voided));
     pair.at(HERE).now += 1_000;
     assert_eq!(pair.at(HERE).tick(), 1);
     pair.check();
@@ -423,28 +443,28 @@ fn a_hold_pays_an_account_of_another_shard() {
 #[test]
 fn a_suspense_item_can_be_retried_in_another_shard() {
     let mut pair = ShardPair::new();
-    pair.send(HERE, 1, NOBODY, 100).expect("sent");
+    pair.send_share(HERE, 1, NOBODY, 100).expect("sent");
     pair.deliver_all();
     let suspended = |pair: &mut ShardPair| {
         let suspended =
             pair.at(THERE).view().suspense_items(JournalNumber(0), 10).expect("rows decode");
         suspended.first().map(|(number, _)| number.0)
     };
-    for (id, account, rest) in [(20, EVE, true), (21, BEN, false)] {
-        let number = suspended(&mut pair).expect("it waits");
-        let sent = pair.at(THERE).one(retry_credit(id, number, (account, HERE)));
+    for (id, account, is_still_suspended) in [(20, EVE, true), (21, BEN, false)] {
+        let number = suspended(&mut pair).expect("there is a suspense item");
+        let sent = pair.at(THERE).apply(retry_credit(id, number, (account, HERE)));
         assert!(matches!(sent, Ok(Effect::Sent(_))), "{sent:?}");
         pair.check();
         pair.deliver_all();
         pair.deliver_all();
-        assert_eq!(suspended(&mut pair).is_some(), rest, "for {account}");
+        assert_eq!(suspended(&mut pair).is_some(), is_still_suspended, "for {account}");
         pair.check();
     }
     assert_eq!(pair.at(HERE).balance(BEN), 100);
 }
 
 #[derive(Clone, Debug)]
-enum Move {
+enum PairStep {
     CrossShardTransfer {
         source: GroupId,
         account: u128,
@@ -456,7 +476,7 @@ enum Move {
         account: u128,
         fen: i64,
     },
-    Send {
+    SendShare {
         source: GroupId,
         account: u128,
         fen: i64,
@@ -470,25 +490,26 @@ enum Move {
     },
 }
 
-fn moves() -> impl Strategy<Value = Move> {
+fn steps() -> impl Strategy<Value = PairStep> {
     let group = || prop_oneof![Just(HERE), Just(THERE)];
     let account = prop_oneof![Just(ANN), Just(BEN), Just(SHOP), Just(EVE), Just(NOBODY)];
     let payee = prop_oneof![Just(BEN), Just(SHOP), Just(EVE), Just(NOBODY)];
     prop_oneof![
-        (group(), payee.clone(), 1_i64..30)
-            .prop_map(|(source, account, fen)| Move::CrossShardTransfer { source, account, fen }),
-        (group(), payee, 1_i64..30).prop_map(|(source, account, fen)| Move::PostHold {
+        (group(), payee.clone(), 1_i64..30).prop_map(|(source, account, fen)| {
+            PairStep::CrossShardTransfer { source, account, fen }
+        }),
+        (group(), payee, 1_i64..30).prop_map(|(source, account, fen)| PairStep::PostHold {
             source,
             account,
             fen
         }),
-        (group(), account, 1_i64..60).prop_map(|(source, account, fen)| Move::Send {
+        (group(), account, 1_i64..60).prop_map(|(source, account, fen)| PairStep::SendShare {
             source,
             account,
             fen
         }),
         (group(), 0_usize..3, 0_usize..5, any::<bool>()).prop_map(
-            |(source, skip, count, is_acknowledged)| Move::Deliver {
+            |(source, skip, count, is_acknowledged)| PairStep::Deliver {
                 source,
                 skip,
                 count,
@@ -502,35 +523,43 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_money_is_lost_or_created_between_shards(moves in prop::collection::vec(moves(), 1..40)) {
+    fn no_money_is_lost_or_created_between_shards(steps in prop::collection::vec(steps(), 1..40)) {
         let mut pair = ShardPair::new();
         let mut numbers = 0_u32..;
-        for item in moves {
-            match item {
-                Move::Send { source, account, fen } => {
+        for step in steps {
+            match step {
+                PairStep::SendShare { source, account, fen } => {
                     let number = numbers.next().expect("the range is unbounded");
-                    let answer = pair.send(source, number, account, fen);
-                    prop_assert!(matches!(answer, Ok(Effect::Sent(_)) | Err(Refusal::InsufficientEscrow)));
+                    let result = pair.send_share(source, number, account, fen);
+                    prop_assert!(matches!(
+                        result,
+                        Ok(Effect::Sent(_)) | Err(Refusal::InsufficientEscrow)
+                    ));
                 }
-                Move::CrossShardTransfer { source, account, fen } => {
+                PairStep::CrossShardTransfer { source, account, fen } => {
                     let id = u128::from(numbers.next().expect("the range is unbounded")) + 1_000;
-                    let answer = pair.at(source).one(cross_shard_transfer(id, ANN, account, other(source), fen));
-                    prop_assert!(matches!(answer, Ok(Effect::Sent(_)) | Err(Refusal::InsufficientFunds)));
+                    let operation = cross_shard_transfer(id, ANN, account, other(source), fen);
+                    let result = pair.at(source).apply(operation);
+                    prop_assert!(matches!(
+                        result,
+                        Ok(Effect::Sent(_)) | Err(Refusal::InsufficientFunds)
+                    ));
                 }
-                Move::PostHold { source, account, fen } => {
+                PairStep::PostHold { source, account, fen } => {
                     let id = u128::from(numbers.next().expect("the range is unbounded")) + 1_000;
                     let hold = hold_for(id, ANN, (account, other(source)), fen, 1_000);
-                    if pair.at(source).one(hold).is_ok() {
+                    if pair.at(source).apply(hold).is_ok() {
                         let credit = AccountKey::Clearing(other(source), Currency::CNY);
                         let (id, hold) = (TransferId(id + 1_000), TransferId(id));
                         let post = PostHold { id, hold, debit: AccountId(ANN), credit, amount: None };
-                        prop_assert!(matches!(pair.at(source).one(Operation::PostHold(post)), Ok(Effect::Sent(_))));
+                        let result = pair.at(source).apply(Operation::PostHold(post));
+                        prop_assert!(matches!(result, Ok(Effect::Sent(_))));
                     }
                 }
-                Move::Deliver { source, skip, count, is_acknowledged } => {
-                    let (first, records) = pair.waiting(source);
-                    let some: Vec<Bytes> = records.into_iter().skip(skip).take(count).collect();
-                    let delivery = pair.deliver(source, first + skip as u64, some);
+                PairStep::Deliver { source, skip, count, is_acknowledged } => {
+                    let (first, records) = pair.outbox(source);
+                    let selected: Vec<Bytes> = records.into_iter().skip(skip).take(count).collect();
+                    let delivery = pair.deliver(source, first + skip as u64, selected);
                     if is_acknowledged {
                         pair.acknowledge(source, delivery.applied);
                     }

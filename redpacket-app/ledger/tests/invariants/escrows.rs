@@ -1,4 +1,7 @@
 //! Escrows of packets, pending credits and suspense items within one shard.
+//!
+//! An escrow is the account that holds the money of a packet. A pending credit is a claimed share
+//! that is not booked yet. A suspense item is money that could not be credited.
 
 use bytes::Bytes;
 use ledger::{
@@ -16,7 +19,7 @@ use crate::shard::{
 fn a_packet_is_paid_once_and_sends_one_record() {
     let mut shard = Shard::with_accounts(HERE);
     for _ in 0..3 {
-        assert_eq!(shard.one(pay(2, 1, ANN, 400)), booked(2));
+        assert_eq!(shard.apply(pay(2, 1, ANN, 400)), booked(2));
     }
     assert_eq!((shard.balance(ANN), shard.escrow(1)), (600, 400));
     let records =
@@ -32,25 +35,26 @@ fn a_packet_is_paid_once_and_sends_one_record() {
         paid: TimestampMs(shard.now),
         details: Bytes::from_static(b"good luck"),
     };
-    let found = |shard: &Shard| shard.view().paid_packet(PacketId(1)).expect("its rows decode");
-    assert_eq!(found(&shard), Some(paid.clone()));
-    shard.one(credit(share(1, 1), ANN, BEN, HERE, 100)).expect("the credit is booked");
+    let paid_packet =
+        |shard: &Shard| shard.view().paid_packet(PacketId(1)).expect("its rows decode");
+    assert_eq!(paid_packet(&shard), Some(paid.clone()));
+    shard.apply(credit(share(1, 1), ANN, BEN, HERE, 100)).expect("the credit is booked");
     paid.left = Fen(300);
-    assert_eq!(found(&shard), Some(paid));
+    assert_eq!(paid_packet(&shard), Some(paid));
     shard.check();
-    shard.one(refund(1, ANN, 300)).expect("the rest is refunded");
-    assert_eq!(found(&shard), None, "the row of an empty packet is deleted");
+    shard.apply(refund(1, ANN, 300)).expect("the rest is refunded");
+    assert_eq!(paid_packet(&shard), None, "the row of an empty packet is deleted");
     shard.check();
 }
 
 #[test]
 fn an_unpaid_order_is_cancelled_permanently() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(2, 1, ANN, 400)).expect("the packet is paid");
-    assert_eq!(shard.one(settle(2)), booked(2));
-    assert_eq!(shard.one(settle(3)), Ok(Effect::Cancelled));
-    assert_eq!(shard.one(settle(3)), Ok(Effect::Cancelled));
-    assert_eq!(shard.one(pay(3, 5, ANN, 10)), refused(Refusal::OrderCancelled));
+    shard.apply(pay(2, 1, ANN, 400)).expect("the packet is paid");
+    assert_eq!(shard.apply(settle(2)), booked(2));
+    assert_eq!(shard.apply(settle(3)), Ok(Effect::Cancelled));
+    assert_eq!(shard.apply(settle(3)), Ok(Effect::Cancelled));
+    assert_eq!(shard.apply(pay(3, 5, ANN, 10)), refused(Refusal::OrderCancelled));
     let stored =
         shard.view().transfer(IdempotencyKey::Order(OrderId(3))).expect("transfer rows decode");
     assert_eq!(stored.map(|stored| stored.effect), Some(Effect::Cancelled));
@@ -60,26 +64,26 @@ fn an_unpaid_order_is_cancelled_permanently() {
 #[test]
 fn shares_are_credited_and_the_rest_is_refunded_once() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(2, 1, ANN, 400)).expect("the packet is paid");
-    assert_eq!(shard.one(credit(share(1, 1), ANN, BEN, HERE, 100)), booked(3));
+    shard.apply(pay(2, 1, ANN, 400)).expect("the packet is paid");
+    assert_eq!(shard.apply(credit(share(1, 1), ANN, BEN, HERE, 100)), booked(3));
     assert_eq!(
-        shard.one(credit(share(1, 2), ANN, ANN, HERE, 50)),
+        shard.apply(credit(share(1, 2), ANN, ANN, HERE, 50)),
         booked(4),
         "the payer can claim a share"
     );
-    assert_eq!(shard.one(refund(1, ANN, 150)), booked(5));
-    assert_eq!(shard.one(refund(1, ANN, 150)), booked(5));
+    assert_eq!(shard.apply(refund(1, ANN, 150)), booked(5));
+    assert_eq!(shard.apply(refund(1, ANN, 150)), booked(5));
     assert_eq!(
-        shard.one(Operation::CloseAccount(AccountId(ANN))),
+        shard.apply(Operation::CloseAccount(AccountId(ANN))),
         refused(Refusal::HasLivePackets)
     );
     assert_eq!(
-        shard.one(credit(share(1, 3), ANN, SHOP, HERE, 100)),
+        shard.apply(credit(share(1, 3), ANN, SHOP, HERE, 100)),
         booked(6),
         "a credit may come after the refund"
     );
     assert_eq!(
-        shard.one(credit(share(1, 4), ANN, SHOP, HERE, 1)),
+        shard.apply(credit(share(1, 4), ANN, SHOP, HERE, 1)),
         refused(Refusal::InsufficientEscrow)
     );
     assert_eq!((shard.balance(ANN), shard.balance(BEN), shard.balance(SHOP)), (800, 100, 100));
@@ -92,21 +96,22 @@ fn old_paid_packets_are_read_in_pages() {
     let mut shard = Shard::with_accounts(HERE);
     for packet in 1..=5 {
         shard.now += 10;
-        shard.one(pay(packet + 100, packet, ANN, 50)).expect("the packet is paid");
+        shard.apply(pay(packet + 100, packet, ANN, 50)).expect("the packet is paid");
     }
     let until = TimestampMs(shard.now - 10);
-    shard.one(refund(2, ANN, 50)).expect("the packet is refunded");
-    shard.one(credit(share(3, 1), ANN, BEN, HERE, 20)).expect("the credit is booked");
-    let (mut after, mut found) = (None, Vec::new());
-    for part in 1..=3 {
-        let (old, last) = shard.view().paid_packets(after, until, 2).expect("its rows decode");
-        found.extend(old.into_iter().map(|paid| (paid.packet, paid.left, paid.order)));
-        assert_eq!(last.is_none(), part == 3);
-        after = last;
+    shard.apply(refund(2, ANN, 50)).expect("the packet is refunded");
+    shard.apply(credit(share(3, 1), ANN, BEN, HERE, 20)).expect("the credit is booked");
+    let (mut after, mut actual) = (None, Vec::new());
+    for page_number in 1..=3 {
+        let (packets, cursor) =
+            shard.view().paid_packets(after, until, 2).expect("its rows decode");
+        actual.extend(packets.into_iter().map(|paid| (paid.packet, paid.left, paid.order)));
+        assert_eq!(cursor.is_none(), page_number == 3);
+        after = cursor;
     }
     let expected = [(1, 50), (3, 30), (4, 50)];
     assert_eq!(
-        found,
+        actual,
         expected.map(|(packet, fen)| (PacketId(packet), Fen(fen), OrderId(packet + 100)))
     );
 }
@@ -115,41 +120,41 @@ fn old_paid_packets_are_read_in_pages() {
 fn transfer_ids_and_packet_ids_do_not_collide() {
     let mut shard = Shard::with_accounts(HERE);
     let (order, packet) = (2, 2);
-    shard.one(transfer(2, ANN, BEN, 1)).expect("each kind of id has its own key space");
-    assert_eq!(shard.one(pay(order, packet, ANN, 10)), booked(3));
-    assert_eq!(shard.one(credit(share(packet, 2), ANN, BEN, HERE, 5)), booked(4));
-    assert_eq!(shard.one(refund(packet, ANN, 5)), booked(5));
+    shard.apply(transfer(2, ANN, BEN, 1)).expect("each kind of id has its own key space");
+    assert_eq!(shard.apply(pay(order, packet, ANN, 10)), booked(3));
+    assert_eq!(shard.apply(credit(share(packet, 2), ANN, BEN, HERE, 5)), booked(4));
+    assert_eq!(shard.apply(refund(packet, ANN, 5)), booked(5));
     shard.check();
 }
 
 #[test]
 fn a_pending_credit_is_in_the_index_until_it_is_booked() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(2, 1, ANN, 400)).expect("the packet is paid");
+    shard.apply(pay(2, 1, ANN, 400)).expect("the packet is paid");
     for number in [2, 1] {
         shard.now += 10;
         assert_eq!(
-            shard.one(add_pending(BEN, HERE, share(1, number), 100)),
+            shard.apply(add_pending(BEN, HERE, share(1, number), 100)),
             Ok(Effect::PendingCreditAdded)
         );
         assert_eq!(
-            shard.one(add_pending(BEN, HERE, share(1, number), 100)),
+            shard.apply(add_pending(BEN, HERE, share(1, number), 100)),
             Ok(Effect::PendingCreditAdded)
         );
     }
     let keys = |shard: &Shard| -> Vec<_> {
-        let claims = shard.view().pending_credits(AccountId(BEN)).expect("rows decode");
-        claims.into_iter().map(|(key, _)| key).collect()
+        let credits = shard.view().pending_credits(AccountId(BEN)).expect("rows decode");
+        credits.into_iter().map(|(key, _)| key).collect()
     };
     assert_eq!(
         keys(&shard),
         [pending_key(BEN, HERE, share(1, 2)), pending_key(BEN, HERE, share(1, 1))],
-        "the oldest first"
+        "the oldest credit is listed first"
     );
-    shard.one(credit(share(1, 2), ANN, BEN, HERE, 100)).expect("the credit is booked");
+    shard.apply(credit(share(1, 2), ANN, BEN, HERE, 100)).expect("the credit is booked");
     assert_eq!(keys(&shard), [pending_key(BEN, HERE, share(1, 1))]);
     assert_eq!(
-        shard.one(add_pending(BEN, HERE, share(1, 2), 100)),
+        shard.apply(add_pending(BEN, HERE, share(1, 2), 100)),
         booked(3),
         "a booked credit is not added to the index"
     );
@@ -161,11 +166,11 @@ fn a_pending_credit_is_in_the_index_until_it_is_booked() {
 #[test]
 fn a_suspense_item_can_be_retried_once() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(2, 1, ANN, 400)).expect("the packet is paid");
+    shard.apply(pay(2, 1, ANN, 400)).expect("the packet is paid");
     let to_nobody = credit(share(1, 1), ANN, NOBODY, HERE, 100);
-    assert_eq!(shard.one(to_nobody.clone()), Ok(Effect::InSuspense(JournalNumber(3))));
+    assert_eq!(shard.apply(to_nobody.clone()), Ok(Effect::InSuspense(JournalNumber(3))));
     assert_eq!(
-        shard.one(credit(share(1, 2), ANN, EVE, HERE, 50)),
+        shard.apply(credit(share(1, 2), ANN, EVE, HERE, 50)),
         Ok(Effect::InSuspense(JournalNumber(4)))
     );
     let suspended =
@@ -177,15 +182,15 @@ fn a_suspense_item_can_be_retried_once() {
     assert_eq!(reasons, [(3, NOBODY, Refusal::CreditUnknown), (4, EVE, Refusal::CreditClosed)]);
     assert_eq!(shard.host.machine().counts().suspense_items, 2);
     shard.check();
-    assert_eq!(shard.one(retry(20, 3, NOBODY)), refused(Refusal::CreditUnknown));
-    shard.one(open(NOBODY, ledger::Currency::CNY)).expect("the account is opened");
-    assert_eq!(shard.one(retry(20, 3, NOBODY)), booked(5));
-    assert_eq!(shard.one(retry(20, 3, NOBODY)), booked(5));
-    assert_eq!(shard.one(retry(21, 3, NOBODY)), refused(Refusal::SuspenseItemUnknown));
-    assert_eq!(shard.one(retry(22, 4, BEN)), booked(6), "the owner's other account");
+    assert_eq!(shard.apply(retry(20, 3, NOBODY)), refused(Refusal::CreditUnknown));
+    shard.apply(open(NOBODY, ledger::Currency::CNY)).expect("the account is opened");
+    assert_eq!(shard.apply(retry(20, 3, NOBODY)), booked(5));
+    assert_eq!(shard.apply(retry(20, 3, NOBODY)), booked(5));
+    assert_eq!(shard.apply(retry(21, 3, NOBODY)), refused(Refusal::SuspenseItemUnknown));
+    assert_eq!(shard.apply(retry(22, 4, BEN)), booked(6), "an item can be paid to another account");
     assert_eq!((shard.balance(NOBODY), shard.balance(BEN)), (100, 50));
     assert_eq!(
-        shard.one(to_nobody),
+        shard.apply(to_nobody),
         Ok(Effect::InSuspense(JournalNumber(3))),
         "the first result is kept"
     );

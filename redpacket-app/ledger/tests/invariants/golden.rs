@@ -1,4 +1,5 @@
-//! Golden bytes of commands, replies, outbox records and rows.
+//! Compares the encodings of commands, replies, outbox records and rows with the fixed bytes in
+//! `golden_bytes.rs`, so that no stored format changes by accident.
 
 use bytes::Bytes;
 use ledger::{
@@ -9,9 +10,9 @@ use machine::{Layout, TimestampMs};
 
 use crate::golden_bytes::{COMMANDS, RECORDS, REPLIES, ROWS};
 use crate::shard::{
-    ANN, BEN, HERE, NOBODY, SHOP, Shard, THERE, USD, add_pending, credit, cross_shard_transfer,
-    fund, hex, hex_of, hold, hold_for, open, pay, pending_key, post, refund, restrict, retry,
-    settle, share, transfer, void, withdraw,
+    ANN, BEN, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, USD, add_pending,
+    credit, cross_shard_transfer, fund, hex, hex_of, hold, hold_for, open, pay, pending_key, post,
+    refund, restrict, retry, settle, share, transfer, void, withdraw,
 };
 
 fn commands() -> Vec<Command> {
@@ -32,7 +33,7 @@ fn commands() -> Vec<Command> {
         Operation::RemovePendingCredit(pending_key(BEN, HERE, share(8, 1))),
         retry(9, 5, SHOP),
         cross_shard_transfer(10, ANN, BEN, THERE, 20),
-        restrict(ANN, 5_000, true),
+        restrict(ANN, 5_000, FROZEN),
     ];
     let item =
         |is_linked, operation| BatchItem { is_linked, is_first_attempt: !is_linked, operation };
@@ -51,8 +52,8 @@ fn commands() -> Vec<Command> {
 
 #[test]
 fn commands_have_golden_bytes() {
-    let found: Vec<String> = commands().iter().map(hex).collect();
-    assert_eq!(found, COMMANDS);
+    let actual: Vec<String> = commands().iter().map(hex).collect();
+    assert_eq!(actual, COMMANDS);
     for (command, golden) in commands().into_iter().zip(COMMANDS) {
         let bytes: Vec<u8> = unhex(golden);
         assert_eq!(Command::from_bytes(&Bytes::from(bytes)), Ok(command));
@@ -79,16 +80,16 @@ fn replies_have_golden_bytes() {
         Effect::Refused(Refusal::InsufficientFunds),
         Effect::Counted,
     ];
-    let mut body: Vec<ReplyBody> =
+    let mut bodies: Vec<ReplyBody> =
         effects.into_iter().map(|effect| ReplyBody::Single(Ok(effect))).collect();
-    body.push(ReplyBody::Single(Err(Refusal::InsufficientFunds)));
-    body.push(ReplyBody::Batch(vec![Ok(Effect::Held), Err(Refusal::LinkedFailed)]));
-    body.push(ReplyBody::Ticked(7));
-    body.push(ReplyBody::Published(number));
+    bodies.push(ReplyBody::Single(Err(Refusal::InsufficientFunds)));
+    bodies.push(ReplyBody::Batch(vec![Ok(Effect::Held), Err(Refusal::LinkedFailed)]));
+    bodies.push(ReplyBody::Ticked(7));
+    bodies.push(ReplyBody::Published(number));
     let (at, first) = (TimestampMs(1_700_000_000_000), JournalNumber(300));
-    let replies: Vec<Reply> = body.into_iter().map(|body| Reply { at, first, body }).collect();
-    let found: Vec<String> = replies.iter().map(hex).collect();
-    assert_eq!(found, REPLIES);
+    let replies: Vec<Reply> = bodies.into_iter().map(|body| Reply { at, first, body }).collect();
+    let actual: Vec<String> = replies.iter().map(hex).collect();
+    assert_eq!(actual, REPLIES);
     for (reply, golden) in replies.into_iter().zip(REPLIES) {
         assert_eq!(Reply::from_bytes(&Bytes::from(unhex(golden))), Ok(reply));
     }
@@ -116,8 +117,8 @@ fn outbox_records_have_golden_bytes() {
         payment(PaymentId::Transfer(TransferId(9))),
         payment(PaymentId::Reversal(TransferId(9))),
     ];
-    let found: Vec<String> = records.iter().map(hex).collect();
-    assert_eq!(found, RECORDS);
+    let actual: Vec<String> = records.iter().map(hex).collect();
+    assert_eq!(actual, RECORDS);
     for (record, golden) in records.into_iter().zip(RECORDS) {
         assert_eq!(LedgerRecord::from_bytes(&Bytes::from(unhex(golden))), Ok(record));
     }
@@ -140,17 +141,18 @@ fn rows_have_golden_bytes() {
         credit(share(8, 2), ANN, NOBODY, HERE, 100),
         settle(10),
         cross_shard_transfer(11, ANN, BEN, THERE, 20),
-        restrict(BEN, 5_000, false),
+        restrict(BEN, 5_000, UNFROZEN),
     ] {
-        shard.one(operation).expect("the operation succeeds");
+        shard.apply(operation).expect("the operation succeeds");
     }
-    shard.batch((0..17).map(|id| (false, transfer(100 + id, ANN, BEN, 1))).collect());
+    // Enough transfers to move the oldest lines of both statements into rows of their own.
+    shard.batch((0..17).map(|id| (UNLINKED, transfer(100 + id, ANN, BEN, 1))).collect());
     // The tags of the ledger begin at 0x10. Lower tags belong to the host of the state machine.
     let ledger_rows =
         shard.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
-    let found: Vec<String> =
+    let actual: Vec<String> =
         ledger_rows.map(|(key, value)| format!("{} {}", hex_of(key), hex_of(value))).collect();
-    assert_eq!(found, ROWS);
+    assert_eq!(actual, ROWS);
 }
 
 fn unhex(text: &str) -> Vec<u8> {

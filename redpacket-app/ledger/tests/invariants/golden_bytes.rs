@@ -1,4 +1,5 @@
-//! The golden bytes in hexadecimal, in the order of `golden.rs`.
+//! The expected encodings for the tests in `golden.rs`, in hexadecimal. Each list is in the order
+//! in which its test builds the values.
 
 /// One command per line.
 pub(crate) const COMMANDS: [&str; 20] = [

@@ -8,17 +8,18 @@ use ledger::{
     Account, AccountId, AccountKey, AuditSlice, Discrepancy, Fen, HashedPage, IncrementalAudit,
     JournalNumber, StoredResult,
 };
-use machine::{BodyRef, Key, Layout, MemoryStore, RowSource, StoreFailure};
+use machine::{BodyRef, Layout, MemoryStore, RowSource, StoreFailure};
 use proptest::prelude::*;
 
+use crate::audits::{Rows, change_row, row_key};
 use crate::buckets;
 use crate::shard::{
-    ANN, BEN, HERE, SHOP, Shard, THERE, cross_shard_transfer, fund, hold, pay, post, transfer,
+    ANN, BEN, HERE, SHOP, Shard, THERE, UNLINKED, cross_shard_transfer, fund, hold, pay, post,
+    tags, transfer,
 };
 
-type Rows = BTreeMap<Key, Bytes>;
-
-/// Sixty entries: full statement rows, a packet and a cross-shard transfer.
+/// A shard with sixty journal entries. It has full statement rows, a packet and a cross-shard
+/// transfer.
 fn shard() -> Shard {
     let mut shard = Shard::with_accounts(HERE);
     for operation in [
@@ -27,20 +28,17 @@ fn shard() -> Shard {
         cross_shard_transfer(5, ANN, BEN, THERE, 10),
         hold(6, BEN, ANN, 5, 1_000),
     ] {
-        shard.one(operation).expect("the operation succeeds");
+        shard.apply(operation).expect("the operation succeeds");
     }
-    shard.one(post(7, 6, BEN, ANN, None)).expect("posted");
+    shard.apply(post(7, 6, BEN, ANN, None)).expect("posted");
     for id in 100..155 {
-        shard.one(transfer(id, ANN, SHOP, 1)).expect("Ann has enough");
+        shard.apply(transfer(id, ANN, SHOP, 1)).expect("Ann has enough");
     }
     shard
 }
 
-fn key(tag: u8, name: &impl Layout) -> Key {
-    Key::from([vec![tag], name.to_bytes().to_vec()].concat())
-}
-
-fn found(damage: impl FnOnce(&mut Rows)) -> Vec<Discrepancy> {
+/// Builds the shard above, damages its rows, and returns what the incremental audit reports.
+fn audit_after(damage: impl FnOnce(&mut Rows)) -> Vec<Discrepancy> {
     let mut shard = shard();
     let mut rows: Rows =
         shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -49,60 +47,69 @@ fn found(damage: impl FnOnce(&mut Rows)) -> Vec<Discrepancy> {
     crate::shard::incremental_audit(&shard.store, 3).discrepancies
 }
 
-fn change<T: Layout>(rows: &mut Rows, key: &Key, change: impl FnOnce(&mut T)) {
-    let row = rows.get_mut(key).expect("the row is there");
-    let mut value = T::from_bytes(row).expect("the row decodes");
-    change(&mut value);
-    *row = value.to_bytes();
-}
-
 #[test]
 fn every_kind_of_damage_is_found() {
-    let ben = key(0x10, &AccountKey::Customer(AccountId(BEN)));
-    let marks = |what| Discrepancy::ChecksumDiffers { what };
-    assert_eq!(found(|_| ()), []);
+    let ben = row_key(tags::ACCOUNT, &AccountKey::Customer(AccountId(BEN)));
+    let wrong_checksum = |what| Discrepancy::ChecksumDiffers { what };
+    assert_eq!(audit_after(|_| ()), []);
     assert_eq!(
-        found(|rows| change::<Account>(rows, &ben, |row| row.balance = Fen(1))),
-        [marks("balances")]
+        audit_after(|rows| change_row::<Account>(rows, &ben, |row| row.balance = Fen(1))),
+        [wrong_checksum("balances")]
     );
-    assert_eq!(found(|rows| drop(rows.remove(&ben))), [marks("balances"), marks("statements")]);
-    let chunk = |rows: &Rows| {
-        rows.keys().find(|key| key.first() == Some(&0x16)).cloned().expect("a statement has rows")
+    assert_eq!(
+        audit_after(|rows| drop(rows.remove(&ben))),
+        [wrong_checksum("balances"), wrong_checksum("statements")]
+    );
+    let statement_key = |rows: &Rows| {
+        rows.keys()
+            .find(|key| key.first() == Some(&tags::STATEMENT))
+            .cloned()
+            .expect("a statement has rows")
     };
-    assert_eq!(found(|rows| drop(rows.remove(&chunk(rows)))), [marks("statements")]);
     assert_eq!(
-        found(|rows| buckets::change(rows, 120, |bucket| bucket.truncate(1))),
-        [marks("transfers")]
+        audit_after(|rows| drop(rows.remove(&statement_key(rows)))),
+        [wrong_checksum("statements")]
     );
-    let wrong = |bucket: &mut Vec<(u8, StoredResult)>| {
+    assert_eq!(
+        audit_after(|rows| buckets::change(rows, 120, |bucket| bucket.truncate(1))),
+        [wrong_checksum("transfers")]
+    );
+    let change_effect = |bucket: &mut Vec<(u8, StoredResult)>| {
         bucket[3].1.effect = ledger::Effect::Booked(JournalNumber(3));
     };
-    assert_eq!(found(|rows| buckets::change(rows, 120, wrong)), [marks("transfers")]);
+    assert_eq!(
+        audit_after(|rows| buckets::change(rows, 120, change_effect)),
+        [wrong_checksum("transfers")]
+    );
     let page = JournalNumber(2);
-    let entry = |rows: &mut Rows| {
-        change::<HashedPage>(rows, &key(0x14, &page), |page| {
+    let change_entry = |rows: &mut Rows| {
+        change_row::<HashedPage>(rows, &row_key(tags::JOURNAL, &page), |page| {
             let mut entries = page.entries().expect("the page decodes");
             entries[0].credit_balance = Fen(501);
             page.body = HashedPage::body_of(entries[0].at, &entries);
         });
     };
-    assert_eq!(found(entry), [Discrepancy::ChainBroken { last: page }, marks("balances")]);
-    let gap = found(|rows| drop(rows.remove(&key(0x14, &page))));
+    assert_eq!(
+        audit_after(change_entry),
+        [Discrepancy::ChainBroken { last: page }, wrong_checksum("balances")]
+    );
+    let gap = audit_after(|rows| drop(rows.remove(&row_key(tags::JOURNAL, &page))));
     assert_eq!(
         gap.first(),
         Some(&Discrepancy::JournalGap { expected: page, found: JournalNumber(3) })
     );
-    let below = found(|rows| change::<Account>(rows, &ben, |row| row.balance = Fen(-1)));
-    assert!(matches!(below.first(), Some(Discrepancy::BelowZero { .. })), "{below:?}");
+    let negative =
+        audit_after(|rows| change_row::<Account>(rows, &ben, |row| row.balance = Fen(-1)));
+    assert!(matches!(negative.first(), Some(Discrepancy::BelowZero { .. })), "{negative:?}");
 }
 
 /// A row source that counts the journal entries that are read.
-struct Counting<'a> {
+struct CountingSource<'a> {
     rows: &'a MemoryStore,
-    postings: Cell<usize>,
+    entries_read: Cell<usize>,
 }
 
-impl RowSource for Counting<'_> {
+impl RowSource for CountingSource<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
         self.rows.get(key)
     }
@@ -114,11 +121,12 @@ impl RowSource for Counting<'_> {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFailure> {
         self.rows.scan(from, to, &mut |key, value| {
-            if key.first() == Some(&0x14) {
+            if key.first() == Some(&tags::JOURNAL) {
                 let page = HashedPage::from_bytes(&Bytes::copy_from_slice(value))
                     .expect("the page decodes");
-                self.postings
-                    .set(self.postings.get() + page.entries().expect("the entries decode").len());
+                self.entries_read.set(
+                    self.entries_read.get() + page.entries().expect("the entries decode").len(),
+                );
             }
             visit(key, value)
         })
@@ -142,23 +150,24 @@ impl RowSource for Counting<'_> {
 fn a_step_reads_no_more_entries_than_its_budget() {
     let mut shard = Shard::with_accounts(HERE);
     // The transfers of one command share pages.
-    let answers = shard.batch((100..400).map(|id| (false, transfer(id, ANN, SHOP, 1))).collect());
-    assert!(answers.iter().all(Result::is_ok), "Ann has enough");
+    let results =
+        shard.batch((100..400).map(|id| (UNLINKED, transfer(id, ANN, SHOP, 1))).collect());
+    assert!(results.iter().all(Result::is_ok), "Ann has enough");
     let (mut incremental_audit, budget, page) =
         (IncrementalAudit::default(), 64, usize::from(ledger::limits::MAX_JOURNAL_PAGE_ENTRIES));
-    let round = loop {
-        let rows = Counting { rows: &shard.store, postings: Cell::default() };
-        let round = incremental_audit.advance(&rows, budget).expect("rows decode");
+    let report = loop {
+        let rows = CountingSource { rows: &shard.store, entries_read: Cell::default() };
+        let report = incremental_audit.advance(&rows, budget).expect("rows decode");
         assert!(
-            rows.postings.get() < budget + page,
-            "{} postings in a slice of {budget}",
-            rows.postings.get()
+            rows.entries_read.get() < budget + page,
+            "{} entries were read with a budget of {budget}",
+            rows.entries_read.get()
         );
-        if let Some(round) = round {
-            break round;
+        if let Some(report) = report {
+            break report;
         }
     };
-    assert_eq!((round.discrepancies, round.entries), (vec![], 301));
+    assert_eq!((report.discrepancies, report.entries), (vec![], 301));
 }
 
 #[test]
@@ -167,27 +176,30 @@ fn slices_find_what_a_full_audit_finds() {
     let mut rows: Rows =
         shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
     let ben = AccountKey::Customer(AccountId(BEN));
-    change::<Account>(&mut rows, &key(0x10, &ben), |account| account.balance = Fen(1));
+    change_row::<Account>(&mut rows, &row_key(tags::ACCOUNT, &ben), |account| {
+        account.balance = Fen(1);
+    });
     shard.store.replace(rows, BTreeMap::new());
-    let of = 7;
-    let parts: Vec<_> = (0..of)
+    let slice_count = 7;
+    let slice_audits: Vec<_> = (0..slice_count)
         .map(|index| {
-            shard.view().audit_slice(AuditSlice { index, count: of }).expect("rows decode")
+            shard.view().audit_slice(AuditSlice { index, count: slice_count }).expect("rows decode")
         })
         .collect();
-    let naming = |discrepancies: &[Discrepancy]| {
+    let wrong_balances = |discrepancies: &[Discrepancy]| {
         discrepancies
             .iter()
-            .filter(|one| matches!(one, Discrepancy::BalanceDiffers { .. }))
+            .filter(|discrepancy| matches!(discrepancy, Discrepancy::BalanceDiffers { .. }))
             .copied()
             .collect::<Vec<_>>()
     };
-    let whole = shard.audit();
-    let named: Vec<_> = parts.iter().flat_map(|part| naming(&part.discrepancies)).collect();
-    assert_eq!(named, naming(&whole.discrepancies));
-    assert_eq!(named.len(), 1);
-    let escrows: usize = parts.iter().map(|part| part.summary.escrows.len()).sum();
-    assert_eq!(escrows, whole.summary.escrows.len());
+    let full_audit = shard.audit();
+    let from_slices: Vec<_> =
+        slice_audits.iter().flat_map(|audit| wrong_balances(&audit.discrepancies)).collect();
+    assert_eq!(from_slices, wrong_balances(&full_audit.discrepancies));
+    assert_eq!(from_slices.len(), 1);
+    let escrows: usize = slice_audits.iter().map(|audit| audit.summary.escrows.len()).sum();
+    assert_eq!(escrows, full_audit.summary.escrows.len());
 }
 
 proptest! {
@@ -199,33 +211,35 @@ proptest! {
         budget in 1_usize..9,
     ) {
         let mut shard = shard();
-        let (mut incremental_audit, mut rounds) = (IncrementalAudit::default(), 0);
+        let (mut incremental_audit, mut completed_audits) = (IncrementalAudit::default(), 0);
         let mut ids = 1_000_u128..;
-        for (what, count) in items {
+        for (operation_kind, count) in items {
             for _ in 0..count {
                 let id = ids.next().expect("the range is unbounded");
-                let answer = match what {
-                    0 => shard.one(fund(id, ANN, 5)),
-                    1 => shard.one(transfer(id, ANN, BEN, 1)),
-                    2 => shard.one(transfer(id, BEN, SHOP, 1)),
-                    3 => shard.one(crate::shard::open(id, ledger::Currency::CNY)),
-                    4 => shard.one(fund(id, id.saturating_sub(1), 1)),
+                // An operation may be refused. The audit must succeed either way.
+                let _ = match operation_kind {
+                    0 => shard.apply(fund(id, ANN, 5)),
+                    1 => shard.apply(transfer(id, ANN, BEN, 1)),
+                    2 => shard.apply(transfer(id, BEN, SHOP, 1)),
+                    3 => shard.apply(crate::shard::open(id, ledger::Currency::CNY)),
+                    4 => shard.apply(fund(id, id.saturating_sub(1), 1)),
                     _ => Ok(ledger::Effect::Opened),
                 };
-                let _ = answer;
             }
-            if let Some(round) = incremental_audit.advance(&shard.store, budget).expect("rows decode") {
-                prop_assert_eq!(round.discrepancies, []);
+            let report = incremental_audit.advance(&shard.store, budget).expect("rows decode");
+            if let Some(report) = report {
+                prop_assert_eq!(report.discrepancies, []);
                 incremental_audit = IncrementalAudit::default();
-                rounds += 1;
+                completed_audits += 1;
             }
         }
         let last = loop {
-            if let Some(round) = incremental_audit.advance(&shard.store, budget).expect("rows decode") {
-                break round;
+            let report = incremental_audit.advance(&shard.store, budget).expect("rows decode");
+            if let Some(report) = report {
+                break report;
             }
         };
         prop_assert_eq!(last.discrepancies, []);
-        prop_assert!(rounds < 400);
+        prop_assert!(completed_audits < 400);
     }
 }

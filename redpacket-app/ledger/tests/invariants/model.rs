@@ -1,4 +1,6 @@
-//! A simple model of the ledger with maps and no rows. It shares no code with the state machine.
+//! A simple reference model of the ledger, which uses maps instead of rows. The tests in
+//! `properties.rs` apply random operations to the model and to the state machine, and compare the
+//! results. The two share no logic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,31 +19,33 @@ struct ModelHold {
     credit: u128,
     fen: i64,
     deadline: u64,
-    is_live: bool,
+    is_active: bool,
 }
 
 /// All accounts are in yuan. Missing accounts were never opened.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
-    here: GroupId,
+    group: GroupId,
     pub(crate) balances: BTreeMap<u128, i64>,
+    /// The payer and the remaining fen of each packet.
     pub(crate) escrows: BTreeMap<u128, (u128, i64)>,
-    /// Money that was sent to other shards.
-    pub(crate) gone: i64,
+    /// The sum of all payments to other shards.
+    pub(crate) sent_to_other_shards: i64,
     pub(crate) suspense: i64,
     holds: BTreeMap<u128, ModelHold>,
     max_balances: BTreeMap<u128, i64>,
     frozen: BTreeSet<u128>,
+    /// The first operation with each key, and its result. A cancelled order has no operation.
     results: BTreeMap<IdempotencyKey, (Option<Operation>, ModelResult)>,
 }
 
 impl Model {
-    pub(crate) fn new(here: GroupId, accounts: &[u128]) -> Self {
+    pub(crate) fn new(group: GroupId, accounts: &[u128]) -> Self {
         Self {
-            here,
+            group,
             balances: accounts.iter().map(|account| (*account, 0)).collect(),
             escrows: BTreeMap::new(),
-            gone: 0,
+            sent_to_other_shards: 0,
             suspense: 0,
             holds: BTreeMap::new(),
             max_balances: BTreeMap::new(),
@@ -53,21 +57,22 @@ impl Model {
     pub(crate) fn held(&self, account: u128) -> i64 {
         self.holds
             .values()
-            .filter(|held| held.is_live && held.debit == account)
-            .map(|held| held.fen)
+            .filter(|hold| hold.is_active && hold.debit == account)
+            .map(|hold| hold.fen)
             .sum()
     }
 
-    /// Expires holds, as a tick does.
+    /// Ends the expired holds, as a `Tick` command does.
     pub(crate) fn tick(&mut self, now: u64) {
         self.holds
             .values_mut()
-            .filter(|held| held.deadline <= now)
-            .for_each(|held| held.is_live = false);
+            .filter(|hold| hold.deadline <= now)
+            .for_each(|hold| hold.is_active = false);
     }
 
-    /// The expected result of an operation: the name of its effect, or the refusal.
-    pub(crate) fn expect(&mut self, operation: &Operation, now: u64) -> ModelResult {
+    /// Applies an operation and returns its expected result: the name of its effect, or the
+    /// refusal.
+    pub(crate) fn apply(&mut self, operation: &Operation, now: u64) -> ModelResult {
         let key = operation.idempotency_key();
         if let Some((previous, result)) = key.and_then(|key| self.results.get(&key)) {
             return match previous {
@@ -77,7 +82,7 @@ impl Model {
                 Some(_) => Err(Refusal::IdReused),
             };
         }
-        let result = self.decide(operation, now);
+        let result = self.execute(operation, now);
         let is_stored = match result {
             Ok(_) => true,
             // Temporary refusals are stored, so that a later repeat cannot succeed.
@@ -100,7 +105,7 @@ impl Model {
         result
     }
 
-    fn decide(&mut self, operation: &Operation, now: u64) -> ModelResult {
+    fn execute(&mut self, operation: &Operation, now: u64) -> ModelResult {
         match operation {
             Operation::Fund(ExternalTransfer { account, money, .. }) => {
                 if !self.balances.contains_key(&account.0) {
@@ -127,7 +132,7 @@ impl Model {
             Operation::Hold(body) => self.hold(body, now),
             Operation::PostHold(body) => self.post(body, now),
             Operation::VoidHold(VoidHold { hold, debit, credit, .. }) => {
-                self.active_hold(hold.0, *debit, customer(*credit), now)?.is_live = false;
+                self.active_hold(hold.0, *debit, customer(*credit), now)?.is_active = false;
                 Ok("voided")
             }
             Operation::PayPacket(body) => self.pay(body),
@@ -148,7 +153,7 @@ impl Model {
                 self.check_debit_account(transfer.debit)?;
                 self.check_available(transfer.debit, transfer.money.amount)?;
                 self.spend(transfer.debit, transfer.money.amount);
-                self.gone += transfer.money.amount.0;
+                self.sent_to_other_shards += transfer.money.amount.0;
                 Ok("sent")
             }
             Operation::RestrictAccount(RestrictAccount { account, max_balance, is_frozen }) => {
@@ -178,8 +183,8 @@ impl Model {
         let incoming: i64 = self
             .holds
             .values()
-            .filter(|held| held.is_live && held.credit == account)
-            .map(|held| held.fen)
+            .filter(|hold| hold.is_active && hold.credit == account)
+            .map(|hold| hold.fen)
             .sum();
         let balance = self.balances.get(&account).copied().unwrap_or_default();
         if balance + incoming + amount.0 > max_balance {
@@ -229,7 +234,7 @@ impl Model {
         self.check_max_balance(credit, body.money.amount)?;
         self.holds.insert(
             body.id.0,
-            ModelHold { debit, credit, fen, deadline: now + body.hold_ms, is_live: true },
+            ModelHold { debit, credit, fen, deadline: now + body.hold_ms, is_active: true },
         );
         Ok("held")
     }
@@ -241,12 +246,12 @@ impl Model {
         credit: AccountId,
         now: u64,
     ) -> Result<&mut ModelHold, Refusal> {
-        let held = self.holds.get_mut(&hold).ok_or(Refusal::HoldUnknown)?;
-        if !held.is_live || held.deadline <= now {
+        let active = self.holds.get_mut(&hold).ok_or(Refusal::HoldUnknown)?;
+        if !active.is_active || active.deadline <= now {
             return Err(Refusal::HoldEnded);
         }
-        if (held.debit, held.credit) == (debit.0, credit.0) {
-            Ok(held)
+        if (active.debit, active.credit) == (debit.0, credit.0) {
+            Ok(active)
         } else {
             Err(Refusal::HoldDiffers)
         }
@@ -254,12 +259,12 @@ impl Model {
 
     fn post(&mut self, body: &PostHold, now: u64) -> ModelResult {
         let credit = customer(body.credit);
-        let held = self.active_hold(body.hold.0, body.debit, credit, now)?;
-        let fen = body.amount.map_or(held.fen, |amount| amount.0);
-        if fen > held.fen {
+        let active = self.active_hold(body.hold.0, body.debit, credit, now)?;
+        let fen = body.amount.map_or(active.fen, |amount| amount.0);
+        if fen > active.fen {
             return Err(Refusal::AmountExceedsHold);
         }
-        held.is_live = false;
+        active.is_active = false;
         *self.balances.entry(body.debit.0).or_default() -= fen;
         *self.balances.entry(credit.0).or_default() += fen;
         Ok("booked")
@@ -291,8 +296,8 @@ impl Model {
     fn credit(&mut self, body: &CreditShare) -> ModelResult {
         self.debit_escrow(body.share.packet.0, body.payer, body.money.amount)?;
         let fen = body.money.amount.0;
-        if body.to_group != self.here {
-            self.gone += fen;
+        if body.to_group != self.group {
+            self.sent_to_other_shards += fen;
             return Ok("sent");
         }
         let fits = self.check_max_balance(body.account.0, body.money.amount).is_ok();

@@ -15,12 +15,12 @@ use proptest::prelude::*;
 
 use crate::cross_shard::ShardPair;
 use crate::shard::{
-    ANN, BEN, DAN, EVE, HERE, NOBODY, SHOP, Shard, THERE, booked, close_order,
+    ANN, BEN, DAN, EVE, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, booked, close_order,
     cross_shard_transfer, fund, hex, hold, limit, pay, pay_order, place, refund_order, refused,
     restrict, retry, transfer, withdraw,
 };
 
-const DONE: OperationResult = Ok(Effect::Opened);
+const PLACED: OperationResult = Ok(Effect::Opened);
 const CLOSED: OperationResult = Ok(Effect::Closed);
 /// The destination of order events.
 const ORDER_STREAM: Destination = Destination { group: GroupId::OUTSIDE, stream: ORDER_EVENTS };
@@ -42,7 +42,7 @@ fn refunded(shard: &Shard, id: u128) -> Option<i64> {
 /// 4 has expired.
 fn shard() -> Shard {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(place(4, SHOP, 50)).expect("placed");
+    shard.apply(place(4, SHOP, 50)).expect("placed");
     shard.now += 60_000;
     for operation in [
         place(1, SHOP, 300),
@@ -59,7 +59,7 @@ fn shard() -> Shard {
         fund(13, BEN, 500),
         limit(BEN, 150, 160),
     ] {
-        shard.one(operation).expect("the operation succeeds");
+        shard.apply(operation).expect("the operation succeeds");
     }
     shard
 }
@@ -187,7 +187,7 @@ fn refused_order_operations_change_nothing() {
     let mut shard = shard();
     for (operation, refusal) in table {
         let before = shard.all_rows();
-        assert_eq!(shard.one(operation.clone()), refused(refusal), "{operation:?}");
+        assert_eq!(shard.apply(operation.clone()), refused(refusal), "{operation:?}");
         assert_eq!(shard.all_rows(), before, "a refused item changes nothing: {operation:?}");
     }
     shard.check();
@@ -196,14 +196,14 @@ fn refused_order_operations_change_nothing() {
 #[test]
 fn frozen_accounts_neither_pay_nor_refund_orders() {
     let mut shard = shard();
-    shard.one(restrict(ANN, 0, true)).expect("frozen");
-    assert_eq!(shard.one(pay_order(20, 2, ANN, AT_SHOP, 200)), refused(Refusal::DebitFrozen));
-    shard.one(restrict(SHOP, 0, true)).expect("frozen");
-    assert_eq!(shard.one(refund_order(21, 1, SHOP, BY_ANN, 1)), refused(Refusal::DebitFrozen));
-    shard.one(restrict(ANN, 0, false)).expect("unfrozen");
-    shard.one(restrict(SHOP, 250, false)).expect("the maximum balance is set");
+    shard.apply(restrict(ANN, 0, FROZEN)).expect("frozen");
+    assert_eq!(shard.apply(pay_order(20, 2, ANN, AT_SHOP, 200)), refused(Refusal::DebitFrozen));
+    shard.apply(restrict(SHOP, 0, FROZEN)).expect("frozen");
+    assert_eq!(shard.apply(refund_order(21, 1, SHOP, BY_ANN, 1)), refused(Refusal::DebitFrozen));
+    shard.apply(restrict(ANN, 0, UNFROZEN)).expect("unfrozen");
+    shard.apply(restrict(SHOP, 250, UNFROZEN)).expect("the maximum balance is set");
     assert_eq!(
-        shard.one(pay_order(20, 2, ANN, AT_SHOP, 200)),
+        shard.apply(pay_order(20, 2, ANN, AT_SHOP, 200)),
         refused(Refusal::MaxBalanceExceeded)
     );
     shard.check();
@@ -213,14 +213,14 @@ fn frozen_accounts_neither_pay_nor_refund_orders() {
 fn an_order_is_placed_and_paid_once() {
     let mut shard = Shard::with_accounts(HERE);
     for _ in 0..2 {
-        assert_eq!(shard.one(place(1, SHOP, 300)), DONE);
+        assert_eq!(shard.apply(place(1, SHOP, 300)), PLACED);
         shard.now += 10;
     }
     for _ in 0..3 {
-        assert_eq!(shard.one(pay_order(11, 1, ANN, AT_SHOP, 300)), booked(2));
+        assert_eq!(shard.apply(pay_order(11, 1, ANN, AT_SHOP, 300)), booked(2));
     }
     assert_eq!((shard.balance(ANN), shard.balance(SHOP)), (700, 300));
-    assert_eq!(shard.one(place(1, SHOP, 300)), DONE, "a repeat is answered as the first one");
+    assert_eq!(shard.apply(place(1, SHOP, 300)), PLACED, "a repeat gets the first result");
     let paid = OrderPayment {
         payer: AccountId(ANN),
         from: HERE,
@@ -256,27 +256,27 @@ fn order_events_do_not_block_paid_packets() {
         refund_order(12, 1, SHOP, BY_ANN, 100),
         pay(13, 1, ANN, 400),
     ] {
-        shard.one(operation).expect("the operation succeeds");
+        shard.apply(operation).expect("the operation succeeds");
     }
-    let waiting = [OutboxStream::default(), ORDER_EVENTS].map(|stream| {
+    let records_per_stream = [OutboxStream::default(), ORDER_EVENTS].map(|stream| {
         let target = Destination { group: GroupId::OUTSIDE, stream };
         shard.host.outbox_records(target, 1 << 20, &shard.store).expect("records read").len()
     });
-    assert_eq!(waiting, [1, 2]);
+    assert_eq!(records_per_stream, [1, 2]);
     shard.check();
 }
 
 #[test]
 fn an_order_expires() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(place(1, SHOP, 300)).expect("placed");
+    shard.apply(place(1, SHOP, 300)).expect("placed");
     shard.now += 59_999;
     assert_eq!(order(&shard, 1).state_at(TimestampMs(shard.now)), OrderState::Open);
     shard.now += 1;
     let end = TimestampMs(shard.now);
     assert_eq!(order(&shard, 1).state_at(end), OrderState::Closed(end));
-    assert_eq!(shard.one(pay_order(11, 1, ANN, AT_SHOP, 300)), refused(Refusal::OrderClosed));
-    assert_eq!(shard.one(close_order(1, SHOP)), CLOSED);
+    assert_eq!(shard.apply(pay_order(11, 1, ANN, AT_SHOP, 300)), refused(Refusal::OrderClosed));
+    assert_eq!(shard.apply(close_order(1, SHOP)), CLOSED);
     assert_eq!(shard.balance(ANN), 1_000);
     shard.check();
 }
@@ -285,7 +285,7 @@ fn an_order_expires() {
 fn refunds_never_exceed_the_payment() {
     let mut shard = Shard::with_accounts(HERE);
     let items = [
-        (place(1, SHOP, 300), DONE, None),
+        (place(1, SHOP, 300), PLACED, None),
         (pay_order(11, 1, ANN, AT_SHOP, 300), booked(2), Some(0)),
         (fund(12, SHOP, 500), booked(3), Some(0)),
         (refund_order(21, 1, SHOP, BY_ANN, 100), booked(4), Some(100)),
@@ -295,9 +295,9 @@ fn refunds_never_exceed_the_payment() {
         (refund_order(23, 1, SHOP, BY_ANN, 1), refused(Refusal::RefundTooLarge), Some(300)),
         (close_order(1, SHOP), refused(Refusal::OrderPaid), Some(300)),
     ];
-    for (operation, answer, back) in items {
-        assert_eq!(shard.one(operation.clone()), answer, "{operation:?}");
-        assert_eq!(refunded(&shard, 1), back, "{operation:?}");
+    for (operation, expected, expected_refunded) in items {
+        assert_eq!(shard.apply(operation.clone()), expected, "{operation:?}");
+        assert_eq!(refunded(&shard, 1), expected_refunded, "{operation:?}");
         shard.check();
     }
     assert_eq!((shard.balance(ANN), shard.balance(SHOP)), (1_000, 500));
@@ -317,20 +317,20 @@ fn a_refund_to_a_closed_account_becomes_a_suspense_item() {
     for operation in [
         place(1, SHOP, 1_000),
         pay_order(11, 1, ANN, AT_SHOP, 1_000),
-        restrict(ANN, 1, false),
+        restrict(ANN, 1, UNFROZEN),
         refund_order(21, 1, SHOP, BY_ANN, 300),
         withdraw(22, ANN, 300),
         Operation::CloseAccount(AccountId(ANN)),
     ] {
-        shard.one(operation).expect("the operation succeeds");
+        shard.apply(operation).expect("the operation succeeds");
     }
     assert_eq!(
-        shard.one(refund_order(23, 1, SHOP, BY_ANN, 700)),
+        shard.apply(refund_order(23, 1, SHOP, BY_ANN, 700)),
         Ok(Effect::InSuspense(JournalNumber(5)))
     );
     assert_eq!(refunded(&shard, 1), Some(1_000));
     shard.check();
-    shard.one(retry(24, 5, BEN)).expect("the retry credits the account");
+    shard.apply(retry(24, 5, BEN)).expect("the retry credits the account");
     assert_eq!(shard.balance(BEN), 700);
     shard.check();
 }
@@ -338,20 +338,36 @@ fn a_refund_to_a_closed_account_becomes_a_suspense_item() {
 #[test]
 fn an_order_is_paid_once_from_another_shard() {
     let mut pair = ShardPair::new();
-    let of_shop = (SHOP, THERE);
-    pair.at(THERE).one(place(1, SHOP, 40)).expect("placed");
-    pair.at(THERE).one(place(2, SHOP, 40)).expect("placed");
-    pair.at(HERE).one(fund(5, BEN, 100)).expect("funded");
-    pair.at(HERE).one(fund(6, ANN, 500)).expect("funded");
-    pair.at(HERE).one(limit(ANN, 50, 90)).expect("limited");
-    // Two customers pay at once. The second is refunded.
-    assert!(matches!(pair.at(HERE).one(pay_order(11, 1, ANN, of_shop, 40)), Ok(Effect::Sent(_))));
-    assert!(matches!(pair.at(HERE).one(pay_order(12, 1, BEN, of_shop, 40)), Ok(Effect::Sent(_))));
-    // A wrong amount, an order closed in the meantime, and a missing order.
-    assert!(matches!(pair.at(HERE).one(pay_order(13, 2, ANN, of_shop, 39)), Ok(Effect::Sent(_))));
-    assert_eq!(pair.at(HERE).one(pay_order(14, 2, ANN, of_shop, 40)), refused(Refusal::DayLimit));
-    assert!(matches!(pair.at(HERE).one(pay_order(15, 2, BEN, of_shop, 40)), Ok(Effect::Sent(_))));
-    pair.at(THERE).one(close_order(2, SHOP)).expect("closed");
+    let remote_shop = (SHOP, THERE);
+    pair.at(THERE).apply(place(1, SHOP, 40)).expect("placed");
+    pair.at(THERE).apply(place(2, SHOP, 40)).expect("placed");
+    pair.at(HERE).apply(fund(5, BEN, 100)).expect("funded");
+    pair.at(HERE).apply(fund(6, ANN, 500)).expect("funded");
+    pair.at(HERE).apply(limit(ANN, 50, 90)).expect("limited");
+    // Two customers pay at once. The second payment is returned.
+    assert!(matches!(
+        pair.at(HERE).apply(pay_order(11, 1, ANN, remote_shop, 40)),
+        Ok(Effect::Sent(_))
+    ));
+    assert!(matches!(
+        pair.at(HERE).apply(pay_order(12, 1, BEN, remote_shop, 40)),
+        Ok(Effect::Sent(_))
+    ));
+    // One payment has a wrong amount, one exceeds the daily limit, and one is for an order that is
+    // closed before the payment arrives.
+    assert!(matches!(
+        pair.at(HERE).apply(pay_order(13, 2, ANN, remote_shop, 39)),
+        Ok(Effect::Sent(_))
+    ));
+    assert_eq!(
+        pair.at(HERE).apply(pay_order(14, 2, ANN, remote_shop, 40)),
+        refused(Refusal::DayLimit)
+    );
+    assert!(matches!(
+        pair.at(HERE).apply(pay_order(15, 2, BEN, remote_shop, 40)),
+        Ok(Effect::Sent(_))
+    ));
+    pair.at(THERE).apply(close_order(2, SHOP)).expect("closed");
     pair.check();
     for _ in 0..3 {
         pair.deliver_all();
@@ -362,20 +378,20 @@ fn an_order_is_paid_once_from_another_shard() {
     let OrderState::Paid(paid) = order(pair.at(THERE), 1).state else { panic!("it is paid") };
     assert_eq!((paid.payer, paid.from), (AccountId(ANN), HERE));
     // Then refund to an account at its maximum balance, and to a closed account.
-    pair.at(HERE).one(restrict(ANN, 1, false)).expect("the maximum balance is set");
+    pair.at(HERE).apply(restrict(ANN, 1, UNFROZEN)).expect("the maximum balance is set");
     let by_ann = (ANN, HERE);
     assert!(matches!(
-        pair.at(THERE).one(refund_order(21, 1, SHOP, by_ann, 30)),
+        pair.at(THERE).apply(refund_order(21, 1, SHOP, by_ann, 30)),
         Ok(Effect::Sent(_))
     ));
     pair.deliver_all();
     assert_eq!(pair.at(HERE).balance(ANN), 590);
     pair.check();
-    pair.at(HERE).one(crate::shard::refund(1, ANN, 900)).expect("the packet is refunded");
-    pair.at(HERE).one(withdraw(30, ANN, 1_490)).expect("all of it");
-    pair.at(HERE).one(Operation::CloseAccount(AccountId(ANN))).expect("closed");
+    pair.at(HERE).apply(crate::shard::refund(1, ANN, 900)).expect("the packet is refunded");
+    pair.at(HERE).apply(withdraw(30, ANN, 1_490)).expect("the whole balance is withdrawn");
+    pair.at(HERE).apply(Operation::CloseAccount(AccountId(ANN))).expect("closed");
     assert!(matches!(
-        pair.at(THERE).one(refund_order(22, 1, SHOP, by_ann, 10)),
+        pair.at(THERE).apply(refund_order(22, 1, SHOP, by_ann, 10)),
         Ok(Effect::Sent(_))
     ));
     for _ in 0..2 {
@@ -385,7 +401,7 @@ fn an_order_is_paid_once_from_another_shard() {
     assert_eq!(
         pair.at(HERE).view().suspense_items(JournalNumber(0), 9).expect("rows decode").len(),
         1,
-        "in suspense, not lost"
+        "the refund is in the suspense account"
     );
     assert_eq!(pair.at(THERE).balance(SHOP), 0);
 }
@@ -393,8 +409,9 @@ fn an_order_is_paid_once_from_another_shard() {
 #[test]
 fn a_password_hash_is_replaced_only_with_the_fingerprint_of_the_previous_one() {
     let mut shard = Shard::with_accounts(HERE);
-    let known = |shard: &Shard| shard.view().password_hash(AccountId(ANN)).expect("rows decode");
-    assert_eq!(known(&shard), None);
+    let stored_hash =
+        |shard: &Shard| shard.view().password_hash(AccountId(ANN)).expect("rows decode");
+    assert_eq!(stored_hash(&shard), None);
     let long = SetPasswordHash {
         account: AccountId(ANN),
         previous: ledger::Fingerprint::default(),
@@ -408,17 +425,17 @@ fn a_password_hash_is_replaced_only_with_the_fingerprint_of_the_previous_one() {
         (password_hash(ANN, "one", "three"), refused(Refusal::PasswordChanged), Some("two")),
         (Operation::SetPasswordHash(long), refused(Refusal::DetailsTooLarge), Some("two")),
     ];
-    for (operation, answer, then) in table {
-        assert_eq!(shard.one(operation), answer);
+    for (operation, expected, expected_hash) in table {
+        assert_eq!(shard.apply(operation), expected);
         assert_eq!(
-            known(&shard).map(|known| known.0),
-            then.map(|text| Bytes::from_static(text.as_bytes()))
+            stored_hash(&shard).map(|hash| hash.0),
+            expected_hash.map(|text| Bytes::from_static(text.as_bytes()))
         );
     }
     shard.check();
 }
 
-/// The layouts of commands, records and rows.
+/// The expected encodings of five commands, two outbox records and three rows.
 const GOLDEN: [&str; 10] = [
     "130000000000000000000000000000000100000000000000000000000000000003d804009c000000000000ea60000000013100000003746561",
     "140000000000000000000000000000000b00000000000000000000000000000001000000000000000000000000000000010000000000000000000000000000000300000002d804009c",
@@ -441,23 +458,23 @@ fn commands_records_and_rows_have_golden_bytes() {
         refund_order(12, 1, SHOP, (ANN, THERE), 100),
         password_hash(ANN, "", "v"),
     ];
-    let mut found = Vec::new();
+    let mut actual = Vec::new();
     for operation in operations {
         let command = Command::Single(operation);
         assert_eq!(Command::from_bytes(&command.to_bytes()), Ok(command.clone()));
-        found.push(hex(&command));
+        actual.push(hex(&command));
     }
     let mut shard = shard();
     for record in
         shard.host.outbox_records(ORDER_STREAM, 1 << 20, &shard.store).expect("records read")
     {
         assert!(LedgerRecord::from_bytes(&record.bytes).is_ok());
-        found.push(crate::shard::hex_of(&record.bytes));
+        actual.push(crate::shard::hex_of(&record.bytes));
     }
-    shard.one(password_hash(ANN, "", "v")).expect("set");
+    shard.apply(password_hash(ANN, "", "v")).expect("set");
     let row = shard.view().password_hash(AccountId(ANN)).expect("rows decode").expect("it is set");
-    found.extend([hex(&order(&shard, 1)), hex(&order(&shard, 3)), hex(&row)]);
-    assert_eq!(found, GOLDEN);
+    actual.extend([hex(&order(&shard, 1)), hex(&order(&shard, 3)), hex(&row)]);
+    assert_eq!(actual, GOLDEN);
 }
 
 proptest! {
@@ -470,30 +487,37 @@ proptest! {
         items in proptest::collection::vec((0_u8..9, 1_u128..6, 0_u128..4, 1_i64..120), 1..60),
     ) {
         let mut pair = ShardPair::new();
-        pair.at(HERE).one(fund(5, BEN, 400)).expect("funded");
+        pair.at(HERE).apply(fund(5, BEN, 400)).expect("funded");
         for (id, (kind, number, payer_number, fen)) in (1_000_u128..).zip(items) {
             let payer = if payer_number % 2 == 0 { ANN } else { BEN };
-            let home = if payer_number < 2 { HERE } else { THERE };
+            let payer_group = if payer_number < 2 { HERE } else { THERE };
             // Orders 1 to 3 belong to the merchant here, 4 and 5 to the one there. All are for 60
             // fen.
-            let at = if number < 4 { HERE } else { THERE };
-            let shard = |pair: &mut ShardPair, group, operation| {
-                let _ = pair.at(group).one(operation);
+            let merchant_group = if number < 4 { HERE } else { THERE };
+            // An operation may be refused. No money may be lost either way.
+            let apply = |pair: &mut ShardPair, group, operation| {
+                let _ = pair.at(group).apply(operation);
             };
             match kind {
-                0 | 1 => shard(&mut pair, at, place(number, SHOP, 60)),
+                0 | 1 => apply(&mut pair, merchant_group, place(number, SHOP, 60)),
                 2..=4 => {
+                    // Now and then the amount is wrong.
                     let fen = if fen == 7 { 61 } else { 60 };
-                    shard(&mut pair, home, pay_order(100 + 10 * number + payer_number, number, payer, (SHOP, at), fen));
+                    let payment_id = 100 + 10 * number + payer_number;
+                    let payment = pay_order(payment_id, number, payer, (SHOP, merchant_group), fen);
+                    apply(&mut pair, payer_group, payment);
                 }
                 5 => {
-                    let paid = pair.at(at).view().order(OrderId(number)).expect("rows decode");
-                    if let Some(Order { state: OrderState::Paid(paid), .. }) = paid {
-                        shard(&mut pair, at, refund_order(id, number, SHOP, (paid.payer.0, paid.from), fen / 2 + 1));
+                    let stored = pair.at(merchant_group).view().order(OrderId(number));
+                    let stored = stored.expect("rows decode");
+                    if let Some(Order { state: OrderState::Paid(paid), .. }) = stored {
+                        let paid_by = (paid.payer.0, paid.from);
+                        let refund = refund_order(id, number, SHOP, paid_by, fen / 2 + 1);
+                        apply(&mut pair, merchant_group, refund);
                     }
                 }
-                6 if fen < 20 => shard(&mut pair, at, close_order(number, SHOP)),
-                7 => shard(&mut pair, home, fund(id, payer, fen)),
+                6 if fen < 20 => apply(&mut pair, merchant_group, close_order(number, SHOP)),
+                7 => apply(&mut pair, payer_group, fund(id, payer, fen)),
                 _ => pair.deliver_all(),
             }
             for group in [HERE, THERE] {
@@ -504,16 +528,16 @@ proptest! {
             pair.deliver_all();
         }
         pair.check();
-        let all = ledger::reconcile(&pair.shards.iter().map(|(group, shard)| (*group, shard.audit().summary)).collect());
-        prop_assert!(all.in_transit.is_empty(), "no payment is left in transit");
+        let reconciliation = ledger::reconcile(&pair.summary());
+        prop_assert!(reconciliation.in_transit.is_empty(), "no payment is left in transit");
     }
 }
 
 #[test]
 fn orders_of_a_merchant_are_listed_newest_first_in_pages() {
     let mut shard = shard();
-    shard.one(place(9, KIOSK, 10)).expect("placed");
-    shard.one(place(4, SHOP, 50)).expect("a repeat is listed once");
+    shard.apply(place(9, KIOSK, 10)).expect("placed");
+    shard.apply(place(4, SHOP, 50)).expect("a repeat is listed once");
     let page = |merchant, after: Option<u128>| -> Vec<u128> {
         let after = after.map(|id| (order(&shard, id).placed, OrderId(id)));
         let orders = shard.view().orders_of(AccountId(merchant), after, 3).expect("rows decode");

@@ -1,4 +1,5 @@
-//! Random operations: the state machine matches the model, and every audit succeeds.
+//! Property tests with random operations. The state machine must match the reference model in
+//! `model.rs`, and every audit must succeed.
 
 use ledger::limits::MAX_KEYS_PER_OPERATION;
 use ledger::{
@@ -12,11 +13,11 @@ use proptest::prelude::*;
 
 use crate::model::{Model, effect_name};
 use crate::shard::{
-    ANN, BEN, HERE, SHOP, Shard, THERE, credit, cross_shard_transfer, fund, hold, open, pay, post,
-    refund, restrict, settle, share, transfer, void, withdraw,
+    ANN, BEN, HERE, SHOP, Shard, THERE, UNLINKED, credit, cross_shard_transfer, fund, hold, open,
+    pay, post, refund, restrict, settle, share, transfer, void, withdraw,
 };
 
-const OPEN: [u128; 3] = [ANN, BEN, SHOP];
+const OPEN_ACCOUNTS: [u128; 3] = [ANN, BEN, SHOP];
 
 /// Few ids and accounts, so that operations conflict. Account 4 does not exist.
 fn operations() -> impl Strategy<Value = Operation> {
@@ -41,35 +42,35 @@ fn operations() -> impl Strategy<Value = Operation> {
 }
 
 #[derive(Clone, Debug)]
-enum Move {
+enum ModelStep {
     Apply(Operation),
     Wait(u64),
     Tick,
 }
 
-fn moves() -> impl Strategy<Value = Move> {
+fn steps() -> impl Strategy<Value = ModelStep> {
     prop_oneof![
-        24 => operations().prop_map(Move::Apply),
-        2 => (0_u64..80).prop_map(Move::Wait),
-        2 => Just(Move::Tick),
+        24 => operations().prop_map(ModelStep::Apply),
+        2 => (0_u64..80).prop_map(ModelStep::Wait),
+        2 => Just(ModelStep::Tick),
     ]
 }
 
 fn shard() -> Shard {
     let mut shard = Shard::empty(HERE);
-    for account in OPEN {
-        shard.one(open(account, Currency::CNY)).expect("opened");
+    for account in OPEN_ACCOUNTS {
+        shard.apply(open(account, Currency::CNY)).expect("opened");
     }
     shard
 }
 
-fn agree(shard: &Shard, model: &Model) {
-    for account in OPEN {
+fn assert_matches_model(shard: &Shard, model: &Model) {
+    for account in OPEN_ACCOUNTS {
         assert_eq!(shard.balance(account), model.balances[&account], "balance of {account}");
         assert_eq!(
             shard.balance(account) - shard.available(account),
             model.held(account),
-            "held of {account}"
+            "reserved money of {account}"
         );
     }
     for (packet, (_, left)) in &model.escrows {
@@ -78,7 +79,7 @@ fn agree(shard: &Shard, model: &Model) {
     let sums = shard.host.machine().sums().map(|(_, sums)| sums).next().unwrap_or_default();
     assert_eq!(
         (sums.clearing, sums.suspense),
-        (i128::from(model.gone), i128::from(model.suspense))
+        (i128::from(model.sent_to_other_shards), i128::from(model.suspense))
     );
     assert_eq!(sums.total(), 0);
 }
@@ -88,53 +89,55 @@ proptest! {
 
     #[test]
     fn the_machine_matches_the_model_and_every_audit_succeeds(
-        moves in prop::collection::vec(moves(), 1..80),
+        steps in prop::collection::vec(steps(), 1..80),
     ) {
         let mut shard = shard();
-        let mut model = Model::new(HERE, &OPEN);
-        for item in moves {
-            match item {
-                Move::Apply(operation) => {
+        let mut model = Model::new(HERE, &OPEN_ACCOUNTS);
+        for step in steps {
+            match step {
+                ModelStep::Apply(operation) => {
                     let before = shard.money_rows();
-                    let answer = shard.one(operation.clone());
-                    prop_assert_eq!(answer.map(effect_name), model.expect(&operation, shard.now), "{:?}", operation);
-                    if answer.is_err() {
-                        prop_assert_eq!(shard.money_rows(), before, "a refused item moves nothing");
+                    let result = shard.apply(operation.clone());
+                    let expected = model.apply(&operation, shard.now);
+                    prop_assert_eq!(result.map(effect_name), expected, "{:?}", operation);
+                    if result.is_err() {
+                        prop_assert_eq!(shard.money_rows(), before, "a refusal moves no money");
                     }
                 }
-                Move::Wait(ms) => shard.now += ms,
-                Move::Tick => {
+                ModelStep::Wait(ms) => shard.now += ms,
+                ModelStep::Tick => {
                     shard.tick();
                     model.tick(shard.now);
                 }
             }
-            agree(&shard, &model);
+            assert_matches_model(&shard, &model);
             shard.check();
         }
     }
 
     #[test]
     fn a_repeat_changes_nothing(
-        moves in prop::collection::vec((operations(), any::<prop::sample::Index>()), 1..60),
+        steps in prop::collection::vec((operations(), any::<prop::sample::Index>()), 1..60),
     ) {
         let mut shard = shard();
-        let mut effect: Vec<(Operation, OperationResult)> = Vec::new();
-        for (operation, again) in moves {
+        let mut stored_operations: Vec<(Operation, OperationResult)> = Vec::new();
+        for (operation, repeat_index) in steps {
             shard.now += 7;
-            let answer = shard.one(operation.clone());
+            let result = shard.apply(operation.clone());
             let stored = operation.idempotency_key().and_then(|key| shard.view().transfer(key).expect("rows decode"));
-            let is_kept = stored.is_some_and(|stored| match answer {
+            let is_stored = stored.is_some_and(|stored| match result {
                 Ok(_) => true,
                 Err(refusal) => stored.effect == Effect::Refused(refusal),
             });
-            if is_kept {
-                effect.push((operation, answer));
+            if is_stored {
+                stored_operations.push((operation, result));
             }
-            if !effect.is_empty() {
-                let (operation, first) = &effect[again.index(effect.len())];
+            if !stored_operations.is_empty() {
+                let position = repeat_index.index(stored_operations.len());
+                let (operation, first) = &stored_operations[position];
                 let before = shard.all_rows();
                 shard.now += 5;
-                prop_assert_eq!(shard.one(operation.clone()), *first);
+                prop_assert_eq!(shard.apply(operation.clone()), *first);
                 prop_assert_eq!(shard.all_rows(), before);
             }
         }
@@ -146,43 +149,47 @@ proptest! {
         cuts in prop::collection::vec(any::<bool>(), 50),
     ) {
         let commands: Vec<Command> = as_commands(&items);
-        let one_by_one = play(&commands, |_| true);
-        let some = play(&commands, |place| cuts[place % cuts.len()]);
-        let at_once = play(&commands, |_| false);
-        prop_assert_eq!(&one_by_one, &some);
+        let one_by_one = apply_in_batches(&commands, |_| true);
+        let random_batches = apply_in_batches(&commands, |position| cuts[position % cuts.len()]);
+        let at_once = apply_in_batches(&commands, |_| false);
+        prop_assert_eq!(&one_by_one, &random_batches);
         prop_assert_eq!(&one_by_one, &at_once);
     }
 
     #[test]
     fn a_batch_has_the_results_of_its_operations(items in prop::collection::vec(operations(), 1..50)) {
         let (mut batched, mut single) = (shard(), shard());
-        let answers = batched.batch(items.iter().map(|operation| (false, operation.clone())).collect());
-        let each: Vec<OperationResult> = items.into_iter().map(|operation| single.one(operation)).collect();
-        prop_assert_eq!(answers, each);
+        let batch = items.iter().map(|operation| (UNLINKED, operation.clone())).collect();
+        let answers = batched.batch(batch);
+        let single_results: Vec<OperationResult> =
+            items.into_iter().map(|operation| single.apply(operation)).collect();
+        prop_assert_eq!(answers, single_results);
         prop_assert_eq!(batched.audit(), single.audit());
         batched.check();
     }
 
     #[test]
     fn a_chain_is_applied_as_a_whole_or_not_at_all(
-        first in prop::collection::vec(operations(), 0..30),
+        setup in prop::collection::vec(operations(), 0..30),
         chain in prop::collection::vec(operations(), 2..6),
     ) {
         let (mut chained, mut single) = (shard(), shard());
-        for operation in first {
-            chained.one(operation.clone()).ok();
-            single.one(operation).ok();
+        for operation in setup {
+            chained.apply(operation.clone()).ok();
+            single.apply(operation).ok();
         }
         let before = chained.audit();
         let last = chain.len() - 1;
         let answers = chained.batch(chain.iter().cloned().enumerate().map(|(at, operation)| (at < last, operation)).collect());
-        let each: Vec<OperationResult> = chain.into_iter().map(|operation| single.one(operation)).collect();
+        let single_results: Vec<OperationResult> =
+            chain.into_iter().map(|operation| single.apply(operation)).collect();
         if answers.iter().all(Result::is_ok) {
-            prop_assert_eq!(&answers, &each);
+            prop_assert_eq!(&answers, &single_results);
             prop_assert_eq!(chained.audit(), single.audit());
         } else {
             prop_assert_eq!(chained.audit(), before);
-            prop_assert!(each.iter().any(Result::is_err), "a chain fails only if an item would");
+            let has_refusal = single_results.iter().any(Result::is_err);
+            prop_assert!(has_refusal, "a chain fails only if one of its items fails alone");
         }
         chained.check();
     }
@@ -202,7 +209,8 @@ proptest! {
         let bytes = command.to_bytes();
         prop_assert_eq!(Command::from_bytes(&bytes), Ok(command));
         for end in 0..bytes.len() {
-            prop_assert!(Command::from_bytes(&bytes.slice(..end)).is_err(), "truncated command");
+            let truncated = Command::from_bytes(&bytes.slice(..end));
+            prop_assert!(truncated.is_err(), "a truncated command does not decode");
         }
     }
 
@@ -216,7 +224,8 @@ proptest! {
 
 /// Consecutive linked items become one batch. Other items become single commands.
 fn as_commands(items: &[(Operation, bool)]) -> Vec<Command> {
-    let mut commands = OPEN.map(|account| Command::Single(open(account, Currency::CNY))).to_vec();
+    let mut commands =
+        OPEN_ACCOUNTS.map(|account| Command::Single(open(account, Currency::CNY))).to_vec();
     for (operation, is_linked) in items {
         let item = BatchItem { is_linked: *is_linked, ..BatchItem::single(operation.clone()) };
         match commands.last_mut() {
@@ -230,20 +239,20 @@ fn as_commands(items: &[(Operation, bool)]) -> Vec<Command> {
     commands
 }
 
-/// Applies each command in its own log entry. `is_cut` decides where a batch of entries ends.
-fn play(
+/// Applies each command in its own log entry. `ends_batch` decides where a batch of entries ends.
+fn apply_in_batches(
     commands: &[Command],
-    is_cut: impl Fn(usize) -> bool,
+    ends_batch: impl Fn(usize) -> bool,
 ) -> (MemoryStore, Vec<Vec<HostAnswer>>) {
     let mut store = MemoryStore::default();
     let mut host: Host<LedgerMachine> = store.host(GroupId(1)).expect("an empty store loads");
     let (mut pending, mut answers) = (Vec::new(), Vec::new());
-    for (place, command) in commands.iter().enumerate() {
+    for (position, command) in commands.iter().enumerate() {
         let mut entry = EntryWriter::default();
         entry.push(RequestId::NONE, &machine::Command::Machine(command.to_bytes()));
-        let at = place as u64 + 1;
+        let at = position as u64 + 1;
         pending.push((LogIndex(at), entry.finish(TimestampMs(at * 10), at)));
-        if is_cut(place) || place + 1 == commands.len() {
+        if ends_batch(position) || position + 1 == commands.len() {
             let outcome = host.apply(&pending, &store).expect("rows in memory can be read");
             store.commit(&outcome.rows);
             answers.extend(outcome.answers);

@@ -1,4 +1,5 @@
-//! Every refusal, and the operations that cause it.
+//! Tables of operations that the ledger must refuse, with the expected refusals. The refusals of
+//! orders and passwords are tested in `orders.rs` and `passwords.rs`.
 
 use bytes::Bytes;
 use ledger::limits::{
@@ -12,13 +13,14 @@ use ledger::{
 use machine::{GroupId, Layout};
 
 use crate::shard::{
-    ANN, BEN, DAN, EVE, HERE, NOBODY, SHOP, Shard, THERE, USD, add_pending, booked, credit,
-    cross_shard_transfer, fund, hold, hold_for, limit, open, pay, post, refund, refused, restrict,
-    retry, retry_credit, settle, share, transfer, void, withdraw,
+    ANN, BEN, DAN, EVE, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, USD,
+    add_pending, booked, credit, cross_shard_transfer, fund, hold, hold_for, limit, open, pay,
+    post, refund, refused, restrict, retry, retry_credit, settle, share, transfer, void, withdraw,
 };
 
-/// A shard with one of each case: order 1 paid packet 1, order 9 is cancelled, hold 10 is active,
-/// hold 11 is voided, packet 2 is refunded, and journal entry 5 put a credit in suspense.
+/// A shard with the state that the tables need. Order 1 paid for packet 1, order 9 is cancelled,
+/// hold 10 is active, hold 11 is voided, packet 2 is refunded, and journal entry 5 put a share that
+/// could not be credited into the suspense account.
 fn shard() -> Shard {
     let mut shard = Shard::with_accounts(HERE);
     for operation in [
@@ -32,20 +34,20 @@ fn shard() -> Shard {
         credit(share(1, 1), ANN, NOBODY, HERE, 30),
         open(FRED, Currency::CNY),
         fund(13, FRED, 85),
-        restrict(FRED, 100, true),
+        restrict(FRED, 100, FROZEN),
         open(GIL, Currency::CNY),
         fund(14, GIL, 200),
         limit(GIL, 50, 60),
         pay(15, 15, GIL, 30),
     ] {
-        shard.one(operation).expect("the operation succeeds");
+        shard.apply(operation).expect("the operation succeeds");
     }
     shard
 }
 
 /// Frozen, with a balance of 85 fen and a maximum of 100.
 const FRED: u128 = 8;
-/// Limited to 50 fen per payment and 60 per day. 30 of 200 fen are spent.
+/// Limited to 50 fen per payment and 60 per day. Gil had 200 fen and has spent 30 of them.
 const GIL: u128 = 9;
 
 fn in_dollars(operation: Operation) -> Operation {
@@ -76,7 +78,7 @@ fn with_long_details(operation: Operation) -> Operation {
     Operation::PayPacket(body)
 }
 
-fn refused_by_ids_and_bodies() -> Vec<(Operation, Refusal)> {
+fn refused_for_ids_and_arguments() -> Vec<(Operation, Refusal)> {
     use Refusal as R;
     vec![
         (fund(1, ANN, 999), R::IdReused),
@@ -105,8 +107,8 @@ fn refused_by_ids_and_bodies() -> Vec<(Operation, Refusal)> {
         (hold(20, ANN, BEN, 10, MAX_HOLD_MS + 1), R::DurationInvalid),
         (hold_for(20, ANN, (BEN, GroupId::DIRECTORY), 10, 1), R::GroupInvalid),
         (retry_credit(20, 5, (BEN, GroupId::OUTSIDE)), R::GroupInvalid),
-        (restrict(ANN, -1, false), R::LimitInvalid),
-        (restrict(ANN, MAX_BALANCE_FEN + 1, false), R::LimitInvalid),
+        (restrict(ANN, -1, UNFROZEN), R::LimitInvalid),
+        (restrict(ANN, MAX_BALANCE_FEN + 1, UNFROZEN), R::LimitInvalid),
         (credit(share(1, 2), ANN, BEN, GroupId::DIRECTORY, 10), R::GroupInvalid),
         (credit(share(1, 2), ANN, BEN, GroupId::OUTSIDE, 10), R::GroupInvalid),
         (cross_shard_transfer(1, ANN, BEN, THERE, 10), R::IdReused),
@@ -132,13 +134,13 @@ fn refused_by_ids_and_bodies() -> Vec<(Operation, Refusal)> {
     ]
 }
 
-fn refused_by_accounts() -> Vec<(Operation, Refusal)> {
+fn refused_for_account_state() -> Vec<(Operation, Refusal)> {
     use Refusal as R;
     vec![
         (Operation::CloseAccount(AccountId(NOBODY)), R::AccountUnknown),
         (add_pending(NOBODY, THERE, share(7, 1), 1), R::AccountUnknown),
-        (restrict(NOBODY, 1, true), R::AccountUnknown),
-        (restrict(EVE, 1, true), R::AccountClosed),
+        (restrict(NOBODY, 1, FROZEN), R::AccountUnknown),
+        (restrict(EVE, 1, FROZEN), R::AccountClosed),
         (cross_shard_transfer(20, NOBODY, BEN, THERE, 10), R::DebitUnknown),
         (cross_shard_transfer(20, EVE, BEN, THERE, 10), R::DebitClosed),
         (cross_shard_transfer(20, FRED, BEN, THERE, 10), R::DebitFrozen),
@@ -197,15 +199,16 @@ fn refused_by_accounts() -> Vec<(Operation, Refusal)> {
 
 #[test]
 fn refused_operations_move_no_money() {
-    let beginning = shard();
-    assert_eq!(beginning.available(ANN), 600);
-    for (operation, refusal) in refused_by_ids_and_bodies().into_iter().chain(refused_by_accounts())
+    let initial = shard();
+    assert_eq!(initial.available(ANN), 600);
+    for (operation, refusal) in
+        refused_for_ids_and_arguments().into_iter().chain(refused_for_account_state())
     {
-        // A refused item can use up its id.
-        let mut shard = Shard::with_rows_of(&beginning);
-        assert_eq!(shard.one(operation.clone()), refused(refusal), "{operation:?}");
-        assert_eq!(shard.money_rows(), beginning.money_rows(), "{operation:?}");
-        assert_eq!(shard.one(operation.clone()), refused(refusal), "a repeat: {operation:?}");
+        // A refusal may be stored under the operation's id, so each case gets a fresh copy.
+        let mut shard = Shard::with_rows_of(&initial);
+        assert_eq!(shard.apply(operation.clone()), refused(refusal), "{operation:?}");
+        assert_eq!(shard.money_rows(), initial.money_rows(), "{operation:?}");
+        assert_eq!(shard.apply(operation.clone()), refused(refusal), "a repeat: {operation:?}");
         shard.check();
     }
 }
@@ -238,10 +241,10 @@ fn the_first_failing_check_decides_the_refusal() {
         (pay(20, 3, GIL, 171), R::InsufficientFunds),
         (pay(20, 3, GIL, 60), R::PaymentLimit),
     ];
-    let beginning = shard();
+    let initial = shard();
     for (operation, refusal) in table {
-        let mut shard = Shard::with_rows_of(&beginning);
-        assert_eq!(shard.one(operation.clone()), refused(refusal), "{operation:?}");
+        let mut shard = Shard::with_rows_of(&initial);
+        assert_eq!(shard.apply(operation.clone()), refused(refusal), "{operation:?}");
     }
 }
 
@@ -269,11 +272,11 @@ fn an_account_can_be_closed_only_when_it_is_empty() {
         (vec![withdraw(24, BEN, 10)], Ok(ledger::Effect::Closed)),
         (vec![], Ok(ledger::Effect::Closed)),
     ];
-    for (before, answer) in table {
-        for operation in before {
-            shard.one(operation).expect("the operation succeeds");
+    for (setup, expected) in table {
+        for operation in setup {
+            shard.apply(operation).expect("the operation succeeds");
         }
-        assert_eq!(shard.one(close()), answer);
+        assert_eq!(shard.apply(close()), expected);
         shard.check();
     }
 }
@@ -283,40 +286,42 @@ fn currencies_and_pending_credits_are_limited() {
     let mut shard = Shard::empty(HERE);
     for number in 0..MAX_CURRENCIES {
         let code = u16::try_from(number).expect("few currencies");
-        assert_eq!(shard.one(open(number as u128, Currency(code))), Ok(ledger::Effect::Opened));
+        assert_eq!(shard.apply(open(number as u128, Currency(code))), Ok(ledger::Effect::Opened));
     }
-    assert_eq!(shard.one(open(99, Currency(999))), refused(Refusal::TooManyCurrencies));
-    assert_eq!(shard.one(open(99, Currency(3))), Ok(ledger::Effect::Opened));
+    assert_eq!(shard.apply(open(99, Currency(999))), refused(Refusal::TooManyCurrencies));
+    assert_eq!(shard.apply(open(99, Currency(3))), Ok(ledger::Effect::Opened));
 
     let mut shard = Shard::with_accounts(HERE);
-    let claims: Vec<_> = (0..MAX_PENDING_CREDITS_PER_ACCOUNT)
-        .map(|n| (false, add_pending(BEN, THERE, share(7, n), 1)))
+    let credits: Vec<_> = (0..MAX_PENDING_CREDITS_PER_ACCOUNT)
+        .map(|n| (UNLINKED, add_pending(BEN, THERE, share(7, n), 1)))
         .collect();
-    for items in claims.chunks(MAX_BATCH_ITEMS) {
+    for items in credits.chunks(MAX_BATCH_ITEMS) {
         assert!(shard.batch(items.to_vec()).iter().all(Result::is_ok));
     }
     let one_more = add_pending(BEN, THERE, share(8, 0), 1);
-    assert_eq!(shard.one(one_more.clone()), refused(Refusal::TooManyPendingCredits));
-    assert_eq!(shard.one(add_pending(BEN, THERE, share(7, 0), 2)), refused(Refusal::IdReused));
+    assert_eq!(shard.apply(one_more.clone()), refused(Refusal::TooManyPendingCredits));
+    assert_eq!(shard.apply(add_pending(BEN, THERE, share(7, 0), 2)), refused(Refusal::IdReused));
     shard
-        .one(Operation::RemovePendingCredit(crate::shard::pending_key(BEN, THERE, share(7, 0))))
+        .apply(Operation::RemovePendingCredit(crate::shard::pending_key(BEN, THERE, share(7, 0))))
         .expect("the pending credit is removed");
-    assert_eq!(shard.one(one_more), Ok(ledger::Effect::PendingCreditAdded));
+    assert_eq!(shard.apply(one_more), Ok(ledger::Effect::PendingCreditAdded));
     shard.check();
 }
 
 #[test]
 fn issued_money_is_limited() {
     let mut shard = Shard::with_accounts(HERE);
-    let full = u128::try_from(MAX_BALANCE_FEN / MAX_AMOUNT_FEN).expect("a positive limit");
-    let answers =
-        shard.batch((0..full).map(|n| (false, fund(100 + n, BEN, MAX_AMOUNT_FEN))).collect());
+    let amounts_to_fill =
+        u128::try_from(MAX_BALANCE_FEN / MAX_AMOUNT_FEN).expect("a positive limit");
+    let results = shard.batch(
+        (0..amounts_to_fill).map(|n| (UNLINKED, fund(100 + n, BEN, MAX_AMOUNT_FEN))).collect(),
+    );
     // Ann already received 1,000 fen.
-    assert_eq!(answers.last(), Some(&refused(Refusal::BalanceLimit)));
-    assert!(answers.iter().rev().skip(1).all(Result::is_ok));
-    let last = booked(u64::try_from(full).expect("few") + 1);
-    assert_eq!(shard.one(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)), last);
-    assert_eq!(shard.one(fund(51, ANN, 1)), refused(Refusal::BalanceLimit));
+    assert_eq!(results.last(), Some(&refused(Refusal::BalanceLimit)));
+    assert!(results.iter().rev().skip(1).all(Result::is_ok));
+    let last = booked(u64::try_from(amounts_to_fill).expect("few") + 1);
+    assert_eq!(shard.apply(fund(50, BEN, MAX_AMOUNT_FEN - 1_000)), last);
+    assert_eq!(shard.apply(fund(51, ANN, 1)), refused(Refusal::BalanceLimit));
     shard.check();
 }
 
@@ -335,8 +340,8 @@ fn a_command_that_is_too_large_is_refused() {
 
 #[test]
 fn refusals_are_numbered_without_gaps() {
-    for (place, refusal) in (1..).zip(Refusal::ALL) {
-        assert_eq!(refusal.number(), place, "{refusal:?}");
+    for (number, refusal) in (1..).zip(Refusal::ALL) {
+        assert_eq!(refusal.number(), number, "{refusal:?}");
         assert_eq!(Refusal::from_bytes(&refusal.to_bytes()), Ok(*refusal));
         assert!(!refusal.to_string().is_empty());
     }
@@ -351,5 +356,5 @@ fn an_unknown_currency_is_refused() {
     let mut shard = Shard::with_accounts(HERE);
     let Operation::Fund(mut body) = fund(20, ANN, 1) else { return };
     body.money = Money { currency: Currency(1), ..body.money };
-    assert_eq!(shard.one(Operation::Fund(body)), refused(Refusal::CurrencyMismatch));
+    assert_eq!(shard.apply(Operation::Fund(body)), refused(Refusal::CurrencyMismatch));
 }

@@ -1,4 +1,5 @@
-//! A shard over rows in memory, with short constructors for operations.
+//! The test harness: a ledger shard with its rows in memory, a few named accounts, and short
+//! constructors for operations.
 
 use bytes::Bytes;
 use ledger::{
@@ -20,13 +21,34 @@ pub(crate) const THERE: GroupId = GroupId(2);
 pub(crate) const ANN: u128 = 1;
 pub(crate) const BEN: u128 = 2;
 pub(crate) const SHOP: u128 = 3;
-/// In dollars.
+/// An account in US dollars.
 pub(crate) const DAN: u128 = 4;
-/// Opened and closed.
+/// An account that is closed.
 pub(crate) const EVE: u128 = 5;
-/// Never opened.
+/// An account that does not exist.
 pub(crate) const NOBODY: u128 = 6;
 pub(crate) const USD: Currency = Currency(840);
+
+/// Values for `is_linked` in [`Shard::batch`]: whether an item forms a chain with the next one.
+pub(crate) const LINKED: bool = true;
+pub(crate) const UNLINKED: bool = false;
+/// Values for `is_frozen` in [`restrict`].
+pub(crate) const FROZEN: bool = true;
+pub(crate) const UNFROZEN: bool = false;
+
+/// The first byte of the key of each kind of row.
+pub(crate) mod tags {
+    pub(crate) const CLOCK: u8 = 0x07;
+    pub(crate) const ACCOUNT: u8 = 0x10;
+    pub(crate) const BUCKET: u8 = 0x11;
+    pub(crate) const HOLD: u8 = 0x12;
+    pub(crate) const DEADLINE: u8 = 0x13;
+    pub(crate) const JOURNAL: u8 = 0x14;
+    pub(crate) const PAID_PACKET: u8 = 0x15;
+    pub(crate) const STATEMENT: u8 = 0x16;
+    pub(crate) const PENDING_CREDIT: u8 = 0x17;
+    pub(crate) const SUSPENSE_ITEM: u8 = 0x18;
+}
 
 pub(crate) struct Shard {
     pub(crate) store: MemoryStore,
@@ -43,18 +65,18 @@ impl Shard {
         Self { store, host, group, index: 0, now: 1_000 }
     }
 
-    /// Copies another shard.
+    /// Loads a new shard from a copy of the rows of `other`, as a restart does.
     pub(crate) fn with_rows_of(other: &Self) -> Self {
         let store = other.store.clone();
         let host = store.host(other.group).expect("the rows load");
         Self { store, host, ..*other }
     }
 
-    /// With the accounts above. Transfer 1 funded Ann with 1,000 fen.
+    /// A shard with the accounts above. Transfer 1 funded Ann with 1,000 fen.
     pub(crate) fn with_accounts(group: GroupId) -> Self {
         let mut shard = Self::empty(group);
         for operation in initial_accounts() {
-            shard.one(operation).expect("the operation succeeds");
+            shard.apply(operation).expect("the operation succeeds");
         }
         shard
     }
@@ -71,9 +93,9 @@ impl Shard {
             .expect("the command and its reply decode")
     }
 
-    pub(crate) fn one(&mut self, operation: Operation) -> OperationResult {
+    pub(crate) fn apply(&mut self, operation: Operation) -> OperationResult {
         match self.run(&Command::Single(operation)) {
-            ReplyBody::Single(answer) => answer,
+            ReplyBody::Single(result) => result,
             other => panic!("one operation has one result, not {other:?}"),
         }
     }
@@ -82,8 +104,8 @@ impl Shard {
         let item = |(is_linked, operation)| BatchItem { is_linked, ..BatchItem::single(operation) };
         let items = items.into_iter().map(item).collect();
         match self.run(&Command::Batch(items)) {
-            ReplyBody::Batch(answers) => answers,
-            other => panic!("a batch is answered by a batch, not {other:?}"),
+            ReplyBody::Batch(results) => results,
+            other => panic!("expected the results of a batch, not {other:?}"),
         }
     }
 
@@ -97,11 +119,11 @@ impl Shard {
         self.store.commit(&outcome.rows);
         match outcome.answers.into_iter().flatten().next() {
             Some(HostAnswer::Reply(reply)) => reply,
-            other => panic!("a system command is answered, not {other:?}"),
+            other => panic!("expected the reply to a system command, not {other:?}"),
         }
     }
 
-    /// Proposes and applies what is due, as the leader does.
+    /// Applies a `Tick` for the expired holds, as the leader does. Returns how many holds it ended.
     pub(crate) fn tick(&mut self) -> u32 {
         use machine::Machine as _;
         let due = self
@@ -111,18 +133,18 @@ impl Shard {
             .expect("rows in memory can be read");
         due.map_or(0, |command| match self.run(&command) {
             ReplyBody::Ticked(ended) => ended,
-            other => panic!("a tick is answered by a count, not {other:?}"),
+            other => panic!("expected the count of a tick, not {other:?}"),
         })
     }
 
-    /// All rows except the clock and stored results. A refused item must not change them.
+    /// All rows except the clock and the stored results. A refused operation must not change them.
     pub(crate) fn money_rows(&self) -> Vec<(Key, Bytes)> {
-        self.all_rows().into_iter().filter(|(key, _)| key.first() != Some(&0x11)).collect()
+        self.all_rows().into_iter().filter(|(key, _)| key.first() != Some(&tags::BUCKET)).collect()
     }
 
-    /// All rows except the clock. An item without effect must not change them.
+    /// All rows except the clock. An operation without effect must not change them.
     pub(crate) fn all_rows(&self) -> Vec<(Key, Bytes)> {
-        let rows = self.store.rows().filter(|(key, _)| key.as_ref() != [0x07]);
+        let rows = self.store.rows().filter(|(key, _)| key.as_ref() != [tags::CLOCK]);
         rows.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
@@ -157,18 +179,22 @@ impl Shard {
     /// Checks every invariant from the rows, and that the state in memory matches them.
     pub(crate) fn check(&self) {
         assert_eq!(self.audit().discrepancies, [], "the audit finds nothing");
-        assert_eq!(incremental_audit(&self.store, 64).discrepancies, [], "the audit finds nothing");
+        assert_eq!(
+            incremental_audit(&self.store, 64).discrepancies,
+            [],
+            "the incremental audit finds nothing"
+        );
         let reloaded: Host<LedgerMachine> = self.store.host(self.group).expect("the rows load");
-        assert_eq!(reloaded.machine(), self.host.machine(), "memory is a function of the rows");
+        assert_eq!(reloaded.machine(), self.host.machine(), "the state in memory matches the rows");
     }
 }
 
-/// Runs a full round of the incremental audit, `budget` rows at a time.
+/// Runs the incremental audit to its end, `budget` rows at a time.
 pub(crate) fn incremental_audit(rows: &MemoryStore, budget: usize) -> IncrementalAuditReport {
     let mut incremental_audit = IncrementalAudit::default();
     loop {
-        if let Some(round) = incremental_audit.advance(rows, budget).expect("rows decode") {
-            return round;
+        if let Some(report) = incremental_audit.advance(rows, budget).expect("rows decode") {
+            return report;
         }
     }
 }
@@ -259,6 +285,7 @@ pub(crate) fn restrict(account: u128, max_balance: i64, is_frozen: bool) -> Oper
     })
 }
 
+/// Sets the spending limits of an account.
 pub(crate) fn limit(account: u128, max_payment: i64, max_day: i64) -> Operation {
     Operation::SetSpendingLimit(SetSpendingLimit {
         account: AccountId(account),
@@ -309,6 +336,7 @@ pub(crate) fn void(id: u128, hold: u128, debit: u128, credit: u128) -> Operation
     Operation::VoidHold(VoidHold { id: TransferId(id), hold: TransferId(hold), debit, credit })
 }
 
+/// Pays for a packet.
 pub(crate) fn pay(order: u128, packet: u128, payer: u128, fen: i64) -> Operation {
     Operation::PayPacket(PayPacket {
         order: OrderId(order),
@@ -323,6 +351,7 @@ pub(crate) fn settle(order: u128) -> Operation {
     Operation::SettleOrCancel(OrderId(order))
 }
 
+/// Pays a share of a packet to `account`.
 pub(crate) fn credit(
     share: ShareId,
     payer: u128,
@@ -334,6 +363,7 @@ pub(crate) fn credit(
     Operation::CreditShare(CreditShare { share, payer, account, to_group, money: Money::cny(fen) })
 }
 
+/// Refunds the rest of a packet.
 pub(crate) fn refund(packet: u128, payer: u128, fen: i64) -> Operation {
     Operation::RefundPacket(RefundPacket {
         packet: PacketId(packet),
@@ -354,6 +384,7 @@ pub(crate) fn add_pending(account: u128, source: GroupId, share: ShareId, fen: i
     })
 }
 
+/// Pays the suspense item that journal entry `item` created to an account in this shard.
 pub(crate) fn retry(id: u128, item: u64, account: u128) -> Operation {
     retry_credit(id, item, (account, HERE))
 }
@@ -381,7 +412,7 @@ pub(crate) fn place(order: u128, merchant: u128, fen: i64) -> Operation {
     })
 }
 
-/// Pays an order. The payment has the id of the order, and the payee is in `to_group`.
+/// Pays an order of a merchant in `to_group`.
 pub(crate) fn pay_order(
     id: u128,
     order: u128,

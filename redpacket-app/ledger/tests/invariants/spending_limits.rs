@@ -1,4 +1,4 @@
-//! Spending limits of one payment and of one day.
+//! Spending limits: how much an account may pay for packets and orders, per payment and per day.
 
 use ledger::{AccountId, Command, Effect, Fen, Operation, RefundPacket, Refusal, SpendingLimit};
 use machine::{Layout, TimestampMs};
@@ -6,13 +6,13 @@ use proptest::prelude::*;
 
 use crate::cross_shard::ShardPair;
 use crate::shard::{
-    ANN, BEN, HERE, SHOP, Shard, THERE, booked, fund, hex, hold, limit, pay, pay_order, place,
-    refund, refused, restrict, settle, transfer, withdraw,
+    ANN, BEN, HERE, LINKED, SHOP, Shard, THERE, UNFROZEN, UNLINKED, booked, fund, hex, hold, limit,
+    pay, pay_order, place, refund, refused, restrict, settle, transfer, withdraw,
 };
 
-const HOUR: u64 = 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
 /// A midnight in China.
-const MIDNIGHT: u64 = 100 * 24 * HOUR - 8 * HOUR;
+const MIDNIGHT: u64 = 100 * 24 * HOUR_MS - 8 * HOUR_MS;
 
 fn spent(shard: &Shard, account: u128) -> i64 {
     let spending_limit = shard.view().spending_limit(AccountId(account)).expect("rows decode");
@@ -22,7 +22,7 @@ fn spent(shard: &Shard, account: u128) -> i64 {
 #[test]
 fn a_day_begins_at_midnight_in_china() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(limit(ANN, 0, 100)).expect("the limit is set");
+    shard.apply(limit(ANN, 0, 100)).expect("the limit is set");
     let table = [
         // Hours since midnight, order, fen, result, spent on that day.
         (0, 11, 60, Ok(()), 60),
@@ -32,14 +32,14 @@ fn a_day_begins_at_midnight_in_china() {
         (24, 13, 1, Ok(()), 1),
         (49, 14, 100, Ok(()), 100),
     ];
-    for (hours, order, fen, expected, after) in table {
-        shard.now = MIDNIGHT + hours * HOUR;
+    for (hours, order, fen, expected, expected_spent) in table {
+        shard.now = MIDNIGHT + hours * HOUR_MS;
         assert_eq!(
-            shard.one(pay(order, order, ANN, fen)).map(drop),
+            shard.apply(pay(order, order, ANN, fen)).map(drop),
             expected,
             "{order} at {hours}"
         );
-        assert_eq!(spent(&shard, ANN), after, "{order} at {hours}");
+        assert_eq!(spent(&shard, ANN), expected_spent, "{order} at {hours}");
     }
     shard.check();
 }
@@ -47,55 +47,55 @@ fn a_day_begins_at_midnight_in_china() {
 #[test]
 fn repeats_and_refunds_do_not_change_the_spent_amount() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(limit(ANN, 50, 60)).expect("the limit is set");
+    shard.apply(limit(ANN, 50, 60)).expect("the limit is set");
     for _ in 0..3 {
-        assert_eq!(shard.one(pay(11, 11, ANN, 50)), booked(2));
+        assert_eq!(shard.apply(pay(11, 11, ANN, 50)), booked(2));
     }
     assert_eq!(spent(&shard, ANN), 50);
-    shard.one(refund(11, ANN, 50)).expect("the refund succeeds");
-    assert_eq!(shard.one(pay(12, 12, ANN, 11)), refused(Refusal::DayLimit));
-    // A refused payment can succeed on another day, because its order was not used up.
-    shard.now += 48 * HOUR;
-    assert_eq!(shard.one(pay(12, 12, ANN, 11)), booked(4));
-    assert_eq!(shard.one(settle(12)), booked(4));
+    shard.apply(refund(11, ANN, 50)).expect("the refund succeeds");
+    assert_eq!(shard.apply(pay(12, 12, ANN, 11)), refused(Refusal::DayLimit));
+    // A refused payment can succeed on another day, because its refusal was not stored.
+    shard.now += 48 * HOUR_MS;
+    assert_eq!(shard.apply(pay(12, 12, ANN, 11)), booked(4));
+    assert_eq!(shard.apply(settle(12)), booked(4));
     shard.check();
 }
 
 #[test]
 fn a_reversed_payment_does_not_count() {
     let mut pair = ShardPair::new();
-    pair.at(THERE).one(restrict(SHOP, 1, false)).expect("the maximum balance is set");
+    pair.at(THERE).apply(restrict(SHOP, 1, UNFROZEN)).expect("the maximum balance is set");
     for order in 1..=3 {
-        pair.at(THERE).one(place(order, SHOP, 80)).expect("placed");
+        pair.at(THERE).apply(place(order, SHOP, 80)).expect("placed");
     }
     let order = |id, order| pay_order(id, order, ANN, (SHOP, THERE), 80);
     let here = pair.at(HERE);
-    here.now = MIDNIGHT + 23 * HOUR;
-    here.one(fund(50, ANN, 1_000)).expect("funded");
-    here.one(order(11, 1)).expect("sent before the limit is set, so it does not count");
-    here.one(limit(ANN, 0, 100)).expect("the limit is set");
-    here.one(order(12, 2)).expect("sent");
-    here.one(pay(13, 13, ANN, 5)).expect("paid");
-    assert_eq!((spent(here, ANN), here.one(order(14, 3))), (85, refused(Refusal::DayLimit)));
+    here.now = MIDNIGHT + 23 * HOUR_MS;
+    here.apply(fund(50, ANN, 1_000)).expect("funded");
+    here.apply(order(11, 1)).expect("sent before the limit is set, so it does not count");
+    here.apply(limit(ANN, 0, 100)).expect("the limit is set");
+    here.apply(order(12, 2)).expect("sent");
+    here.apply(pay(13, 13, ANN, 5)).expect("paid");
+    assert_eq!((spent(here, ANN), here.apply(order(14, 3))), (85, refused(Refusal::DayLimit)));
     pair.deliver_all();
     assert_eq!(spent(pair.at(HERE), ANN), 5, "both were reversed; only one had counted");
-    pair.at(HERE).one(order(14, 3)).expect("the limit has room again");
+    pair.at(HERE).apply(order(14, 3)).expect("the reversed payments no longer count");
     // A payment reversed on the next day does not count for that day.
-    pair.at(HERE).now += 2 * HOUR;
-    pair.at(HERE).one(pay(15, 15, ANN, 90)).expect("another day");
+    pair.at(HERE).now += 2 * HOUR_MS;
+    pair.at(HERE).apply(pay(15, 15, ANN, 90)).expect("a new day has begun");
     pair.deliver_all();
     assert_eq!(spent(pair.at(HERE), ANN), 90);
     pair.check();
 }
 
 #[test]
-fn a_payment_whose_packet_was_never_created_does_not_count() {
+fn a_payment_for_a_packet_that_was_never_created_does_not_count() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(limit(ANN, 0, 60)).expect("the limit is set");
-    shard.one(pay(11, 11, ANN, 60)).expect("paid");
-    let Operation::RefundPacket(back) = refund(11, ANN, 60) else { panic!("wrong operation type") };
+    shard.apply(limit(ANN, 0, 60)).expect("the limit is set");
+    shard.apply(pay(11, 11, ANN, 60)).expect("paid");
+    let Operation::RefundPacket(body) = refund(11, ANN, 60) else { panic!("wrong operation type") };
     shard
-        .one(Operation::RefundPacket(RefundPacket { is_undone: true, ..back }))
+        .apply(Operation::RefundPacket(RefundPacket { is_undone: true, ..body }))
         .expect("the refund succeeds");
     assert_eq!((spent(&shard, ANN), shard.balance(ANN)), (0, 1_000));
     shard.check();
@@ -104,38 +104,40 @@ fn a_payment_whose_packet_was_never_created_does_not_count() {
 #[test]
 fn a_limit_ignores_transfers_holds_and_withdrawals_and_can_be_removed() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(11, 11, ANN, 100)).expect("there is no limit yet");
-    assert_eq!(shard.one(limit(ANN, 10, 10)), Ok(Effect::Updated));
+    shard.apply(pay(11, 11, ANN, 100)).expect("there is no limit yet");
+    assert_eq!(shard.apply(limit(ANN, 10, 10)), Ok(Effect::Updated));
     for other in [
         transfer(20, ANN, BEN, 100),
         hold(21, ANN, BEN, 100, 1_000),
         withdraw(22, ANN, 100),
         fund(23, ANN, 100),
     ] {
-        shard.one(other).expect("the limit does not apply to this operation");
+        shard.apply(other).expect("the limit does not apply to this operation");
     }
-    assert_eq!(shard.one(pay(12, 12, ANN, 11)), refused(Refusal::PaymentLimit));
-    shard.one(pay(12, 12, ANN, 10)).expect("exactly the limit is allowed");
-    shard.one(limit(ANN, 0, 15)).expect("another limit");
+    assert_eq!(shard.apply(pay(12, 12, ANN, 11)), refused(Refusal::PaymentLimit));
+    shard.apply(pay(12, 12, ANN, 10)).expect("exactly the limit is allowed");
+    shard.apply(limit(ANN, 0, 15)).expect("the limit is changed");
     assert_eq!(
-        shard.one(pay(13, 13, ANN, 6)),
+        shard.apply(pay(13, 13, ANN, 6)),
         refused(Refusal::DayLimit),
         "today's payments count towards the new limit"
     );
-    shard.one(limit(ANN, 0, 0)).expect("no limit any more");
-    shard.one(pay(13, 13, ANN, 300)).expect("there is no limit");
+    shard.apply(limit(ANN, 0, 0)).expect("the limit is removed");
+    shard.apply(pay(13, 13, ANN, 300)).expect("there is no limit");
     shard.check();
 }
 
 #[test]
 fn a_failed_chain_does_not_count() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(limit(ANN, 0, 100)).expect("the limit is set");
-    let answers = shard.batch(vec![(true, pay(11, 11, ANN, 60)), (false, pay(12, 12, ANN, 60))]);
-    assert_eq!(answers, [refused(Refusal::LinkedFailed), refused(Refusal::DayLimit)]);
+    shard.apply(limit(ANN, 0, 100)).expect("the limit is set");
+    let results =
+        shard.batch(vec![(LINKED, pay(11, 11, ANN, 60)), (UNLINKED, pay(12, 12, ANN, 60))]);
+    assert_eq!(results, [refused(Refusal::LinkedFailed), refused(Refusal::DayLimit)]);
     assert_eq!((spent(&shard, ANN), shard.balance(ANN)), (0, 1_000));
-    let answers = shard.batch(vec![(true, pay(11, 11, ANN, 60)), (false, pay(12, 12, ANN, 40))]);
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+    let results =
+        shard.batch(vec![(LINKED, pay(11, 11, ANN, 60)), (UNLINKED, pay(12, 12, ANN, 40))]);
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(spent(&shard, ANN), 100);
     shard.check();
 }
@@ -162,18 +164,23 @@ proptest! {
     ) {
         let mut shard = Shard::with_accounts(HERE);
         shard.now = MIDNIGHT;
-        shard.one(limit(ANN, 50, 120)).expect("the limit is set");
-        let mut days: std::collections::BTreeMap<u64, i64> = std::collections::BTreeMap::new();
+        shard.apply(limit(ANN, 50, 120)).expect("the limit is set");
+        let mut paid_per_day = std::collections::BTreeMap::<u64, i64>::new();
         for (number, (hours, fen, kind)) in (100_u128..).zip(items) {
-            shard.now += hours * HOUR;
-            let operation = if kind == 0 { transfer(number, ANN, BEN, fen) } else { pay(number, number, ANN, fen) };
-            if shard.one(operation).is_ok() && kind > 0 {
+            shard.now += hours * HOUR_MS;
+            let is_packet = kind > 0;
+            let operation = if is_packet {
+                pay(number, number, ANN, fen)
+            } else {
+                transfer(number, ANN, BEN, fen)
+            };
+            if shard.apply(operation).is_ok() && is_packet {
                 prop_assert!(fen <= 50);
-                *days.entry((shard.now + 8 * HOUR) / (24 * HOUR)).or_default() += fen;
+                *paid_per_day.entry((shard.now + 8 * HOUR_MS) / (24 * HOUR_MS)).or_default() += fen;
             }
         }
-        prop_assert!(days.values().all(|paid| *paid <= 120), "{days:?}");
-        let escrows: i64 = days.values().sum();
+        prop_assert!(paid_per_day.values().all(|paid| *paid <= 120), "{paid_per_day:?}");
+        let escrows: i64 = paid_per_day.values().sum();
         prop_assert_eq!(shard.balance(ANN) + shard.balance(BEN) + escrows, 1_000);
         shard.check();
     }

@@ -8,14 +8,18 @@ use machine::TimestampMs;
 use proptest::prelude::*;
 
 use crate::shard::{
-    ANN, BEN, HERE, SHOP, Shard, credit, fund, pay, refund, share, transfer, withdraw,
+    ANN, BEN, HERE, SHOP, Shard, UNLINKED, credit, fund, pay, refund, share, transfer, withdraw,
 };
 
-fn pages(shard: &Shard, order: StatementOrder, limit: usize) -> Vec<Vec<(u64, i64, i64)>> {
+/// The journal number, the change and the new balance of a statement line.
+type LineValues = (u64, i64, i64);
+
+/// All pages of Ann's statement.
+fn pages(shard: &Shard, order: StatementOrder, limit: usize) -> Vec<Vec<LineValues>> {
     query_pages(shard, &StatementQuery { order, limit, ..StatementQuery::default() })
 }
 
-fn query_pages(shard: &Shard, query: &StatementQuery) -> Vec<Vec<(u64, i64, i64)>> {
+fn query_pages(shard: &Shard, query: &StatementQuery) -> Vec<Vec<LineValues>> {
     let (mut pages, mut cursor) = (Vec::new(), None);
     loop {
         let query = StatementQuery { cursor, ..query.clone() };
@@ -34,10 +38,12 @@ fn query_pages(shard: &Shard, query: &StatementQuery) -> Vec<Vec<(u64, i64, i64)
 fn pages_of_a_statement_contain_each_entry_once() {
     let mut shard = Shard::with_accounts(HERE);
     for id in 2..7 {
-        shard.one(transfer(id, ANN, BEN, 10)).expect("paid");
-        shard.one(transfer(id + 100, BEN, SHOP, 1)).expect("a transfer that does not involve Ann");
+        shard.apply(transfer(id, ANN, BEN, 10)).expect("paid");
+        shard
+            .apply(transfer(id + 100, BEN, SHOP, 1))
+            .expect("a transfer that does not involve Ann");
     }
-    let all = [
+    let all_lines = [
         (1, 1_000, 1_000),
         (2, -10, 990),
         (4, -10, 980),
@@ -48,12 +54,12 @@ fn pages_of_a_statement_contain_each_entry_once() {
     for limit in 1..8 {
         assert_eq!(
             pages(&shard, StatementOrder::OldestFirst, limit).concat(),
-            all,
+            all_lines,
             "limit {limit}"
         );
         let mut newest = pages(&shard, StatementOrder::NewestFirst, limit).concat();
         newest.reverse();
-        assert_eq!(newest, all, "limit {limit}");
+        assert_eq!(newest, all_lines, "limit {limit}");
     }
     assert_eq!(
         pages(&shard, StatementOrder::NewestFirst, 4),
@@ -62,24 +68,24 @@ fn pages_of_a_statement_contain_each_entry_once() {
             vec![(2, -10, 990), (1, 1_000, 1_000)],
         ]
     );
-    let nobody = shard
+    let unknown_account = shard
         .view()
         .statement(AccountId(99), &StatementQuery { limit: 5, ..StatementQuery::default() })
         .expect("an empty read succeeds");
-    assert_eq!((nobody.lines.len(), nobody.next), (0, None));
+    assert_eq!((unknown_account.lines.len(), unknown_account.next), (0, None));
 }
 
 #[test]
 fn the_journal_is_read_in_ranges_with_hashes() {
     let mut shard = Shard::with_accounts(HERE);
     for id in 2..7 {
-        shard.one(transfer(id, ANN, BEN, 10)).expect("paid");
+        shard.apply(transfer(id, ANN, BEN, 10)).expect("paid");
     }
     let page = shard.view().journal(JournalNumber(3), 2).expect("journal rows decode");
     assert_eq!(page.entries.iter().map(|(number, _)| number.0).collect::<Vec<_>>(), [3, 4]);
     assert_eq!(page.hashes.iter().map(|(last, _)| last.0).collect::<Vec<_>>(), [3, 4]);
-    let none = shard.view().journal(JournalNumber(30), 2).expect("an empty read succeeds");
-    assert!(none.entries.is_empty() && none.hashes.is_empty());
+    let past_the_end = shard.view().journal(JournalNumber(30), 2).expect("an empty read succeeds");
+    assert!(past_the_end.entries.is_empty() && past_the_end.hashes.is_empty());
 }
 
 /// A shard in which each round adds six kinds of lines to Ann's statement. The rounds are ten
@@ -98,7 +104,7 @@ fn shard_with_rounds(rounds: u64) -> Shard {
             withdraw(id + 3, ANN, 1),
             transfer(id + 4, BEN, SHOP, 1),
         ] {
-            shard.one(operation).expect("the operation succeeds");
+            shard.apply(operation).expect("the operation succeeds");
         }
     }
     shard
@@ -107,9 +113,12 @@ fn shard_with_rounds(rounds: u64) -> Shard {
 #[test]
 fn a_statement_is_filtered_by_time_and_kind() {
     let shard = shard_with_rounds(20);
-    let all = pages(&shard, StatementOrder::OldestFirst, 1_000).concat();
-    assert_eq!(all.len(), 121);
-    assert!(all.len() > 2 * usize::from(STATEMENT_TAIL_LINES), "older lines are in separate rows");
+    let all_lines = pages(&shard, StatementOrder::OldestFirst, 1_000).concat();
+    assert_eq!(all_lines.len(), 121);
+    assert!(
+        all_lines.len() > 2 * usize::from(STATEMENT_TAIL_LINES),
+        "older lines are in separate rows"
+    );
     let of_kind = |kind| {
         let query = StatementQuery { kinds: vec![kind], limit: 7, ..StatementQuery::default() };
         query_pages(&shard, &query)
@@ -127,12 +136,13 @@ fn a_statement_is_filtered_by_time_and_kind() {
         (EntryKind::Withdrawn, -1),
     ];
     for (kind, change) in table {
-        let mut wanted = vec![change; 20];
-        wanted.extend((kind == EntryKind::Funded).then_some(1_000));
-        assert_eq!(of_kind(kind), wanted, "{kind:?}");
+        let mut expected = vec![change; 20];
+        expected.extend((kind == EntryKind::Funded).then_some(1_000));
+        assert_eq!(of_kind(kind), expected, "{kind:?}");
     }
     assert_eq!(of_kind(EntryKind::Reversal), Vec::<i64>::new());
-    // Round n is at 1,010 + 10 n milliseconds.
+    // Round `n` is at `1_010 + 10 * n` milliseconds, and has six lines. Ann's first top-up is at
+    // 1,000.
     for (from, before, rounds) in
         [(1_010, 1_020, 1), (1_011, 1_041, 3), (1_200, 9_999, 1), (1_201, 9_999, 0), (0, 1_010, 0)]
     {
@@ -152,18 +162,21 @@ fn a_statement_is_filtered_by_time_and_kind() {
 #[test]
 fn past_balances_are_available() {
     let shard = shard_with_rounds(20);
-    let at = |ms| {
+    let balance_at = |ms| {
         shard.view().balance_at(AccountId(ANN), TimestampMs(ms)).expect("statement rows decode")
     };
-    assert_eq!((at(1_000), at(1_001), at(1_010)), (Fen(0), Fen(1_000), Fen(1_000)));
+    assert_eq!(
+        (balance_at(1_000), balance_at(1_001), balance_at(1_010)),
+        (Fen(0), Fen(1_000), Fen(1_000))
+    );
     for round in 0..20 {
         // Each round changes the balance by 100 - 5 - 50 + 20 + 30 - 1 fen.
         assert_eq!(
-            at(1_011 + 10 * round),
+            balance_at(1_011 + 10 * round),
             Fen(1_000 + 94 * (i64::try_from(round).expect("few") + 1))
         );
     }
-    assert_eq!(at(u64::MAX), Fen(shard.balance(ANN)));
+    assert_eq!(balance_at(u64::MAX), Fen(shard.balance(ANN)));
 }
 
 proptest! {
@@ -182,14 +195,19 @@ proptest! {
             shard.now += pause;
             let items = (0..count).map(|_| {
                 let id = ids.next().expect("the range is unbounded");
-                (false, match operation_kind { 0 => fund(id, ANN, 3), 1 => transfer(id, ANN, BEN, 1), _ => transfer(id, BEN, SHOP, 1) })
+                let operation = match operation_kind {
+                    0 => fund(id, ANN, 3),
+                    1 => transfer(id, ANN, BEN, 1),
+                    _ => transfer(id, BEN, SHOP, 1),
+                };
+                (UNLINKED, operation)
             });
             shard.batch(items.collect());
         }
         let journal = shard.view().journal(JournalNumber(1), 1_000).expect("the journal reads").entries;
         prop_assert!(journal.len() <= 1_000 && journal.len() <= 90 * 12 + usize::from(MAX_JOURNAL_PAGE_ENTRIES));
         let (from, before) = (TimestampMs(1_000 + window.0), TimestampMs(1_000 + window.1));
-        let mut wanted: Vec<u64> = journal
+        let mut expected: Vec<u64> = journal
             .iter()
             .filter(|(_, entry)| entry.change_of(AccountId(ANN)).is_some() && entry.at >= from && entry.at < before)
             .filter(|(_, entry)| kinds.is_empty() || kinds.contains(&entry.kind()))
@@ -197,11 +215,12 @@ proptest! {
             .collect();
         let order = if is_newest_first { StatementOrder::NewestFirst } else { StatementOrder::OldestFirst };
         if is_newest_first {
-            wanted.reverse();
+            expected.reverse();
         }
         let query = StatementQuery { order, from: Some(from), before: Some(before), kinds, cursor: None, limit };
-        let shown: Vec<u64> = query_pages(&shard, &query).concat().into_iter().map(|(number, ..)| number).collect();
-        prop_assert_eq!(shown, wanted);
+        let lines = query_pages(&shard, &query).concat();
+        let actual: Vec<u64> = lines.into_iter().map(|(number, ..)| number).collect();
+        prop_assert_eq!(actual, expected);
         shard.check();
     }
 }
@@ -210,7 +229,7 @@ proptest! {
 fn the_published_position_never_decreases_or_exceeds_the_journal() {
     let mut shard = Shard::with_accounts(HERE);
     for id in 2..5 {
-        shard.one(transfer(id, ANN, BEN, 10)).expect("paid");
+        shard.apply(transfer(id, ANN, BEN, 10)).expect("paid");
     }
     // Entry 1 funded Ann.
     for (requested, expected) in [(2, 2), (1, 2), (9, 4), (0, 4)] {

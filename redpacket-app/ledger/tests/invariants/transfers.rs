@@ -1,4 +1,5 @@
-//! Transfers, batches and linked chains.
+//! Transfers, batches and chains. A chain consists of linked items of a batch, which are applied as
+//! a whole or not at all.
 
 use ledger::limits::MAX_JOURNAL_PAGE_ENTRIES;
 use ledger::{
@@ -9,8 +10,8 @@ use machine::{EntryWriter, GroupId, Layout, LogIndex, RequestId, TimestampMs};
 use sha2::{Digest, Sha256};
 
 use crate::shard::{
-    ANN, BEN, HERE, NOBODY, SHOP, Shard, THERE, add_pending, booked, cross_shard_transfer, fund,
-    hold, pay, refused, share, transfer, withdraw,
+    ANN, BEN, HERE, LINKED, NOBODY, SHOP, Shard, THERE, UNLINKED, add_pending, booked,
+    cross_shard_transfer, fund, hold, pay, refused, share, transfer, withdraw,
 };
 
 #[test]
@@ -24,8 +25,8 @@ fn repeats_move_no_money() {
     for round in 0..3 {
         shard.now += 1_000;
         let before = shard.audit();
-        for (operation, answer) in &items {
-            assert_eq!(shard.one(operation.clone()), *answer);
+        for (operation, result) in &items {
+            assert_eq!(shard.apply(operation.clone()), *result);
         }
         if round > 0 {
             assert_eq!(shard.audit(), before);
@@ -40,66 +41,88 @@ fn repeats_move_no_money() {
 #[test]
 fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
     let mut shard = Shard::with_accounts(HERE);
-    let short = refused(Refusal::InsufficientFunds);
+    let insufficient = refused(Refusal::InsufficientFunds);
     let operations =
         [transfer(2, BEN, ANN, 10), withdraw(3, BEN, 10), hold(4, BEN, ANN, 10, 1_000)];
     let chain = || {
         vec![
-            (true, transfer(5, ANN, SHOP, 10)),
-            (false, cross_shard_transfer(6, BEN, ANN, THERE, 10)),
+            (LINKED, transfer(5, ANN, SHOP, 10)),
+            (UNLINKED, cross_shard_transfer(6, BEN, ANN, THERE, 10)),
         ]
     };
     let packet = pay(7, 1, BEN, 10);
-    for phase in ["short", "funded"] {
+    for phase in ["unfunded", "funded"] {
         for operation in &operations {
-            assert_eq!(shard.one(operation.clone()), short, "{phase}: {operation:?}");
+            assert_eq!(shard.apply(operation.clone()), insufficient, "{phase}: {operation:?}");
         }
-        let answers = [refused(Refusal::LinkedFailed), short];
-        assert_eq!(shard.batch(chain()), answers, "{phase}");
-        if phase == "short" {
-            assert_eq!(shard.one(packet.clone()), short);
-            shard.one(fund(8, BEN, 100)).expect("Ben is funded");
+        let results = [refused(Refusal::LinkedFailed), insufficient];
+        assert_eq!(shard.batch(chain()), results, "{phase}");
+        if phase == "unfunded" {
+            assert_eq!(shard.apply(packet.clone()), insufficient);
+            shard.apply(fund(8, BEN, 100)).expect("Ben is funded");
         }
     }
-    assert_eq!(shard.one(transfer(2, BEN, ANN, 11)), refused(Refusal::IdReused));
-    assert_eq!(shard.one(packet), booked(3));
-    assert_eq!(shard.one(transfer(9, BEN, ANN, 10)), booked(4), "under another id");
+    assert_eq!(shard.apply(transfer(2, BEN, ANN, 11)), refused(Refusal::IdReused));
+    assert_eq!(shard.apply(packet), booked(3));
+    assert_eq!(
+        shard.apply(transfer(9, BEN, ANN, 10)),
+        booked(4),
+        "the transfer succeeds under another id"
+    );
     shard.check();
 }
 
 #[test]
 fn a_first_attempt_is_final_only_without_pending_credits() {
     let mut shard = Shard::with_accounts(HERE);
-    let first = |operation| {
+    let first_attempt = |operation| {
         Command::Batch(vec![BatchItem { is_first_attempt: true, ..BatchItem::single(operation) }])
     };
-    let one = |answer| ReplyBody::Batch(vec![answer]);
-    let (short, pending) = (Refusal::InsufficientFunds, Refusal::InsufficientUntilCredited);
-    assert_eq!(shard.run(&first(transfer(2, BEN, ANN, 10))), one(refused(short)));
-    shard.one(pay(3, 1, ANN, 30)).expect("paid");
-    shard.one(add_pending(BEN, HERE, share(1, 1), 30)).expect("the pending credit is added");
-    assert_eq!(shard.run(&first(transfer(2, BEN, ANN, 10))), one(refused(short)), "a repeat");
-    assert_eq!(shard.run(&first(transfer(4, BEN, ANN, 10))), one(refused(pending)));
-    assert_eq!(shard.run(&first(transfer(5, BEN, ANN, 10))), one(refused(pending)));
-    assert_eq!(shard.one(transfer(5, BEN, ANN, 10)), refused(short), "the second try is final");
-    shard.one(crate::shard::credit(share(1, 1), ANN, BEN, HERE, 30)).expect("credited");
-    assert_eq!(shard.one(transfer(4, BEN, ANN, 10)), booked(4));
-    assert_eq!(shard.one(transfer(5, BEN, ANN, 10)), refused(short));
+    let reply_with = |result| ReplyBody::Batch(vec![result]);
+    let (insufficient, until_credited) =
+        (Refusal::InsufficientFunds, Refusal::InsufficientUntilCredited);
+    assert_eq!(
+        shard.run(&first_attempt(transfer(2, BEN, ANN, 10))),
+        reply_with(refused(insufficient))
+    );
+    shard.apply(pay(3, 1, ANN, 30)).expect("paid");
+    shard.apply(add_pending(BEN, HERE, share(1, 1), 30)).expect("the pending credit is added");
+    assert_eq!(
+        shard.run(&first_attempt(transfer(2, BEN, ANN, 10))),
+        reply_with(refused(insufficient)),
+        "the stored refusal is returned"
+    );
+    assert_eq!(
+        shard.run(&first_attempt(transfer(4, BEN, ANN, 10))),
+        reply_with(refused(until_credited))
+    );
+    assert_eq!(
+        shard.run(&first_attempt(transfer(5, BEN, ANN, 10))),
+        reply_with(refused(until_credited))
+    );
+    assert_eq!(
+        shard.apply(transfer(5, BEN, ANN, 10)),
+        refused(insufficient),
+        "the second try is final"
+    );
+    shard.apply(crate::shard::credit(share(1, 1), ANN, BEN, HERE, 30)).expect("credited");
+    assert_eq!(shard.apply(transfer(4, BEN, ANN, 10)), booked(4));
+    assert_eq!(shard.apply(transfer(5, BEN, ANN, 10)), refused(insufficient));
     shard.check();
 }
 
 #[test]
 fn each_operation_of_a_batch_has_its_own_result() {
     let mut shard = Shard::with_accounts(HERE);
-    let answers = shard.batch(vec![
-        (false, transfer(2, ANN, BEN, 300)),
-        (false, transfer(3, ANN, NOBODY, 1)),
-        (false, transfer(4, BEN, SHOP, 301)),
-        (false, transfer(2, ANN, BEN, 300)),
-        (false, transfer(5, BEN, SHOP, 300)),
+    let results = shard.batch(vec![
+        (UNLINKED, transfer(2, ANN, BEN, 300)),
+        (UNLINKED, transfer(3, ANN, NOBODY, 1)),
+        (UNLINKED, transfer(4, BEN, SHOP, 301)),
+        (UNLINKED, transfer(2, ANN, BEN, 300)),
+        (UNLINKED, transfer(5, BEN, SHOP, 300)),
     ]);
     let refusals = (refused(Refusal::CreditUnknown), refused(Refusal::InsufficientFunds));
-    assert_eq!(answers, [booked(2), refusals.0, refusals.1, booked(2), booked(3)]);
+    assert_eq!(results, [booked(2), refusals.0, refusals.1, booked(2), booked(3)]);
     shard.check();
 }
 
@@ -107,54 +130,54 @@ fn each_operation_of_a_batch_has_its_own_result() {
 fn a_linked_chain_is_applied_as_a_whole_or_not_at_all() {
     let linked_failed = || refused(Refusal::LinkedFailed);
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(transfer(9, ANN, BEN, 1)).expect("done before the chain");
+    shard.apply(transfer(9, ANN, BEN, 1)).expect("done before the chain");
     let before = shard.audit();
     let table = [
         (
             vec![
-                (true, transfer(2, ANN, BEN, 300)),
-                (true, transfer(30, BEN, SHOP, 999)),
-                (false, pay(4, 1, ANN, 1)),
+                (LINKED, transfer(2, ANN, BEN, 300)),
+                (LINKED, transfer(30, BEN, SHOP, 999)),
+                (UNLINKED, pay(4, 1, ANN, 1)),
             ],
             vec![linked_failed(), refused(Refusal::InsufficientFunds), linked_failed()],
         ),
         (
-            vec![(true, transfer(2, ANN, BEN, 300)), (true, pay(4, 1, ANN, 5))],
+            vec![(LINKED, transfer(2, ANN, BEN, 300)), (LINKED, pay(4, 1, ANN, 5))],
             vec![linked_failed(), refused(Refusal::ChainOpen)],
         ),
         (
             vec![
-                (true, transfer(9, ANN, BEN, 1)),
-                (true, pay(4, 1, ANN, 5)),
-                (false, fund(31, NOBODY, 1)),
+                (LINKED, transfer(9, ANN, BEN, 1)),
+                (LINKED, pay(4, 1, ANN, 5)),
+                (UNLINKED, fund(31, NOBODY, 1)),
             ],
             vec![booked(2), linked_failed(), refused(Refusal::CreditUnknown)],
         ),
         (
             // A duplicate in the failed chain has no effect either.
             vec![
-                (true, transfer(2, ANN, BEN, 3)),
-                (true, transfer(2, ANN, BEN, 3)),
-                (false, fund(32, NOBODY, 1)),
+                (LINKED, transfer(2, ANN, BEN, 3)),
+                (LINKED, transfer(2, ANN, BEN, 3)),
+                (UNLINKED, fund(32, NOBODY, 1)),
             ],
             vec![linked_failed(), linked_failed(), refused(Refusal::CreditUnknown)],
         ),
     ];
-    for (items, answers) in table {
-        assert_eq!(shard.batch(items), answers);
+    for (items, results) in table {
+        assert_eq!(shard.batch(items), results);
         assert_eq!(shard.audit(), before);
         assert!(shard.host.outbox_status().is_empty(), "no record of a failed chain is sent");
         shard.check();
     }
-    let answers = shard.batch(vec![
-        (false, fund(20, BEN, 5)),
-        (true, transfer(2, ANN, BEN, 300)),
-        (true, pay(4, 1, BEN, 301)),
-        (false, transfer(3, BEN, SHOP, 5)),
-        (false, transfer(5, ANN, NOBODY, 1)),
+    let results = shard.batch(vec![
+        (UNLINKED, fund(20, BEN, 5)),
+        (LINKED, transfer(2, ANN, BEN, 300)),
+        (LINKED, pay(4, 1, BEN, 301)),
+        (UNLINKED, transfer(3, BEN, SHOP, 5)),
+        (UNLINKED, transfer(5, ANN, NOBODY, 1)),
     ]);
     assert_eq!(
-        answers,
+        results,
         [booked(3), booked(4), booked(5), booked(6), refused(Refusal::CreditUnknown)]
     );
     assert_eq!((shard.balance(ANN), shard.balance(BEN), shard.balance(SHOP)), (699, 0, 5));
@@ -165,8 +188,9 @@ fn a_linked_chain_is_applied_as_a_whole_or_not_at_all() {
 #[test]
 fn commands_of_a_log_entry_share_journal_pages() {
     let mut shard = Shard::with_accounts(HERE);
-    let many = 2 * u128::from(MAX_JOURNAL_PAGE_ENTRIES) + 3;
-    shard.batch((0..many).map(|id| (false, transfer(100 + id, ANN, BEN, 3))).collect());
+    let transfer_count = 2 * u128::from(MAX_JOURNAL_PAGE_ENTRIES) + 3;
+    shard
+        .batch((0..transfer_count).map(|id| (UNLINKED, transfer(100 + id, ANN, BEN, 3))).collect());
     let mut entry = EntryWriter::default();
     for id in [2, 3] {
         let command = Command::Single(transfer(id, ANN, BEN, 4));
@@ -211,23 +235,24 @@ fn a_repeat_has_no_booking_time_in_its_reply() {
 #[test]
 fn accounts_move_only_to_a_new_shard() {
     let groups = [GroupId(1), GroupId(2), GroupId(3)];
-    let more = [GroupId(4), GroupId(3), GroupId(2), GroupId(1)];
+    let extended_groups = [GroupId(4), GroupId(3), GroupId(2), GroupId(1)];
     let mut counts = [0_u32; 5];
     for account in (0..4_000_u128).map(|n| ledger::AccountId(n << 64 | n)) {
-        let (before, after) = (shard_for(account, &groups), shard_for(account, &more));
+        let (before, after) = (shard_for(account, &groups), shard_for(account, &extended_groups));
         assert!(after == before || after == GroupId(4));
         counts[usize::try_from(after.0).expect("few groups")] += 1;
     }
     assert!(counts[1..].iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
     assert_eq!(shard_for(ledger::AccountId(1), &[]), GroupId::DIRECTORY);
-    let pinned: Vec<u32> = (0..12).map(|n| shard_for(ledger::AccountId(n), &groups).0).collect();
-    assert_eq!(pinned, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
+    let golden_groups: Vec<u32> =
+        (0..12).map(|n| shard_for(ledger::AccountId(n), &groups).0).collect();
+    assert_eq!(golden_groups, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
 }
 
 #[test]
 fn counts_and_sums_follow_the_rows() {
     let mut shard = Shard::with_accounts(HERE);
-    shard.one(pay(2, 1, ANN, 100)).expect("the packet is paid");
+    shard.apply(pay(2, 1, ANN, 100)).expect("the packet is paid");
     let machine = shard.host.machine();
     assert_eq!((machine.counts().accounts, machine.counts().packets), (5, 1));
     let (_, sums) = machine
@@ -236,7 +261,7 @@ fn counts_and_sums_follow_the_rows() {
         .expect("there are sums for yuan");
     assert_eq!((sums.issue, sums.customers, sums.escrow, sums.total()), (-1_000, 900, 100, 0));
     let credit = crate::shard::credit(share(1, 1), ANN, BEN, HERE, 100);
-    assert_eq!(shard.one(credit), Ok(Effect::Booked(JournalNumber(3))));
+    assert_eq!(shard.apply(credit), Ok(Effect::Booked(JournalNumber(3))));
     assert_eq!(shard.host.machine().counts().packets, 0);
     shard.check();
 }

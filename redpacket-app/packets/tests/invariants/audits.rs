@@ -31,7 +31,7 @@ fn group() -> TestGroup {
     group
 }
 
-/// The rows of the state machine. Keys below 0x10 belong to the host.
+/// The rows of the state machine. Keys below 0x10 belong to the `Host` that runs it.
 fn rows(group: &TestGroup) -> RowMap {
     let rows = group.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
     rows.map(|(key, value)| (key.clone(), value.clone())).collect()
@@ -74,8 +74,8 @@ fn an_additional_row_is_found() {
 #[test]
 fn a_changed_amount_is_found() {
     let rows = rows(&group());
-    // Tag, and position of the lowest byte of an amount: progress (left), claim (fen), share (fen),
-    // counts (sent).
+    // Each pair is the tag of a row and the position of the lowest byte of an amount in it. The
+    // amounts are `PacketProgress::left`, `Claim::fen`, `Share::fen` and `PacketAmounts::sent`.
     for (tag, offset) in [(0x21, 10), (0x22, 10), (0x23, 24), (0x50, 64)] {
         for (key, value) in rows.iter().filter(|(key, _)| key.first() == Some(&tag)) {
             let mut changed = value.to_vec();

@@ -1,4 +1,4 @@
-//! The amounts of shares.
+//! How a packet's money is divided into shares: the limits and the fairness of the random amounts.
 
 use packets::limits::{MAX_SHARE_FEN, MAX_SHARES};
 use packets::{Fen, bounds, draw_equal, draw_lucky};
@@ -15,7 +15,10 @@ fn draw_all(total: i64, shares: u16, seed: u64) -> Vec<i64> {
             seed.wrapping_mul(31).wrapping_add(u64::from(shares_left)),
         );
         let (min, max) = bounds(left, shares_left);
-        assert!(min <= fen && fen <= max, "{fen} of {left} for {shares_left}");
+        assert!(
+            min <= fen && fen <= max,
+            "{fen} was drawn from {left} with {shares_left} shares left"
+        );
         left = left.minus(fen);
         drawn.push(fen.0);
     }

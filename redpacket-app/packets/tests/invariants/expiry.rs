@@ -1,4 +1,5 @@
-//! Expiry and refunds of packets.
+//! Expiry and refunds of packets. Two commands close an expired packet: `Tick`, which the leader
+//! proposes, and `CloseExpired`, which a delayed queue message triggers.
 
 use machine::{Machine, TimestampMs};
 use packets::limits::{DEFAULT_LIFETIME_MS, MAX_TICK_PACKETS};
@@ -9,6 +10,7 @@ use packets::{
 
 use crate::group::{SENDER, START, TestGroup, account, lucky};
 
+/// The `Tick` that the leader would propose now.
 fn due(group: &TestGroup) -> Option<Command> {
     group.host.machine().due(&group.store, group.now).expect("rows")
 }
@@ -40,15 +42,15 @@ fn an_open_at_the_expiry_is_refused_with_or_without_a_tick() {
 fn a_tick_closes_only_expired_packets() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(lucky(1, 300, 3));
-    let early = Command::Tick { packets: vec![packet, PacketId::new(0xde00)] };
-    assert_eq!(group.run(&early), Reply::Closed(vec![]));
+    let early_tick = Command::Tick { packets: vec![packet, PacketId::new(0xde00)] };
+    assert_eq!(group.run(&early_tick), Reply::Closed(vec![]));
     assert_eq!(phase(&group, packet), PacketPhase::Live);
     assert_eq!(group.expect_refusal(&Command::CloseExpired { packet }), Refusal::NotDue);
     group.check();
 }
 
 #[test]
-fn both_triggers_return_the_same_refund() {
+fn tick_and_close_expired_return_the_same_refund() {
     let mut group = TestGroup::with_users(2);
     let packet = group.send(lucky(1, 300, 3));
     let claimed = group.open(packet, 2).expect("a share is left").fen;
@@ -60,8 +62,8 @@ fn both_triggers_return_the_same_refund() {
     group.advance(1);
     assert_eq!(group.run(&Command::CloseExpired { packet }), closed);
     assert_eq!(sweep::pending_refunds(&group.store, None, 9).expect("rows"), [refund]);
-    let behind = Some(ListCursor { at: refund.ended, packet });
-    assert_eq!(sweep::pending_refunds(&group.store, behind, 9).expect("rows"), []);
+    let cursor = Some(ListCursor { at: refund.ended, packet });
+    assert_eq!(sweep::pending_refunds(&group.store, cursor, 9).expect("rows"), []);
     for _ in 0..2 {
         assert_eq!(group.run(&Command::MarkRefunded { packet }), Reply::Done);
         assert_eq!(group.run(&Command::CloseExpired { packet }), closed);
@@ -80,9 +82,9 @@ fn a_sold_out_packet_never_expires() {
     group.advance(DEFAULT_LIFETIME_MS);
     assert_eq!(due(&group), None);
     assert_eq!(group.open(packet, 3), Err(Refusal::SoldOut));
-    let nothing =
+    let empty_refund =
         Refund { packet, payer: account(SENDER), fen: Fen::ZERO, ended, is_undone: false };
-    assert_eq!(group.run(&Command::CloseExpired { packet }), Reply::Closed(vec![nothing]));
+    assert_eq!(group.run(&Command::CloseExpired { packet }), Reply::Closed(vec![empty_refund]));
     assert_eq!(group.expect_refusal(&Command::MarkRefunded { packet }), Refusal::NothingToRefund);
     group.check();
 }
@@ -111,18 +113,18 @@ fn the_audit_calculates_the_escrow_balance() {
     let mut group = TestGroup::with_users(3);
     let packet = group.send(lucky(1, 300, 3));
     let escrow = |group: &TestGroup| {
-        let mut all: Vec<PacketSummary> = Vec::new();
-        audit(&group.store, &mut |facts| all.push(facts.clone())).expect("rows");
-        all.iter().map(PacketSummary::escrow).sum::<Fen>()
+        let mut summaries: Vec<PacketSummary> = Vec::new();
+        audit(&group.store, &mut |summary| summaries.push(summary.clone())).expect("rows");
+        summaries.iter().map(PacketSummary::escrow).sum::<Fen>()
     };
-    let first = group.open(packet, 2).expect("a share is left").fen;
+    let first_share = group.open(packet, 2).expect("a share is left").fen;
     group.open(packet, 3).expect("a share is left");
     assert_eq!(escrow(&group), Fen(300));
     group.run(&Command::MarkCredited { packet, share: 1 });
-    assert_eq!(escrow(&group), Fen(300).minus(first));
+    assert_eq!(escrow(&group), Fen(300).minus(first_share));
     group.advance(DEFAULT_LIFETIME_MS);
     group.run(&Command::CloseExpired { packet });
-    assert_eq!(escrow(&group), Fen(300).minus(first));
+    assert_eq!(escrow(&group), Fen(300).minus(first_share));
     group.run(&Command::MarkRefunded { packet });
     group.run(&Command::MarkCredited { packet, share: 2 });
     assert_eq!(escrow(&group), Fen::ZERO);

@@ -1,4 +1,5 @@
-//! Golden bytes of commands, replies and rows.
+//! Compares the encodings of commands, replies and rows with fixed bytes, so that no stored format
+//! changes by accident.
 
 use std::fmt::Write as _;
 
@@ -12,7 +13,7 @@ use crate::group::{
     CHAT, TestGroup, direct, exclusive, login, lucky, open, orphaned_payment, password, put_login,
 };
 
-/// Hexadecimal digits. `[n]` stands for n zero bytes, if there are at least three.
+/// Hexadecimal digits. A run of `n` zero bytes is written as `[n]` if `n` is at least 3.
 fn hex(bytes: &[u8]) -> String {
     let mut text = String::new();
     for run in bytes.chunk_by(|left, right| left == right) {
@@ -25,19 +26,19 @@ fn hex(bytes: &[u8]) -> String {
     text
 }
 
-fn check(table: &[(String, &str)]) {
-    let wrong: Vec<String> = table
+fn assert_golden(table: &[(String, &str)]) {
+    let changed: Vec<String> = table
         .iter()
-        .filter(|(found, golden)| found != golden)
-        .map(|(found, _)| found.clone())
+        .filter(|(actual, golden)| actual != golden)
+        .map(|(actual, _)| actual.clone())
         .collect();
-    assert!(wrong.is_empty(), "changed bytes:\n{}", wrong.join("\n"));
+    assert!(changed.is_empty(), "changed bytes:\n{}", changed.join("\n"));
 }
 
 #[test]
 fn commands_have_golden_bytes() {
     let (packet, user) = (PacketId::new(0x0a00), UserId(2));
-    let full = PacketTerms {
+    let all_terms_set = PacketTerms {
         cover: "gold".to_owned(),
         password: Some(password(0xee)),
         ..lucky(10, 300, 3)
@@ -47,7 +48,7 @@ fn commands_have_golden_bytes() {
         Command::RegisterUser { user, account: AccountId(3), name: "li".to_owned() },
         Command::CreateChat { chat: ChatId(4), owner: user, name: "us".to_owned() },
         Command::JoinChat { chat: ChatId(4), user },
-        Command::CreatePacket { packet, terms: Box::new(full) },
+        Command::CreatePacket { packet, terms: Box::new(all_terms_set) },
         Command::CreatePacket { packet, terms: Box::new(direct(10, 2, 1)) },
         Command::CreatePacket { packet, terms: Box::new(exclusive(10, &[2, 3], 4)) },
         open(packet, 2),
@@ -60,8 +61,8 @@ fn commands_have_golden_bytes() {
         Command::RefundOrphanedPayment(orphaned_payment(10, 300)),
         put_login(2, login("li", 1)),
     ];
-    let found = commands.iter().map(|command| hex(&command.to_bytes()));
-    check(&found.zip(COMMANDS).collect::<Vec<_>>());
+    let actual = commands.iter().map(|command| hex(&command.to_bytes()));
+    assert_golden(&actual.zip(COMMANDS).collect::<Vec<_>>());
 }
 
 #[test]
@@ -77,8 +78,8 @@ fn replies_have_golden_bytes() {
         Reply::Opened(credit),
         Reply::Closed(vec![Refund { packet, payer, fen: Fen(6), ended: at, is_undone: false }]),
     ];
-    let found = replies.iter().map(|reply| hex(&reply.to_bytes()));
-    check(&found.zip(REPLIES).collect::<Vec<_>>());
+    let actual = replies.iter().map(|reply| hex(&reply.to_bytes()));
+    assert_golden(&actual.zip(REPLIES).collect::<Vec<_>>());
     for reply in replies {
         assert_eq!(Reply::from_bytes(&reply.to_bytes()), Ok(reply));
     }
@@ -97,13 +98,13 @@ fn rows_have_golden_bytes() {
     group.advance(1);
     group.run(&Command::CloseExpired { packet: expired });
     group.run(&put_login(2, login("li", 1)));
-    // Keys below 0x10 belong to the host.
+    // Keys below 0x10 belong to the `Host` that runs the state machine.
     let rows = group.store.rows().filter(|(key, _)| key.first().is_some_and(|tag| *tag >= 0x10));
-    let found: Vec<String> =
+    let actual: Vec<String> =
         rows.map(|(key, value)| format!("{} = {}", hex(key), hex(value))).collect();
     assert_eq!(CHAT, ChatId(0xc0));
-    assert_eq!(found.len(), ROWS.len());
-    check(&found.into_iter().zip(ROWS).collect::<Vec<_>>());
+    assert_eq!(actual.len(), ROWS.len());
+    assert_golden(&actual.into_iter().zip(ROWS).collect::<Vec<_>>());
 }
 
 const COMMANDS: [&str; 15] = [

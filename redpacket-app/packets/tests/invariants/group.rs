@@ -1,4 +1,5 @@
-//! A group of packets over rows in memory, with short constructors for commands.
+//! The test harness: the state machine of one Raft group of packets with its rows in memory, and
+//! short constructors for commands.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ use packets::{
 pub(crate) const GROUP: GroupId = GroupId(7);
 pub(crate) const CHAT: ChatId = ChatId(0xc0);
 pub(crate) const SENDER: UserId = UserId(1);
+/// The first instant of the year 2026 in China.
 pub(crate) const START: TimestampMs = TimestampMs(1_767_196_800_000);
 
 /// A group with its rows and the current time.
@@ -96,8 +98,8 @@ impl TestGroup {
         let fen = &report.counts.fen;
         let sum = [fen.left, fen.claimed, fen.refunding, fen.refunded].into_iter().sum::<Fen>();
         assert_eq!(sum, fen.sent, "the amounts add up");
-        let again = self.store.host::<PacketsMachine>(GROUP).expect("the rows load");
-        assert_eq!(again.machine(), self.host.machine());
+        let reloaded = self.store.host::<PacketsMachine>(GROUP).expect("the rows load");
+        assert_eq!(reloaded.machine(), self.host.machine());
     }
 }
 
@@ -109,6 +111,7 @@ pub(crate) fn register(user: UserId) -> Command {
     Command::RegisterUser { user, account: account(user), name: format!("user {}", user.0) }
 }
 
+/// The order with this number. The lowest byte stays zero, because packet ids ignore it.
 pub(crate) fn order(number: u128) -> OrderId {
     OrderId(number << 8)
 }
@@ -133,6 +136,7 @@ pub(crate) fn terms(number: u128, kind: PacketType, total: i64, shares: u16) -> 
     }
 }
 
+/// The terms of a packet with random shares for the members of [`CHAT`].
 pub(crate) fn lucky(number: u128, total: i64, shares: u16) -> PacketTerms {
     terms(number, PacketType::GroupLucky { chat: CHAT }, total, shares)
 }
@@ -141,6 +145,7 @@ pub(crate) fn direct(number: u128, recipient: u128, total: i64) -> PacketTerms {
     terms(number, PacketType::Direct { recipient: UserId(recipient) }, total, 1)
 }
 
+/// The terms of a packet with one equal share for each of `users`.
 pub(crate) fn exclusive(number: u128, users: &[u128], total: i64) -> PacketTerms {
     let users: BTreeSet<UserId> = users.iter().copied().map(UserId).collect();
     let shares = u16::try_from(users.len()).expect("a test names few users");

@@ -1,4 +1,5 @@
-//! Derived ids, and the group of a packet.
+//! The transfer ids that are derived from a packet id, and the assignment of packets to Raft
+//! groups.
 
 use machine::GroupId;
 use packets::{OrderId, PacketId, TransferId, credit_id, group_for, refund_id};
@@ -26,11 +27,12 @@ fn the_group_of_a_packet_never_changes() {
 
 #[test]
 fn packets_are_distributed_evenly_and_move_only_to_a_new_group() {
-    let four: Vec<GroupId> = (1..=4).map(GroupId).collect();
-    let five: Vec<GroupId> = (1..=5).map(GroupId).collect();
+    let four_groups: Vec<GroupId> = (1..=4).map(GroupId).collect();
+    let five_groups: Vec<GroupId> = (1..=5).map(GroupId).collect();
     let mut packets_per_group = [0_u32; 6];
     for number in 0..10_000 {
-        let (before, after) = (group_for(packet(number), &four), group_for(packet(number), &five));
+        let (before, after) =
+            (group_for(packet(number), &four_groups), group_for(packet(number), &five_groups));
         assert!(after == before || after == GroupId(5), "packets move only to the new group");
         packets_per_group[usize::try_from(after.0).expect("a small number")] += 1;
     }

@@ -1,4 +1,4 @@
-//! Lists and their pages, and the totals of a year.
+//! The lists of packets, shares, chats and members, their pages, and a user's yearly totals.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,14 @@ fn read_all<T>(
     limit: usize,
     page: impl Fn(Option<ListCursor>, usize) -> ListPage<T>,
 ) -> Vec<PacketId> {
-    let (mut all, mut after) = (Vec::new(), None);
+    let (mut packets, mut after) = (Vec::new(), None);
     loop {
         let page = page(after, limit);
         assert!(page.items.len() <= limit);
-        all.extend(page.items.iter().map(|(at, _)| at.packet));
+        packets.extend(page.items.iter().map(|(cursor, _)| cursor.packet));
         after = page.next;
         if after.is_none() {
-            return all;
+            return packets;
         }
     }
 }
@@ -40,13 +40,13 @@ fn pages_contain_each_item_once_and_newest_first() {
     for limit in [1, 2, 3, 7, 8] {
         let sent =
             read_all(limit, |after, limit| lists::sent(store, SENDER, after, limit).expect("rows"));
-        let shown = read_all(limit, |after, limit| {
+        let in_chat = read_all(limit, |after, limit| {
             lists::of_chat(store, CHAT, after, limit).expect("rows")
         });
         let received = read_all(limit, |after, limit| {
             lists::received(store, UserId(2), after, limit).expect("rows")
         });
-        assert_eq!([&sent, &shown, &received], [&packets; 3], "pages of {limit}");
+        assert_eq!([&sent, &in_chat, &received], [&packets; 3], "pages of {limit}");
     }
     let page = lists::sent(store, SENDER, None, MAX_PAGE_ITEMS + 1).expect("rows");
     assert_eq!((page.items.len(), page.next), (7, None));
@@ -62,13 +62,13 @@ fn pages_of_several_groups_are_merged() {
         left.advance(1);
         right.advance(1);
     }
-    let both = |after, limit| {
+    let merged_page = |after, limit| {
         let pages = [&left, &right]
             .map(|group| lists::sent(&group.store, SENDER, after, limit).expect("rows"));
         ListPage::merge(pages.into(), limit)
     };
     for limit in [1, 2, 4, 9, 20] {
-        assert_eq!(read_all(limit, both), packets, "pages of {limit}");
+        assert_eq!(read_all(limit, merged_page), packets, "pages of {limit}");
     }
 }
 
@@ -145,41 +145,52 @@ fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
         .iter()
         .map(|chat| lists::of_chat(store, *chat, None, 1).expect("rows"))
         .collect::<Vec<_>>();
-    let members =
+    let chat_rows =
         chats.iter().map(|chat| read::chat(store, *chat).expect("rows")).collect::<Vec<_>>();
 
     let packets = [&sent, &direct_packets]
         .into_iter()
         .chain(&newest)
-        .flat_map(|page| page.items.iter().map(|(at, _)| at));
-    let packets = packets.chain(received.items.iter().map(|(at, _)| at)).map(|at| at.packet.bits());
+        .flat_map(|page| page.items.iter().map(|(cursor, _)| cursor));
+    let packets = packets
+        .chain(received.items.iter().map(|(cursor, _)| cursor))
+        .map(|cursor| cursor.packet.bits());
     let ids = packets.chain(chats.iter().map(|chat| chat.0)).chain([user.0]).collect();
-    (format!("{sent:?} {direct_packets:?} {received:?} {newest:?} {members:?}"), ids)
+    (format!("{sent:?} {direct_packets:?} {received:?} {newest:?} {chat_rows:?}"), ids)
 }
 
 /// The ids in the keys of all rows that differ.
 fn changed_row_ids(before: &MemoryStore, after: &MemoryStore) -> BTreeSet<u128> {
-    let of = |store: &MemoryStore| {
+    let rows_of = |store: &MemoryStore| {
         store.rows().map(|(key, value)| (key.clone(), value.clone())).collect::<BTreeSet<_>>()
     };
-    of(before).symmetric_difference(&of(after)).filter_map(|(key, _)| id_of_row(key)).collect()
+    rows_of(before)
+        .symmetric_difference(&rows_of(after))
+        .filter_map(|(key, _)| id_of_row(key))
+        .collect()
 }
 
 #[test]
 fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
     let mut group = TestGroup::with_users(3);
-    let (one, other) = (PacketId::of_order(order(1)), PacketId::of_order(order(2)));
+    let (direct_packet, chat_packet) = (PacketId::of_order(order(1)), PacketId::of_order(order(2)));
     let steps: [&dyn Fn(&mut TestGroup); 9] = [
-        &|group| assert_eq!(group.send(direct(1, 2, 88)), one),
-        &|group| assert_eq!(group.send(lucky(2, 300, 3)), other),
-        &|group| assert!(group.open(one, 2).is_ok()),
+        &|group| assert_eq!(group.send(direct(1, 2, 88)), direct_packet),
+        &|group| assert_eq!(group.send(lucky(2, 300, 3)), chat_packet),
+        &|group| assert!(group.open(direct_packet, 2).is_ok()),
         &|group| {
-            assert_eq!(group.run(&Command::MarkQueued { packet: one, share: 1 }), Reply::Done);
+            assert_eq!(
+                group.run(&Command::MarkQueued { packet: direct_packet, share: 1 }),
+                Reply::Done
+            );
         },
         &|group| {
-            assert_eq!(group.run(&Command::MarkCredited { packet: one, share: 1 }), Reply::Done);
+            assert_eq!(
+                group.run(&Command::MarkCredited { packet: direct_packet, share: 1 }),
+                Reply::Done
+            );
         },
-        &|group| assert!(group.open(other, 3).is_ok()),
+        &|group| assert!(group.open(chat_packet, 3).is_ok()),
         &|group| {
             let chat = Command::CreateChat {
                 chat: ChatId(0xc1),
@@ -197,7 +208,7 @@ fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
         &|group| {
             group.advance(DEFAULT_LIFETIME_MS);
             assert!(matches!(
-                group.run(&Command::Tick { packets: vec![one, other] }),
+                group.run(&Command::Tick { packets: vec![direct_packet, chat_packet] }),
                 Reply::Closed(_)
             ));
         },

@@ -1,4 +1,5 @@
-//! Logins: revisions and unique usernames.
+//! A login (a user's credentials and sessions) is replaced only by its next revision, and usernames
+//! are unique.
 
 use packets::{Login, Refusal, Reply, UserId, read};
 
@@ -12,7 +13,8 @@ fn only_the_next_revision_replaces_a_login() {
     for login in [&first, &first, &signed_out, &signed_out] {
         assert_eq!(group.run(&put_login(1, login.clone())), Reply::Done);
     }
-    // A late duplicate, a concurrent change, a gap, another username.
+    // These are refused: a late duplicate, a concurrent change with the same revision, a skipped
+    // revision, and a change of the username.
     for login in [first, login("ann", 2), login("ann", 4), login("eve", 3)] {
         assert_eq!(group.expect_refusal(&put_login(1, login)), Refusal::LoginChanged);
     }

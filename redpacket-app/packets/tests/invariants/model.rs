@@ -1,6 +1,6 @@
-//! A simple model of a group that uses plain collections instead of rows and indexes. It does not
-//! predict the amount of a share: it takes the amount from the reply and checks that it is
-//! possible.
+//! A simple reference model of the state machine, for the tests in `properties.rs`. It uses plain
+//! collections instead of rows and indexes. It does not predict the amount of a share: it takes the
+//! amount from the reply and checks that it is possible.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +23,8 @@ struct ModelPacket {
     terms: PacketTerms,
     created: TimestampMs,
     claims: Vec<ModelClaim>,
-    /// When the packet was closed with a refund, and whether the refund is booked.
-    closed: Option<(TimestampMs, bool)>,
+    /// When the packet was closed with a refund.
+    closed: Option<TimestampMs>,
 }
 
 impl ModelPacket {
@@ -64,7 +64,7 @@ impl Model {
             Command::CreatePacket { packet, terms } => self.create(*packet, terms, now),
             Command::OpenPacket(open) => self.open(open.packet, open.user, now, reply),
             Command::MarkQueued { packet, share } | Command::MarkCredited { packet, share } => {
-                let claims = self.find(*packet).map_or(0, |sent| sent.claims.len());
+                let claims = self.find(*packet).map_or(0, |packet| packet.claims.len());
                 let is_known = (1..=claims).contains(&usize::from(*share));
                 if is_known { Ok(Reply::Done) } else { Err(Refusal::ClaimUnknown) }
             }
@@ -80,7 +80,7 @@ impl Model {
     }
 
     fn find(&mut self, id: PacketId) -> Option<&mut ModelPacket> {
-        self.packets.iter_mut().find(|sent| sent.id == id)
+        self.packets.iter_mut().find(|packet| packet.id == id)
     }
 
     fn create(
@@ -93,11 +93,15 @@ impl Model {
             created,
             expires: created.plus(terms.lifetime_ms),
         };
-        if let Some(known) =
-            self.packets.iter().find(|sent| sent.id == id || sent.terms.order == terms.order)
+        if let Some(existing) =
+            self.packets.iter().find(|packet| packet.id == id || packet.terms.order == terms.order)
         {
-            let is_same = known.id == id && known.terms == *terms;
-            return if is_same { Ok(created(known.created)) } else { Err(Refusal::AlreadyExists) };
+            let is_same = existing.id == id && existing.terms == *terms;
+            return if is_same {
+                Ok(created(existing.created))
+            } else {
+                Err(Refusal::AlreadyExists)
+            };
         }
         check_terms(terms)?;
         let claims = Vec::new();
@@ -118,15 +122,15 @@ impl Model {
         now: TimestampMs,
         reply: &Reply,
     ) -> Result<Reply, Refusal> {
-        let is_member = self.users.contains(&user);
-        let sent = self.find(id).ok_or(Refusal::PacketUnknown)?;
-        if !is_member {
+        let is_registered = self.users.contains(&user);
+        let packet = self.find(id).ok_or(Refusal::PacketUnknown)?;
+        if !is_registered {
             return Err(Refusal::UserUnknown);
         }
-        if let Some(claim) = sent.claims.iter().find(|claim| claim.user == user) {
+        if let Some(claim) = packet.claims.iter().find(|claim| claim.user == user) {
             return Ok(claim.reply.clone());
         }
-        let is_admitted = match &sent.terms.kind {
+        let is_admitted = match &packet.terms.kind {
             PacketType::Direct { recipient } => *recipient == user,
             PacketType::Exclusive { users, .. } => users.contains(&user),
             PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => true,
@@ -134,54 +138,58 @@ impl Model {
         if !is_admitted {
             return Err(Refusal::NotRecipient);
         }
-        if sent.is_sold_out() {
+        if packet.is_sold_out() {
             return Err(Refusal::SoldOut);
         }
-        if now >= sent.expires() {
+        if now >= packet.expires() {
             return Err(Refusal::Expired);
         }
         let Reply::Opened(credit) = reply else {
             panic!("{user:?} must get a share, not {reply:?}")
         };
-        let rest = sent.terms.shares - u16::try_from(sent.claims.len()).expect("few claims");
-        let (least, most) = bounds(sent.left(), rest);
-        let is_possible = if sent.terms.kind.is_lucky() {
-            least <= credit.fen && credit.fen <= most
+        let shares_left =
+            packet.terms.shares - u16::try_from(packet.claims.len()).expect("few claims");
+        let (min, max) = bounds(packet.left(), shares_left);
+        let is_possible = if packet.terms.kind.is_lucky() {
+            min <= credit.fen && credit.fen <= max
         } else {
-            credit.fen.0 * i64::from(sent.terms.shares) == sent.terms.total.0
+            credit.fen.0 * i64::from(packet.terms.shares) == packet.terms.total.0
         };
-        assert!(is_possible, "{} of {} for {rest}", credit.fen, sent.left());
-        assert_eq!((credit.user, credit.claimed, credit.payer), (user, now, sent.terms.payer));
-        assert_eq!(usize::from(credit.share), sent.claims.len() + 1);
-        sent.claims.push(ModelClaim { user, reply: reply.clone(), fen: credit.fen });
+        assert!(
+            is_possible,
+            "{} cannot be drawn from {} with {shares_left} shares left",
+            credit.fen,
+            packet.left()
+        );
+        assert_eq!((credit.user, credit.claimed, credit.payer), (user, now, packet.terms.payer));
+        assert_eq!(usize::from(credit.share), packet.claims.len() + 1);
+        packet.claims.push(ModelClaim { user, reply: reply.clone(), fen: credit.fen });
         Ok(reply.clone())
     }
 
     fn mark_refunded(&mut self, id: PacketId) -> Result<Reply, Refusal> {
-        let sent = self.find(id).ok_or(Refusal::PacketUnknown)?;
-        let closed = sent.closed.as_mut().ok_or(Refusal::NothingToRefund)?;
-        closed.1 = true;
-        Ok(Reply::Done)
+        let packet = self.find(id).ok_or(Refusal::PacketUnknown)?;
+        if packet.closed.is_some() { Ok(Reply::Done) } else { Err(Refusal::NothingToRefund) }
     }
 
     fn close(&mut self, id: PacketId, now: TimestampMs) -> Result<Reply, Refusal> {
-        let sent = self.find(id).ok_or(Refusal::PacketUnknown)?;
-        if now < sent.expires() {
+        let packet = self.find(id).ok_or(Refusal::PacketUnknown)?;
+        if now < packet.expires() {
             return Err(Refusal::NotDue);
         }
-        let ended = if sent.is_sold_out() {
-            let last = sent.claims.last().map(|claim| &claim.reply);
+        let ended = if packet.is_sold_out() {
+            let last = packet.claims.last().map(|claim| &claim.reply);
             let Some(Reply::Opened(credit)) = last else {
                 panic!("a claim has the reply of an open")
             };
             credit.claimed
         } else {
-            sent.closed.get_or_insert((now, false)).0
+            *packet.closed.get_or_insert(now)
         };
-        Ok(Reply::Closed(vec![sent.refund(ended)]))
+        Ok(Reply::Closed(vec![packet.refund(ended)]))
     }
 
-    /// All payments have the same payer.
+    /// All payments in the tests have the same payer, so the model never refuses this command.
     fn refund_orphaned_payment(
         &mut self,
         orphaned_payment: &OrphanedPayment,
@@ -189,8 +197,8 @@ impl Model {
     ) -> Reply {
         let OrphanedPayment { order, sender, payer, total } = *orphaned_payment;
         let id = PacketId::of_order(order);
-        if let Some(known) = self.find(id) {
-            return Reply::Created { created: known.created, expires: known.expires() };
+        if let Some(existing) = self.find(id) {
+            return Reply::Created { created: existing.created, expires: existing.expires() };
         }
         let terms = PacketTerms {
             order,
@@ -209,7 +217,7 @@ impl Model {
             terms,
             created: now,
             claims: Vec::new(),
-            closed: Some((now, false)),
+            closed: Some(now),
         });
         Reply::Created { created: now, expires: now }
     }
@@ -217,10 +225,10 @@ impl Model {
     fn tick(&mut self, packets: &[PacketId], now: TimestampMs) -> Reply {
         let mut refunds = Vec::new();
         for id in packets {
-            let Some(sent) = self.find(*id) else { continue };
-            if sent.closed.is_none() && !sent.is_sold_out() && now >= sent.expires() {
-                sent.closed = Some((now, false));
-                refunds.push(sent.refund(now));
+            let Some(packet) = self.find(*id) else { continue };
+            if packet.closed.is_none() && !packet.is_sold_out() && now >= packet.expires() {
+                packet.closed = Some(now);
+                refunds.push(packet.refund(now));
             }
         }
         Reply::Closed(refunds)

@@ -1,4 +1,6 @@
-//! Opening packets, and the periodic scans (sweeps) for credits that are not booked.
+//! Opening packets, and the periodic scans (sweeps) for credits that are not booked. A credit is
+//! the transfer of a claimed share to its user's account. The luckiest user of a packet is the one
+//! with the largest random share.
 
 use packets::limits::CREDIT_RETRY_MS;
 use packets::read::{self, GrabResult};
@@ -42,10 +44,10 @@ fn a_repeated_open_always_returns_the_same_share() {
     group.advance(10);
     assert_eq!(group.run(&open(packet, 2)), first);
     assert!(group.open(packet, 3).is_ok());
-    assert_eq!(group.run(&open(packet, 2)), first, "sold out");
+    assert_eq!(group.run(&open(packet, 2)), first, "the share is kept after the packet sold out");
     assert_eq!(group.run(&Command::MarkCredited { packet, share: 1 }), Reply::Done);
     group.advance(2 * packets::limits::MAX_LIFETIME_MS);
-    assert_eq!(group.run(&open(packet, 2)), first, "expired and credited");
+    assert_eq!(group.run(&open(packet, 2)), first, "the share is kept after the expiry");
     group.check();
 }
 
@@ -110,18 +112,18 @@ fn the_luckiest_user_has_the_first_of_the_largest_shares() {
     for number in 1..40 {
         let mut group = TestGroup::with_users(4);
         let packet = group.send(lucky(number, 9, 4));
-        let mut best: Option<(Fen, UserId)> = None;
+        let mut largest: Option<(Fen, UserId)> = None;
         for user in 1..=4 {
             let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
-            assert_eq!(view.luckiest(), None, "undecided while shares are left");
+            assert_eq!(view.luckiest(), None, "there is no luckiest user while shares are left");
             let credit = group.open(packet, user).expect("a share is left");
-            if best.is_none_or(|(fen, _)| credit.fen > fen) {
-                best = Some((credit.fen, UserId(user)));
+            if largest.is_none_or(|(fen, _)| credit.fen > fen) {
+                largest = Some((credit.fen, UserId(user)));
             }
         }
         let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
-        let luckiest = view.luckiest().expect("decided");
-        assert_eq!(Some(luckiest), best.map(|(_, user)| user));
+        let luckiest = view.luckiest().expect("the packet is sold out");
+        assert_eq!(Some(luckiest), largest.map(|(_, user)| user));
         assert_eq!(read::year(&group.store, luckiest, 2026).expect("rows").luckiest, 1);
         group.check();
     }
@@ -155,18 +157,18 @@ fn a_sweep_reads_queued_credits_once_and_skips_them() {
     let unqueued = |group: &TestGroup, after, limit| {
         sweep::unqueued(&group.store, after, group.now.minus(CREDIT_RETRY_MS), limit).expect("rows")
     };
-    let (mut found, mut last) = (Vec::new(), None);
-    while let (credits_found, Some(cursor)) = unqueued(&group, last, 1) {
-        found.push(credits_found);
-        last = Some(cursor);
+    let (mut pages, mut last_cursor) = (Vec::new(), None);
+    while let (page, Some(cursor)) = unqueued(&group, last_cursor, 1) {
+        pages.push(page);
+        last_cursor = Some(cursor);
     }
-    assert_eq!(found, [vec![credits[0]], vec![], vec![credits[2]]]);
+    assert_eq!(pages, [vec![credits[0]], vec![], vec![credits[2]]]);
     // A queued claim moves to the end of the index, and is read again after the retry time.
     assert_eq!(group.run(&Command::MarkQueued { packet, share: 1 }), Reply::Done);
-    assert_eq!(unqueued(&group, last, 9), (vec![], None));
+    assert_eq!(unqueued(&group, last_cursor, 9), (vec![], None));
     group.advance(CREDIT_RETRY_MS);
-    let (credits_found, cursor) = unqueued(&group, last, 9);
-    assert!(credits_found.is_empty() && cursor.is_some() && cursor != last);
+    let (page, cursor) = unqueued(&group, last_cursor, 9);
+    assert!(page.is_empty() && cursor.is_some() && cursor != last_cursor);
     assert_eq!(unqueued(&group, cursor, 9), (vec![], None));
     assert_eq!(
         unqueued(&group, None, 9).0,
@@ -188,7 +190,7 @@ fn a_sweep_returns_a_credit_until_it_is_booked() {
     assert_eq!(uncredited(&group), []);
     group.advance(CREDIT_RETRY_MS);
     assert_eq!(uncredited(&group), [first, second]);
-    // A queued credit is returned again after the retry time, a booked one never.
+    // A queued credit is returned again after the retry time. A booked credit is never returned.
     assert_eq!(group.run(&Command::MarkQueued { packet, share: 1 }), Reply::Done);
     assert_eq!(uncredited(&group), [second]);
     assert_eq!(group.run(&Command::MarkCredited { packet, share: 2 }), Reply::Done);

@@ -1,4 +1,5 @@
-//! Refunds of payments without a packet.
+//! Refunds of orphaned payments. A payment is orphaned if the record that should have created its
+//! packet was lost. `RefundOrphanedPayment` then creates a closed packet in its place.
 
 use machine::Machine;
 use packets::limits::DEFAULT_LIFETIME_MS;
@@ -9,18 +10,22 @@ use crate::group::{SENDER, TestGroup, account, lucky, orphaned_payment};
 #[test]
 fn an_orphaned_payment_is_refunded_once_even_if_its_record_arrives_late() {
     let mut group = TestGroup::with_users(2);
-    let lost = lucky(1, 1_000_000, 100);
-    let packet = PacketId::of_order(lost.order);
-    let close = Command::RefundOrphanedPayment(orphaned_payment(1, 1_000_000));
+    let lost_terms = lucky(1, 1_000_000, 100);
+    let packet = PacketId::of_order(lost_terms.order);
+    let refund_command = Command::RefundOrphanedPayment(orphaned_payment(1, 1_000_000));
     let (ended, created) = (group.now, Reply::Created { created: group.now, expires: group.now });
-    assert_eq!(group.run(&close), created);
+    assert_eq!(group.run(&refund_command), created);
     group.advance(5);
-    assert_eq!(group.run(&close), created, "a repeat changes nothing");
+    assert_eq!(group.run(&refund_command), created, "a repeat changes nothing");
 
-    let late = Command::CreatePacket { packet, terms: Box::new(lost) };
-    assert_eq!(group.expect_refusal(&late), Refusal::AlreadyExists);
-    assert_eq!(group.open(packet, 2), Err(Refusal::NotRecipient), "the intended recipient");
-    assert_eq!(group.open(packet, SENDER.0), Err(Refusal::Expired), "the sender");
+    let late_create = Command::CreatePacket { packet, terms: Box::new(lost_terms) };
+    assert_eq!(group.expect_refusal(&late_create), Refusal::AlreadyExists);
+    assert_eq!(
+        group.open(packet, 2),
+        Err(Refusal::NotRecipient),
+        "the intended recipient gets no share"
+    );
+    assert_eq!(group.open(packet, SENDER.0), Err(Refusal::Expired), "the sender gets no share");
     let view = read::packet(&group.store, packet).expect("rows").expect("the packet");
     assert!(view.packet.terms.is_orphaned());
 
@@ -34,7 +39,7 @@ fn an_orphaned_payment_is_refunded_once_even_if_its_record_arrives_late() {
     );
     group.check();
     assert_eq!(group.run(&Command::MarkRefunded { packet }), Reply::Done);
-    assert_eq!(group.run(&close), created);
+    assert_eq!(group.run(&refund_command), created);
     assert_eq!(sweep::pending_refunds(&group.store, None, 9).expect("rows"), []);
     group.check();
 }
@@ -45,8 +50,8 @@ fn an_existing_packet_is_not_changed() {
     let packet = group.send(lucky(1, 300, 3));
     let created = group.now;
     group.advance(5);
-    let there = Reply::Created { created, expires: created.plus(DEFAULT_LIFETIME_MS) };
-    assert_eq!(group.run(&Command::RefundOrphanedPayment(orphaned_payment(1, 300))), there);
+    let existing = Reply::Created { created, expires: created.plus(DEFAULT_LIFETIME_MS) };
+    assert_eq!(group.run(&Command::RefundOrphanedPayment(orphaned_payment(1, 300))), existing);
     assert!(group.open(packet, 2).is_ok());
     group.check();
 }

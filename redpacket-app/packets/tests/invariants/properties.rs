@@ -1,5 +1,5 @@
-//! Random commands: replies match the model, every audit is clean, and the result does not depend
-//! on batches or restarts.
+//! Property tests with random commands. Replies must match the reference model in `model.rs`, every
+//! audit must be clean, and the result must not depend on batches or restarts.
 
 use bytes::Bytes;
 use machine::{
@@ -67,20 +67,21 @@ fn apply(
     let mut store = start.clone();
     let mut host: Host<PacketsMachine> = store.host(GROUP).expect("the rows load");
     let mut answers = Vec::new();
-    for part in entries.chunks(batch) {
-        let outcome = host.apply(part, &store).expect("memory does not fail");
+    for chunk in entries.chunks(batch) {
+        let outcome = host.apply(chunk, &store).expect("rows in memory can be read");
         store.commit(&outcome.rows);
         answers.extend(outcome.answers.into_iter().flatten());
     }
     (store, answers)
 }
 
+/// Packs the commands into Raft log entries, `per_entry` commands in each.
 fn entries(commands: &[(u64, Command)], per_entry: usize) -> Vec<(LogIndex, Bytes)> {
     let mut now = START.plus(1);
     let mut entries = Vec::new();
-    for (index, part) in (1_000_u64..).zip(commands.chunks(per_entry)) {
+    for (index, chunk) in (1_000_u64..).zip(commands.chunks(per_entry)) {
         let mut entry = EntryWriter::default();
-        for (ms, command) in part {
+        for (ms, command) in chunk {
             now = TimestampMs(now.0 + ms);
             entry.push(RequestId::NONE, &EntryCommand::Machine(command.to_bytes()));
         }
@@ -118,18 +119,22 @@ proptest! {
         let start = TestGroup::with_users(USERS).store;
         let entries = entries(&commands, 3);
         let (before, after) = entries.split_at(cut.min(entries.len()));
-        let (middle, mut answers) = apply(&start, before, 4);
-        let (rows, rest) = apply(&middle, after, 5);
-        answers.extend(rest);
+        let (rows_at_restart, mut answers) = apply(&start, before, 4);
+        let (rows, later_answers) = apply(&rows_at_restart, after, 5);
+        answers.extend(later_answers);
         prop_assert_eq!((rows, answers), apply(&start, &entries, 2));
     }
 
     #[test]
-    fn commands_survive_encoding_and_decoding_never_panics(command in command(), noise: Vec<u8>, flip in 0_usize..64) {
+    fn commands_survive_encoding_and_decoding_never_panics(
+        command in command(),
+        noise: Vec<u8>,
+        damaged_byte in 0_usize..64,
+    ) {
         let bytes = command.to_bytes();
         prop_assert_eq!(Command::from_bytes(&bytes), Ok(command));
         let mut broken = bytes.to_vec();
-        if let Some(byte) = broken.get_mut(flip) {
+        if let Some(byte) = broken.get_mut(damaged_byte) {
             *byte ^= 0x55;
         }
         // Decoding may fail, but must not panic.

@@ -14,16 +14,16 @@ use crate::group::{
     password, put_login, register, terms,
 };
 
-/// Packets 1 (random shares, live), 2 (sold out), 3 (expired), 4 (with a password), 5 (direct to
-/// user 2). User 5 is in no chat.
+/// A group with the packets 1 (random shares, still open), 2 (sold out), 3 (expired), 4 (with a
+/// password), 5 (direct to user 2). User 5 is in no chat.
 fn group() -> TestGroup {
     let mut group = TestGroup::with_users(4);
     group.run(&register(UserId(5)));
     group.send(PacketTerms { lifetime_ms: 1, ..lucky(3, 100, 2) });
     group.advance(1);
     group.send(lucky(1, 300, 3));
-    let sold = group.send(lucky(2, 100, 1));
-    group.open(sold, 2).expect("a share is left");
+    let sold_out = group.send(lucky(2, 100, 1));
+    group.open(sold_out, 2).expect("a share is left");
     group.send(PacketTerms { password: Some(password(7)), ..lucky(4, 100, 2) });
     group.send(direct(5, 2, 100));
     group.run(&put_login(1, login("ann", 1)));
@@ -41,7 +41,7 @@ fn create(terms: PacketTerms) -> Command {
     Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms) }
 }
 
-fn name(user: u128, name: &str) -> Command {
+fn register_as(user: u128, name: &str) -> Command {
     Command::RegisterUser {
         user: UserId(user),
         account: account(UserId(user)),
@@ -53,7 +53,7 @@ fn open_in(number: u128, user: u128, chat: Option<ChatId>) -> Command {
     Command::OpenPacket(OpenPacket { packet: id(number), user: UserId(user), chat, password: None })
 }
 
-/// Creates that are refused.
+/// `CreatePacket` commands that are refused.
 fn refused_creates() -> Vec<(Command, Refusal)> {
     let equal = |total, shares| terms(9, PacketType::GroupEqual { chat: CHAT }, total, shares);
     let long = |bytes: usize| "x".repeat(bytes + 1);
@@ -107,7 +107,7 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         (Command::MarkRefunded { packet: id(9) }, Refusal::PacketUnknown),
         (Command::MarkCredited { packet: id(1), share: 1 }, Refusal::ClaimUnknown),
         (Command::MarkQueued { packet: id(2), share: 2 }, Refusal::ClaimUnknown),
-        (name(2, "another"), Refusal::AlreadyExists),
+        (register_as(2, "another"), Refusal::AlreadyExists),
         (
             Command::RegisterUser {
                 user: UserId(2),
@@ -120,8 +120,8 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
             Command::CreateChat { chat: CHAT, owner: UserId(2), name: "new year".to_owned() },
             Refusal::AlreadyExists,
         ),
-        (name(9, ""), Refusal::BadName),
-        (name(9, &"x".repeat(MAX_NAME_BYTES + 1)), Refusal::BadName),
+        (register_as(9, ""), Refusal::BadName),
+        (register_as(9, &"x".repeat(MAX_NAME_BYTES + 1)), Refusal::BadName),
         (open(id(1), 99), Refusal::UserUnknown),
         (Command::JoinChat { chat: CHAT, user: missing_user }, Refusal::UserUnknown),
         (
@@ -169,7 +169,8 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
 #[test]
 fn every_refusal_has_a_cause_and_changes_nothing() {
     let mut group = group();
-    let mut seen = vec![Refusal::ChatFull];
+    // `ChatFull` needs a large chat, so it has a test of its own.
+    let mut covered = vec![Refusal::ChatFull];
     for (command, refusal) in refused_creates().into_iter().chain(other_refusals()) {
         let before: Vec<_> =
             group.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -177,12 +178,12 @@ fn every_refusal_has_a_cause_and_changes_nothing() {
         let after: Vec<_> =
             group.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
         assert_eq!(before, after, "a refused command changes nothing");
-        seen.push(refusal);
+        covered.push(refusal);
     }
     group.check();
-    seen.sort_unstable();
-    seen.dedup();
-    assert_eq!(seen, Refusal::ALL, "the table causes every refusal");
+    covered.sort_unstable();
+    covered.dedup();
+    assert_eq!(covered, Refusal::ALL, "the table causes every refusal");
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn a_full_chat_refuses_new_members() {
 fn a_create_returns_the_refusal_with_the_lowest_number() {
     // Each fix removes the reason of the previous refusal.
     let long = "x".repeat(500);
-    let mut bad = PacketTerms {
+    let mut invalid_terms = PacketTerms {
         order: order(1),
         sender: UserId(99),
         greeting: long.clone(),
@@ -209,7 +210,7 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         lifetime_ms: 0,
         ..terms(1, PacketType::GroupEqual { chat: ChatId(9) }, 0, 0)
     };
-    let fix: [(Refusal, Fix); 11] = [
+    let fixes: [(Refusal, Fix); 11] = [
         (Refusal::AlreadyExists, |terms| terms.order = order(9)),
         (Refusal::GreetingTooLong, |terms| terms.greeting.clear()),
         (Refusal::CoverTooLong, |terms| terms.cover.clear()),
@@ -223,21 +224,21 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         (Refusal::ChatUnknown, |terms| terms.kind = PacketType::GroupEqual { chat: CHAT }),
     ];
     let mut group = group();
-    for (refusal, fix) in fix {
-        assert_eq!(group.expect_refusal(&create(bad.clone())), refusal);
-        fix(&mut bad);
+    for (refusal, fix) in fixes {
+        assert_eq!(group.expect_refusal(&create(invalid_terms.clone())), refusal);
+        fix(&mut invalid_terms);
     }
-    assert_eq!(group.expect_refusal(&create(bad.clone())), Refusal::NotMember);
-    bad.sender = UserId(2);
-    assert!(matches!(group.run(&create(bad)), Reply::Created { .. }));
+    assert_eq!(group.expect_refusal(&create(invalid_terms.clone())), Refusal::NotMember);
+    invalid_terms.sender = UserId(2);
+    assert!(matches!(group.run(&create(invalid_terms)), Reply::Created { .. }));
 }
 
 #[test]
 fn an_open_returns_the_refusal_with_the_lowest_number() {
     let mut group = group();
-    let mut sold = PacketTerms { password: Some(password(1)), ..lucky(20, 100, 1) };
-    sold.lifetime_ms = 1;
-    let packet = group.send(sold);
+    let mut sold_out = PacketTerms { password: Some(password(1)), ..lucky(20, 100, 1) };
+    sold_out.lifetime_ms = 1;
+    let packet = group.send(sold_out);
     let attempt = |user, byte| {
         let password = Some(password(byte));
         Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), password })

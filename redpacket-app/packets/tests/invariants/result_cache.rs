@@ -1,4 +1,4 @@
-//! The cache of final results.
+//! The cache for those results of opening a packet that can never change.
 
 use packets::{CachedResult, PacketId, Refusal, ResultCache, UserId, read};
 
@@ -28,8 +28,8 @@ fn only_final_refusals_are_cached() {
     for refusal in Refusal::ALL {
         let mut cache = ResultCache::default();
         cache.insert_ended(packet, *refusal, []);
-        let known = matches!(refusal, Refusal::SoldOut | Refusal::Expired);
-        assert_eq!(cache.get(packet, UserId(1)).is_some(), known, "{refusal}");
+        let is_cached = matches!(refusal, Refusal::SoldOut | Refusal::Expired);
+        assert_eq!(cache.get(packet, UserId(1)).is_some(), is_cached, "{refusal}");
     }
 }
 
@@ -40,7 +40,7 @@ fn the_oldest_entry_is_removed_first() {
     for packet in [packets[0], packets[0], packets[1], packets[2]] {
         cache.insert_ended(packet, Refusal::Expired, []);
     }
-    let known: Vec<bool> =
+    let is_cached: Vec<bool> =
         packets.iter().map(|packet| cache.get(*packet, UserId(1)).is_some()).collect();
-    assert_eq!(known, [false, true, true]);
+    assert_eq!(is_cached, [false, true, true]);
 }
