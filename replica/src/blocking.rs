@@ -9,18 +9,19 @@ use tokio::task::{JoinError, block_in_place, spawn_blocking};
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    // A runtime with one thread is a simulation. Other threads would make its runs differ.
+    // Only simulations use a single-threaded runtime. The work runs inline there, because another
+    // thread would make the simulation nondeterministic.
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Ok(work());
     }
     spawn_blocking(work).await
 }
 
-/// Runs `work` on this thread, and moves the other tasks of this thread to another one. That costs
-/// as much as waking a thread.
+/// Runs blocking `work` on the current thread, after tokio has moved the other tasks of this thread
+/// to another worker. That move costs as much as waking a thread.
 ///
-/// Without it, the task in this worker's LIFO slot would wait until `work` ends, because other
-/// workers cannot steal it.
+/// If `work` were called directly, the task in this worker's LIFO slot would wait until `work`
+/// ends, because other workers cannot steal from that slot.
 pub(crate) fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
@@ -37,14 +38,14 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_during_work_in_place() {
-        let working = tokio::spawn(async {
+        let task = tokio::spawn(async {
             run_in_place(|| {
                 let (sender, receiver) = mpsc::channel();
                 tokio::spawn(async move { sender.send(()) });
                 receiver.recv_timeout(Duration::from_secs(30))
             })
         });
-        assert_eq!(working.await.expect("it ends"), Ok(()), "the other task did not run");
+        assert_eq!(task.await.expect("no panic"), Ok(()), "the other task did not run");
     }
 
     #[tokio::test]

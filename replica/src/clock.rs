@@ -1,14 +1,17 @@
-//! The time of a group's state machine.
+//! The machine time: the clock with which the leader of a group stamps its log entries. It is the
+//! only time that the replicated state machine sees.
 //!
-//! Leases, delays and expiries need a time that runs evenly on each leader, even if its wall clock
-//! is an hour ahead or behind. So the leader continues from the time of the last committed entry
-//! with its monotonic clock, and corrects that slowly towards its wall clock:
+//! Message leases, delays and expiries need a time that advances evenly across leader changes, even
+//! if a leader's wall clock is an hour ahead or behind. So a new leader starts from the timestamp
+//! of the last committed entry, adds the time that elapses on its monotonic clock, and slews the
+//! result (corrects it slowly) towards its wall clock:
 //!
 //! ```text
 //!  now = time of the last entry + elapsed ± at most a tenth of elapsed
 //! ```
-//! After a cold start or a suspension the time can be far behind. Then it steps forward to a time
-//! that the wall clocks of a majority of members have reached.
+//! After the whole cluster was down, or the leader was suspended, the machine time can be far
+//! behind. Then it steps (jumps) forward to a time that the wall clocks of a majority of members
+//! have reached.
 //!
 //! This is the only file that reads the wall clock.
 
@@ -24,7 +27,7 @@ use tokio::time::Instant;
 /// own.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// The time steps forward if it is behind the wall clock by more than this.
+/// The machine time steps forward if it is behind the wall clock by more than this.
 pub(crate) const STEP_THRESHOLD_MS: u64 = 5_000;
 /// The correction is at most the elapsed time divided by this.
 const SLEW_DIVISOR: u64 = 10;
@@ -77,7 +80,8 @@ impl MachineClock {
     }
 
     pub(crate) fn set_running(&self, is_running: bool) {
-        self.running.send_if_modified(|was| std::mem::replace(was, is_running) != is_running);
+        self.running
+            .send_if_modified(|current| std::mem::replace(current, is_running) != is_running);
     }
 
     /// Continues from the time of the last entry. Called when this node becomes the leader.
@@ -96,13 +100,14 @@ impl MachineClock {
         TimestampMs(last.nanos / NANOS_PER_MS)
     }
 
-    /// How far the wall clock is ahead.
+    /// How far the machine time is behind this node's wall clock. 0 if it is ahead.
     pub(crate) fn behind_ms(&self) -> u64 {
         self.wall_ms().saturating_sub(self.now().0)
     }
 
-    /// Steps to the time that the wall clocks of a majority of `members` have reached, if that is
-    /// far ahead. Does nothing if there are too few clocks.
+    /// Steps forward to the time that the wall clocks of a majority have reached, if that is far
+    /// ahead. `members` is the size of the group. Does nothing unless `wall_clocks` has the
+    /// readings of a majority.
     pub(crate) fn step(&self, wall_clocks: &[u64], members: usize) {
         let now = self.now();
         if let Some(target) = majority_time(wall_clocks, members)

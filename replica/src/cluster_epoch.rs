@@ -1,14 +1,18 @@
-//! The cluster epoch fences off the former members of a cluster after a disaster recovery.
+//! The cluster epoch keeps the former members of a cluster out after a disaster recovery.
+//!
+//! A recovery turns one surviving node into a cluster of its own, and gives it a new epoch.
+//! Messages between nodes carry the sender's epoch. A blank node, which has no data yet, adopts the
+//! epoch of the cluster that first writes to it.
 //!
 //! ```text
 //!  members 1 2 3, never recovered     epoch none
 //!  node 3 is recovered alone          epoch 1-5f3a…, partly random; in every message of node 3
 //!  blank node 4 is added by node 3    takes the epoch of the first vote, entry or snapshot
 //! ```
-//! A lost member has its own votes, terms and entries. If it came back, it could become the leader
-//! of node 3 and undo writes that were acknowledged since the recovery. So messages of another
-//! epoch are refused. Only `Hello` is answered: it changes nothing, and shows a lost member that it
-//! was superseded.
+//! A lost member still has its own votes, terms and entries. If it came back, it could become the
+//! leader of node 3 and undo writes that were acknowledged since the recovery. So messages of
+//! another epoch are refused. Only the status request `Hello` is answered, because it changes
+//! nothing, and its response shows a lost member that the cluster was recovered without it.
 //!
 //! Invariant: a node that has any data never takes the epoch of a peer.
 
@@ -19,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The random part of an epoch. The higher bits count the recoveries.
+/// How many low bits of an epoch are random. The higher bits count the recoveries.
 const RANDOM_BITS: u32 = 48;
 /// A refused node may call many times a second, so the warning is logged only this often.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,7 +36,7 @@ impl ClusterEpoch {
     /// The epoch of a cluster that was never recovered.
     pub(crate) const NONE: Self = Self(0);
 
-    pub(crate) const fn of(number: u64) -> Self {
+    pub(crate) const fn from_number(number: u64) -> Self {
         Self(number)
     }
 
@@ -42,16 +46,16 @@ impl ClusterEpoch {
 
     /// The epoch after one more recovery.
     pub(crate) const fn next(self, random: u64) -> Self {
-        let recovery = self.recovery().saturating_add(1);
-        Self(recovery << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1))
+        let recoveries = self.recoveries().saturating_add(1);
+        Self(recoveries << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1))
     }
 
-    /// Whether `other` has more recoveries.
+    /// Whether `other` has had more recoveries than this epoch.
     pub(crate) const fn is_before(self, other: Self) -> bool {
-        self.recovery() < other.recovery()
+        self.recoveries() < other.recoveries()
     }
 
-    const fn recovery(self) -> u64 {
+    const fn recoveries(self) -> u64 {
         self.0 >> RANDOM_BITS
     }
 }
@@ -61,7 +65,7 @@ impl fmt::Display for ClusterEpoch {
         if *self == Self::NONE {
             return f.write_str("none");
         }
-        write!(f, "{}-{:012x}", self.recovery(), self.0 & ((1 << RANDOM_BITS) - 1))
+        write!(f, "{}-{:012x}", self.recoveries(), self.0 & ((1 << RANDOM_BITS) - 1))
     }
 }
 
@@ -69,11 +73,11 @@ impl FromStr for ClusterEpoch {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let (recovery, random) = text.split_once('-').ok_or(())?;
-        let (recovery, random) = (recovery.parse::<u16>(), u64::from_str_radix(random, 16));
-        match (recovery, random) {
-            (Ok(recovery @ 1..), Ok(random)) if random >> RANDOM_BITS == 0 => {
-                Ok(Self(u64::from(recovery) << RANDOM_BITS | random))
+        let (recoveries, random) = text.split_once('-').ok_or(())?;
+        let (recoveries, random) = (recoveries.parse::<u16>(), u64::from_str_radix(random, 16));
+        match (recoveries, random) {
+            (Ok(recoveries @ 1..), Ok(random)) if random >> RANDOM_BITS == 0 => {
+                Ok(Self(u64::from(recoveries) << RANDOM_BITS | random))
             }
             _ => Err(()),
         }
@@ -83,23 +87,25 @@ impl FromStr for ClusterEpoch {
 /// Stores an epoch durably.
 type StoreEpoch = dyn Fn(ClusterEpoch) -> io::Result<()> + Send + Sync;
 
-/// The epoch of a running node.
+/// Holds the cluster epoch of a running node, and checks the epochs of incoming requests against
+/// it.
 pub(crate) struct EpochGuard {
-    /// `None`: the node is blank and has not joined a cluster yet.
+    /// This node's epoch. It is `None` while the node is blank and has not joined a cluster.
     own: Mutex<Option<ClusterEpoch>>,
     store: Box<StoreEpoch>,
     warned_at: Mutex<Option<Instant>>,
 }
 
 impl Default for EpochGuard {
-    /// For nodes that no other cluster can reach.
+    /// A guard that stores nothing, for nodes that no other cluster can reach.
     fn default() -> Self {
         Self::new(Some(ClusterEpoch::NONE), |_| Ok(()))
     }
 }
 
 impl EpochGuard {
-    /// `own` is `None` for a blank node.
+    /// `own` is this node's epoch, or `None` for a blank node. `store` is called when a blank node
+    /// adopts the epoch of a recovered cluster.
     pub(crate) fn new(
         own: Option<ClusterEpoch>,
         store: impl Fn(ClusterEpoch) -> io::Result<()> + Send + Sync + 'static,
@@ -127,9 +133,9 @@ impl EpochGuard {
         self.own.lock().is_some_and(|own| own.is_before(theirs))
     }
 
-    /// Checks the epoch of a request. A blank node (one without data) accepts any epoch. It adopts
-    /// the epoch of the first request that stores something on it, which `writes` indicates. Fails
-    /// for another cluster's epoch, or if the disk fails.
+    /// Checks the epoch of a request. `writes` is true if the request stores something on this
+    /// node. A blank node accepts any epoch, and adopts the epoch of the first request that writes.
+    /// Fails for another cluster's epoch, or if the adopted epoch cannot be stored.
     pub(crate) fn admit(&self, theirs: ClusterEpoch, writes: bool) -> Result<(), String> {
         let mut own = self.own.lock();
         match *own {
@@ -155,6 +161,12 @@ impl EpochGuard {
         }
     }
 
+    /// Makes a blank node part of a new cluster, which was never recovered. Call this before the
+    /// node stores its first data, so that it cannot adopt the epoch of another cluster later.
+    pub(crate) fn adopt_initial_epoch(&self) -> Result<(), String> {
+        self.admit(ClusterEpoch::NONE, true)
+    }
+
     fn warn(&self, own: ClusterEpoch, theirs: ClusterEpoch) {
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
@@ -177,7 +189,7 @@ mod tests {
         assert_eq!(first.next(0x5f3a).to_string(), "2-000000005f3a");
         for cluster_epoch in [first, first.next(7)] {
             assert_eq!(cluster_epoch.to_string().parse(), Ok(cluster_epoch));
-            assert_eq!(ClusterEpoch::of(cluster_epoch.number()), cluster_epoch);
+            assert_eq!(ClusterEpoch::from_number(cluster_epoch.number()), cluster_epoch);
         }
         for bad in ["", "none", "1", "0-000000000001", "1-", "x-1", "70000-1", "1-1000000000000"] {
             assert_eq!(bad.parse::<ClusterEpoch>(), Err(()), "{bad:?}");
@@ -226,9 +238,9 @@ mod tests {
             let refused = epoch_guard.admit(second, true).expect_err("it is another cluster");
             assert!(refused.contains("epoch mismatch"), "{refused}");
             assert_eq!(epoch_guard.own(), first);
-            let durable: Vec<_> =
+            let expected: Vec<_> =
                 [first].into_iter().filter(|first| *first != ClusterEpoch::NONE).collect();
-            assert_eq!(*stored.lock(), durable, "epoch none is the default, and is not stored");
+            assert_eq!(*stored.lock(), expected, "epoch none is the default, and is not stored");
         }
     }
 

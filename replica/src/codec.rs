@@ -5,9 +5,9 @@
 //!  frame of an entry:  crc32 u32 | term u64 | node u64 | index u64 | kind u8 | payload
 //!  kind:               0 blank, 1 commands (`machine::EntryView`), 2 membership
 //! ```
-//! The leader computes the checksum once, from the bytes that it writes to its log. Followers
-//! receive the same frame and store it, so all of them check their data against the leader's
-//! checksum.
+//! A frame is an encoded entry with its checksum. The leader computes the checksum once, from the
+//! bytes that it writes to its log. Followers receive the same frame and store it, so every replica
+//! checks its data against the leader's checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const BLANK: u8 = 0;
 const COMMANDS: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Bytes of a frame before its payload.
+/// Bytes of a frame before its payload: checksum, term, node, index and kind.
 pub(crate) const FRAME_HEADER_BYTES: usize = CHECKSUM_BYTES + 8 + 8 + 8 + 1;
 /// A frame begins with its checksum.
 pub(crate) const CHECKSUM_BYTES: usize = 4;
@@ -34,7 +34,7 @@ pub(crate) const CHECKSUM_BYTES: usize = 4;
 pub(crate) struct Frame {
     /// The checksum and everything else before the payload.
     pub head: Bytes,
-    /// The commands of an entry. Empty for small records.
+    /// The commands or the membership of an entry. Empty if the whole record is in `head`.
     pub payload: Bytes,
 }
 
@@ -51,15 +51,15 @@ impl Frame {
                 (MEMBERSHIP, MembershipLayout::from(membership).to_bytes())
             }
         };
-        let mut covered = Writer::with_capacity(FRAME_HEADER_BYTES - CHECKSUM_BYTES);
-        write_log_id(&mut covered, &entry.log_id());
-        covered.u8(kind);
+        let mut header_fields = Writer::with_capacity(FRAME_HEADER_BYTES - CHECKSUM_BYTES);
+        write_log_id(&mut header_fields, &entry.log_id());
+        header_fields.u8(kind);
         let mut checksum = crc32fast::Hasher::new();
-        checksum.update(covered.as_slice());
+        checksum.update(header_fields.as_slice());
         checksum.update(&payload);
         let mut head = Writer::with_capacity(FRAME_HEADER_BYTES);
         head.u32(checksum.finalize());
-        head.raw(covered.as_slice());
+        head.raw(header_fields.as_slice());
         Self { head: head.finish(), payload }
     }
 
@@ -73,7 +73,7 @@ impl Frame {
         frame
     }
 
-    /// The frame of a small record.
+    /// The frame of a small record that is not an entry. The whole record is copied into `head`.
     pub(crate) fn small(body: &[u8]) -> Self {
         Self { head: with_checksum(body), payload: Bytes::new() }
     }
@@ -92,10 +92,10 @@ impl Frame {
     }
 }
 
-/// Whether `head` belongs to the frame of entry `id`. An empty one does not.
+/// Whether `head` is the frame head of the entry `id`. False if `head` is empty.
 fn is_head_of(head: &Bytes, id: &LogId) -> bool {
     let mut input = Reader::new(head.clone());
-    input.u32().and_then(|_| read_log_id(&mut input)).is_ok_and(|other| other == *id)
+    input.u32().and_then(|_| read_log_id(&mut input)).is_ok_and(|stored_id| stored_id == *id)
 }
 
 /// The size of an entry's commands.
@@ -124,7 +124,7 @@ pub(crate) fn read_entry(frame: &Bytes) -> Result<Entry, DecodeError> {
     Ok(Entry { log_id, payload })
 }
 
-/// `crc32 | bytes`.
+/// Returns `bytes` with their CRC-32 in front.
 pub(crate) fn with_checksum(bytes: &[u8]) -> Bytes {
     let mut out = Writer::with_capacity(CHECKSUM_BYTES + bytes.len());
     out.u32(crc32fast::hash(bytes));
@@ -180,7 +180,7 @@ pub(crate) fn read_vote(input: &mut Reader) -> Result<Vote, DecodeError> {
 /// The members of a group.
 #[derive(Layout)]
 struct MembershipLayout {
-    /// The voters: one list, or two during a change.
+    /// The sets of voters. There is one set, or two in a joint configuration.
     #[layout(max = 2)]
     configs: Vec<Vec<u64>>,
     /// All members with their addresses.

@@ -1,15 +1,19 @@
-//! The files of a node's data directory, and markers in it.
+//! The files of a node's data directory. A marker is an empty file that records a fact by its
+//! existence.
 //!
 //! ```text
-//!  IDENTITY        the node's id, and the highest feature level of anything in the directory
-//!  STORE_IDS       the store ids of this and other data directories
-//!  LOCK            locked while the process runs
-//!  DRAINED         exists while this node shall lead no group
-//!  RESTORED        a backup was restored; RESTORING: that is under way, or was interrupted
-//!  RECOVERING      a recovery is under way, or was interrupted; .epoch: it has its new epoch
-//!  READONLY-1 …    group 1 was recovered, and accepts no writes until it was checked
-//!  log/            the log of all groups; log.synced: how far it was synced
-//!  group-0/ …      the rows of each group
+//!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
+//!  STORE_IDS         the ids of this data directory and those of its peers (see `store_id`)
+//!  LOCK              locked while the process runs
+//!  DRAINED           marker: an operator has drained this node, so it must lead no group
+//!  RESTORING         marker: the restore of a backup is under way, or was interrupted
+//!  RESTORED          marker: a backup was restored
+//!  RECOVERING        marker: a disaster recovery is under way, or was interrupted
+//!  RECOVERING.epoch  marker: that recovery has already stored its new cluster epoch
+//!  READONLY-1 …      marker: group 1 was recovered, and accepts no writes until it is checked
+//!  log/              the Raft log of all groups
+//!  log.synced        how far the log was synced
+//!  group-0/ …        the rows (key-value pairs) of each group's state machine
 //! ```
 
 use std::collections::BTreeSet;
@@ -25,20 +29,23 @@ pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const RECOVERING: &str = "RECOVERING";
 pub(crate) const RESTORING: &str = "RESTORING";
 pub(crate) const DRAINED: &str = "DRAINED";
-const READ_ONLY: &str = "READONLY-";
-const GROUP: &str = "group-";
+const READ_ONLY_PREFIX: &str = "READONLY-";
+const GROUP_DIR_PREFIX: &str = "group-";
 
 /// The directory with the rows of a group.
 pub(crate) fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
-    data_dir.join(format!("{GROUP}{}", group.0))
+    data_dir.join(format!("{GROUP_DIR_PREFIX}{}", group.0))
 }
 
 /// The groups that have rows in a data directory.
 pub(crate) fn groups_in(data_dir: &Path) -> io::Result<BTreeSet<GroupId>> {
     let mut groups = BTreeSet::new();
-    for item in fs::read_dir(data_dir)? {
-        let name = item?.file_name();
-        let number = name.to_string_lossy().strip_prefix(GROUP).and_then(|it| it.parse().ok());
+    for entry in fs::read_dir(data_dir)? {
+        let name = entry?.file_name();
+        let number = name
+            .to_string_lossy()
+            .strip_prefix(GROUP_DIR_PREFIX)
+            .and_then(|digits| digits.parse().ok());
         groups.extend(number.map(GroupId));
     }
     Ok(groups)
@@ -55,28 +62,29 @@ pub(crate) fn lock_data_dir(lock: File) -> Result<File, StartError> {
 
 /// The marker of a group that accepts no writes.
 pub(crate) fn read_only_marker(id: GroupId) -> String {
-    format!("{READ_ONLY}{}", id.0)
+    format!("{READ_ONLY_PREFIX}{}", id.0)
 }
 
 /// Replaces a file. After a crash it has either the old or the new content.
 pub(crate) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
+    let temporary_path = path.with_extension("new");
+    let mut file = File::create(&temporary_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&new, path)?;
+    fs::rename(&temporary_path, path)?;
     path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
-/// Creates or deletes a marker, which is an empty file, durably.
-pub(crate) fn set_marker(data_dir: &Path, name: &str, is_set: bool) -> io::Result<()> {
-    let path = data_dir.join(name);
-    if is_set {
-        File::create(&path)?.sync_all()?;
-    } else if let Err(error) = fs::remove_file(&path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
+/// Creates a marker, durably.
+pub(crate) fn create_marker(data_dir: &Path, name: &str) -> io::Result<()> {
+    File::create(data_dir.join(name))?.sync_all()?;
     File::open(data_dir)?.sync_all()
+}
+
+/// Removes a marker, durably. It is no error if the marker does not exist.
+pub(crate) fn remove_marker(data_dir: &Path, name: &str) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(name)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::open(data_dir)?.sync_all(),
+    }
 }

@@ -1,4 +1,4 @@
-//! Errors at the start of a node.
+//! The errors of starting a node, and of restoring or recovering its data directory.
 
 use machine::{GroupId, LoadError};
 
@@ -22,7 +22,8 @@ pub enum StartError {
     /// The identity file of the data directory cannot be parsed.
     #[error("the IDENTITY file of the data directory is not valid: {0:?}")]
     WrongFormat(String),
-    /// The data directory, or a group in it, was written by a newer release.
+    /// The data directory, or a group in it, was written by a newer release. A feature level is the
+    /// version of the formats that a release can read.
     #[error(
         "the data directory has feature level {found}, but this release supports only up to \
          {supported}: start the newer release again, or replace this node"
@@ -54,24 +55,25 @@ pub enum StartError {
     LostEntries {
         /// The group.
         group: GroupId,
-        /// The last index found.
+        /// The last index in this node's log.
         last: u64,
         /// The index that was acknowledged.
         acknowledged: u64,
     },
-    /// A peer remembers another store id or a higher start counter of this node.
+    /// This is not the data directory that the node ran with before: a peer remembers another store
+    /// id (the random id of a data directory) or a higher start counter for this node.
     #[error(
         "the data directory was replaced: it is {found} the one that node {by} remembers, so \
          acknowledged data may be missing; put the original back, or use `tercet node replace` \
          with a blank node and a new id"
     )]
     DataDirReplaced {
-        /// The peer.
+        /// The id of the peer that detected the replacement.
         by: u64,
-        /// How this directory differs, in words.
+        /// How this directory differs, for the message: "an older copy of" or "different from".
         found: &'static str,
     },
-    /// The cluster was recovered without this node.
+    /// The cluster lost its majority, and another node was recovered without this one.
     #[error(
         "this node is superseded: the node at {address} was recovered without it after the loss \
          of a majority; keep the data directory if lost writes must be looked up, and add a blank \

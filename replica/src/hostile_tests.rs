@@ -1,4 +1,5 @@
-//! Mutated bytes from peers and from the disk must give an error or a value, never a panic.
+//! Fuzz tests. Mutated bytes from peers and from the disk must give an error or a value, never a
+//! panic.
 
 use std::fs;
 use std::path::Path;
@@ -19,13 +20,12 @@ use crate::net::{Hello, MembershipInfo, ProposeResponse, Request};
 use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
 use crate::state::{Position, SnapshotFile};
 
-const ROUNDS: u64 = 20_000;
-/// How many damaged logs are opened.
-const LOGS: usize = 150;
-const ENTRIES: u64 = 40;
+const DECODE_ROUNDS: u64 = 20_000;
+const DAMAGED_LOGS: usize = 150;
+const ENTRIES_PER_LOG: u64 = 40;
 const GROUP: GroupId = GroupId(1);
 
-fn messages() -> Vec<Bytes> {
+fn valid_messages() -> Vec<Bytes> {
     let leader_id = LeaderId { term: 3, node_id: 1 };
     let (log_id, vote) = (LogId::new(leader_id, 9), Vote { leader_id, committed: true });
     let append = AppendEntriesRequest::<Config> {
@@ -69,7 +69,7 @@ fn messages() -> Vec<Bytes> {
         wall_ms: 9,
         max_feature_level: FeatureLevel::LATEST,
         applied: 7,
-        cluster_epoch: ClusterEpoch::of(9),
+        cluster_epoch: ClusterEpoch::from_number(9),
     };
     messages.push(hello.to_bytes());
     messages.push(ProposeResponse::Unknown("no".to_owned()).to_bytes());
@@ -79,17 +79,21 @@ fn messages() -> Vec<Bytes> {
     messages
 }
 
+/// Makes one to three random changes. Each flips a bit, sets a byte to a boundary value, truncates
+/// the bytes, writes a huge length, or inserts a byte.
 fn mutate(bytes: &mut Vec<u8>, rng: &mut StdRng) {
     for _ in 0..rng.random_range(1..4) {
-        let at = rng.random_range(0..=bytes.len());
+        let offset = rng.random_range(0..=bytes.len());
         match rng.random_range(0..5) {
-            0 if at < bytes.len() => bytes[at] ^= 1 << rng.random_range(0..8),
-            1 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][rng.random_range(0..5)],
-            2 => bytes.truncate(at),
-            3 if at + 4 <= bytes.len() => {
-                bytes[at..at + 4].copy_from_slice(&u32::MAX.to_be_bytes());
+            0 if offset < bytes.len() => bytes[offset] ^= 1 << rng.random_range(0..8),
+            1 if offset < bytes.len() => {
+                bytes[offset] = [0, 1, 0x7f, 0x80, 0xff][rng.random_range(0..5)];
             }
-            _ => bytes.insert(at, rng.random()),
+            2 => bytes.truncate(offset),
+            3 if offset + 4 <= bytes.len() => {
+                bytes[offset..offset + 4].copy_from_slice(&u32::MAX.to_be_bytes());
+            }
+            _ => bytes.insert(offset, rng.random()),
         }
     }
 }
@@ -99,10 +103,11 @@ fn decoders_never_panic() {
     let seed = rand::random();
     eprintln!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let messages = messages();
+    let messages = valid_messages();
     let mut decoded = 0;
-    for round in 0..ROUNDS {
+    for round in 0..DECODE_ROUNDS {
         let mut bytes = messages[rng.random_range(0..messages.len())].to_vec();
+        // The first rounds decode intact messages.
         if round >= messages.len() as u64 * 10 {
             mutate(&mut bytes, &mut rng);
         }
@@ -117,7 +122,7 @@ fn decoders_never_panic() {
         );
         let _ = MembershipInfo::from_bytes(&bytes);
     }
-    assert!(decoded > ROUNDS / 100, "too few mutated messages decode");
+    assert!(decoded > DECODE_ROUNDS / 100, "too few mutated messages decode");
 }
 
 #[test]
@@ -133,8 +138,8 @@ fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
         };
         Request::decode(Request::Append(append).encode(GROUP)).is_ok()
     };
-    for bytes in [10, 5000] {
-        let payload = Payload::new(Bytes::from(vec![7; bytes]));
+    for payload_bytes in [10, 5000] {
+        let payload = Payload::new(Bytes::from(vec![7; payload_bytes]));
         assert!(is_accepted(payload.clone()), "as it was proposed");
         let mut entry = Entry { log_id, payload: openraft::EntryPayload::Normal(payload) };
         let logged = codec::Frame::compute_and_cache(&mut entry);
@@ -143,7 +148,7 @@ fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
             "as it was logged"
         );
         assert!(
-            !is_accepted(Payload::framed(logged.head, Bytes::from(vec![8; bytes]))),
+            !is_accepted(Payload::framed(logged.head, Bytes::from(vec![8; payload_bytes]))),
             "with changed bytes"
         );
     }
@@ -152,7 +157,7 @@ fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
 /// A log of several small segments.
 fn write_log(dir: &Path) {
     let engine = SegmentLog::open_small(dir, 4096).expect("a new log opens");
-    for index in 1..=ENTRIES {
+    for index in 1..=ENTRIES_PER_LOG {
         let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         let payload = Payload::new(Bytes::from(vec![7; 500]));
         let entry = Entry { log_id, payload: openraft::EntryPayload::Normal(payload) };
@@ -178,13 +183,13 @@ fn damaged_log_never_causes_a_panic() {
         items.map(|path| (path.clone(), fs::read(&path).expect("a file"))).collect();
     assert!(files.len() > 3, "the entries fill several segments");
     let mut refused = 0;
-    for round in 0..LOGS {
+    for round in 0..DAMAGED_LOGS {
         let dir = work.path().join(format!("damaged-{round}"));
-        fs::create_dir(&dir).expect("made");
-        let hit = rng.random_range(0..files.len());
-        for (at, (path, bytes)) in files.iter().enumerate() {
+        fs::create_dir(&dir).expect("the directory is created");
+        let damaged_file = rng.random_range(0..files.len());
+        for (file_number, (path, bytes)) in files.iter().enumerate() {
             let mut bytes = bytes.clone();
-            if at == hit {
+            if file_number == damaged_file {
                 mutate(&mut bytes, &mut rng);
             }
             fs::write(dir.join(path.file_name().expect("a name")), bytes).expect("written");
@@ -193,7 +198,7 @@ fn damaged_log_never_causes_a_panic() {
         let opened = SegmentLog::open_small(&dir, 4096).map(Arc::new);
         let read = opened.and_then(|engine| {
             GroupLog::open(GROUP, Arc::clone(&engine) as Arc<dyn LogEngine>)?;
-            let frames = engine.read(GROUP, 1, ENTRIES + 1, usize::MAX)?;
+            let frames = engine.read(GROUP, 1, ENTRIES_PER_LOG + 1, usize::MAX)?;
             frames.iter().try_for_each(|frame| {
                 codec::read_entry(frame).map(drop).map_err(std::io::Error::other)
             })
@@ -201,5 +206,5 @@ fn damaged_log_never_causes_a_panic() {
         refused += usize::from(read.is_err());
         fs::remove_dir_all(&dir).expect("removed");
     }
-    assert!(refused > LOGS / 20, "too little damage was seen: {refused}");
+    assert!(refused > DAMAGED_LOGS / 20, "too few damaged logs were refused: {refused}");
 }

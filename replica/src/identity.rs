@@ -1,5 +1,5 @@
-//! The identity file of a data directory: its node, its feature level, and the last recovery of its
-//! cluster.
+//! The identity file of a data directory. It records the node's id, the feature level (the version
+//! of the stored formats), and the cluster epoch (see [`crate::cluster_epoch`]).
 //!
 //! ```text
 //!  feature-level 2
@@ -34,7 +34,7 @@ pub(crate) struct NodeMetadata {
     /// The feature level of this build.
     pub feature_level: FeatureLevel,
     pub record_level: LevelRecorder,
-    /// The cluster of the data directory.
+    /// The cluster epoch of the data directory, which identifies its cluster after a recovery.
     pub epoch_guard: Arc<EpochGuard>,
     /// The identities of this and other data directories.
     pub store_ids: Arc<StoreIds>,
@@ -43,7 +43,8 @@ pub(crate) struct NodeMetadata {
 }
 
 impl NodeMetadata {
-    /// For this build, without a data directory.
+    /// The metadata of a node that supports the latest feature level and has no data directory, as
+    /// in tests and simulations.
     pub(crate) fn latest() -> Self {
         Self {
             feature_level: FeatureLevel::LATEST,
@@ -64,7 +65,8 @@ pub(crate) struct DataDirIdentity {
 }
 
 impl DataDirIdentity {
-    /// Reads the identity of a data directory. `None`: it is new.
+    /// Reads the identity of a data directory. Returns `None` if the directory has no identity file
+    /// yet.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
         match fs::read_to_string(data_dir.join(IDENTITY)) {
             Ok(text) => Self::parse(&text).map(Some).ok_or(StartError::WrongFormat(text)),
@@ -112,8 +114,8 @@ pub(crate) struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Writes the identity of a new data directory, or checks the existing one. `supported`: the
-    /// feature level of this build.
+    /// Writes the identity of a new data directory, or checks the existing one. `supported` is the
+    /// highest feature level of this build.
     pub(crate) fn open(
         data_dir: &Path,
         node: u64,
@@ -144,8 +146,8 @@ impl IdentityFile {
         })
     }
 
-    /// The cluster epoch of this directory. A directory without data has no epoch yet, and adopts
-    /// the epoch of the cluster that it joins.
+    /// Makes the guard for this directory's cluster epoch. A directory without data (`is_blank`)
+    /// and without a stored epoch adopts the epoch of the cluster that it joins.
     pub(crate) fn epoch_guard(self: &Arc<Self>, is_blank: bool) -> EpochGuard {
         let (identity, cluster_epoch) = (Arc::clone(self), self.content.lock().cluster_epoch);
         let own = (!is_blank || cluster_epoch != ClusterEpoch::NONE).then_some(cluster_epoch);
@@ -159,11 +161,11 @@ impl IdentityFile {
 
     fn update(&self, change: impl FnOnce(&mut DataDirIdentity)) -> io::Result<()> {
         let mut content = self.content.lock();
-        let mut new = *content;
-        change(&mut new);
-        if new != *content {
-            new.write(&self.path)?;
-            *content = new;
+        let mut updated = *content;
+        change(&mut updated);
+        if updated != *content {
+            updated.write(&self.path)?;
+            *content = updated;
         }
         Ok(())
     }
@@ -211,9 +213,9 @@ mod tests {
         let content = DataDirIdentity::read(dir.path()).expect("read").expect("it exists");
         let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_epoch };
         assert_eq!(content, expected);
-        let again = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("it opens");
+        let reopened = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("it opens");
         assert_eq!(
-            again.epoch_guard(true).own(),
+            reopened.epoch_guard(true).own(),
             cluster_epoch,
             "a blank node stays in its cluster"
         );

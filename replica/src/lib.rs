@@ -1,7 +1,8 @@
 //! Runs pure state machines in Raft groups: log, row store, snapshots and replication protocol.
 //!
 //! This crate contains nothing about queues or money, and is the only one that uses openraft and
-//! RocksDB.
+//! RocksDB. A row is a key-value pair of a state machine. `Host<M>`, from the crate `machine`,
+//! applies log entries to the state machine `M`.
 //!
 //! ```text
 //!  Group::propose ─> proposer ─> Raft ─┬─> log (one fsync for all groups)

@@ -1,4 +1,8 @@
-//! All limits of replication, with checks of their relations.
+//! All limits of replication. The assertions at the end check how they relate to each other.
+//!
+//! A row is a key-value pair of a state machine. A body is the payload of a queue message, which
+//! stays in the Raft log until it is deleted or relocated (copied into the row store). A body is
+//! live while the state machine still needs it.
 
 use std::time::Duration;
 
@@ -32,14 +36,15 @@ pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// How many files of deleted segments are kept for reuse. An fsync is faster in a reused file than
 /// in a new one. One purge deletes about this many segments.
 pub const MAX_SPARE_SEGMENTS: usize = 4;
-/// Garbage collection begins when groups that purge nothing pin at least this many segments.
+/// Garbage collection of the log begins when a few groups, such as halted ones, keep at least this
+/// many old segments from being deleted.
 pub const MIN_GC_SEGMENTS: u64 = 16;
 /// Bytes that garbage collection copies after each write. The last entry can exceed it.
 pub const GC_STEP_BYTES: usize = 1024 * 1024;
-/// Cache for the newest entries of all groups of a process. Entries that are not synced yet can
-/// exceed it.
+/// The size of the tail cache, which holds the newest entries of all groups of a process. Entries
+/// that are not synced yet can exceed it.
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
-/// Bytes of that cache that each group may keep even if the cache is full or the group is idle.
+/// Bytes of the tail cache that each group may keep even if the cache is full or the group is idle.
 pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
 /// Bytes of the log that are read at a time for neighbouring bodies. Each group has a buffer of
 /// this size.
@@ -56,7 +61,8 @@ pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// How long a background command may be delayed to share a log entry with other commands. No caller
 /// waits for such a command.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
-/// Commands of one group that linger at a time. More than this justify a log entry of their own.
+/// Commands of one group that may be delayed (linger) to share a log entry. When this many wait,
+/// the entry is proposed at once.
 pub const MAX_LINGERING_COMMANDS: usize = 1024;
 /// Proposed entries of one group that have no reply yet. Further commands wait for the next batch.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 32;
@@ -70,13 +76,15 @@ pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;
 /// How long a task waits inline for the state machine's lock before it uses `block_in_place`.
 pub const MAX_APPLY_LOCK_WAIT: Duration = Duration::from_micros(50);
-/// How long a new commit index waits for an entry with which it can be sent to a follower.
+/// How long the leader delays sending a new commit index to a follower, so that the next entry can
+/// carry it.
 pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
 /// A follower that lacks this many entries is far behind, and its catch-up is throttled.
 pub const CATCH_UP_ENTRIES: u64 = 128;
 /// As [`CATCH_UP_ENTRIES`], in bytes: twice what can be in flight to a healthy follower.
 pub const CATCH_UP_BYTES: u64 = 2 * MAX_ENTRIES_IN_FLIGHT_BYTES as u64;
-/// The catch-up rate of all groups of a node together, or twice the live traffic if that is more.
+/// The rate at which a node sends entries to followers that are far behind, for all groups
+/// together. It rises to twice the live traffic (the rate to the other followers) if that is more.
 pub const CATCH_UP_BYTES_PER_S: u64 = 32 * 1024 * 1024;
 /// With less live traffic than this, catch-up is not throttled.
 pub const CATCH_UP_QUIET_BYTES_PER_S: u64 = 64 * 1024;
@@ -84,23 +92,25 @@ pub const CATCH_UP_QUIET_BYTES_PER_S: u64 = 64 * 1024;
 pub const MAX_CATCH_UP_SLEEP: Duration = Duration::from_millis(500);
 /// How often the live traffic is measured.
 pub const CATCH_UP_MEASURE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a starting node retries its rejoin check while the leader does not answer.
+/// How long a starting node waits for the leader's answer in its rejoin check, which verifies that
+/// the node still has all entries that it acknowledged.
 pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Peers for which a store id is remembered.
+/// Peers for which a node remembers the store id, which identifies their data directory.
 pub const MAX_STORE_IDS: usize = 1024;
 /// Rows are flushed, and the log is purged, after this many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
-/// Bytes of the log of all groups that are kept, so that followers need no snapshot after a short
-/// absence, and most bodies are written only once. More is kept while at least half of the log is
-/// bodies that are still needed.
+/// Bytes of the log that are kept, for all groups together. Followers then need no snapshot after a
+/// short absence, and most bodies are deleted before they would have to be relocated. The log may
+/// be larger while at least half of it consists of live bodies.
 pub const LOG_BYTES_KEPT: u64 = 1024 * 1024 * 1024;
 /// The log may exceed the kept size by this many bytes. Only then are the live bodies of old
 /// entries relocated (copied into the row store), and the entries purged. A relocation reads the
 /// whole body index, so it should be rare.
 pub const LOG_BYTES_SLACK: u64 = 256 * 1024 * 1024;
-/// The slack is the larger of [`LOG_BYTES_SLACK`] and the kept bytes divided by this.
+/// The slack that is actually used is the larger of [`LOG_BYTES_SLACK`] and the kept bytes divided
+/// by this.
 pub const LOG_SLACK_DIVISOR: u64 = 4;
-/// Entries of one group that are kept. Each takes four bytes of memory.
+/// Log entries of one group that are kept. The log's index needs four bytes of memory for each.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
 /// As [`LOG_BYTES_SLACK`], in entries.
 pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
@@ -113,17 +123,18 @@ pub const MAX_BODY_BYTES: usize = machine::limits::MAX_COMMAND_BYTES;
 pub const MAX_SMALL_BODY_BYTES: usize = 128;
 /// Bytes of bodies that are relocated from the log in one batch. The last body can exceed it.
 pub const RELOCATION_BATCH_BYTES: usize = 1024 * 1024;
-/// Bodies in one batch. Flushes wait for the batch.
+/// Bodies that are relocated in one batch. A flush of the rows waits until the batch ends.
 pub const RELOCATION_BATCH_BODIES: usize = 512;
-/// Bodies that are counted between two pauses.
+/// Bodies that the background count of live bytes visits between two pauses.
 pub const COUNT_BATCH_BODIES: u64 = 4096;
-/// The longest pause of a relocation or a count.
+/// The longest pause between two batches of a relocation, or of a count of live bytes.
 pub const MAX_RELOCATION_PAUSE: Duration = Duration::from_millis(50);
 /// Damaged bodies that a replica can have until they are repaired. With more, the replica stops.
 pub const MAX_QUARANTINED_BODIES: usize = 4_096;
 /// Bodies that are fetched from peers at a time.
 pub const MAX_REPAIRS_AT_ONCE: usize = 16;
-/// The read rate of a scrub: a small fraction of the throughput of a slow disk.
+/// The read rate of a scrub, which checks all stored data for damage in the background. It is a
+/// small fraction of the throughput of a slow disk.
 pub const SCRUB_BYTES_PER_S: u64 = 8 * 1024 * 1024;
 /// Bytes that a scrub reads between two pauses. The last entry or body can exceed it.
 pub const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
@@ -159,9 +170,9 @@ pub const ROW_STORE_MEMORY_BYTES: usize = 40 * 1024 * 1024;
 pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 /// Write buffers of the row stores of all groups of a process. When they are full, all are flushed.
 pub const TOTAL_WRITE_BUFFER_BYTES: usize = 24 * 1024 * 1024;
-/// One write buffer.
+/// Bytes of one RocksDB write buffer.
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
-/// Open table files of one group. The limit of open files can be low.
+/// Table files that one group keeps open, because the process may have a low limit of open files.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
 
 const _: () = assert!(TOTAL_WRITE_BUFFER_BYTES < ROW_STORE_MEMORY_BYTES);

@@ -1,5 +1,9 @@
 //! The Raft groups of one process, with their shared data directory and log.
 //!
+//! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, adds its groups, and
+//! then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
+//! passed on to one group.
+//!
 //! A data directory is not opened while another process uses it, or after an interrupted restore or
 //! recovery.
 
@@ -19,7 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clock::WallClock;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::data_dir::{
-    DRAINED, LOCK, RECOVERING, RESTORING, group_dir, lock_data_dir, read_only_marker, set_marker,
+    DRAINED, LOCK, RECOVERING, RESTORING, create_marker, group_dir, lock_data_dir,
+    read_only_marker, remove_marker,
 };
 use crate::errors::StartError;
 use crate::group::{
@@ -38,7 +43,7 @@ use crate::store_id::StoreIds;
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
 
-/// A leader transfer takes a few milliseconds. After this time it is given up.
+/// How long a node waits for a leader transfer, which normally takes a few milliseconds.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(250);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,13 +74,13 @@ pub struct RaftNodeConfig {
     pub scrub: ScrubSchedule,
 }
 
-/// The log's last fsyncs.
+/// A handle to the statistics of the log's fsyncs.
 #[derive(Clone, Debug)]
 pub struct Fsyncs(Arc<FsyncHistogram>);
 
 impl Fsyncs {
-    /// The fsync that made an entry durable on this node. `None`: there is none yet, or it is too
-    /// old.
+    /// The fsync that made an entry durable on this node. Returns `None` if the entry is not synced
+    /// yet, or its fsync is too old to be remembered.
     #[must_use]
     pub fn of(&self, group: GroupId, index: u64) -> Option<Fsync> {
         self.0.find(group, index)
@@ -97,20 +102,23 @@ pub struct RaftNode {
     router: Arc<GroupRouter>,
     pub(crate) log: Arc<dyn LogEngine>,
     fsync_histogram: Arc<FsyncHistogram>,
+    /// The memory that the row stores of all groups share.
     pub(crate) budget: RocksBudget,
     groups: Arc<Groups>,
+    /// Receives the reason when the node fails. See [`Self::failed`].
     failed: watch::Sender<Option<String>>,
     scrubber: Scrubber,
     _lock: File,
 }
 
+/// The open groups of this node.
 #[derive(Default)]
 struct Groups(RwLock<BTreeMap<GroupId, Arc<dyn GroupControl>>>);
 
 impl Groups {
     fn find(&self, id: GroupId) -> Result<Arc<dyn GroupControl>, String> {
-        let found = self.0.read().get(&id).map(Arc::clone);
-        found.ok_or_else(|| format!("group {} is not open on this node", id.0))
+        let group = self.0.read().get(&id).map(Arc::clone);
+        group.ok_or_else(|| format!("group {} is not open on this node", id.0))
     }
 
     fn all(&self) -> Vec<Arc<dyn GroupControl>> {
@@ -158,20 +166,24 @@ impl RaftNode {
         let log = SegmentLog::open(&config.data_dir.join("log"), Arc::clone(&fsync_histogram))
             .map_err(StartError::log)?;
         let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
-        let transport =
-            GrpcTransport::of(config.tls.clone(), Arc::clone(&epoch_guard), Arc::clone(&store_ids));
+        let transport = GrpcTransport::with_identity(
+            config.tls.clone(),
+            Arc::clone(&epoch_guard),
+            Arc::clone(&store_ids),
+        );
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
         let (log, groups): (Arc<dyn LogEngine>, Arc<Groups>) = (Arc::new(log), Arc::default());
-        let (found, wall) = (Arc::downgrade(&groups), Arc::clone(&config.wall));
-        let all = move || found.upgrade().map_or_else(Vec::new, |groups| groups.all());
+        let (weak_groups, wall) = (Arc::downgrade(&groups), Arc::clone(&config.wall));
+        let list_groups =
+            move || weak_groups.upgrade().map_or_else(Vec::new, |groups| groups.all());
         let scrubber = Scrubber::start(ScrubConfig {
             log: Arc::downgrade(&log),
-            groups: Box::new(all),
+            groups: Box::new(list_groups),
             schedule: config.scrub,
             wall,
         });
         Ok(Self {
-            router: Arc::new(GroupRouter::of(Arc::clone(&epoch_guard))),
+            router: Arc::new(GroupRouter::new(Arc::clone(&epoch_guard))),
             metadata: NodeMetadata {
                 feature_level: config.max_feature_level,
                 record_level: identity.level_recorder(),
@@ -227,8 +239,9 @@ impl RaftNode {
         self.open_group(id, initial_members, log, Arc::new(rows)).await
     }
 
-    /// Call this when all groups are open. It increases the start counter, so that peers detect
-    /// older copies of the data directory from now on.
+    /// Call this when all groups are open. It increases the start counter of the data directory in
+    /// the background. Peers remember the counter, and from then on refuse older copies of the
+    /// directory.
     pub fn start_serving(&self) {
         let NodeMetadata { epoch_guard, store_ids, started, .. } = self.metadata.clone();
         store_ids.report_to(self.failed.clone());
@@ -257,8 +270,9 @@ impl RaftNode {
         });
     }
 
-    /// Takes over the groups of which this node is the preferred leader, once it has caught up.
-    /// Call this after [`Self::start_serving`], so that leaders spread out again after a restart.
+    /// Requests the leadership of each group that prefers this node as its leader, once this node
+    /// has caught up. Every group has one preferred leader, so that the leaders are spread over the
+    /// nodes. Call this after [`Self::start_serving`].
     pub fn reclaim_leadership(&self) {
         self.groups.all().iter().for_each(|group| group.reclaim_leadership());
     }
@@ -336,8 +350,8 @@ impl RaftNode {
         self.groups.0.read().values().map(|group| group.status()).collect()
     }
 
-    /// Upper bounds of the log's fsync times at p50 and p99 in microseconds, and the number of
-    /// fsyncs.
+    /// Returns the p50 and the p99 of the log's fsync times, both as upper bounds in microseconds,
+    /// and the number of fsyncs.
     #[must_use]
     pub fn fsyncs(&self) -> (u64, u64, u64) {
         (
@@ -358,7 +372,8 @@ impl RaftNode {
         self.fsync_histogram.watch();
     }
 
-    /// The log's last fsyncs. Empty without [`Self::watch_fsyncs`].
+    /// A handle to the log's fsync statistics. It finds individual fsyncs only after
+    /// [`Self::watch_fsyncs`].
     #[must_use]
     pub fn recent_fsyncs(&self) -> Fsyncs {
         Fsyncs(Arc::clone(&self.fsync_histogram))
@@ -391,13 +406,15 @@ impl RaftNode {
         group.change_member(change).await
     }
 
-    /// Makes all members skip the entry at which a group is halted. This node must lead the group.
+    /// Makes all members skip the entry at which a group is halted, because its replicas cannot
+    /// apply that entry. This node must lead the group.
     pub async fn skip_entry(&self, id: GroupId, index: u64) -> Result<(), MemberError> {
         let group = self.groups.find(id).map_err(MemberError::Limit)?;
         group.skip_entry(index).await
     }
 
-    /// The cluster epoch as text. `None`: the cluster was never recovered.
+    /// The cluster epoch as text, which identifies the last disaster recovery. Returns `None` if
+    /// the cluster was never recovered.
     #[must_use]
     pub fn cluster_epoch(&self) -> Option<String> {
         let cluster_epoch = self.metadata.epoch_guard.own();
@@ -407,7 +424,7 @@ impl RaftNode {
     /// Makes a recovered group writable again, durably.
     pub fn clear_read_only(&self, id: GroupId) -> Result<(), String> {
         let group = self.groups.find(id)?;
-        set_marker(&self.config.data_dir, &read_only_marker(id), false)
+        remove_marker(&self.config.data_dir, &read_only_marker(id))
             .map_err(|error| error.to_string())?;
         group.clear_read_only();
         Ok(())
@@ -419,12 +436,16 @@ impl RaftNode {
         self.config.data_dir.join(DRAINED).exists()
     }
 
-    /// Drains this node: it transfers all its leaderships and takes no new ones, also after a
-    /// restart. With `false` it takes its preferred groups back. After an error nothing has
-    /// changed.
+    /// Drains or undrains this node. A drained node transfers all its leaderships and takes no new
+    /// ones, even after a restart. An undrained node takes back the groups that prefer it as their
+    /// leader. After an error nothing has changed.
     pub async fn drain(&self, is_drained: bool) -> Result<(), std::io::Error> {
         let was_drained = self.is_drained();
-        set_marker(&self.config.data_dir, DRAINED, is_drained)?;
+        if is_drained {
+            create_marker(&self.config.data_dir, DRAINED)?;
+        } else {
+            remove_marker(&self.config.data_dir, DRAINED)?;
+        }
         let groups = self.groups.all();
         groups.iter().for_each(|group| group.drain(is_drained));
         if is_drained {
@@ -435,8 +456,9 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Exports a group for a backup. With `at`, the group must be at that index, and the first part
-    /// confirms it. Chunks with a SHA-256 in `known` are sent without their bytes.
+    /// Exports a group for a backup. If `at` is given, the group must be at that index, and the
+    /// first part of the export confirms this. `known` lists the SHA-256 hashes of the chunks that
+    /// the receiver already has. Their bytes are not sent.
     pub fn export(
         &self,
         id: GroupId,
@@ -468,7 +490,8 @@ impl RaftNode {
         self.router.set_forwarded_call_handler(handler);
     }
 
-    /// Runs a call on another node. After `Unreachable` it has not run; after `Broken` it may have.
+    /// Runs a call on another node. After the error `Unreachable` the call has not run. After
+    /// `Broken` it may have run.
     pub async fn forward_call(
         &self,
         to: &Leader,

@@ -1,5 +1,5 @@
-//! The async runtime of openraft: tokio, except that random numbers come from [`crate::rng`], so
-//! that simulations are repeatable.
+//! The async runtime of openraft. It delegates everything to tokio, except that random numbers come
+//! from [`crate::rng`], so that simulations are repeatable.
 
 use std::future::Future;
 use std::time::Duration;

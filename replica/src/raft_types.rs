@@ -10,21 +10,22 @@ use machine::Answer;
 
 use crate::raft_runtime::Runtime;
 
-/// The commands of an entry, as `machine::EntryView` reads them.
+/// The encoded commands of a log entry. `machine::EntryView` decodes them.
 #[derive(Clone, Default)]
 pub(crate) struct Payload {
     bytes: Bytes,
-    /// The head of their frame, with checksum and log id. Empty if they were never framed.
+    /// A cached copy of the entry's encoded header, with its checksum and log id (see
+    /// [`crate::codec::Frame`]). Empty if the entry has not been encoded yet.
     head: Bytes,
 }
 
 impl Payload {
-    /// Commands without a frame.
+    /// Commands that have not been encoded as an entry yet.
     pub(crate) const fn new(bytes: Bytes) -> Self {
         Self { bytes, head: Bytes::new() }
     }
 
-    /// Commands with the head of their frame, so that the checksum is computed only once.
+    /// Commands with the encoded header of their entry, so that the checksum is computed only once.
     pub(crate) const fn framed(head: Bytes, bytes: Bytes) -> Self {
         Self { bytes, head }
     }
@@ -34,7 +35,7 @@ impl Payload {
         &self.bytes
     }
 
-    /// The head of their frame. Empty if there is none.
+    /// The encoded header of the entry. Empty if the entry has not been encoded yet.
     pub(crate) const fn head(&self) -> &Bytes {
         &self.head
     }
@@ -65,7 +66,8 @@ impl std::fmt::Display for Payload {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answers(pub Vec<Answer>);
 
-/// Receives the result of a write: from the apply loop, or from Raft if it refuses the entry.
+/// Receives the result of a proposed entry. The result comes from the apply loop, or from Raft if
+/// Raft refuses the entry.
 pub(crate) struct WriteCallback<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> WriteCallback<T> {

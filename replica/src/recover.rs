@@ -1,4 +1,5 @@
-//! Offline recovery after the loss of a majority: one node becomes a cluster of one member.
+//! Offline recovery after the loss of a majority: one node becomes a cluster of one member. It gets
+//! a new cluster epoch, which keeps the lost members out (see [`crate::cluster_epoch`]).
 //!
 //! ```text
 //!  inspect   reads the log and the rows, and reports what is kept and what may be lost
@@ -7,14 +8,16 @@
 //! For each group the recovery
 //!
 //! - applies all entries of the log, since any of them may have been acknowledged;
-//! - restarts the outbox. This node may lack the last writes of a group, which could then reuse
-//!   a sequence number, and the receiving group would drop that record as a duplicate;
-//! - fences old ids, because clients may hold ids that only the lost nodes had stored;
+//! - restarts the outbox, which carries numbered records to other groups. This node may lack the
+//!   last writes of the group. It could then reuse a sequence number, and the receiving group would
+//!   drop that record as a duplicate;
+//! - advances the state machine's id sequences, because clients may hold ids that only the lost
+//!   nodes had stored;
 //! - makes this node the only member;
-//! - moves the bodies out of the log and purges it, so that new members get a snapshot with these
-//!   changes.
+//! - moves the message bodies out of the log and purges the log, so that new members get a snapshot
+//!   with these changes.
 //!
-//! A node does not start while the marker exists.
+//! The marker is the file `RECOVERING`. A node does not start while it exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,7 +34,8 @@ use rand::TryRngCore as _;
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::data_dir::{
-    DRAINED, LOCK, RECOVERING, group_dir, groups_in, lock_data_dir, read_only_marker, set_marker,
+    DRAINED, LOCK, RECOVERING, create_marker, group_dir, groups_in, lock_data_dir,
+    read_only_marker, remove_marker,
 };
 use crate::errors::StartError;
 use crate::identity::{DataDirIdentity, IdentityFile, NodeMetadata};
@@ -42,7 +46,7 @@ use crate::state::{
     read_position_offline, relocate_without_peers,
 };
 
-/// Exists once the current recovery has stored its cluster epoch.
+/// The name of the marker file that exists once the current recovery has stored its cluster epoch.
 const EPOCH_STORED: &str = "RECOVERING.epoch";
 
 /// The content of the data directory of a stopped node.
@@ -77,8 +81,8 @@ pub struct GroupInspection {
 }
 
 impl Inspection {
-    /// Reads a data directory without changing it. Fails if it is in use, damaged, of a newer
-    /// feature level, or no data directory.
+    /// Reads a data directory without changing it. Fails if the directory is in use, is damaged,
+    /// has a newer feature level than `supported`, or is not a data directory.
     pub fn read(data_dir: &Path, supported: FeatureLevel) -> Result<Self, StartError> {
         let _lock = lock(data_dir)?;
         Self::read_locked(data_dir, supported)
@@ -107,22 +111,22 @@ impl Inspection {
         })
     }
 
-    /// Why a recovery is not needed or not possible. `None`: it can run.
+    /// Why a recovery is not needed or not possible. Returns `None` if it can run.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
-        let is_alone = |group: &GroupInspection| {
+        let is_only_member = |group: &GroupInspection| {
             group.members.len() == 1 && group.members.contains_key(&self.node)
         };
-        let is_missing = |group: &&GroupInspection| !group.members.contains_key(&self.node);
+        let lacks_replica = |group: &&GroupInspection| !group.members.contains_key(&self.node);
         if self.groups.is_empty() {
             Some("the data directory has no group".to_owned())
-        } else if let Some(group) = self.groups.iter().find(is_missing) {
+        } else if let Some(group) = self.groups.iter().find(lacks_replica) {
             Some(format!(
                 "node {} has no replica of group {}, and only a node with all groups can be \
                  recovered: use such a node, or restore a backup into a new cluster",
                 self.node, group.group.0
             ))
-        } else if self.groups.iter().all(is_alone) && !self.is_interrupted {
+        } else if self.groups.iter().all(is_only_member) && !self.is_interrupted {
             Some(format!("node {} is the only member of every group: start it", self.node))
         } else {
             None
@@ -134,18 +138,21 @@ impl GroupInspection {
     fn read(group: GroupId, dir: &Path, log: Arc<dyn LogEngine>) -> io::Result<Self> {
         let log = GroupLog::open(group, log)?;
         let position = read_position_offline(dir)?.unwrap_or_default();
-        let (found, applied) = (log.state(), position.applied.as_ref().map_or(0, |id| id.index));
+        let (log_state, applied) =
+            (log.state(), position.applied.as_ref().map_or(0, |id| id.index));
         let mut membership = position.membership;
-        let mut next = position.applied.as_ref().map_or(0, |id| id.index + 1);
+        let mut next_index = position.applied.as_ref().map_or(0, |id| id.index + 1);
         loop {
-            let entries = log.entries(next)?;
+            let entries = log.entries(next_index)?;
             let Some(last) = entries.last() else { break };
-            if let Some(missing) =
-                find_gap(&entries, next, position.applied.is_some() || found.purged.is_some())
-            {
-                return Err(io::Error::other(missing));
+            if let Some(gap) = find_gap(
+                &entries,
+                next_index,
+                position.applied.is_some() || log_state.purged.is_some(),
+            ) {
+                return Err(io::Error::other(gap));
             }
-            next = last.log_id.index + 1;
+            next_index = last.log_id.index + 1;
             for entry in entries {
                 if let EntryPayload::Membership(members) = entry.payload {
                     membership = StoredMembership::new(Some(entry.log_id), members);
@@ -154,17 +161,17 @@ impl GroupInspection {
         }
         let members = membership.membership();
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let last = found.last.max(position.applied);
+        let last = log_state.last.max(position.applied);
         Ok(Self {
             group,
             last: last.as_ref().map_or((0, 0), |id| (id.leader_id.term, id.index)),
-            committed: found.committed.as_ref().map_or(0, |id| id.index).max(applied),
+            committed: log_state.committed.as_ref().map_or(0, |id| id.index).max(applied),
             applied,
             members: members
                 .nodes()
-                .map(|(node, at)| (*node, (at.addr.clone(), voters.contains(node))))
+                .map(|(node, member)| (*node, (member.addr.clone(), voters.contains(node))))
                 .collect(),
-            last_leader: found.vote.as_ref().map(|vote| vote.leader_id.node_id),
+            last_leader: log_state.vote.as_ref().map(|vote| vote.leader_id.node_id),
         })
     }
 }
@@ -178,10 +185,10 @@ impl fmt::Display for Inspection {
         for group in &self.groups {
             let ((term, last), maybe_uncommitted) =
                 (group.last, group.last.1.saturating_sub(group.committed));
-            let name = |(node, (_, is_voter)): (&u64, &(String, bool))| {
+            let describe_member = |(node, (_, is_voter)): (&u64, &(String, bool))| {
                 if *is_voter { node.to_string() } else { format!("{node} (learner)") }
             };
-            let members: Vec<String> = group.members.iter().map(name).collect();
+            let members: Vec<String> = group.members.iter().map(describe_member).collect();
             write!(
                 f,
                 "\ngroup {}: last entry {last} (term {term}), committed up to {} at least, ",
@@ -225,14 +232,14 @@ pub struct Recovery {
     metadata: NodeMetadata,
     log: Arc<dyn LogEngine>,
     budget: RocksBudget,
-    /// Damaged bodies found so far.
+    /// The number of damaged message bodies found so far.
     damaged: usize,
     _lock: File,
 }
 
 impl Recovery {
-    /// Gives the data directory a new cluster epoch. Fails as [`Inspection::read`] does, or with
-    /// [`Inspection::refusal`].
+    /// Locks the data directory and gives it a new cluster epoch. Fails as [`Inspection::read`]
+    /// does, or with the reason from [`Inspection::refusal`].
     pub fn begin(data_dir: &Path, supported: FeatureLevel) -> Result<Self, StartError> {
         let lock = lock(data_dir)?;
         let inspection = Inspection::read_locked(data_dir, supported)?;
@@ -245,11 +252,11 @@ impl Recovery {
         // An interrupted recovery keeps its epoch, so that the number of recoveries does not depend
         // on how often it was run.
         if !(inspection.is_interrupted && data_dir.join(EPOCH_STORED).exists()) {
-            set_marker(data_dir, RECOVERING, true)?;
+            create_marker(data_dir, RECOVERING)?;
             cluster_epoch =
                 cluster_epoch.next(rand::rngs::OsRng.try_next_u64().map_err(io::Error::other)?);
             identity.set_cluster_epoch(cluster_epoch)?;
-            set_marker(data_dir, EPOCH_STORED, true)?;
+            create_marker(data_dir, EPOCH_STORED)?;
         }
         let log =
             SegmentLog::open(&data_dir.join("log"), Arc::default()).map_err(StartError::log)?;
@@ -286,8 +293,8 @@ impl Recovery {
         id: GroupId,
         is_read_only: bool,
     ) -> Result<(), StartError> {
-        let done = self.recover_group::<M>(id, is_read_only).await;
-        self.damaged += done
+        let result = self.recover_group::<M>(id, is_read_only).await;
+        self.damaged += result
             .map_err(|error| StartError::RecoveryFailed { group: id, reason: error.to_string() })?;
         Ok(())
     }
@@ -300,7 +307,7 @@ impl Recovery {
     ) -> Result<usize, StartError> {
         let damaged = |error: &dyn fmt::Display| StartError::damaged(id, error);
         if is_read_only {
-            set_marker(&self.data_dir, &read_only_marker(id), true)?;
+            create_marker(&self.data_dir, &read_only_marker(id))?;
         }
         let mut log = GroupLog::open(id, Arc::clone(&self.log)).map_err(|error| damaged(&error))?;
         let rows = RocksRows::open(
@@ -311,7 +318,7 @@ impl Recovery {
         );
         let rows = Arc::new(rows.map_err(|error| damaged(&error))?);
         let last_applied = self.apply_all::<M>(id, &log, Arc::clone(&rows)).await?;
-        let lost =
+        let damaged_bodies =
             relocate_without_peers(&*rows, last_applied.index).map_err(|error| damaged(&error))?;
         let mut changes =
             machine::restart_outbox(&*rows).map_err(|error| StartError::load(id, &error))?;
@@ -324,7 +331,7 @@ impl Recovery {
         // The row store has no write-ahead log, so a checkpoint must precede the purge.
         rows.checkpoint().map_err(|error| damaged(&error))?;
         log.purge(last_applied).await?;
-        for (body, reason) in &lost {
+        for (body, reason) in &damaged_bodies {
             tracing::warn!(
                 group = id.0,
                 body = body.0,
@@ -332,7 +339,7 @@ impl Recovery {
                 "a body is damaged, and no other replica is left"
             );
         }
-        Ok(lost.len())
+        Ok(damaged_bodies.len())
     }
 
     /// Applies the rest of the log, and returns the last applied entry.
@@ -348,15 +355,15 @@ impl Recovery {
         state.record_feature_level(state.feature_level())?;
         let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log.clone());
         if let Some(halted) = apply_loop.replay().await.map_err(|error| damaged(&error))? {
-            let next = "recover it with a newer release, or recover another node";
-            return Err(StartError::Recover(format!("group {}: {halted}: {next}", id.0)));
+            let advice = "recover it with a newer release, or recover another node";
+            return Err(StartError::Recover(format!("group {}: {halted}: {advice}", id.0)));
         }
         let applied = state.position.lock().applied;
         applied.ok_or_else(|| StartError::Recover(format!("group {} is empty", id.0)))
     }
 
     /// A membership with only this node.
-    fn single_member(&self, id: GroupId, at: LogId) -> Result<StoredMembership, StartError> {
+    fn single_member(&self, id: GroupId, log_id: LogId) -> Result<StoredMembership, StartError> {
         let node = self.inspection.node;
         let member = self
             .inspection
@@ -369,15 +376,15 @@ impl Recovery {
         let nodes = BTreeMap::from([(node, BasicNode { addr: address.clone() })]);
         let membership = Membership::new(vec![BTreeSet::from([node])], nodes);
         let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
-        Ok(StoredMembership::new(Some(at), membership))
+        Ok(StoredMembership::new(Some(log_id), membership))
     }
 
     /// Finishes the recovery, so that the node can start. After an error it must be run again.
     pub fn end(self) -> Result<Recovered, StartError> {
         // The only member must be able to lead.
-        set_marker(&self.data_dir, DRAINED, false)?;
-        set_marker(&self.data_dir, EPOCH_STORED, false)?;
-        set_marker(&self.data_dir, RECOVERING, false)?;
+        remove_marker(&self.data_dir, DRAINED)?;
+        remove_marker(&self.data_dir, EPOCH_STORED)?;
+        remove_marker(&self.data_dir, RECOVERING)?;
         Ok(Recovered {
             node: self.inspection.node,
             cluster_epoch: self.cluster_epoch.to_string(),
@@ -411,19 +418,20 @@ impl fmt::Display for Recovered {
     }
 }
 
-/// Reports a gap before `entries`, which should start at index `next`. Unless something was applied
-/// or purged (`has_prefix`), a log may start at any index.
-fn find_gap(entries: &[Entry], next: u64, has_prefix: bool) -> Option<String> {
-    let first = entries.first().map_or(next, |entry| entry.log_id.index);
-    (has_prefix && first != next).then(|| format!("entry {next} is missing"))
+/// Describes the gap if `entries` do not start at `next_index`. `has_prefix` is true if earlier
+/// entries were applied or purged. Without such entries a log may start at any index.
+fn find_gap(entries: &[Entry], next_index: u64, has_prefix: bool) -> Option<String> {
+    let first = entries.first().map_or(next_index, |entry| entry.log_id.index);
+    (has_prefix && first != next_index).then(|| format!("entry {next_index} is missing"))
 }
 
 /// Locks an existing data directory without changing it.
 fn lock(data_dir: &Path) -> Result<File, StartError> {
-    let found = File::open(data_dir.join(LOCK));
-    let missing = || StartError::Recover(format!("{} is not a data directory", data_dir.display()));
-    match found {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(missing()),
+    let opened = File::open(data_dir.join(LOCK));
+    let not_a_data_dir =
+        || StartError::Recover(format!("{} is not a data directory", data_dir.display()));
+    match opened {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(not_a_data_dir()),
         lock => lock_data_dir(lock?),
     }
 }
@@ -442,15 +450,15 @@ mod tests {
             members: members.iter().map(|node| (*node, (format!("h{node}:1"), true))).collect(),
             last_leader: None,
         };
-        let inspection = |second: &[u64]| Inspection {
+        let inspection = |members_of_group_2: &[u64]| Inspection {
             node: 3,
             cluster_epoch: "none".to_owned(),
-            groups: vec![group(1, &[1, 2, 3]), group(2, second)],
+            groups: vec![group(1, &[1, 2, 3]), group(2, members_of_group_2)],
             is_interrupted: false,
         };
         assert_eq!(inspection(&[1, 2, 3]).refusal(), None);
-        for second in [&[][..], &[1, 2, 4]] {
-            let refusal = inspection(second).refusal().expect("a group is missing");
+        for members_of_group_2 in [&[][..], &[1, 2, 4]] {
+            let refusal = inspection(members_of_group_2).refusal().expect("a group is missing");
             assert!(
                 refusal.contains("no replica of group 2") && refusal.contains("restore a backup"),
                 "{refusal}"
@@ -463,8 +471,8 @@ mod tests {
         let text = |damaged| {
             Recovered { node: 3, cluster_epoch: "1-5f3a".to_owned(), damaged }.to_string()
         };
-        let whole = "recovered: node 3 is the only member of every group, cluster epoch 1-5f3a";
-        assert_eq!(text(0), whole);
-        assert_eq!(text(2), format!("{whole}; 2 bodies are damaged and cannot be repaired"));
+        let summary = "recovered: node 3 is the only member of every group, cluster epoch 1-5f3a";
+        assert_eq!(text(0), summary);
+        assert_eq!(text(2), format!("{summary}; 2 bodies are damaged and cannot be repaired"));
     }
 }

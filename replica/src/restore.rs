@@ -1,12 +1,12 @@
-//! Restores a backup into a blank node.
+//! Restores a backup into a blank node, which is one without data.
 //!
 //! All files are first copied to a staging directory and checked. Then each group is installed, its
 //! hash is compared with the backup's, and it gets the members of the new cluster. A node does not
 //! start if this second step was interrupted or failed.
 //!
-//! All groups of a backup were exported at one instant, so their outboxes continue without loss or
-//! duplicates. Ids that were issued after the backup are skipped, since clients may still hold
-//! them.
+//! All groups of a backup were exported at one instant, so the records that they send to each other
+//! through their outboxes are neither lost nor duplicated. The id sequences of each state machine
+//! are advanced, because clients may still hold ids that were issued after the backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,8 +19,7 @@ use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::storage::RaftLogStorage as _;
 use openraft::{LogId as RaftLogId, Membership};
 
-use crate::cluster_epoch::ClusterEpoch;
-use crate::data_dir::{RESTORING, group_dir, groups_in, set_marker};
+use crate::data_dir::{RESTORING, create_marker, group_dir, groups_in, remove_marker};
 use crate::errors::StartError;
 use crate::group::hash_rows;
 use crate::log::{GroupLog, LogEngine};
@@ -28,8 +27,9 @@ use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state::{Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, visit_all};
 
+/// The name of the marker file that exists after a successful restore.
 const RESTORED: &str = "RESTORED";
-const STAGE: &str = "restoring";
+const STAGING_DIR: &str = "restoring";
 
 /// Writes the files of a group into an empty directory, and checks them.
 pub type PutFiles = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
@@ -38,14 +38,14 @@ pub type PutFiles = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreHooks {
     fence_old_ids: fn(&dyn RowSource, &mut Rows) -> Result<(), LoadError>,
-    dense: Option<DenseKeyRange>,
+    dense_keys: Option<DenseKeyRange>,
 }
 
 impl RestoreHooks {
     /// The hooks of the state machine `M`.
     #[must_use]
     pub const fn of<M: Machine>() -> Self {
-        Self { fence_old_ids: M::fence_old_ids, dense: M::DENSE_KEYS }
+        Self { fence_old_ids: M::fence_old_ids, dense_keys: M::DENSE_KEYS }
     }
 }
 
@@ -53,11 +53,11 @@ impl RestoreHooks {
 pub struct GroupBackup {
     /// The group.
     pub group: GroupId,
-    /// The nodes on which it is restored. `None`: all nodes.
+    /// The nodes on which the group is restored, or `None` for all nodes.
     pub initial_members: Option<BTreeSet<u64>>,
     /// The hash of its rows.
     pub hash: Vec<u8>,
-    /// Its state machine.
+    /// The hooks of its state machine.
     pub machine: RestoreHooks,
     /// Writes its files.
     pub put: PutFiles,
@@ -93,48 +93,52 @@ impl RaftNode {
     /// Installs the groups of a backup. Call it before any group is added. Blocks.
     ///
     /// If a file is damaged, the node stays blank. If the rows of a group have the wrong hash, the
-    /// node does not start any more.
+    /// node does not start again until its data directory is emptied.
     pub async fn restore(&self, groups: &[GroupBackup]) -> Result<(), StartError> {
         let dir = &self.config.data_dir;
-        let stage = dir.join(STAGE);
-        let staged = |group: &GroupBackup| stage.join(group.group.0.to_string());
+        let staging_dir = dir.join(STAGING_DIR);
+        let staged_files = |group: &GroupBackup| staging_dir.join(group.group.0.to_string());
         let groups: Vec<&GroupBackup> =
             groups.iter().filter(|group| group.is_restored_on(self.config.node)).collect();
-        remove(&stage)?;
+        remove_dir_if_exists(&staging_dir)?;
         for group in &groups {
-            let put = fs::create_dir_all(staged(group)).and_then(|()| (group.put)(&staged(group)));
-            if let Err(error) = put {
-                remove(&stage)?;
+            let written = fs::create_dir_all(staged_files(group))
+                .and_then(|()| (group.put)(&staged_files(group)));
+            if let Err(error) = written {
+                remove_dir_if_exists(&staging_dir)?;
                 return Err(StartError::Restore { group: group.group, reason: error.to_string() });
             }
         }
-        set_marker(dir, RESTORING, true)?;
-        // The node is about to store data. This fixes its cluster epoch, so that it cannot adopt
-        // the epoch of another cluster later.
-        let admitted = self.metadata.epoch_guard.admit(ClusterEpoch::NONE, true);
-        admitted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
+        create_marker(dir, RESTORING)?;
+        let adopted = self.metadata.epoch_guard.adopt_initial_epoch();
+        adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
         for group in &groups {
             let mut members = self.config.members.clone();
             members.retain(|node, _| group.is_restored_on(*node));
             let (log, budget) = (Arc::clone(&self.log), self.budget.clone());
             let dir = group_dir(dir, group.group);
-            install(RestoreTarget { dir, members: &members, log, budget }, group, staged(group))
-                .await?;
+            install(
+                RestoreTarget { dir, members: &members, log, budget },
+                group,
+                staged_files(group),
+            )
+            .await?;
             tracing::info!(group = group.group.0, "restored");
         }
-        remove(&stage)?;
-        set_marker(dir, RESTORED, true)?;
-        set_marker(dir, RESTORING, false).map_err(StartError::DataDir)
+        remove_dir_if_exists(&staging_dir)?;
+        create_marker(dir, RESTORED)?;
+        remove_marker(dir, RESTORING).map_err(StartError::DataDir)
     }
 }
 
-fn remove(dir: &Path) -> io::Result<()> {
+fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
+/// Installs the staged `files` of one group, checks their hash, and sets the new members.
 async fn install(
     target: RestoreTarget<'_>,
     group: &GroupBackup,
@@ -146,7 +150,7 @@ async fn install(
         reason: reason.to_string(),
     };
     let mut log = GroupLog::open(id, target.log).map_err(|error| failed(&error))?;
-    let rows = RocksRows::open(&target.dir, target.budget, log.clone(), group.machine.dense)
+    let rows = RocksRows::open(&target.dir, target.budget, log.clone(), group.machine.dense_keys)
         .map_err(|error| failed(&error))?;
     let position = rows.position().map_err(|error| failed(&error))?;
     if log.state().last.is_some() || log.state().vote.is_some() || position.applied.is_some() {
@@ -162,7 +166,7 @@ async fn install(
     (group.machine.fence_old_ids)(&rows, &mut changes).map_err(|error| failed(&error))?;
     let position = Position {
         applied: Some(last_applied),
-        membership: members(target.members, last_applied, &failed)?,
+        membership: membership_of(target.members, last_applied, &failed)?,
     };
     rows.commit(Some(changes), &[], &position).map_err(|error| failed(&error))?;
     // The row store has no write-ahead log, so a checkpoint must precede the purge.
@@ -171,9 +175,10 @@ async fn install(
     Ok(())
 }
 
-fn members(
+/// A membership in which all `members` are voters.
+fn membership_of(
     members: &BTreeMap<u64, String>,
-    at: LogId,
+    log_id: LogId,
     failed: &dyn Fn(&dyn std::fmt::Display) -> StartError,
 ) -> Result<StoredMembership, StartError> {
     let nodes: BTreeMap<u64, BasicNode> = members
@@ -182,5 +187,5 @@ fn members(
         .collect();
     let voters: BTreeSet<u64> = members.keys().copied().collect();
     let membership = Membership::new(vec![voters], nodes).map_err(|error| failed(&error))?;
-    Ok(StoredMembership::new(Some(at), membership))
+    Ok(StoredMembership::new(Some(log_id), membership))
 }

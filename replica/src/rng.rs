@@ -1,6 +1,7 @@
 //! Random numbers from the operating system, or from a seed in simulations.
 //!
-//! Outside of simulations they must be unpredictable: they decide the shares of red packets.
+//! Outside of simulations they must be unpredictable, because state machines get their random seeds
+//! from here. The red-packet app, for example, uses them to split money at random.
 
 use std::cell::RefCell;
 
@@ -43,7 +44,8 @@ mod tests {
             seed_thread(7);
             draw()
         };
-        let other_thread = std::thread::spawn(draw_seeded).join().expect("it ends");
+        let other_thread =
+            std::thread::spawn(draw_seeded).join().expect("the thread does not panic");
         assert_ne!(draw(), other_thread);
         assert_eq!(draw_seeded(), other_thread);
     }

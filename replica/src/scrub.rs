@@ -1,13 +1,13 @@
-//! Reads all stored data slowly in the background, to find damage before the data is needed.
+//! The scrub reads all stored data slowly in the background, to find damage before the data is
+//! needed.
 //!
-//! Without this, damage in a message that is read in a month would be found in a month, when its
-//! other two copies may be lost too.
+//! Otherwise damage to a message would be found only when the message is read. That may be a month
+//! later, when its other two copies may be lost too.
 //!
-//! ```text
-//!  pass                  sealed segments of the log, then the bodies in each group's store
-//!  damage in the log     bodies are fetched from other replicas, and the log is purged up to them
-//!  damage in the store   the replica stops, as it does when the body is read
-//! ```
+//! One pass reads the closed segments of the log, and then the message bodies in each group's row
+//! store. If a log entry is damaged, the damaged bodies in it are fetched from other replicas, and
+//! the log is purged up to that entry. If a body in the row store is damaged, the replica stops, as
+//! it does when a client reads that body.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,9 +60,11 @@ impl ScrubSchedule {
 pub struct ScrubStats {
     /// Bytes read.
     pub bytes: u64,
-    /// Damaged log entries and stores. Damage that remains is counted in each pass.
+    /// How many damaged log entries and row stores were found. Damage that remains is counted again
+    /// in each pass.
     pub damaged: u64,
-    /// When the last pass ended, in milliseconds since the Unix epoch. 0: none has ended.
+    /// When the last pass ended, in milliseconds since the Unix epoch. It is 0 until the first pass
+    /// ends.
     pub passed_ms: u64,
 }
 
@@ -81,7 +83,7 @@ pub(crate) struct ScrubConfig {
     pub wall: WallClock,
 }
 
-/// The background task of a process. It also stops when this is dropped.
+/// The handle of a process's scrub task. Dropping it stops the task.
 pub(crate) struct Scrubber {
     counters: Arc<ScrubCounters>,
     stop: watch::Sender<bool>,
@@ -113,7 +115,7 @@ impl Scrubber {
     }
 }
 
-/// The process stops.
+/// The error with which the scrub task ends when the process stops.
 struct Stopped;
 
 struct ScrubTask {
@@ -147,25 +149,25 @@ impl ScrubTask {
     }
 
     /// Counts bytes that were read, and pauses to limit the rate.
-    async fn add_bytes(&mut self, bytes: u64) -> Result<(), Stopped> {
+    async fn count_and_throttle(&mut self, bytes: u64) -> Result<(), Stopped> {
         self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.pause(self.config.schedule.pause_after(bytes)).await
     }
 
     async fn run_pass(&mut self) -> Result<(), Stopped> {
-        let mut next = Some(ScrubPosition::default());
-        while let Some(from) = next {
+        let mut next_start = Some(ScrubPosition::default());
+        while let Some(from) = next_start {
             let log = self.config.log.upgrade().ok_or(Stopped)?;
             let step = run_blocking(move || log.scrub(from, SCRUB_STEP_BYTES)).await?;
             if !step.damaged.is_empty() {
                 self.report_damage(step.damaged).await?;
             }
-            next = step.next;
-            self.add_bytes(step.bytes).await?;
+            next_start = step.next;
+            self.count_and_throttle(step.bytes).await?;
         }
         for group in (self.config.groups)() {
-            let mut next = Some(0);
-            while let Some(from) = next {
+            let mut next_start = Some(0);
+            while let Some(from) = next_start {
                 let store = Arc::clone(&group);
                 let step = run_blocking(move || store.scrub_store(from, SCRUB_STEP_BYTES)).await?;
                 let step = step.unwrap_or_else(|error| {
@@ -174,8 +176,8 @@ impl ScrubTask {
                     self.counters.damaged.fetch_add(1, Ordering::Relaxed);
                     StoreScrubStep::default()
                 });
-                next = step.next;
-                self.add_bytes(step.bytes).await?;
+                next_start = step.next;
+                self.count_and_throttle(step.bytes).await?;
             }
         }
         Ok(())

@@ -1,18 +1,20 @@
-//! Store ids detect a data directory that was replaced by a blank one or by an older copy.
+//! Store ids detect a data directory that was replaced by a blank one or by an older copy. A store
+//! id is the random id that a data directory gets when it is created.
 //!
-//! Such a node has forgotten what it acknowledged. A leader would notice that, but after a restart
-//! of all nodes there is none, and the node could form a majority with a lagging node that lacks
-//! the same entries. So each directory has a random id and a start counter, and peers remember
-//! both:
+//! A node with a replaced directory has forgotten what it acknowledged. A leader would notice that,
+//! but after a restart of all nodes there is no leader, and the node could form a majority with a
+//! lagging node that lacks the same entries. So each directory has a store id and a start counter,
+//! and peers remember both:
 //!
 //! ```text
 //!  STORE_IDS:   3 00005f3a77e1c0de 17      this node: node id, store id, start counter
 //!               1 9b1c40d2aa07e613 4       its peers, as last seen
 //!               2 c4410be95d20f8b7 9
-//!               sum 1a2b3c4d
+//!               sum 1a2b3c4d               the checksum of the lines above
 //! ```
-//! Raft requests and responses carry the sender's identity (`from`), and the receiver's as the
-//! sender remembers it (`to`). A copy that was made since the last start is not detected.
+//! Raft requests and responses carry the sender's identity (`from`), and the receiver's identity as
+//! the sender remembers it (`to`). A copy that was made since the last start has the current
+//! counter, so it is not detected.
 //!
 //! The counter increases once after each start, but only when a request arrives from a peer that
 //! remembers the current value. So a refused directory, or a copy that runs beside its original,
@@ -49,12 +51,13 @@ pub(crate) struct StoreIdentity {
     pub node: u64,
     /// Random, chosen when the directory is created.
     pub store_id: u64,
-    /// 0 until the directory has data.
+    /// The start counter. It is 0 until the directory has data.
     pub starts: u64,
 }
 
 impl StoreIdentity {
-    /// Whether `later` can be the same directory. One without data may be replaced by any other.
+    /// Whether `later` can be a later state of this directory. A directory without data may be
+    /// replaced by any other.
     const fn can_become(self, later: Self) -> bool {
         self.starts == 0 || (self.store_id == later.store_id && self.starts <= later.starts)
     }
@@ -77,6 +80,14 @@ impl fmt::Display for StoreIdentity {
 
 type PeerStores = BTreeMap<u64, StoreIdentity>;
 
+/// The kind of message that carried the identities. A response is trusted more than a request,
+/// because this node chose the peer that it called.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IdentitySource {
+    Request,
+    Response,
+}
+
 /// The last line of the file. Without it, a flipped bit could lock out a healthy peer.
 fn checksum_line(lines: &str) -> String {
     format!("sum {:08x}", crc32fast::hash(lines.as_bytes()))
@@ -88,7 +99,7 @@ fn format_file(own: StoreIdentity, peers: &PeerStores) -> String {
     format!("{lines}\n{}\n", checksum_line(&lines))
 }
 
-/// `None`: the file is damaged.
+/// Returns this node's identity and those of its peers, or `None` if the file is damaged.
 fn parse_file(text: &str) -> Option<(StoreIdentity, PeerStores)> {
     let (lines, _) =
         text.trim_end().rsplit_once('\n').filter(|(lines, last)| *last == checksum_line(lines))?;
@@ -105,7 +116,8 @@ pub(crate) struct StoreIds {
     state: Mutex<StoreIdState>,
     /// This node's identity as the last accepted caller remembers it.
     remembered: watch::Sender<Option<StoreIdentity>>,
-    /// Locked while the file is written. `None`: it must not be written.
+    /// The file's path. The mutex is locked while the file is written. The path is `None` if there
+    /// is no file, and after [`Self::close`].
     path: Mutex<Option<PathBuf>>,
 }
 
@@ -116,7 +128,8 @@ struct StoreIdState {
     /// The peer that showed that this directory was replaced, and how it differs.
     replaced: Option<(u64, &'static str)>,
     warned_at: Option<Instant>,
-    /// Stops the process. `None` while the groups open: they call [`StoreIds::check`].
+    /// Receives the reason that stops the process. It is `None` while the groups are being opened,
+    /// because they call [`StoreIds::check`] themselves.
     failed: Option<watch::Sender<Option<String>>>,
 }
 
@@ -140,21 +153,22 @@ impl StoreIds {
         Ok(Self { state, remembered: watch::Sender::new(None), path: Mutex::new(Some(path)) })
     }
 
-    /// `from` and `to` of a message to `node`.
+    /// The identities for a message to `node`: this node's own (`from`), and that of `node` as this
+    /// node remembers it (`to`).
     pub(crate) fn for_peer(&self, node: u64) -> (Option<StoreIdentity>, Option<StoreIdentity>) {
         let state = self.state.lock();
         (state.own, state.peers.get(&node).copied())
     }
 
-    /// Checks the identities in a request. If they do not match, only `Hello` may be answered.
-    /// Forwarded requests have none.
+    /// Returns whether the identities in a request match. If they do not, only the status request
+    /// `Hello` may be answered. Requests that are forwarded for a client carry no identities.
     pub(crate) fn on_request(
         &self,
         from: Option<StoreIdentity>,
         to: Option<StoreIdentity>,
     ) -> bool {
         let Some(from) = from else { return self.state.lock().replaced.is_none() };
-        let matches = self.compare(from, to, false);
+        let matches = self.check_and_remember(from, to, IdentitySource::Request);
         if matches {
             self.remembered.send_if_modified(|last| std::mem::replace(last, to) != to);
         }
@@ -164,18 +178,23 @@ impl StoreIds {
     /// Checks the identities in a response.
     pub(crate) fn on_response(&self, from: Option<StoreIdentity>, to: Option<StoreIdentity>) {
         if let Some(from) = from {
-            self.compare(from, to, true);
+            self.check_and_remember(from, to, IdentitySource::Response);
         }
     }
 
-    fn compare(&self, from: StoreIdentity, to: Option<StoreIdentity>, is_response: bool) -> bool {
+    fn check_and_remember(
+        &self,
+        from: StoreIdentity,
+        to: Option<StoreIdentity>,
+        source: IdentitySource,
+    ) -> bool {
         let mut state = self.state.lock();
         let before = state.peers.get(&from.node).copied();
-        let matches = state.compare(from, to, is_response);
+        let matches = state.check_and_remember(from, to, source);
         let has_changed = state.peers.get(&from.node).copied() != before;
         drop(state);
         if has_changed && let Err(error) = run_in_place(|| self.write(0)) {
-            // The next change writes all of them again.
+            // The next change writes the whole file again.
             tracing::warn!(%error, "cannot store the store ids of peers");
         }
         matches
@@ -207,12 +226,13 @@ impl StoreIds {
         *self.path.lock() = None;
     }
 
-    /// Writes the file. Peers see the increased counter only after it is durable.
-    fn write(&self, increase: u64) -> io::Result<()> {
+    /// Writes the file, with the start counter increased by `added_starts`. Peers see the increased
+    /// counter only after it is durable.
+    fn write(&self, added_starts: u64) -> io::Result<()> {
         let path = self.path.lock();
         let state = self.state.lock();
         let (Some(path), Some(own)) = (path.as_ref(), state.own) else { return Ok(()) };
-        let own = StoreIdentity { starts: own.starts + increase, ..own };
+        let own = StoreIdentity { starts: own.starts + added_starts, ..own };
         let text = format_file(own, &state.peers);
         drop(state);
         replace_file(path, &text)?;
@@ -222,22 +242,25 @@ impl StoreIds {
 }
 
 impl StoreIdState {
-    /// Whether this node and the peer each still have the data directory that their counterpart
-    /// remembers. `from` is the peer's identity; `to` is this node's, as the peer remembers it.
-    fn compare(
+    /// Returns whether this node and the peer each still have the data directory that their
+    /// counterpart remembers, and if so remembers the peer's identity. `from` is the peer's
+    /// identity. `to` is this node's identity as the peer remembers it.
+    fn check_and_remember(
         &mut self,
         from: StoreIdentity,
         to: Option<StoreIdentity>,
-        is_response: bool,
+        source: IdentitySource,
     ) -> bool {
         let Some(own) = self.own else { return true };
+        let is_response = source == IdentitySource::Response;
         let stored = self.peers.get(&from.node).copied();
         let peer_id_matches = stored.is_some_and(|stored| stored.store_id == from.store_id);
         // Another node may have had this address before.
         let to = to.filter(|to| to.node == own.node);
         let own_id_matches = to.is_some_and(|to| to.store_id == own.store_id);
         if stored.is_some_and(|stored| !stored.can_become(from)) {
-            // An older copy sees the higher counter in our next message, and stops by itself.
+            // The peer's directory was replaced. If it is an older copy, no warning is needed: the
+            // peer sees the higher counter in this node's next message, and stops by itself.
             if !peer_id_matches {
                 self.warn(from.node);
             }
@@ -368,7 +391,7 @@ mod tests {
             for _ in 0..5 {
                 let (caller, called) = (start(work.path(), "1", 1), start(work.path(), "1", 1));
                 assert!(!caller.calls(&two) && !two.calls(&called), "{what}");
-                // A blank node stops only for a response.
+                // A blank node stops only when a response shows the mismatch, so it must call too.
                 assert!(!called.calls(&two), "{what}");
                 for refused in [caller, called] {
                     let error = refused.ids.check().expect_err("detected").to_string();
@@ -452,11 +475,13 @@ mod tests {
         let (one, two) = (start(work.path(), "1", 1), start(work.path(), "2", 2));
         one.handshake(&two);
         let file = work.path().join("2").join(STORE_IDS);
-        let whole = fs::read_to_string(&file).expect("the file");
-        assert_eq!(whole.lines().count(), 3, "{whole}");
-        for damaged in
-            [whole.replacen(" 0\n", " 7\n", 1), String::new(), whole[..whole.len() / 2].to_owned()]
-        {
+        let intact = fs::read_to_string(&file).expect("the file");
+        assert_eq!(intact.lines().count(), 3, "{intact}");
+        for damaged in [
+            intact.replacen(" 0\n", " 7\n", 1),
+            String::new(),
+            intact[..intact.len() / 2].to_owned(),
+        ] {
             fs::write(&file, &damaged).expect("written");
             let error =
                 StoreIds::open(&work.path().join("2"), 2).err().expect("refused").to_string();

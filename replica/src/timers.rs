@@ -1,9 +1,11 @@
-//! Raft's timeouts.
+//! The heartbeat interval and the election timeouts of Raft.
 
 /// Raft's timeouts in milliseconds.
 ///
 /// A follower starts an election after the leader's lease and one election timeout have passed
-/// without a message. If the leader's process is gone, it does not wait.
+/// without a message. The lease is the time after a leader's message in which a follower refuses to
+/// vote for another node. If the leader's process is known to be gone, the follower starts the
+/// election at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimers {
     /// The leader's heartbeat interval. An idle node wakes up once per interval.

@@ -5,12 +5,16 @@
 //!                                      └─yes─> proposer ─> … ─> reply, with a load hint
 //! ```
 //!
-//! The caller and the leader may be two nodes, so the priority travels with the command and the
-//! load hint with the reply. Both are 8 opaque bytes here; the process defines what they mean.
-//! Commands that the group itself proposes bypass admission control.
+//! The caller gives each command a priority, and the leader returns a load hint, which shows how
+//! loaded it is. Both cross the network if the caller is on another node. They are 8 opaque bytes
+//! here, and the process that uses this crate defines what they mean. Commands that the group
+//! itself proposes bypass admission control.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+/// The priority of a command for which the caller has given none.
+pub(super) const NO_PRIORITY: u64 = 0;
 
 /// Admission control for one group. It is called only on the node that leads the group.
 pub trait AdmissionController: Send + Sync {
@@ -22,7 +26,7 @@ pub trait AdmissionController: Send + Sync {
     /// be delayed by [`crate::limits::BACKGROUND_LINGER`] to share a log entry with others.
     fn is_background(&self, priority: u64) -> bool;
 
-    /// Called for each accepted command: the time it has waited for its log entry.
+    /// Called for each accepted command, with the time that it has waited for its log entry.
     fn record_wait(&self, wait: Duration);
 
     /// The load hint that is sent to callers.
@@ -47,7 +51,7 @@ impl GroupAdmission {
         self.controller().is_some_and(|controller| controller.is_background(priority))
     }
 
-    /// 0 without a controller.
+    /// The controller's load hint, or 0 without a controller.
     pub(super) fn load_hint(&self) -> u64 {
         self.controller().map_or(0, AdmissionController::load_hint)
     }

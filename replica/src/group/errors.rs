@@ -14,10 +14,11 @@ pub struct Leader {
 /// Why a proposal has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The request's session refuses it. It was not applied now, and a retry will not help.
+    /// The client session, which deduplicates requests, refuses this request id. The command was
+    /// not applied now, and a retry will not help.
     #[error("{0}")]
     Refused(SessionRefusal),
-    /// Not applied: another node leads, or none.
+    /// The command was not applied, because this node is not the leader.
     #[error("this node does not lead the group{}", leader_text(.leader.as_ref()))]
     NotLeader {
         /// The leader, if one is known.
@@ -40,13 +41,13 @@ pub enum ProposeError {
 /// Why a read failed. Reads change nothing, so they can always be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another node leads, or none.
+    /// This node is not the leader, or cannot confirm that it still is.
     #[error("this node does not lead the group{}", leader_text(.leader.as_ref()))]
     NotLeader {
         /// The leader, if one is known.
         leader: Option<Leader>,
     },
-    /// The group is halted, or the replica is stopping.
+    /// The group is halted at an entry that it cannot apply, or the replica is stopping.
     #[error("the group cannot be read: {0}")]
     Stopped(String),
 }

@@ -1,4 +1,5 @@
-//! Exports the rows and bodies of a group at one index, for backups and to compare replicas.
+//! Exports the state of a group at one log index, for backups and to compare replicas. The state
+//! consists of rows (key-value pairs) and bodies (the payloads of queue messages).
 //!
 //! ```text
 //!  apply is blocked:   check the index ─> send the first part ─> checkpoint (hard links)
@@ -38,9 +39,9 @@ pub struct ExportPart {
     pub file: String,
     /// The offset of this part in the file.
     pub offset: u64,
-    /// Its bytes. Empty if the receiver has the chunk already.
+    /// The file's bytes from that offset. Empty if the receiver has the chunk already.
     pub data: Bytes,
-    /// At the start of a chunk: its length and its SHA-256.
+    /// The length and the SHA-256 of the chunk. Set only in the first part of each chunk.
     pub chunk: Option<(u64, Bytes)>,
 }
 
@@ -131,7 +132,8 @@ impl<M: Machine> Group<M> {
         // The log must not be purged until the message bodies in it are copied to the checkpoint.
         let log_hold = self.0.log.hold();
         let (index, data) = {
-            let _host = self.0.state.host.read();
+            // This lock blocks the apply loop, so that the checkpoint is at `index`.
+            let _apply_lock = self.0.state.host.read();
             let index = *self.0.state.applied_index.borrow();
             confirm_index(index, at, parts)?;
             let (position, data) =
@@ -162,12 +164,12 @@ impl<M: Machine> Group<M> {
         &self,
         on_index: impl FnOnce(u64) -> Result<(), String>,
     ) -> Result<(u64, Bytes), String> {
-        let mut host = Some(self.0.state.host.read());
+        let mut apply_lock = Some(self.0.state.host.read());
         let index = *self.0.state.applied_index.borrow();
         on_index(index)?;
         let hash = hash_rows(|visit| {
             let rows = &self.0.state.rows;
-            rows.read_snapshot(&mut || drop(host.take()), &mut |rows| visit_all(rows, visit))
+            rows.read_snapshot(&mut || drop(apply_lock.take()), &mut |rows| visit_all(rows, visit))
         });
         Ok((index, hash.map_err(|error| error.to_string())?))
     }
@@ -198,49 +200,53 @@ impl Checkpoint {
         known: &BTreeSet<Bytes>,
         parts: &PartSender,
     ) -> Result<(), String> {
-        let mut from = 0;
+        let mut chunk_start = 0;
         loop {
-            let end = self.data.chunk_end(file, from).map_err(|error| error.to_string())?;
+            let chunk_end =
+                self.data.chunk_end(file, chunk_start).map_err(|error| error.to_string())?;
             let mut hash = Sha256::new();
-            self.read(file, from..end, &mut |_, data| {
+            self.read(file, chunk_start..chunk_end, &mut |_, data| {
                 hash.update(&data);
                 Ok(())
             })?;
             let checksum = Bytes::copy_from_slice(&hash.finalize());
-            let mut chunk = Some((end - from, checksum.clone()));
-            let mut part = |offset, data| {
+            let mut chunk = Some((chunk_end - chunk_start, checksum.clone()));
+            let mut send_part = |offset, data| {
                 let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
                 send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
             };
-            if end == from || known.contains(&checksum) {
-                part(from, Bytes::new())?;
+            if chunk_end == chunk_start || known.contains(&checksum) {
+                send_part(chunk_start, Bytes::new())?;
             } else {
-                self.read(file, from..end, &mut part)?;
+                self.read(file, chunk_start..chunk_end, &mut send_part)?;
             }
-            from = end;
-            if from >= file.bytes {
+            chunk_start = chunk_end;
+            if chunk_start >= file.bytes {
                 return Ok(());
             }
         }
     }
 
+    /// Reads a range of a file in pieces, and passes the offset and the bytes of each to
+    /// `on_piece`.
     fn read(
         &self,
         file: &SnapshotFile,
         range: std::ops::Range<u64>,
-        take: &mut dyn FnMut(u64, Bytes) -> Result<(), String>,
+        on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), String>,
     ) -> Result<(), String> {
-        let mut at = range.start;
-        while at < range.end {
-            let count = usize::try_from(range.end - at)
-                .map_or(EXPORT_PART_BYTES, |left| left.min(EXPORT_PART_BYTES));
-            let data = self.data.read(&file.name, at, count).map_err(|error| error.to_string())?;
+        let mut position = range.start;
+        while position < range.end {
+            let count = usize::try_from(range.end - position)
+                .map_or(EXPORT_PART_BYTES, |remaining| remaining.min(EXPORT_PART_BYTES));
+            let data =
+                self.data.read(&file.name, position, count).map_err(|error| error.to_string())?;
             if data.is_empty() {
                 return Err(format!("{} is shorter than expected", file.name));
             }
-            let offset = at;
-            at += data.len() as u64;
-            take(offset, data)?;
+            let offset = position;
+            position += data.len() as u64;
+            on_piece(offset, data)?;
         }
         Ok(())
     }
@@ -250,7 +256,8 @@ fn send(parts: &PartSender, part: ExportPart) -> Result<(), String> {
     parts.blocking_send(Ok(part)).map_err(|_| "the receiver of the export is gone".to_owned())
 }
 
-/// Hashes the rows that `visit` passes to its argument.
+/// Hashes a sequence of rows. `visit` must call the function that it receives with the key and the
+/// value of each row.
 pub(crate) fn hash_rows(
     visit: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), StoreFailure>,
 ) -> Result<Bytes, StoreFailure> {

@@ -4,11 +4,13 @@
 //!  the connection ends ─> reconnect ─┬─ refused ─> end the leader's lease ─> pre-vote ─> vote
 //!                                    └─ accepted or no answer ─> wait for the election timeout
 //! ```
-//! The lease protects a live leader; for a dead one it only prolongs the outage. A killed process
-//! closes its connections long before any timeout.
+//! Normally a follower starts no election during the leader's lease, a fixed time after the
+//! leader's last message. That protects a live leader, but with a dead one it only prolongs the
+//! outage. A killed process closes its connections long before any timeout, which is how the
+//! follower notices.
 //!
 //! The election always starts with a pre-vote. If the follower is mistaken, the members that still
-//! hear the leader refuse it.
+//! hear from the leader refuse the pre-vote, and nothing changes.
 
 use std::time::Duration;
 
@@ -25,7 +27,8 @@ use crate::raft_types::{Config, Vote};
 /// The voter with the highest id campaigns at once, and each voter with a lower id this much later
 /// than the previous one, so that they do not compete.
 const STAGGER: Duration = Duration::from_millis(20);
-/// The first pause between two campaigns. Another voter may not have noticed the exit yet.
+/// The first pause between two campaigns. A campaign can fail because another voter has not yet
+/// noticed that the leader is gone.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(80);
 /// After this many campaigns the follower falls back to the election timeout.
@@ -60,15 +63,15 @@ async fn watch_leaders<M: Machine>(group: &Group<M>) {
         };
         group.0.transport.register_peer(leader.node, &leader.address);
         let gone = group.0.transport.wait_until_gone(&leader.address);
-        let is_running = tokio::select! {
-            is_running = wait_for_change(&mut metrics, &leader) => is_running,
+        let is_raft_running = tokio::select! {
+            is_raft_running = wait_for_change(&mut metrics, &leader) => is_raft_running,
             () = gone => {
                 let (id, node) = (group.0.id.0, leader.node);
                 tracing::info!(group = id, leader = node, "the leader's process is gone");
                 campaign(group, &mut metrics, &leader).await
             }
         };
-        if !is_running {
+        if !is_raft_running {
             return;
         }
     }
@@ -88,12 +91,12 @@ fn followed_leader(metrics: &RaftServerMetrics<Config>) -> Option<FollowedLeader
     })
 }
 
-/// Waits until this node no longer follows `leader`. False: Raft has stopped.
+/// Waits until this node no longer follows `leader`. Returns false if Raft has stopped.
 async fn wait_for_change(metrics: &mut ServerMetrics, leader: &FollowedLeader) -> bool {
     loop {
         {
-            let now = metrics.borrow_and_update();
-            if now.current_leader != Some(leader.node) || now.vote != leader.vote {
+            let current = metrics.borrow_and_update();
+            if current.current_leader != Some(leader.node) || current.vote != leader.vote {
                 return true;
             }
         }
@@ -103,7 +106,7 @@ async fn wait_for_change(metrics: &mut ServerMetrics, leader: &FollowedLeader) -
     }
 }
 
-/// Campaigns until the leader or the vote changes. False: Raft has stopped.
+/// Campaigns until the leader or the vote changes. Returns false if Raft has stopped.
 async fn campaign<M: Machine>(
     group: &Group<M>,
     metrics: &mut ServerMetrics,
@@ -118,11 +121,12 @@ async fn campaign<M: Machine>(
         return false;
     }
     let (mut pause, mut next_pause) = (STAGGER.saturating_mul(leader.higher_voters), RETRY_PAUSE);
+    let pre_vote = true;
     for _ in 0..MAX_CAMPAIGNS {
-        if let Ok(is_running) = timeout(pause, wait_for_change(metrics, leader)).await {
-            return is_running;
+        if let Ok(is_raft_running) = timeout(pause, wait_for_change(metrics, leader)).await {
+            return is_raft_running;
         }
-        if !group.0.leadership.is_drained() && raft.trigger().elect(true).await.is_err() {
+        if !group.0.leadership.is_drained() && raft.trigger().elect(pre_vote).await.is_err() {
             return false;
         }
         (pause, next_pause) = (next_pause, (next_pause * 2).min(MAX_RETRY_PAUSE));

@@ -1,7 +1,9 @@
-//! Raises the feature level of a group once all members support a higher one.
+//! Raises the feature level of a group once all members support a higher one. The feature level is
+//! the version of the formats that the group may write.
 //!
-//! Until then nothing is written that an older release cannot read, so every node can be
-//! downgraded. A member that does not answer prevents the upgrade, since its release is unknown.
+//! Until the level is raised, nothing is written that an older release cannot read, so every node
+//! can be downgraded. A member that does not answer prevents the upgrade, since its release is
+//! unknown.
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use super::peer_queries::hello_members;
 /// The least time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Runs on every replica until the group has the highest level of this process.
+/// Runs on every replica until the group has reached the highest level that this process supports.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
     group.until_closed(upgrade(&group)).await;
 }
@@ -39,8 +41,10 @@ async fn upgrade<M: Machine>(group: &Group<M>) {
     }
 }
 
-/// The highest level that all members support. `None`: one of them does not answer.
+/// The highest level that all members support. Returns `None` if a member does not answer.
 async fn common_level<M: Machine>(group: &Group<M>, own: FeatureLevel) -> Option<FeatureLevel> {
     let hellos = hello_members(group).await;
-    hellos.into_iter().try_fold(own, |least, (_, hello)| Some(least.min(hello?.max_feature_level)))
+    hellos
+        .into_iter()
+        .try_fold(own, |lowest, (_, hello)| Some(lowest.min(hello?.max_feature_level)))
 }

@@ -12,6 +12,7 @@ use machine::{Answer, Command, Layout as _, Machine, RequestId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
+use super::admission::NO_PRIORITY;
 use super::errors::{Leader, ProposeError, ReadError};
 use super::handle::{Applied, Group, View, unknown};
 use crate::net::{ConnectionClass, ProposeResponse, Request, TransportError, call};
@@ -20,23 +21,25 @@ use crate::raft_types::LogId;
 /// How long a follower waits for the leader's read index before it retries.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first and the longest pause while there is no leader.
+/// The first and the longest pause between two attempts while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a deposed leader may still reply for entries that it has committed.
+/// How long a node still waits for a deposed leader's reply. That leader may have committed the
+/// entry before it was deposed.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
 
 impl<M: Machine> Group<M> {
-    /// Proposes a command to the leader, on any node. Waits for a leader until `deadline`. If the
-    /// command may have arrived, a failure is `Unknown` and is not retried here.
+    /// Proposes a command to the leader, from any node. `deadline` limits the whole call, including
+    /// the wait for a leader. If the command may have arrived, a failure is `Unknown` and is not
+    /// retried here.
     pub async fn propose_via_leader(
         &self,
         request: RequestId,
         command: &M::Command,
         deadline: Duration,
     ) -> Result<Applied<M::Reply>, ProposeError> {
-        self.propose_with_priority(0, request, command, deadline).await
+        self.propose_with_priority(NO_PRIORITY, request, command, deadline).await
     }
 
     /// As [`Self::propose_via_leader`], with a priority for the leader's admission controller.
@@ -54,6 +57,8 @@ impl<M: Machine> Group<M> {
         self.decode_answer(answer, log_id, load_hint)
     }
 
+    /// Submits an encoded command to the leader, and retries while the error is `NotLeader`.
+    /// Returns the answer, the id of its log entry, and the leader's load hint.
     pub(crate) async fn submit_via_leader(
         &self,
         priority: u64,
@@ -68,7 +73,7 @@ impl<M: Machine> Group<M> {
             let result = match self.leader() {
                 // Boxed, so that proposals on the leader do not pay for the size of this future.
                 Some(leader) if leader.node != self.0.node => {
-                    Box::pin(self.forward(&leader, (priority, request), &command, remaining)).await
+                    Box::pin(self.forward(&leader, priority, request, &command, remaining)).await
                 }
                 _ => match tokio::time::timeout(
                     remaining,
@@ -93,7 +98,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Waits until the leader changes, but at most for `pause`. The limit is needed because the
-    /// current leader may be the right one, and only not ready yet.
+    /// leader may never change: it may just not have been ready yet.
     async fn pause_for_leader(&self, pause: Duration) {
         let current_leader = match self.0.leadership.non_member_info() {
             Some(info) => info.leader,
@@ -124,7 +129,7 @@ impl<M: Machine> Group<M> {
         let mut work = std::pin::pin!(work);
         tokio::select! {
             biased;
-            done = &mut work => return Some(done),
+            result = &mut work => return Some(result),
             () = self.wait_for_new_leader(Some(leader)) => {}
         }
         tokio::time::timeout(DEPOSED_LEADER_GRACE, work).await.ok()
@@ -133,7 +138,8 @@ impl<M: Machine> Group<M> {
     async fn forward(
         &self,
         leader: &Leader,
-        (priority, request): (u64, RequestId),
+        priority: u64,
+        request: RequestId,
         command: &Command,
         remaining: Duration,
     ) -> Result<(Answer, LogId, u64), ProposeError> {
@@ -160,6 +166,8 @@ impl<M: Machine> Group<M> {
             Ok(ProposeResponse::Overloaded { load_hint }) => {
                 Err(ProposeError::Overloaded { load_hint })
             }
+            // Reported as `NotLeader`, so that the caller retries. That is safe, because the
+            // command was not applied.
             Ok(ProposeResponse::NotApplied(_)) => Err(ProposeError::NotLeader { leader: None }),
             Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
             Err(error) => Err(ProposeError::Unknown(format!(
@@ -174,7 +182,7 @@ impl<M: Machine> Group<M> {
         deadline: Duration,
         read: impl FnOnce(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
-        let barrier = Box::pin(async {
+        let get_read_index = Box::pin(async {
             loop {
                 if self.is_non_member() {
                     return Err(ReadError::NotLeader { leader: self.leader() });
@@ -187,7 +195,7 @@ impl<M: Machine> Group<M> {
             }
         });
         let waited = tokio::time::timeout(deadline, async {
-            let index = barrier.await?;
+            let index = get_read_index.await?;
             let mut applied = self.applied_index();
             let reached = applied.wait_for(|applied| *applied >= index).await;
             reached

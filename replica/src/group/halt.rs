@@ -1,4 +1,6 @@
-//! Halted groups: a replica that cannot apply an entry stops before it. Other groups continue.
+//! Halted groups. A replica that cannot apply an entry halts before it, for example because the
+//! state machine panics or the entry is of a newer release. Other groups continue. This file gets a
+//! halted replica going again:
 //!
 //! ```text
 //!  the leader is halted    it transfers the leadership to a member that has applied the entry,
@@ -37,11 +39,11 @@ const SKIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs on every replica.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
-    group.until_closed(watch(&group)).await;
+    group.until_closed(handle_halts(&group)).await;
 }
 
-async fn watch<M: Machine>(group: &Group<M>) {
-    let mut attempted: Option<Instant> = None;
+async fn handle_halts<M: Machine>(group: &Group<M>) {
+    let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
     loop {
         group.0.ticker.tick().await;
@@ -57,13 +59,14 @@ async fn watch<M: Machine>(group: &Group<M>) {
             }
         }
         let halted = group.0.state.halted.lock().clone();
-        // The first attempt waits for one tick, in which the other members apply the entry.
-        let is_new = !std::mem::replace(&mut was_halted, halted.is_some());
-        let Some(halted) = halted.filter(|_| !is_new) else { continue };
-        if attempted.is_some_and(|at| at.elapsed() < ATTEMPT_INTERVAL) {
+        // The first attempt waits for one tick, so that the other members have time to apply the
+        // entry.
+        let has_just_halted = !std::mem::replace(&mut was_halted, halted.is_some());
+        let Some(halted) = halted.filter(|_| !has_just_halted) else { continue };
+        if last_attempt.is_some_and(|at| at.elapsed() < ATTEMPT_INTERVAL) {
             continue;
         }
-        attempted = Some(Instant::now());
+        last_attempt = Some(Instant::now());
         if group.is_leader() {
             transfer_halted_leadership(group, halted.index).await;
         } else if !matches!(halted.reason, HaltReason::Unreadable(_)) {
@@ -143,7 +146,7 @@ impl<M: Machine> Group<M> {
     async fn send_checkpoint(&self, address: &str) -> Result<(), String> {
         let vote = self.0.raft.server_metrics().borrow_watched().vote;
         let (rows, log) = (Arc::clone(&self.0.state.rows), self.0.log.clone());
-        let copied = run_blocking(move || {
+        let checkpoint = run_blocking(move || {
             // The log must not be purged until the message bodies in it are copied to the
             // checkpoint.
             let _log_hold = log.hold();
@@ -151,7 +154,7 @@ impl<M: Machine> Group<M> {
             let snapshot = data.complete().map_err(|error| error.to_string())?;
             Ok::<_, String>(Snapshot { meta: position.meta(), snapshot })
         });
-        let snapshot = copied.await.map_err(|error| error.to_string())??;
+        let snapshot = checkpoint.await.map_err(|error| error.to_string())??;
         let to = SnapshotRecipient { group: self.0.id, transport: &*self.0.transport, address };
         let sent = send_snapshot(&to, vote, snapshot, CHUNK_TIMEOUT).await;
         sent.map(drop).map_err(|error| error.to_string())
@@ -159,12 +162,17 @@ impl<M: Machine> Group<M> {
 
     /// If this replica is halted, replaces its state by the snapshot and resumes. The snapshot is
     /// ignored unless it includes the entry at which the replica is halted.
-    pub(super) async fn continue_from(&self, rows: Snapshot<SnapshotData>) -> Result<(), String> {
+    pub(super) async fn continue_from(
+        &self,
+        snapshot: Snapshot<SnapshotData>,
+    ) -> Result<(), String> {
         if self.0.state.halted_at().is_none() {
             return Ok(());
         }
-        let rebuilt =
-            self.0.raft.with_state_machine(move |apply_loop| Box::pin(apply_loop.rebuild(rows)));
+        let rebuilt = self
+            .0
+            .raft
+            .with_state_machine(move |apply_loop| Box::pin(apply_loop.rebuild(snapshot)));
         rebuilt.await.map_err(|fatal| fatal.to_string())?.map_err(|error| error.to_string())
     }
 

@@ -1,4 +1,9 @@
-//! The handle through which a process proposes to a group and reads from it.
+//! [`Group`], the handle through which a process proposes commands to a Raft group and reads its
+//! state.
+//!
+//! The state is a state machine `M` in memory and its rows (key-value pairs) in the row store. A
+//! `Host` wraps the state machine, and adds client sessions and the outbox, which carries records
+//! to other groups. Other files of this module add further methods to `Group`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::admission::{AdmissionController, GroupAdmission};
+use super::admission::{AdmissionController, GroupAdmission, NO_PRIORITY};
 use super::errors::{Leader, ProposeError, ReadError};
 use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
@@ -90,7 +95,7 @@ pub(super) struct GroupInner<M: Machine> {
     pub waiting_bytes: Arc<Semaphore>,
     pub closed: watch::Sender<bool>,
     pub outbox_backoffs: OutboxBackoffs,
-    /// Taken while a snapshot is sent to a halted member.
+    /// Has one permit, which is held while a snapshot is sent to a halted member.
     pub snapshot_send_permit: Arc<Semaphore>,
     pub tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -114,9 +119,9 @@ impl<M: Machine> Group<M> {
     /// Whether no command waits for a log entry on this node, and no entry is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let is_none_waiting =
+        let is_queue_empty =
             self.0.waiting_bytes.available_permits() == MAX_PROPOSALS_WAITING_BYTES;
-        is_none_waiting && self.0.in_flight.is_idle()
+        is_queue_empty && self.0.in_flight.is_idle()
     }
 
     /// Proposes a command on this node, which must lead.
@@ -141,7 +146,8 @@ impl<M: Machine> Group<M> {
         self.0.admission.set(controller);
     }
 
-    /// The feature level that all members of the group support.
+    /// The feature level that all members of the group support. It is the version of the formats
+    /// that the group may write.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
         self.0
@@ -163,7 +169,8 @@ impl<M: Machine> Group<M> {
         )))
     }
 
-    /// Opens a session for the caller `owner`, and returns its id for [`RequestId`].
+    /// Opens a client session, which deduplicates retried requests, for the caller `owner`. Returns
+    /// the session's id for [`RequestId`].
     pub async fn open_session(&self, owner: u64) -> Result<u64, ProposeError> {
         // 0 means "no session".
         let open = SystemCommand::OpenSession { id: rng::random_u64().max(1), owner };
@@ -221,11 +228,13 @@ impl<M: Machine> Group<M> {
         Ok(())
     }
 
-    /// Why the group is halted, if it is.
+    /// Why this replica is halted at an entry that it cannot apply. Returns `None` if it is not
+    /// halted.
     pub(super) fn halted(&self) -> Option<String> {
         self.0.state.halted.lock().as_ref().map(ToString::to_string)
     }
 
+    /// How many voters make a majority.
     fn majority(&self) -> u32 {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -244,7 +253,7 @@ impl<M: Machine> Group<M> {
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.submit_with(0, self.0.linger, request, command).await
+        self.enqueue_and_wait(NO_PRIORITY, self.0.linger, request, command).await
     }
 
     pub(crate) async fn submit_with_priority(
@@ -255,18 +264,21 @@ impl<M: Machine> Group<M> {
     ) -> Result<(Answer, LogId), ProposeError> {
         let is_background = self.0.admission.is_background(priority);
         let linger = if is_background { BACKGROUND_LINGER } else { self.0.linger };
-        self.submit_with(priority, linger, request, command).await
+        self.enqueue_and_wait(priority, linger, request, command).await
     }
 
-    /// Proposes a command that no caller waits for: it shares the next entry, if one follows soon.
+    /// Proposes a command that no caller waits for. It is delayed briefly, so that it can share the
+    /// next log entry.
     pub(super) async fn submit_in_background(
         &self,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.submit_with(0, BACKGROUND_LINGER, RequestId::NONE, command).await
+        self.enqueue_and_wait(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command).await
     }
 
-    async fn submit_with(
+    /// Checks a command, queues it for the proposer, and waits for its answer. The command may wait
+    /// for up to `linger` to share a log entry with others.
+    async fn enqueue_and_wait(
         &self,
         priority: u64,
         linger: Duration,
@@ -296,7 +308,7 @@ impl<M: Machine> Group<M> {
         let waiting_bytes = Arc::clone(&self.0.waiting_bytes)
             .try_acquire_many_owned(bytes)
             .map_err(|_| not_applied("too many bytes of commands are waiting"))?;
-        let (reply, replied) = oneshot::channel();
+        let (reply, reply_receiver) = oneshot::channel();
         let due = Instant::now() + linger;
         let proposal = Proposal { request, command, reply, waiting_bytes, due };
         self.0.proposals.try_send(proposal).map_err(|error| match error {
@@ -305,7 +317,7 @@ impl<M: Machine> Group<M> {
         })?;
         tokio::select! {
             biased;
-            reply = replied => {
+            reply = reply_receiver => {
                 reply.unwrap_or_else(|_| unknown("the replica stopped, or the group is halted"))
             }
             () = self.0.leadership.wait_until_cut_off() => {
@@ -337,8 +349,8 @@ impl<M: Machine> Group<M> {
         self.read(|view| view.index).await
     }
 
-    /// The reply that this replica has stored for an earlier attempt of the request. `None`: the
-    /// request is new, or so old that its reply is no longer stored.
+    /// The reply that this replica has stored for an earlier attempt of the request. Returns `None`
+    /// if the request is new, or so old that its reply is no longer stored.
     pub fn cached_reply(&self, request: RequestId) -> Option<M::Reply> {
         let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok()??;
         M::Reply::from_bytes(&reply).ok()
@@ -360,8 +372,8 @@ impl<M: Machine> Group<M> {
         Ok(read(&View { machine: host.machine(), rows: &*self.0.state.rows, now, index }))
     }
 
-    /// As [`Self::read_stale`], for long scans: reads a snapshot of the rows while later entries
-    /// are applied. Blocks.
+    /// As [`Self::read_stale`], for long scans. It reads a snapshot of the rows, so later entries
+    /// are applied meanwhile. Blocks the calling thread.
     pub fn scan<T>(
         &self,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
@@ -369,6 +381,8 @@ impl<M: Machine> Group<M> {
         self.check_readable()?;
         let host = self.0.state.read_host();
         let now = self.now(&host);
+        // `read_snapshot` takes `FnMut` closures, so what they consume is wrapped in `Option`. The
+        // lock on the host is released as soon as the snapshot exists.
         let (mut host, mut scan, mut scanned) = (Some(host), Some(scan), None);
         let read = &mut |rows: &dyn RowSource| {
             scanned = scan.take().map(|scan| scan(rows, now));
@@ -420,7 +434,8 @@ impl<M: Machine> Group<M> {
         self.0.leadership.leader(&self.0.raft)
     }
 
-    /// Whether the members have reported a membership without this node.
+    /// Whether this node is known not to be a member: the members have reported a membership
+    /// without it.
     #[must_use]
     pub fn is_non_member(&self) -> bool {
         self.0.leadership.non_member_info().is_some()
@@ -435,7 +450,7 @@ impl<M: Machine> Group<M> {
             .membership_config
             .membership()
             .nodes()
-            .map(|(node, at)| (*node, at.addr.clone()))
+            .map(|(node, member)| (*node, member.addr.clone()))
             .collect()
     }
 
@@ -463,7 +478,8 @@ impl<M: Machine> Group<M> {
         self.0.state.read_host().outbox_status()
     }
 
-    /// The next records of a stream for [`GroupId::OUTSIDE`], which the process delivers itself.
+    /// The next records of an outbox stream that leaves the cluster ([`GroupId::OUTSIDE`]). The
+    /// process delivers such records itself.
     pub fn outside_records(
         &self,
         stream: OutboxStream,
@@ -488,7 +504,7 @@ impl<M: Machine> Group<M> {
 }
 
 /// Confirms this node's leadership with a majority, and waits until the read index is applied.
-/// False: no majority answered in time.
+/// Returns false if no majority answered in time.
 async fn confirm_leadership(
     raft: &Raft<Config, ApplyLoop>,
     leadership: &Leadership,

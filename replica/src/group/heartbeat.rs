@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::handle::Group;
 
-/// How often a leader without a lease checks whether it has lost its majority.
+/// How often a leader checks whether it has lost its majority, once no majority has answered within
+/// its lease.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs on every replica until Raft stops. It never waits for the state machine or a disk.
@@ -27,7 +28,8 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
             (metrics.state.is_leader(), metrics.current_leader.is_some())
         };
         let is_following = has_leader && leadership.has_heard_leader();
-        raft.runtime_config().tick(!is_leader && !is_following && !group.is_non_member());
+        let needs_election_timer = !is_leader && !is_following && !group.is_non_member();
+        raft.runtime_config().tick(needs_election_timer);
         let now = Instant::now();
         if now >= next_tick {
             next_tick = ticker.next_after(now);

@@ -3,9 +3,10 @@
 //! Otherwise the node that has run longest would end up leading all groups. It would do most of the
 //! work, and its loss would stop all groups at once.
 //!
-//! The preferred leader of a group is voter number (group id mod voters). It initializes the group,
-//! and so wins the first election. After a restart or an undrain it requests the leadership once it
-//! has caught up. Then the task ends, so that it does not undo a transfer by an operator.
+//! Each group has a preferred leader: among the voters sorted by id, the one at position (group id
+//! mod number of voters). That node initializes the group, and so wins the first election. After a
+//! restart, or when an operator ends its drain, it requests the leadership once it has caught up.
+//! Then its task ends, so that it does not undo a later transfer by an operator.
 
 use std::time::Duration;
 
@@ -53,9 +54,11 @@ fn next_step(status: &GroupStatus, node: u64, last_leader: Option<u64>) -> Balan
     }
 }
 
-/// Runs until this node leads the group, or is not its preferred leader.
+/// Requests the leadership if this node is the group's preferred leader. Ends when this node leads,
+/// is not the preferred leader, is drained, or has used up [`MAX_TRANSFERS`].
 pub(super) async fn reclaim<M: Machine>(group: &Group<M>) {
     let (mut last_leader, mut transfers) = (None, 0);
+    // The group's clock runs only while this node leads.
     let mut is_leading = group.0.clock.running();
     while transfers < MAX_TRANSFERS && !group.0.leadership.is_drained() {
         let status = group.status();

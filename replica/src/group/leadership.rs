@@ -2,9 +2,9 @@
 //! its majority, or this node is not a member.
 //!
 //! Raft reports a leader until another one is elected. Meanwhile callers should not be sent to a
-//! dead process, or wait for a leader without followers.
+//! dead process, or wait for a leader that is cut off, which means that no majority answers it.
 //!
-//! These are hints. If one is wrong, a call is refused that could have succeeded.
+//! This state is only a hint. If it is wrong, a call is refused that could have succeeded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +31,8 @@ const CUT_OFF_AFTER_LEASES: u32 = 2;
 pub(super) struct Leadership {
     group: GroupId,
     node: u64,
+    /// How long a majority's answer keeps the leader's position valid. It equals the longest
+    /// election timeout.
     lease: Duration,
     min_election_timeout: Duration,
     /// When Raft last accepted a heartbeat or entries from a leader.
@@ -44,7 +46,7 @@ pub(super) struct Leadership {
     /// Notified when a caller has found the known leader to be wrong, so that it is looked up
     /// again.
     refresh: Notify,
-    /// An operator has drained this node.
+    /// An operator has drained this node, so it must not become the leader.
     is_drained: AtomicBool,
     /// The group was recovered, and has not been checked yet.
     is_read_only: AtomicBool,
@@ -92,8 +94,8 @@ impl Leadership {
         {
             return None;
         }
-        let at = metrics.membership_config.membership().get_node(&node)?;
-        Some(Leader { node, address: at.addr.clone() })
+        let member = metrics.membership_config.membership().get_node(&node)?;
+        Some(Leader { node, address: member.addr.clone() })
     }
 
     /// Whether this node leads and is not cut off.
@@ -106,8 +108,8 @@ impl Leadership {
         self.non_member_info.borrow().clone()
     }
 
-    /// Sets the reported membership; `None` for a member. Returns whether this node has changed
-    /// from member to non-member, or back.
+    /// Sets the reported membership, which is `None` while this node is a member. Returns whether
+    /// this node has changed from member to non-member, or back.
     pub(super) fn set_non_member_info(&self, info: Option<MembershipInfo>) -> bool {
         let has_changed = self.non_member_info.borrow().is_some() != info.is_some();
         self.non_member_info.send_if_modified(|current| {
@@ -129,13 +131,14 @@ impl Leadership {
             .await;
     }
 
-    /// Completes when this node's non-member status equals `is_non_member`.
+    /// Completes when this node is a non-member, or when it is a member if `is_non_member` is
+    /// false.
     pub(super) async fn wait_for_non_member(&self, is_non_member: bool) {
         let mut non_member_info = self.non_member_info.subscribe();
         let _ = non_member_info.wait_for(|info| info.is_some() == is_non_member).await;
     }
 
-    /// Makes the membership poll run soon.
+    /// Makes the task in `non_member.rs` query the members for the leader soon.
     pub(super) fn request_refresh(&self) {
         self.refresh.notify_one();
     }
@@ -227,10 +230,11 @@ impl Leadership {
     }
 
     pub(super) fn set_cut_off(&self, is_cut_off: bool) {
-        self.is_cut_off.send_if_modified(|was| std::mem::replace(was, is_cut_off) != is_cut_off);
+        self.is_cut_off
+            .send_if_modified(|current| std::mem::replace(current, is_cut_off) != is_cut_off);
     }
 
-    /// Whether Raft has failed. A failure is reported to the process.
+    /// Whether Raft has failed. As a side effect, a failure is reported to the process.
     pub(super) fn has_failed(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
         let state = raft.metrics().borrow_watched().running_state.clone();
         state.is_err_and(|fatal| self.report_fatal(&fatal))
@@ -253,8 +257,8 @@ impl Leadership {
     }
 }
 
-/// The time since a majority last answered this leader. `None`: it is the only voter, or has had no
-/// answer yet.
+/// The time since a majority last answered this leader. Returns `None` if this node is the only
+/// voter, or has had no answer yet.
 fn time_since_quorum_ack(raft: &Raft<Config, ApplyLoop>) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

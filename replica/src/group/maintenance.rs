@@ -1,5 +1,9 @@
-//! The maintenance task of a replica: log retention, and on the leader the machine time and the
-//! state machine's timers.
+//! The maintenance task of a replica. On every replica it flushes rows and purges the log (see
+//! `retention`).
+//!
+//! On the leader it also runs the machine time, the clock that stamps log entries (see
+//! [`crate::clock`]). And when timers of the state machine expire, such as message leases, it
+//! proposes the commands that handle them.
 
 use std::time::Duration;
 
@@ -28,8 +32,9 @@ const STEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs on every replica until Raft stops.
 pub(super) async fn run<M: Machine>(group: Group<M>) {
-    let (mut step_after, mut retention) = (Instant::now(), Retention::default());
+    let (mut next_step_at, mut retention) = (Instant::now(), Retention::default());
     let (mut metrics, mut applied) = (group.0.raft.server_metrics(), group.applied_index());
+    // A leader is idle if no entry was applied and no timer expires soon. It then polls less often.
     let (mut is_leader, mut is_idle) = (false, false);
     loop {
         let pause = async {
@@ -67,9 +72,9 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         if !is_running && !start_clock(&group).await {
             continue;
         }
-        if group.0.clock.behind_ms() > STEP_THRESHOLD_MS && Instant::now() >= step_after {
+        if group.0.clock.behind_ms() > STEP_THRESHOLD_MS && Instant::now() >= next_step_at {
             step_clock(&group).await;
-            step_after = Instant::now() + STEP_INTERVAL;
+            next_step_at = Instant::now() + STEP_INTERVAL;
         }
         group.0.clock.set_running(true);
         let is_unchanged = !applied.borrow_and_update().has_changed();
@@ -80,9 +85,10 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
     }
 }
 
-/// Starts the machine time of a new leader. It continues from the last entry of earlier terms, so
-/// all of them must be applied first. A node that was down cannot measure the time since that
-/// entry, so it also compares the members' wall clocks. False: the leadership is not confirmed.
+/// Starts the machine time of a new leader. The time continues from the last entry of earlier
+/// terms, so all those entries must be applied first. No monotonic clock has measured the time
+/// since that entry, so the members' wall clocks are compared too. Returns false if the leadership
+/// is not confirmed.
 async fn start_clock<M: Machine>(group: &Group<M>) -> bool {
     let barrier = group.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
     if !matches!(tokio::time::timeout(BARRIER_TIMEOUT, barrier).await, Ok(Ok(_))) {
@@ -119,7 +125,7 @@ async fn propose_due<M: Machine>(group: &Group<M>) {
     }
 }
 
-/// Proposes one command. False: that failed, or this node has lost the leadership.
+/// Proposes one command. Returns false if that failed, or if this node has lost the leadership.
 async fn propose_while_leader<M: Machine>(group: &Group<M>, command: &M::Command) -> bool {
     let mut proposed = std::pin::pin!(group.propose(RequestId::NONE, command));
     loop {

@@ -57,8 +57,8 @@ pub enum MemberChange {
 /// Why a membership change failed. Except after `Unknown`, nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// The group is read-only after a recovery. Only this node stores that fact, so a new member
-    /// would accept writes if it became the leader.
+    /// The group is read-only after a recovery. Only this node stores the read-only flag, so a new
+    /// member would accept writes if it became the leader.
     #[error("{READ_ONLY}")]
     ReadOnly,
     /// Another node leads.
@@ -75,7 +75,8 @@ pub enum MemberError {
         /// Its address.
         address: String,
     },
-    /// An invalid address, or too many members.
+    /// The change is not possible, for example because of an invalid address, too many members, or
+    /// a node with an older release.
     #[error("{0}")]
     Limit(String),
     /// The node is not a member.
@@ -84,7 +85,7 @@ pub enum MemberError {
         /// The node.
         node: u64,
     },
-    /// A voter that lags could delay commits.
+    /// The node has not caught up. As a voter it could delay commits.
     #[error("node {node} is {behind} entries behind; wait until it has caught up")]
     Behind {
         /// The node.
@@ -117,10 +118,10 @@ pub enum MemberError {
     NoMajority {
         /// Voters that would be left.
         voters: usize,
-        /// Those of them that answer.
+        /// How many of those voters answer.
         alive: usize,
     },
-    /// The entry at which the group is halted was not skipped.
+    /// The request to skip an entry that the group cannot apply was refused.
     #[error("entry {index} is not skipped: {reason}")]
     NotSkipped {
         /// The entry.
@@ -128,7 +129,7 @@ pub enum MemberError {
         /// The cause.
         reason: String,
     },
-    /// It may or may not have happened.
+    /// The change may or may not have happened.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
 }
@@ -136,12 +137,15 @@ pub enum MemberError {
 /// The leader's view of the members.
 #[derive(Clone, Debug, Default)]
 struct MemberProgress {
+    /// The id of this node, the leader.
     node: u64,
-    last: u64,
+    /// The last index of the leader's log.
+    last_index: u64,
     addresses: BTreeMap<u64, String>,
     voters: BTreeSet<u64>,
     /// Members that answered recently, including this node.
     alive: BTreeSet<u64>,
+    /// The last index that each member has acknowledged.
     matched: BTreeMap<u64, u64>,
     /// The new voters, if the group is in a joint configuration.
     joint_voters: Option<BTreeSet<u64>>,
@@ -154,11 +158,14 @@ impl MemberProgress {
         let answered =
             heartbeat.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < ALIVE_WITHIN));
         let matched = metrics.replication.iter().flatten();
-        let matched = matched.filter_map(|(node, at)| Some((*node, at.as_ref()?.index)));
+        let matched = matched.filter_map(|(node, log_id)| Some((*node, log_id.as_ref()?.index)));
         Self {
             node,
-            last: metrics.last_log_index.unwrap_or(0),
-            addresses: membership.nodes().map(|(node, at)| (*node, at.addr.clone())).collect(),
+            last_index: metrics.last_log_index.unwrap_or(0),
+            addresses: membership
+                .nodes()
+                .map(|(node, member)| (*node, member.addr.clone()))
+                .collect(),
             voters: membership.voter_ids().collect(),
             alive: answered.map(|(node, _)| *node).chain([node]).collect(),
             matched: matched.collect(),
@@ -166,20 +173,23 @@ impl MemberProgress {
         }
     }
 
-    /// Checks a change and translates it for Raft. `None`: the membership is already as requested.
+    /// Checks a change and translates it for Raft. Returns `None` if the membership is already as
+    /// requested.
     fn plan(
         &self,
         change: &MemberChange,
     ) -> Result<Option<ChangeMembers<u64, BasicNode>>, MemberError> {
         match change {
-            MemberChange::Add { node, address } => self.add(*node, address),
-            MemberChange::Promote { node } => self.promote(*node),
+            MemberChange::Add { node, address } => self.plan_add(*node, address),
+            MemberChange::Promote { node } => self.plan_promote(*node),
             MemberChange::Demote { node } if !self.voters.contains(node) => Ok(None),
-            MemberChange::Demote { node } | MemberChange::Remove { node } => self.remove(*node),
+            MemberChange::Demote { node } | MemberChange::Remove { node } => {
+                self.plan_remove(*node)
+            }
         }
     }
 
-    fn add(
+    fn plan_add(
         &self,
         node: u64,
         address: &str,
@@ -207,7 +217,10 @@ impl MemberProgress {
         Ok(Some(ChangeMembers::AddNodes([(node, BasicNode { addr: address.to_owned() })].into())))
     }
 
-    fn promote(&self, node: u64) -> Result<Option<ChangeMembers<u64, BasicNode>>, MemberError> {
+    fn plan_promote(
+        &self,
+        node: u64,
+    ) -> Result<Option<ChangeMembers<u64, BasicNode>>, MemberError> {
         if self.voters.contains(&node) {
             return Ok(None);
         }
@@ -221,7 +234,7 @@ impl MemberProgress {
 
     fn check_lag(&self, node: u64) -> Result<(), MemberError> {
         let matched = self.matched.get(&node).copied();
-        let behind = self.last.saturating_sub(matched.unwrap_or(0));
+        let behind = self.last_index.saturating_sub(matched.unwrap_or(0));
         // A member that has acknowledged nothing has no copy, however short the log is.
         if behind > MAX_PROMOTE_LAG_ENTRIES || matched.is_none() {
             return Err(MemberError::Behind { node, behind });
@@ -229,7 +242,7 @@ impl MemberProgress {
         Ok(())
     }
 
-    fn remove(&self, node: u64) -> Result<Option<ChangeMembers<u64, BasicNode>>, MemberError> {
+    fn plan_remove(&self, node: u64) -> Result<Option<ChangeMembers<u64, BasicNode>>, MemberError> {
         if !self.addresses.contains_key(&node) {
             return Ok(None);
         }
@@ -239,12 +252,12 @@ impl MemberProgress {
         if node == self.node {
             return Err(MemberError::IsLeader { node });
         }
-        let left: BTreeSet<u64> =
+        let remaining: BTreeSet<u64> =
             self.voters.iter().copied().filter(|voter| *voter != node).collect();
-        if left.len() < MIN_REPLICAS {
-            return Err(MemberError::TooFewVoters { left: left.len() });
+        if remaining.len() < MIN_REPLICAS {
+            return Err(MemberError::TooFewVoters { left: remaining.len() });
         }
-        self.check_majority(&left)?;
+        self.check_majority(&remaining)?;
         Ok(Some(ChangeMembers::RemoveVoters([node].into())))
     }
 
@@ -280,9 +293,10 @@ pub(super) async fn change<M: Machine>(
         tracing::info!(group = group.0.id.0, ?voters, "finishing an interrupted membership change");
         // The interrupted change may have been a demotion or a removal. The node is kept as a
         // learner, which is safe in both cases: it can still be removed later.
-        propose_change(group, ChangeMembers::ReplaceAllVoters(voters), true).await?;
+        let keep_as_learner = true;
+        propose_change(group, ChangeMembers::ReplaceAllVoters(voters), keep_as_learner).await?;
     }
-    let Some(wanted) = member_progress(group)?.plan(&change)? else { return Ok(()) };
+    let Some(raft_change) = member_progress(group)?.plan(&change)? else { return Ok(()) };
     if let MemberChange::Add { node, address } = &change {
         group.0.transport.register_peer(*node, address);
         let required = group.feature_level().0;
@@ -298,7 +312,7 @@ pub(super) async fn change<M: Machine>(
         }
     }
     tracing::info!(group = group.0.id.0, ?change, "changing the membership");
-    propose_change(group, wanted, matches!(change, MemberChange::Demote { .. })).await
+    propose_change(group, raft_change, matches!(change, MemberChange::Demote { .. })).await
 }
 
 fn member_progress<M: Machine>(group: &Group<M>) -> Result<MemberProgress, MemberError> {
@@ -324,14 +338,20 @@ pub(super) fn check_caught_up<M: Machine>(group: &Group<M>, node: u64) -> Result
     progress.check_lag(node)
 }
 
-/// `retain`: a removed voter stays as a learner.
+/// Proposes a change to Raft. With `keep_as_learner`, a removed voter stays in the group as a
+/// learner.
 async fn propose_change<M: Machine>(
     group: &Group<M>,
-    wanted: ChangeMembers<u64, BasicNode>,
-    retain: bool,
+    raft_change: ChangeMembers<u64, BasicNode>,
+    keep_as_learner: bool,
 ) -> Result<(), MemberError> {
     // Boxed: openraft's futures nest deeply.
-    match timeout(CHANGE_TIMEOUT, Box::pin(group.0.raft.change_membership(wanted, retain))).await {
+    match timeout(
+        CHANGE_TIMEOUT,
+        Box::pin(group.0.raft.change_membership(raft_change, keep_as_learner)),
+    )
+    .await
+    {
         Err(_) => Err(MemberError::Unknown("no reply in time".to_owned())),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(match error.api_error() {
@@ -352,7 +372,7 @@ mod tests {
         let members = || voters.iter().chain(learners).copied();
         MemberProgress {
             node: 1,
-            last: 10_000,
+            last_index: 10_000,
             addresses: members().map(|node| (node, format!("node-{node}:1"))).collect(),
             voters: voters.iter().copied().collect(),
             alive: alive.iter().copied().collect(),
@@ -394,11 +414,13 @@ mod tests {
         let promote = MemberChange::Promote { node: 4 };
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[]), &promote, "AddVoterIds");
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]), &promote, "10000 entries behind");
-        let short = MemberProgress { last: 100, ..progress(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]) };
+        let short =
+            MemberProgress { last_index: 100, ..progress(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]) };
         check(&short, &promote, "100 entries behind");
         check(&progress(&[1, 2, 3], &[], &[1, 2, 3], &[]), &promote, "not a member");
         check(&progress(&[1, 2, 3, 4], &[], &[1, 2, 3, 4], &[]), &promote, "nothing to do");
-        // One of three is dead: the fourth makes a majority of three alive.
+        // One of three voters is dead. With the new voter, three of four are alive, which is a
+        // majority.
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 4], &[]), &promote, "AddVoterIds");
         check(&progress(&[1, 2, 3], &[4], &[1, 2], &[]), &promote, "no majority");
     }

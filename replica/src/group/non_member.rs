@@ -1,17 +1,19 @@
-//! Groups of which this node is not a member. The node polls the members for the membership and
-//! the leader, so that it can redirect clients and forward commands.
+//! Groups of which this node is not a member. The node polls the members for the membership and the
+//! leader, so that it can redirect clients and forward commands. The same task runs on members, to
+//! detect their removal:
 //!
 //! ```text
-//!  it hears from a leader      it is a member; nothing is polled
-//!  its leader is silent        it polls that leader: Raft does not notify a removed member
-//!  it has no leader            it polls all nodes, often
-//!  it is not in the result     it forwards, serves no reads, starts no election, deletes its data
+//!  the node hears from a leader   it is a member, and polls nothing
+//!  its leader is silent           it polls that leader, as Raft does not notify a removed member
+//!  it has no leader               it polls all nodes, often
+//!  the membership lacks the node  it forwards commands, serves no reads, starts no election,
+//!                                 and deletes its data
 //! ```
-//! The directory (group 0) stores no list of members: it would be a second copy of Raft's
-//! membership, and lag behind it.
+//! The members are polled, and not listed in the directory group (group 0), because such a list
+//! would be a second copy of Raft's membership and would lag behind it.
 //!
-//! Invariant: only a committed membership that is at least as new as this node's own makes it a
-//! non-member.
+//! Invariant: a node becomes a non-member only through a committed membership that is at least as
+//! new as its own.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +40,8 @@ const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest pause between two polls, however many callers wait for a leader.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
-/// Runs on every node. `seed_nodes`: the nodes that this one was started with.
+/// Runs on every node. `seed_nodes` are the nodes that this one was started with. `sink` is used
+/// only for the list of the cluster's current nodes.
 pub(super) async fn run<M: Machine>(
     group: Group<M>,
     seed_nodes: BTreeMap<u64, String>,
@@ -55,11 +58,11 @@ async fn poll_membership<M: Machine>(
     let mut is_refresh_requested = true;
     loop {
         let leader = leader_as_member(group);
-        let is_member = leader.as_ref().is_some_and(|(node, _)| {
+        let is_certainly_member = leader.as_ref().is_some_and(|(node, _)| {
             *node == group.0.node
                 || (!is_refresh_requested && group.0.leadership.has_heard_leader())
         });
-        if !is_member {
+        if !is_certainly_member {
             let mut reported = match leader {
                 Some(leader) => query(group, [leader].into()).await,
                 None => MembershipInfo::default(),
@@ -71,13 +74,13 @@ async fn poll_membership<M: Machine>(
         }
         let pause =
             if leader_as_member(group).is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
-        let earliest = sleep(MIN_PAUSE);
+        let min_pause = sleep(MIN_PAUSE);
         is_refresh_requested = tokio::select! {
             () = group.0.ticker.sleep(pause) => false,
             () = group.0.leadership.refresh_requested() => true,
         };
         if is_refresh_requested {
-            earliest.await;
+            min_pause.await;
         }
     }
 }
@@ -90,7 +93,7 @@ fn candidates<M: Machine>(
 ) -> BTreeMap<u64, String> {
     let reported = group.0.leadership.non_member_info();
     let reported = reported.iter().flat_map(|info| info.membership.membership().nodes());
-    let reported = reported.map(|(node, at)| (*node, at.addr.clone()));
+    let reported = reported.map(|(node, member)| (*node, member.addr.clone()));
     seed_nodes
         .clone()
         .into_iter()
@@ -108,7 +111,7 @@ fn leader_as_member<M: Machine>(group: &Group<M>) -> Option<(u64, String)> {
     group.leader().map(|leader| (leader.node, leader.address))
 }
 
-/// The merged answers of `nodes`.
+/// Queries `nodes` for the membership and the leader, and merges their answers.
 async fn query<M: Machine>(group: &Group<M>, nodes: BTreeMap<u64, String>) -> MembershipInfo {
     let transport = &group.0.transport;
     let others = nodes.iter().filter(|(node, _)| **node != group.0.node);
@@ -122,13 +125,13 @@ async fn query<M: Machine>(group: &Group<M>, nodes: BTreeMap<u64, String>) -> Me
 }
 
 fn update_membership<M: Machine>(group: &Group<M>, reported: MembershipInfo) {
-    let own = {
+    let own_log_id = {
         let metrics = group.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         *metrics.membership_config.log_id()
     };
     // No member answered, or the answers are older than this node's state. The last result is kept.
-    if reported.membership.log_id().is_none() || *reported.membership.log_id() < own {
+    if reported.membership.log_id().is_none() || *reported.membership.log_id() < own_log_id {
         return;
     }
     let is_non_member = !reported.has_member(group.0.node);

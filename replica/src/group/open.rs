@@ -1,4 +1,7 @@
 //! Opens a group: loads its state, runs the rejoin check, and starts Raft and the background tasks.
+//!
+//! The rejoin check verifies with the peers that this node has not lost entries that it
+//! acknowledged (see `rejoin_check`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +28,6 @@ use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, non_member, outbox_relay, repair,
 };
 use crate::clock::{MachineClock, WallClock};
-use crate::cluster_epoch::ClusterEpoch;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
 use crate::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
@@ -36,6 +38,7 @@ use crate::state::{AppliedState, Applier, ApplyLoop, RowEngine};
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
 
+/// The pause before each attempt to initialize a new group.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Everything that is needed to open a group.
@@ -47,6 +50,7 @@ pub(crate) struct GroupSetup {
     /// The initial members, used only if the group is new.
     pub initial_members: BTreeSet<u64>,
     pub timers: RaftTimers,
+    /// How long a command waits for others to share its log entry.
     pub linger: Duration,
     pub log: GroupLog,
     pub rows: Arc<dyn RowEngine>,
@@ -76,8 +80,9 @@ impl GroupSetup {
             .relocated_index
             .store(log_state.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
         let state = Arc::new(state);
-        let last = log_state.last.as_ref().map(|id| id.index);
-        self.check_rejoin(last, log_state.last.is_none() && log_state.vote.is_none()).await?;
+        let last_index = log_state.last.as_ref().map(|id| id.index);
+        let is_blank = log_state.last.is_none() && log_state.vote.is_none();
+        self.check_rejoin(last_index, is_blank).await?;
 
         log.set_remote_log(Arc::new(PeerLogReader {
             id: self.id,
@@ -92,13 +97,13 @@ impl GroupSetup {
         let raft =
             self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
         let clock = Arc::new(MachineClock::new(Arc::clone(&self.wall)));
-        let (proposals, waiting) = mpsc::channel(MAX_PROPOSALS_WAITING);
+        let (proposals, proposal_receiver) = mpsc::channel(MAX_PROPOSALS_WAITING);
         let (admission, in_flight) = (GroupAdmission::default(), InFlightSlots::default());
         let proposer = Proposer {
             raft: raft.clone(),
             clock: Arc::clone(&clock),
             leadership: Arc::clone(&leadership),
-            proposals: waiting,
+            proposals: proposal_receiver,
             pending: VecDeque::new(),
             admission: admission.clone(),
             in_flight: in_flight.clone(),
@@ -127,7 +132,6 @@ impl GroupSetup {
         let mut tasks = vec![tokio::spawn(proposer.run(group.0.closed.subscribe()))];
         tasks.extend(self.spawn_tasks(&group));
         let initial: Vec<u64> = self.initial_members.iter().copied().collect();
-        let is_blank = log_state.last.is_none() && log_state.vote.is_none();
         if is_blank && preferred_leader(self.id, &initial) == Some(self.node) {
             tasks.push(tokio::spawn(self.bootstrap(group.clone())));
         }
@@ -215,11 +219,10 @@ impl GroupSetup {
             }
             let initial_members =
                 self.nodes.iter().filter(|(node, _)| self.initial_members.contains(node));
-            let members: BTreeMap<u64, BasicNode> =
-                initial_members.map(|(node, at)| (*node, BasicNode { addr: at.clone() })).collect();
-            // The node is about to store data. This fixes its cluster epoch, so that it cannot
-            // adopt the epoch of another cluster later.
-            if let Err(reason) = self.metadata.epoch_guard.admit(ClusterEpoch::NONE, true) {
+            let members: BTreeMap<u64, BasicNode> = initial_members
+                .map(|(node, addr)| (*node, BasicNode { addr: addr.clone() }))
+                .collect();
+            if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch() {
                 tracing::warn!(group = self.id.0, reason, "cannot initialize the group");
                 return;
             }

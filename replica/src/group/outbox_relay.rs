@@ -1,5 +1,9 @@
 //! The outbox relay delivers the records of a group that this node leads to their target groups.
 //!
+//! A state machine puts records for other groups into its outbox, in ordered streams. The relay
+//! proposes them to the target group. Then it proposes an acknowledgement to its own group, which
+//! deletes them. The target ignores duplicates.
+//!
 //! Each stream has its own backoff. After a failure, for example because the target is full, a
 //! stream is retried at growing intervals and with only one record. So the retries add little to
 //! the target's log, and do not delay the other streams.
@@ -17,6 +21,7 @@ use machine::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::admission::NO_PRIORITY;
 use super::errors::ProposeError;
 use super::handle::Group;
 use crate::limits::{MAX_OUTBOX_DELIVERY_BYTES, OUTBOX_STREAMS_AT_ONCE};
@@ -38,7 +43,8 @@ pub(super) struct OutboxBackoff {
 }
 
 impl OutboxBackoff {
-    /// `last_pause` is set if the previous delivery failed too.
+    /// The backoff after a failed delivery. `last_pause` is set if the previous delivery failed
+    /// too.
     fn after(last_pause: Option<Duration>, reason: String) -> Self {
         let pause = last_pause.map_or(RETRY_PAUSE, |pause| (pause * 2).min(MAX_RETRY_PAUSE));
         Self { reason, pause, until: Instant::now() + pause }
@@ -88,10 +94,11 @@ async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
     let deliveries: Vec<_> = {
         let mut outbox_backoffs = group.0.outbox_backoffs.lock();
         outbox_backoffs.retain(|target, _| targets.binary_search(target).is_ok());
-        let due = |target: &Destination| {
+        let is_due = |target: &Destination| {
             outbox_backoffs.get(target).is_none_or(|backoff| backoff.until <= now)
         };
-        let due = targets.into_iter().filter(|target| target.group != GroupId::OUTSIDE).filter(due);
+        let due =
+            targets.into_iter().filter(|target| target.group != GroupId::OUTSIDE).filter(is_due);
         due.map(|target| (target, outbox_backoffs.get(&target).map(|backoff| backoff.pause)))
             .collect()
     };
@@ -118,13 +125,15 @@ async fn deliver_all<M: Machine>(group: &Group<M>, sink: &dyn OutboxSink) {
     futures::stream::iter(deliveries).for_each_concurrent(OUTBOX_STREAMS_AT_ONCE, deliver).await;
 }
 
-/// Fails with the reason why the target did not accept the stream's first remaining record.
+/// Delivers the next records of one stream, and acknowledges those that the target has applied.
+/// Fails with the reason if the target did not accept all of them.
 async fn deliver_stream<M: Machine>(
     group: &Group<M>,
     sink: &dyn OutboxSink,
     target: Destination,
     is_retry: bool,
 ) -> Result<(), String> {
+    // A limit of 0 bytes selects only the first record.
     let max_bytes = if is_retry { 0 } else { MAX_OUTBOX_DELIVERY_BYTES };
     let (records, epoch) = group
         .with_host(|host, rows| {
@@ -148,11 +157,11 @@ pub(super) async fn deliver_to<M: Machine>(
     group: &Group<M>,
     deliver: SystemCommand,
 ) -> Result<DeliveryReply, String> {
-    let text = |error: ProposeError| error.to_string();
+    let to_text = |error: ProposeError| error.to_string();
     let answer = group
-        .submit_via_leader(0, RequestId::NONE, Command::System(deliver), DELIVER_TIMEOUT)
+        .submit_via_leader(NO_PRIORITY, RequestId::NONE, Command::System(deliver), DELIVER_TIMEOUT)
         .await;
-    match answer.map_err(text)?.0 {
+    match answer.map_err(to_text)?.0 {
         Answer::Reply(reply) => {
             DeliveryReply::from_bytes(&reply).map_err(|error| error.to_string())
         }
@@ -170,7 +179,8 @@ pub struct OutboxStreamStatus {
 }
 
 impl<M: Machine> Group<M> {
-    /// Deletes the records up to and including `upto` of a stream for [`GroupId::OUTSIDE`].
+    /// Deletes the records up to and including `upto` of a stream that leaves the cluster
+    /// ([`GroupId::OUTSIDE`]). The process calls this after it has delivered them.
     pub async fn acknowledge_outside(
         &self,
         stream: OutboxStream,
@@ -181,14 +191,14 @@ impl<M: Machine> Group<M> {
 
     async fn acknowledge(&self, target: Destination, upto: u64) -> Result<(), ProposeError> {
         let acknowledge = Command::System(SystemCommand::Acknowledge { target, upto });
-        let waiting = self.outbox_status();
+        let streams = self.outbox_status();
         // An acknowledgement is cheaper if it waits to share a log entry with later commands. But
         // the relay delivers nothing more until it is applied, so it is proposed at once if more
         // records or streams are waiting.
         let has_more = |status: &OutboxStatus| {
             status.target == target && status.first + status.waiting > upto + 1
         };
-        let acknowledged = if waiting.len() > OUTBOX_STREAMS_AT_ONCE || waiting.iter().any(has_more)
+        let acknowledged = if streams.len() > OUTBOX_STREAMS_AT_ONCE || streams.iter().any(has_more)
         {
             self.submit(RequestId::NONE, acknowledge).await
         } else {
@@ -204,7 +214,7 @@ impl<M: Machine> Group<M> {
         let reason = |status: &OutboxStatus| {
             outbox_backoffs.get(&status.target).map(|backoff| backoff.reason.clone())
         };
-        let waiting = |status| OutboxStreamStatus { refused: reason(&status), status };
-        self.outbox_status().into_iter().map(waiting).collect()
+        let stream_status = |status| OutboxStreamStatus { refused: reason(&status), status };
+        self.outbox_status().into_iter().map(stream_status).collect()
     }
 }

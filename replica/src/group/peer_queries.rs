@@ -1,4 +1,6 @@
-//! Requests for the state of other nodes. `None` always means that there was no answer.
+//! Requests for the state of other nodes. A [`Hello`] reports a node's applied index, wall clock
+//! and supported feature level, among others. The functions return `None` for a node that did not
+//! answer.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, call};
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The `Hello` of each other member.
+/// The id and the `Hello` of each other member.
 pub(super) async fn hello_members<M: Machine>(group: &Group<M>) -> Vec<(u64, Option<Hello>)> {
     let members = group.members().into_iter().filter(|(node, _)| *node != group.0.node);
     join_all(members.map(|(node, address)| async move { (node, hello_at(group, &address).await) }))

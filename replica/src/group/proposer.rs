@@ -5,7 +5,7 @@
 //! limited time until others join it.
 //!
 //! Invariants: commands enter the log in the order in which they arrived. An entry is proposed only
-//! while this node leads and its machine time is running.
+//! while this node leads and the clock that stamps entries is running (see [`crate::clock`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,6 +32,11 @@ use crate::state::ApplyLoop;
 /// Interval at which a waiting proposal checks whether this node still leads.
 const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Each record of an outbox delivery is preceded by its length.
+const RECORD_LENGTH_BYTES: usize = 4;
+/// An upper bound of the size of any other system command.
+const MAX_SYSTEM_COMMAND_BYTES: usize = 64;
+
 type ProposalResult = Result<(Answer, LogId), ProposeError>;
 
 /// A command that waits for its log entry.
@@ -41,7 +46,8 @@ pub(super) struct Proposal {
     pub reply: oneshot::Sender<ProposalResult>,
     /// This command's share of [`crate::limits::MAX_PROPOSALS_WAITING_BYTES`].
     pub waiting_bytes: OwnedSemaphorePermit,
-    /// The command enters an entry at this time at the latest: its arrival plus its linger time.
+    /// When the command stops waiting for others to share its entry: its arrival plus its linger
+    /// time.
     pub due: Instant,
 }
 
@@ -50,9 +56,9 @@ pub(super) fn bytes_of(command: &Command) -> usize {
     match command {
         Command::Machine(bytes) => bytes.len(),
         Command::System(SystemCommand::Deliver { records, .. }) => {
-            records.iter().map(|record| record.len() + 4).sum()
+            records.iter().map(|record| record.len() + RECORD_LENGTH_BYTES).sum()
         }
-        Command::System(_) => 64,
+        Command::System(_) => MAX_SYSTEM_COMMAND_BYTES,
     }
 }
 
@@ -120,12 +126,13 @@ impl Proposer {
                 continue;
             }
             let bytes = u32::try_from(bytes.min(MAX_ENTRIES_IN_FLIGHT_BYTES)).unwrap_or(u32::MAX);
-            let Ok(bytes) = Arc::clone(&bytes_in_flight).acquire_many_owned(bytes).await else {
+            let Ok(bytes_permit) = Arc::clone(&bytes_in_flight).acquire_many_owned(bytes).await
+            else {
                 return;
             };
             let payload = Payload::new(entry.finish(self.clock.now(), rng::random_u64()));
             let on_complete = WriteCallback::new(move |result| {
-                drop((slot, bytes));
+                drop((slot, bytes_permit));
                 send_replies(result, replies);
             });
             if let Err(fatal) = self.raft.client_write_ff(payload, Some(on_complete)).await {
@@ -136,8 +143,8 @@ impl Proposer {
         }
     }
 
-    /// Waits for at least one command, and for more while all of them may linger. False: the group
-    /// is closed.
+    /// Waits for one command, and then for more until the first of them is due. Returns false if
+    /// the group is closed.
     async fn collect(&mut self) -> bool {
         if self.pending.is_empty() {
             let Some(first) = self.proposals.recv().await else { return false };
@@ -156,9 +163,9 @@ impl Proposer {
         true
     }
 
-    /// Waits while this node leads, but its machine time is not running yet or a majority is slow
-    /// to answer. A time stamp from before the clock was set would create leases that end at once;
-    /// without a lease Raft would reject the entry. False: this node does not lead.
+    /// Waits until this leader can propose. Its clock must be running, because an entry with an
+    /// outdated timestamp would create message leases that end at once. And a majority must have
+    /// answered recently, or Raft would reject the entry. Returns false if this node does not lead.
     async fn wait_until_writable(&self) -> bool {
         let mut running = self.clock.running();
         loop {
@@ -168,7 +175,7 @@ impl Proposer {
             if *running.borrow_and_update() && self.leadership.has_lease(&self.raft) {
                 return true;
             }
-            // Either end of the wait leads to the next check.
+            // The loop checks again both after a change and after the timeout.
             let _ = timeout(LEADERSHIP_CHECK_INTERVAL, running.changed()).await;
         }
     }
@@ -203,6 +210,6 @@ fn propose_error(error: &ClientWriteError<Config>) -> ProposeError {
 }
 
 fn leader_of(forward: &ForwardToLeader<Config>) -> Option<Leader> {
-    let (node, at) = forward.leader_id.zip(forward.leader_node.as_ref())?;
-    Some(Leader { node, address: at.addr.clone() })
+    let (node, member) = forward.leader_id.zip(forward.leader_node.as_ref())?;
+    Some(Leader { node, address: member.addr.clone() })
 }

@@ -1,19 +1,22 @@
 //! The rejoin check: a node that has lost acknowledged entries must not vote or acknowledge again.
 //!
-//! Before it joins a group, a starting node sends `Hello` to the other nodes:
+//! Before it joins a group, a starting node sends the status request `Hello` to the other nodes.
+//! What follows depends on each answer:
 //!
 //! ```text
-//!  the leader answers       with the highest index that this node has acknowledged
-//!  a follower answers       the leader that it reports is queried too; it may be a newer member
-//!  refused, or no group     that peer is down or has just restarted, and remembers nothing
-//!  no answer                retry for a limited time, if that node may be the leader
+//!  the leader answers       it reports the highest index that this node has acknowledged
+//!  a follower answers       the leader that it reports is queried too, as it may be a new member
+//!  connection refused, or   that peer is down or has just restarted, and remembers nothing
+//!  the group is not open
+//!  no answer                the check is retried for a limited time, if the peer may be the leader
 //! ```
 //! Only a leader remembers acknowledgements. So a start does not wait for dead nodes, for nodes
 //! that start at the same time, or for a silent follower.
 //!
-//! Each `Hello` also exchanges store ids, even with a node that has not opened the group. If two
-//! nodes start together, the later one reaches the earlier one, so their store ids are compared
-//! before they vote.
+//! Each `Hello` also exchanges store ids, which identify data directories (see
+//! [`crate::store_id`]), even with a node that has not opened the group. If two nodes start
+//! together, the later one reaches the earlier one, so their store ids are compared before they
+//! vote.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct HelloResult {
     node: u64,
     address: String,
-    /// `None`: the peer did not answer, or has not opened the group.
+    /// The answer. It is `None` if the peer did not answer, or has not opened the group.
     pub hello: Option<Hello>,
     /// The peer did not answer, but may be running.
     is_silent: bool,
@@ -51,7 +54,7 @@ impl GroupSetup {
     /// vote.
     pub(super) async fn check_rejoin(
         &self,
-        last: Option<u64>,
+        last_index: Option<u64>,
         is_blank: bool,
     ) -> Result<(), StartError> {
         loop {
@@ -65,7 +68,7 @@ impl GroupSetup {
             .await;
             results.extend(other_leaders);
             for peer in &results {
-                self.check_result(peer, last.unwrap_or(0), is_blank)?;
+                self.check_result(peer, last_index.unwrap_or(0), is_blank)?;
             }
             self.metadata.store_ids.check()?;
             if Instant::now() >= self.metadata.started + REJOIN_CHECK_TIMEOUT
@@ -88,13 +91,16 @@ impl GroupSetup {
             return Err(StartError::Superseded { address: peer.address.clone() });
         }
         let acknowledged = hello.acknowledged.unwrap_or(0);
-        if !self.is_superseded(&hello) && (last < acknowledged || (is_blank && hello.is_voter)) {
+        // A node without entries and without a vote cannot be a voter, unless it has lost its data.
+        if !self.is_peer_superseded(&hello) && (last < acknowledged || (is_blank && hello.is_voter))
+        {
             return Err(StartError::LostEntries { group: self.id, last, acknowledged });
         }
         Ok(())
     }
 
-    fn is_superseded(&self, hello: &Hello) -> bool {
+    /// Whether the peer that sent `hello` was left behind by a disaster recovery.
+    fn is_peer_superseded(&self, hello: &Hello) -> bool {
         hello.cluster_epoch.is_before(self.metadata.epoch_guard.own())
     }
 
@@ -104,7 +110,7 @@ impl GroupSetup {
         results: &'a [HelloResult],
     ) -> impl Iterator<Item = (&'a HelloResult, Hello)> {
         let answers = results.iter().filter_map(|peer| Some((peer, peer.hello?)));
-        answers.filter(|(_, hello)| !self.is_superseded(hello))
+        answers.filter(|(_, hello)| !self.is_peer_superseded(hello))
     }
 
     /// Whether the leader may be one of the peers that did not answer. That is possible if no peer
@@ -114,6 +120,7 @@ impl GroupSetup {
         results: &[HelloResult],
         leaders: &BTreeMap<u64, String>,
     ) -> bool {
+        // Only a leader reports an acknowledged index.
         if self.answers(results).any(|(_, hello)| hello.acknowledged.is_some()) {
             return false;
         }

@@ -1,13 +1,15 @@
-//! Repairs damaged bodies and log entries with copies from the other members.
+//! Repairs damaged bodies (the payloads of queue messages) and damaged log entries with copies from
+//! the other members. The quarantine is the list of bodies that wait for a repair.
 //!
 //! ```text
 //!  wrong checksum ─> quarantine ─> fetch from a peer ─> check against the stored checksum ─> store
 //! ```
-//! A damaged entry that Raft reads, to apply it or to send it to a follower, is fetched at once.
+//! A damaged entry is fetched at once when Raft reads it, either to apply it or to send it to a
+//! follower.
 //!
 //! A leader that cannot repair a body transfers its leadership. A replica stops if all other
-//! members have lacked the body for [`REPAIR_TIMEOUT`]. While one of them is down, it keeps waiting
-//! and shows that in its status.
+//! members have lacked the body for [`REPAIR_TIMEOUT`]. While another member is down, the replica
+//! keeps waiting, and shows the damage in its status.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -42,9 +44,9 @@ const FETCH_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 enum FetchResult {
     /// A member sent the right bytes, and they are stored.
     Repaired,
-    /// All others answered, and none of them has it.
+    /// All other members answered, and none of them has the body.
     Missing,
-    /// A member that may have it did not answer.
+    /// A member that may have the body did not answer, or its copy could not be stored.
     Unknown,
 }
 
@@ -78,7 +80,7 @@ pub(super) async fn run<M: Machine>(group: Group<M>) {
         let bodies: Vec<BodyRef> =
             damaged.iter().cycle().skip(from).take(count).map(|(body, _)| *body).collect();
         cursor = from + count;
-        let fetched = join_all(bodies.iter().map(|body| fetch(&group, *body))).await;
+        let fetched = join_all(bodies.iter().map(|body| repair_body(&group, *body))).await;
         let repaired = fetched.iter().filter(|fetched| **fetched == FetchResult::Repaired).count();
         if repaired > 0 {
             tracing::warn!(
@@ -132,7 +134,7 @@ fn is_any_still_missing<M: Machine>(
 }
 
 /// Tries the other members until one sends the right bytes.
-async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
+async fn repair_body<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
     let mut outcome = FetchResult::Missing;
     for (_, address) in group.members().into_iter().filter(|(node, _)| *node != group.0.node) {
         let request = Request::Body { body }.encode(group.0.id);
@@ -166,7 +168,8 @@ async fn fetch<M: Machine>(group: &Group<M>, body: BodyRef) -> FetchResult {
     outcome
 }
 
-/// The bytes that a peer sent. `None`: it does not have them.
+/// Decodes the bytes that a peer sent. Returns `None` if the peer does not have them, or the
+/// response is invalid.
 fn read_optional_bytes(response: Bytes, max_bytes: usize) -> Option<Bytes> {
     let mut input = Reader::new(response);
     let bytes = if input.bool().ok()? { input.bytes().ok() } else { None };
@@ -179,7 +182,7 @@ pub(super) struct PeerLogReader<M: Machine> {
     pub node: u64,
     /// Weak, because the state owns the log that owns this.
     pub state: Weak<AppliedState<M>>,
-    /// Used until the rows contain a membership.
+    /// The nodes that this one was started with. They are used until a membership has been applied.
     pub seed_nodes: BTreeMap<u64, String>,
     pub transport: Arc<dyn Transport>,
 }
@@ -189,7 +192,8 @@ impl<M: Machine> PeerLogReader<M> {
         let applied = self.state.upgrade().map(|state| state.position.lock().membership.clone());
         let mut members = self.seed_nodes.clone();
         if let Some(membership) = applied.filter(|membership| membership.nodes().next().is_some()) {
-            members = membership.nodes().map(|(node, at)| (*node, at.addr.clone())).collect();
+            members =
+                membership.nodes().map(|(node, member)| (*node, member.addr.clone())).collect();
         }
         members
             .into_iter()

@@ -1,7 +1,12 @@
-//! Log retention: flushes the rows of a group, and purges the log entries that they include.
+//! Log retention: flushes the rows of a group to disk, and purges the log entries that they
+//! include.
+//!
+//! Message bodies are read directly from the log. So before an entry is purged, a flush relocates
+//! the bodies in it that are still needed (live): it copies them into the row store. From oldest to
+//! newest, the log has these parts:
 //!
 //! ```text
-//!  purged | up to LOG_BYTES_SLACK, until a flush relocates its bodies | LOG_BYTES_KEPT | newest
+//!  purged | waits for relocation (up to LOG_BYTES_SLACK) | kept (LOG_BYTES_KEPT)
 //! ```
 //! The kept part serves followers that were away briefly. It grows while at least half of it
 //! consists of bodies that are still needed. For a slow member, or one that receives a snapshot, up
@@ -33,13 +38,13 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flushes and purges one group.
 pub(super) struct Retention {
-    purge_after: Instant,
+    next_purge_at: Instant,
     has_stopped: bool,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { purge_after: Instant::now() + PURGE_INTERVAL, has_stopped: false }
+        Self { next_purge_at: Instant::now() + PURGE_INTERVAL, has_stopped: false }
     }
 }
 
@@ -57,10 +62,10 @@ impl Retention {
         if group.0.state.unflushed_bytes.load(Ordering::Relaxed) > FLUSH_AFTER_LOG_BYTES {
             flush(group).await;
         }
-        if Instant::now() < self.purge_after {
+        if Instant::now() < self.next_purge_at {
             return;
         }
-        self.purge_after = Instant::now() + PURGE_INTERVAL;
+        self.next_purge_at = Instant::now() + PURGE_INTERVAL;
         group.0.log.release_idle_memory();
         let (applied, flushed, purged) = {
             let metrics = group.0.raft.metrics();
@@ -76,25 +81,28 @@ impl Retention {
         if group.0.state.needs_relocation(&group.0.log) {
             flush(group).await;
         }
+        // A damaged entry can be purged only after its bodies are relocated, so a flush is
+        // requested that relocates at least up to that entry.
         let damaged =
             group.0.state.damaged_purge_index(&group.0.log).filter(|damaged| *damaged <= applied);
         if let Some(damaged) = damaged.filter(|damaged| *damaged > relocated) {
             group.0.state.max_unrelocated.fetch_min(applied - damaged, Ordering::Relaxed);
             flush(group).await;
         }
-        let upto = group.0.state.retention_index(&group.0.log).max(damaged.unwrap_or(0));
-        let upto = upto.min(applied).min(flushed).min(relocated);
-        if upto <= purged || group.0.log.is_held() {
+        let purge_index = group.0.state.retention_index(&group.0.log).max(damaged.unwrap_or(0));
+        let purge_index = purge_index.min(applied).min(flushed).min(relocated);
+        if purge_index <= purged || group.0.log.is_held() {
             return;
         }
-        let purge_limit = group.0.state.purge_limit_index(&group.0.log).min(upto);
-        let upto = if damaged.is_none() && is_sending_snapshot(group, purged) {
+        // For a member that needs a snapshot, entries are kept as long as the hard limit allows.
+        let purge_limit = group.0.state.purge_limit_index(&group.0.log).min(purge_index);
+        let purge_index = if damaged.is_none() && is_sending_snapshot(group, purged) {
             purge_limit
         } else {
-            upto
+            purge_index
         };
-        if upto > purged
-            && let Err(error) = group.0.raft.trigger().purge_log(upto).await
+        if purge_index > purged
+            && let Err(error) = group.0.raft.trigger().purge_log(purge_index).await
         {
             tracing::warn!(group = group.0.id.0, %error, "cannot purge the log");
         }
@@ -103,7 +111,7 @@ impl Retention {
     }
 }
 
-/// Counts the live bytes of the log in the background.
+/// Counts, in the background, the bytes of the bodies in the log that are still needed.
 fn count_live_log_bytes<M: Machine>(group: &Group<M>) {
     let (id, rows) = (group.0.id.0, Arc::clone(&group.0.state.rows));
     tokio::task::spawn_blocking(move || {

@@ -1,4 +1,7 @@
-//! Handles the requests of peers to one group.
+//! Handles the requests of peers to one group. The router has already checked the sender.
+//!
+//! Votes and entries are passed to Raft. This file also receives snapshots, and serves forwarded
+//! proposals, read indexes, and data for repairs.
 
 use std::sync::Arc;
 
@@ -29,13 +32,14 @@ use crate::state::{ApplyLoop, SnapshotFile};
 pub(super) struct RpcHandler<M: Machine> {
     group: Group<M>,
     incoming: Mutex<Option<IncomingSnapshot>>,
-    /// Taken while a snapshot is installed, so that no other transfer touches its files.
-    install: Arc<Semaphore>,
+    /// Has one permit, which is held while a snapshot is installed, so that no other transfer
+    /// touches its files.
+    install_permit: Arc<Semaphore>,
 }
 
 impl<M: Machine> RpcHandler<M> {
     pub(super) fn new(group: Group<M>) -> Self {
-        Self { group, incoming: Mutex::new(None), install: Arc::new(Semaphore::new(1)) }
+        Self { group, incoming: Mutex::new(None), install_permit: Arc::new(Semaphore::new(1)) }
     }
 
     async fn handle_request(&self, peer: PeerIdentity, request: Request) -> Result<Bytes, String> {
@@ -49,14 +53,16 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::Append(heartbeat) => {
                 let result = self.append(futures::stream::iter([heartbeat]).boxed()).next().await;
-                result.ok_or("the heartbeat was not answered")?.map(|it| write_append_result(&it))
+                result
+                    .ok_or("the heartbeat was not answered")?
+                    .map(|result| write_append_result(&result))
             }
-            Request::SnapshotOffer { id, files } => self.offer(peer, id, files),
+            Request::SnapshotOffer { id, files } => self.accept_offer(peer, id, files),
             Request::SnapshotChunk { id, name, offset, chunk } => {
-                self.chunk((peer, id), &name, offset, &chunk)
+                self.write_chunk((peer, id), &name, offset, &chunk)
             }
             Request::SnapshotInstall { id, vote, meta } => {
-                self.install((peer, id), vote, meta).await
+                self.install_snapshot((peer, id), vote, meta).await
             }
             Request::Propose { request, priority, is_system, command } => {
                 let command = if is_system {
@@ -78,9 +84,9 @@ impl<M: Machine> RpcHandler<M> {
                 Ok(optional_bytes(self.group.0.state.rows.body(body).ok().flatten()))
             }
             Request::Entry { index } => {
-                // Only committed entries are equal on all members. The log's own commit index is
-                // checked, because after a snapshot was installed the log can still have
-                // uncommitted entries of a former leader at lower indexes.
+                // Only committed entries are equal on all members. The commit index is taken from
+                // the log and not from Raft, because after a snapshot was installed, the log can
+                // still have uncommitted entries of a former leader below Raft's commit index.
                 let committed = self.group.0.log.state().committed;
                 let is_committed = committed.is_some_and(|committed| index <= committed.index);
                 let entry = is_committed.then(|| self.group.0.log.entry(index)).flatten();
@@ -101,14 +107,16 @@ impl<M: Machine> RpcHandler<M> {
         }
     }
 
-    /// A drained node refuses to become the leader, but must learn of transfers to other nodes.
+    /// A drained node, which an operator has barred from leading, refuses a transfer to itself. It
+    /// must still accept the announcement of a transfer to another node.
     fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
         *transfer.to_node_id() != self.group.0.node || !self.group.0.leadership.is_drained()
     }
 
-    /// Receives one snapshot at a time. Each sender has its own directory, so that files are never
-    /// mixed.
-    fn offer(
+    /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.
+    /// Only one snapshot is received at a time. Each sender has its own directory, so that files
+    /// are never mixed.
+    fn accept_offer(
         &self,
         from: PeerIdentity,
         id: u64,
@@ -116,7 +124,7 @@ impl<M: Machine> RpcHandler<M> {
     ) -> Result<Bytes, String> {
         let leader = self.group.leader().map(|leader| leader.node);
         let mut incoming = self.incoming.lock();
-        if self.install.available_permits() == 0 {
+        if self.install_permit.available_permits() == 0 {
             return Err("a snapshot is being installed".to_owned());
         }
         if let Some(transfer) = incoming.as_ref()
@@ -125,13 +133,13 @@ impl<M: Machine> RpcHandler<M> {
             return Ok(transfer.progress());
         }
         let writer = self.group.0.state.rows.receive(from.number(), id).map_err(error_text)?;
-        let new = IncomingSnapshot { from, id, files, writer };
-        let progress = new.progress();
-        *incoming = Some(new);
+        let transfer = IncomingSnapshot { from, id, files, writer };
+        let progress = transfer.progress();
+        *incoming = Some(transfer);
         Ok(progress)
     }
 
-    fn chunk(
+    fn write_chunk(
         &self,
         key: (PeerIdentity, u64),
         name: &str,
@@ -153,15 +161,16 @@ impl<M: Machine> RpcHandler<M> {
         Ok(Bytes::new())
     }
 
-    async fn install(
+    async fn install_snapshot(
         &self,
         key: (PeerIdentity, u64),
         vote: Vote,
         meta: SnapshotMeta,
     ) -> Result<Bytes, String> {
-        let permit = Arc::clone(&self.install).try_acquire_owned().map_err(error_text)?;
-        let taken = self.incoming.lock().take_if(|transfer| transfer.key() == key);
-        let IncomingSnapshot { files, writer, .. } = taken.ok_or("no such snapshot transfer")?;
+        let permit = Arc::clone(&self.install_permit).try_acquire_owned().map_err(error_text)?;
+        let finished_transfer = self.incoming.lock().take_if(|transfer| transfer.key() == key);
+        let IncomingSnapshot { files, writer, .. } =
+            finished_transfer.ok_or("no such snapshot transfer")?;
         let group = self.group.clone();
         // The installation runs in its own task, so that it finishes even if the sender gives up.
         let installed = tokio::spawn(async move {
@@ -174,6 +183,7 @@ impl<M: Machine> RpcHandler<M> {
             let snapshot = Snapshot { meta, snapshot: data };
             let installed = group.0.raft.install_full_snapshot(vote, snapshot.clone());
             let response = installed.await.map_err(error_text)?;
+            // Raft answers with another vote if it does not accept the sender as its leader.
             if response.vote == vote {
                 // Raft ignores a snapshot that is not ahead of its log. A halted replica needs the
                 // snapshot even then, so it is also passed to the apply loop directly.
@@ -270,7 +280,8 @@ async fn wait_for_log<M: Machine>(group: &Group<M>, last: u64) -> Result<(), Str
     }
 }
 
-/// The response with a body or an entry for a repair.
+/// Encodes the response with a body or an entry for a repair. `None` means that this node does not
+/// have it.
 fn optional_bytes(bytes: Option<Bytes>) -> Bytes {
     let mut out = Writer::default();
     out.bool(bytes.is_some());

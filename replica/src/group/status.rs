@@ -72,24 +72,26 @@ pub struct GroupStatus {
     pub purged: u64,
     /// The leader's node id, if known.
     pub leader: Option<u64>,
-    /// The members have reported a membership without this node.
+    /// This node is not a member: the members have reported a membership without it.
     pub is_non_member: bool,
-    /// The members: id, address, and on the leader the last acknowledged index. Empty on a
-    /// non-member.
+    /// Each member's id, address and last acknowledged index. Only the leader has the indexes. The
+    /// list is empty on a non-member.
     pub members: Vec<(u64, String, Option<u64>)>,
     /// The members that vote.
     pub voters: Vec<u64>,
-    /// The feature level that all members support.
+    /// The feature level (the version of the formats) that all members support.
     pub feature_level: u32,
     /// The group was recovered, and refuses writes until it has been checked.
     pub is_read_only: bool,
-    /// Why this replica is halted at an entry or has stopped, if it has.
+    /// Why this replica cannot apply its next entry, or why it has stopped. It is `None` in normal
+    /// operation.
     pub halted: Option<String>,
     /// What is damaged and being repaired, if anything. The group serves meanwhile.
     pub repairing: Option<String>,
 }
 
-/// A group without the type of its state machine. See [`crate::RaftNode`] for most methods.
+/// The operations on a group, without the type of its state machine, so that a node can keep all
+/// its groups in one map. Most methods are documented at [`crate::RaftNode`].
 pub(crate) trait GroupControl: OutboxSink {
     fn status(&self) -> GroupStatus;
     fn state_hash(&self) -> Result<(u64, Bytes), String>;
@@ -126,7 +128,7 @@ fn halted_and_repairing(
 
 impl<M: Machine> Group<M> {
     /// Describes the damaged bodies, if there are any.
-    fn quarantined(&self) -> Option<String> {
+    fn describe_damaged_bodies(&self) -> Option<String> {
         let damaged = self.0.state.rows.quarantine();
         let (_, reason) = damaged.first()?;
         Some(format!(
@@ -136,7 +138,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Describes a damaged log entry, if there is one.
-    fn damaged_entry(&self) -> Option<String> {
+    fn describe_damaged_entry(&self) -> Option<String> {
         let index = self.0.log.damaged()?;
         Some(format!(
             "log entry {index} is damaged; it is purged once no follower or body needs it"
@@ -154,7 +156,7 @@ impl<M: Machine> Group<M> {
             .as_ref()
             .err()
             .map(|fatal| format!("the replica has stopped: {fatal}"));
-        let damaged = self.quarantined().or_else(|| self.damaged_entry());
+        let damaged = self.describe_damaged_bodies().or_else(|| self.describe_damaged_entry());
         let (halted, repairing) = halted_and_repairing(
             self.halted().or_else(|| self.0.state.rows.damage()),
             damaged,
@@ -185,7 +187,7 @@ impl<M: Machine> Group<M> {
             leader: non_member_info.as_ref().map_or(metrics.current_leader, |info| info.leader),
             is_non_member: non_member_info.is_some(),
             members: members
-                .map(|(node, at)| (*node, at.addr.clone(), acknowledged(node)))
+                .map(|(node, member)| (*node, member.addr.clone(), acknowledged(node)))
                 .collect(),
             voters: metrics
                 .membership_config
@@ -285,7 +287,9 @@ impl<M: Machine> GroupControl for Group<M> {
     }
 
     fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), String> {
-        entries.last().into_iter().for_each(|last| self.0.log.record_damage(*last));
+        if let Some(last) = entries.last() {
+            self.0.log.record_damage(*last);
+        }
         self.0.state.rows.scrub_entries(entries).map_err(|failure| failure.0)
     }
 
@@ -338,11 +342,11 @@ mod tests {
             (["", "a body", "disk"], ["a body", ""]),
         ];
         let reason = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        for ([halted, damaged, stopped], [is_halted, is_repairing]) in table {
-            let found = halted_and_repairing(reason(halted), reason(damaged), reason(stopped));
+        for ([halted, damaged, stopped], [expected_halted, expected_repairing]) in table {
+            let actual = halted_and_repairing(reason(halted), reason(damaged), reason(stopped));
             assert_eq!(
-                found,
-                (reason(is_halted), reason(is_repairing)),
+                actual,
+                (reason(expected_halted), reason(expected_repairing)),
                 "{halted} {damaged} {stopped}"
             );
         }

@@ -1,7 +1,10 @@
-//! The slots for entries in flight, and write pauses, which take all of them.
+//! Limits the entries in flight, and pauses writes.
+//!
+//! The proposer needs a slot for each entry that it has proposed and that has no reply yet. A write
+//! pause takes all slots, so that no new entry can be proposed.
 //!
 //! Groups that are paused at the same time can be exported at one instant, and the replicas of a
-//! paused group can be compared at one index. Commands wait in the proposer meanwhile; none is
+//! paused group can be compared at one index. Commands wait in the proposer meanwhile, and none is
 //! refused.
 //!
 //! A pause ends at its deadline at the latest, and a new leader ignores it. So the caller must
@@ -26,6 +29,7 @@ pub(super) struct InFlightSlots {
 struct WritePause {
     /// Counts the pauses, so that the deadline of an earlier one does not end this one.
     number: u64,
+    /// All slots, while writes are paused.
     permits: Option<OwnedSemaphorePermit>,
     /// When the last pause ended.
     ended: Instant,
@@ -52,7 +56,8 @@ impl InFlightSlots {
         self.free.available_permits() == MAX_ENTRIES_IN_FLIGHT
     }
 
-    /// The time since `since`, without a pause, because a pause is no sign of load.
+    /// The time since `since`, or since the end of the last pause if that is later. Time in a pause
+    /// is not counted as waiting, because it is no sign of load.
     pub(super) fn waited(&self, since: Instant) -> Duration {
         since.max(self.state.lock().ended).elapsed()
     }
@@ -60,8 +65,8 @@ impl InFlightSlots {
     /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
     /// pause.
     pub(super) async fn pause(&self, at_most: Duration) -> Result<(), String> {
-        let all = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
-        let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(all)).await;
+        let slot_count = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
+        let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(slot_count)).await;
         let permits = permits
             .ok()
             .and_then(Result::ok)
@@ -99,7 +104,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pause_waits_for_entries_in_flight_and_ends_at_its_deadline() {
         let slots = InFlightSlots::default();
-        let in_flight = slots.acquire().await.expect("it is open");
+        let in_flight = slots.acquire().await.expect("a slot is free");
         assert!(slots.pause(Duration::from_secs(1)).await.is_err(), "an entry is in flight");
         drop(in_flight);
         slots.pause(Duration::from_secs(1)).await.expect("no entry is in flight");

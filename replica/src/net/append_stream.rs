@@ -1,9 +1,13 @@
-//! The gRPC call `Append` with its own request body, which sends entries without copying them.
+//! The client side of the gRPC call `Append`, written by hand so that entries are not copied.
+//!
+//! tonic's codec would copy each message into a buffer first. This file produces the same bytes on
+//! the wire as the generated code does for the protobuf message `Frame`:
 //!
 //! ```text
-//!  0 | length u32 | 0x0a | varint length | the message's parts | first frame only: the sender
+//!  gRPC header          compression flag 0 | length u32
+//!  field `data`         key 0x0a | varint length | the parts of the message
+//!  the other fields     the sender's identity, only in the first frame of a stream
 //! ```
-//! tonic's codec would copy each message into a buffer first. The bytes on the wire are the same.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -28,7 +32,12 @@ use crate::limits::MAX_MESSAGE_BYTES;
 
 const PATH: &str = "/tercet.replica.v1.Replication/Append";
 /// The protobuf field number of `Frame::data`.
-const DATA: u32 = 1;
+const DATA_FIELD: u32 = 1;
+/// The gRPC header of a message has a compression flag and a length.
+const GRPC_HEADER_BYTES: usize = 1 + 4;
+const NOT_COMPRESSED: u8 = 0;
+/// The key of the field `data` takes one byte, and its length up to ten.
+const MAX_FIELD_HEADER_BYTES: usize = 1 + 10;
 
 /// The body of the call.
 struct AppendBody {
@@ -36,7 +45,8 @@ struct AppendBody {
     requests: Fuse<BoxStream<'static, VectoredMessage>>,
     /// The rest of the current message.
     parts: VecDeque<Bytes>,
-    /// The other fields of the first frame.
+    /// The fields of `Frame` that identify this node. They are sent with the first message, and are
+    /// empty afterwards.
     sender: Frame,
 }
 
@@ -52,29 +62,32 @@ impl Body for AppendBody {
             let Some(vectored) = ready!(self.requests.poll_next_unpin(context)) else {
                 return Poll::Ready(None);
             };
-            self.parts = framed(vectored, &std::mem::take(&mut self.sender));
+            self.parts = encode_frame(vectored, &std::mem::take(&mut self.sender));
         }
         Poll::Ready(self.parts.pop_front().map(|part| Ok(BodyFrame::data(part))))
     }
 }
 
-/// Frames a message. Its first part is small, and is joined with the header.
-fn framed(vectored: VectoredMessage, sender: &Frame) -> VecDeque<Bytes> {
-    let bytes = vectored.len() as u64;
+/// Encodes a message as a gRPC frame, in several buffers. The first part of the message is small,
+/// so it is copied into one buffer with the headers.
+fn encode_frame(vectored: VectoredMessage, sender: &Frame) -> VecDeque<Bytes> {
+    let data_bytes = vectored.len() as u64;
     let mut parts: VecDeque<Bytes> = vectored.parts().collect();
-    let first = parts.pop_front().unwrap_or_default();
-    let (mut head, tail) = (BytesMut::with_capacity(11), prost::Message::encode_to_vec(sender));
-    encode_key(DATA, WireType::LengthDelimited, &mut head);
-    encode_varint(bytes, &mut head);
-    let length = (head.len() + tail.len()) as u64 + bytes;
-    let mut out = BytesMut::with_capacity(5 + head.len() + first.len());
-    out.put_u8(0);
+    let first_part = parts.pop_front().unwrap_or_default();
+    let (mut field_header, sender_fields) =
+        (BytesMut::with_capacity(MAX_FIELD_HEADER_BYTES), prost::Message::encode_to_vec(sender));
+    encode_key(DATA_FIELD, WireType::LengthDelimited, &mut field_header);
+    encode_varint(data_bytes, &mut field_header);
+    let length = (field_header.len() + sender_fields.len()) as u64 + data_bytes;
+    let mut out =
+        BytesMut::with_capacity(GRPC_HEADER_BYTES + field_header.len() + first_part.len());
+    out.put_u8(NOT_COMPRESSED);
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    out.extend_from_slice(&head);
-    out.extend_from_slice(&first);
+    out.extend_from_slice(&field_header);
+    out.extend_from_slice(&first_part);
     parts.push_front(out.freeze());
-    if !tail.is_empty() {
-        parts.push_back(tail.into());
+    if !sender_fields.is_empty() {
+        parts.push_back(sender_fields.into());
     }
     parts
 }
@@ -134,7 +147,7 @@ mod tests {
             let expected = [&[0][..], &length, &message].concat();
             let sender = Frame { cluster_epoch, from, to, ..Frame::default() };
             assert_eq!(
-                framed(vectored, &sender).into_iter().flatten().collect::<Vec<u8>>(),
+                encode_frame(vectored, &sender).into_iter().flatten().collect::<Vec<u8>>(),
                 expected
             );
         }

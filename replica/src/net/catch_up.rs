@@ -1,9 +1,12 @@
 //! Throttles followers that are far behind, so that their catch-up does not starve live traffic.
 //!
+//! Live traffic is what this node sends to the followers that keep up. The catch-up rate is:
+//!
 //! ```text
-//!  the node has live traffic        CATCH_UP_BYTES_PER_S for all groups, or twice the live traffic
-//!  the node is quiet                no limit
-//!  a commit needs this follower     no limit
+//!  if the node has live traffic       CATCH_UP_BYTES_PER_S for all groups together,
+//!                                     or twice the live traffic if that is more
+//!  if the node is almost idle         unlimited
+//!  if commits wait for the follower   unlimited
 //! ```
 
 use std::sync::Arc;
@@ -23,18 +26,24 @@ pub(crate) struct CatchUpThrottle(Mutex<ThrottleState>);
 
 #[derive(Debug)]
 struct ThrottleState {
-    /// The time of the next catch-up request.
-    next: Instant,
-    /// Bytes of live traffic since the last measurement. `live_per_s` is that measurement's result.
-    live: u64,
-    live_per_s: u64,
-    measured: Instant,
+    /// The earliest time at which the next catch-up request may be sent.
+    next_send_at: Instant,
+    /// Bytes of live traffic since `measured_at`.
+    live_bytes: u64,
+    /// The rate of live traffic in the interval that ended at `measured_at`.
+    live_bytes_per_s: u64,
+    measured_at: Instant,
 }
 
 impl Default for CatchUpThrottle {
     fn default() -> Self {
         let now = Instant::now();
-        Self(Mutex::new(ThrottleState { next: now, live: 0, live_per_s: 0, measured: now }))
+        Self(Mutex::new(ThrottleState {
+            next_send_at: now,
+            live_bytes: 0,
+            live_bytes_per_s: 0,
+            measured_at: now,
+        }))
     }
 }
 
@@ -42,33 +51,33 @@ impl CatchUpThrottle {
     /// Counts bytes for a follower that keeps up.
     fn add_live(&self, bytes: u64, now: Instant) {
         let mut state = self.0.lock();
-        state.live += bytes;
+        state.live_bytes += bytes;
         state.measure(now);
     }
 
     /// Reserves `bytes` of catch-up, and returns when they may be sent.
-    fn due(&self, bytes: u64, now: Instant) -> Instant {
+    fn reserve(&self, bytes: u64, now: Instant) -> Instant {
         let mut state = self.0.lock();
         state.measure(now);
-        if state.live_per_s < CATCH_UP_QUIET_BYTES_PER_S {
+        if state.live_bytes_per_s < CATCH_UP_QUIET_BYTES_PER_S {
             return now;
         }
-        let rate = CATCH_UP_BYTES_PER_S.max(state.live_per_s.saturating_mul(2));
-        let due = state.next.max(now);
+        let rate = CATCH_UP_BYTES_PER_S.max(state.live_bytes_per_s.saturating_mul(2));
+        let due = state.next_send_at.max(now);
         // The delay is limited, because a commit may come to depend on this follower.
-        let next = due + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        state.next = next.min(now + MAX_CATCH_UP_SLEEP);
+        let next_send_at = due + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        state.next_send_at = next_send_at.min(now + MAX_CATCH_UP_SLEEP);
         due
     }
 }
 
 impl ThrottleState {
     fn measure(&mut self, now: Instant) {
-        let passed = now.saturating_duration_since(self.measured);
-        if passed >= CATCH_UP_MEASURE_INTERVAL {
-            let ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX).max(1);
-            self.live_per_s = self.live.saturating_mul(1000) / ms;
-            (self.live, self.measured) = (0, now);
+        let elapsed = now.saturating_duration_since(self.measured_at);
+        if elapsed >= CATCH_UP_MEASURE_INTERVAL {
+            let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
+            self.live_bytes_per_s = self.live_bytes.saturating_mul(1000) / ms;
+            (self.live_bytes, self.measured_at) = (0, now);
         }
     }
 }
@@ -78,8 +87,9 @@ impl ThrottleState {
 pub(super) struct AppendInfo {
     pub bytes: u64,
     pub entries: u64,
-    /// The last entry in it.
+    /// The index of the last entry in the request.
     pub last: u64,
+    /// The leader's commit index.
     pub committed: u64,
     /// The last entry of the leader's log.
     pub last_index: u64,
@@ -100,32 +110,33 @@ impl AppendInfo {
 pub(super) struct StreamThrottle {
     catch_up: Arc<CatchUpThrottle>,
     /// The time of the last measurement, and the commit index then.
-    measured: Option<(Instant, u64)>,
+    last_measurement: Option<(Instant, u64)>,
     /// The commit index did not advance between the last two measurements, although entries waited.
     blocks_commits: bool,
 }
 
 impl StreamThrottle {
     pub(super) const fn new(catch_up: Arc<CatchUpThrottle>) -> Self {
-        Self { catch_up, measured: None, blocks_commits: false }
+        Self { catch_up, last_measurement: None, blocks_commits: false }
     }
 
-    /// When a request may be sent.
+    /// Accounts for a request, and returns when it may be sent.
     pub(super) fn due(&mut self, append: AppendInfo, now: Instant) -> Instant {
         self.measure(append, now);
         if append.keeps_up() {
             self.catch_up.add_live(append.bytes, now);
             return now;
         }
-        if self.blocks_commits { now } else { self.catch_up.due(append.bytes, now) }
+        if self.blocks_commits { now } else { self.catch_up.reserve(append.bytes, now) }
     }
 
     fn measure(&mut self, append: AppendInfo, now: Instant) {
-        let (measured, before) = *self.measured.get_or_insert((now, append.committed));
-        if now.saturating_duration_since(measured) >= CATCH_UP_MEASURE_INTERVAL {
+        let (measured_at, previous_commit) =
+            *self.last_measurement.get_or_insert((now, append.committed));
+        if now.saturating_duration_since(measured_at) >= CATCH_UP_MEASURE_INTERVAL {
             self.blocks_commits =
-                append.last_index > append.committed && append.committed == before;
-            self.measured = Some((now, append.committed));
+                append.last_index > append.committed && append.committed == previous_commit;
+            self.last_measurement = Some((now, append.committed));
         }
     }
 }
@@ -135,31 +146,33 @@ mod tests {
     use super::*;
 
     const REQUEST_BYTES: u64 = 100 * 1024;
-    const FAR: u64 = 100_000_000;
+    const LEADER_INDEX: u64 = 100_000_000;
 
     /// Simulates ten seconds with a lagging follower in each of `groups`, and `live` bytes a second
     /// of other traffic. Returns the catch-up bytes of the last nine seconds.
     fn sent_in_nine_seconds(groups: usize, live: u64) -> u64 {
         let (begin, catch_up) = (Instant::now(), Arc::new(CatchUpThrottle::default()));
-        let mut behind: Vec<(StreamThrottle, Instant)> =
+        let mut lagging: Vec<(StreamThrottle, Instant)> =
             (0..groups).map(|_| (StreamThrottle::new(Arc::clone(&catch_up)), begin)).collect();
-        let mut near = StreamThrottle::new(catch_up);
+        let mut healthy = StreamThrottle::new(catch_up);
         let mut sent = 0;
         for ms in 0..10_000 {
             let now = begin + Duration::from_millis(ms);
             let append = AppendInfo {
                 bytes: live / 1000,
                 entries: 1,
-                last: FAR + ms,
-                committed: FAR + ms,
-                last_index: FAR + ms + 1,
+                last: LEADER_INDEX + ms,
+                committed: LEADER_INDEX + ms,
+                last_index: LEADER_INDEX + ms + 1,
             };
-            assert_eq!(near.due(append, now), now, "it keeps up");
-            for (throttle, next) in &mut behind {
+            assert_eq!(healthy.due(append, now), now, "a follower that keeps up is not delayed");
+            for (throttle, next_send_at) in &mut lagging {
                 let append = AppendInfo { bytes: REQUEST_BYTES, last: ms, ..append };
-                while *next <= now {
+                while *next_send_at <= now {
                     // A request takes at least 0.1 ms.
-                    *next = throttle.due(append, *next).max(*next + Duration::from_micros(100));
+                    *next_send_at = throttle
+                        .due(append, *next_send_at)
+                        .max(*next_send_at + Duration::from_micros(100));
                     sent += if ms < 1000 { 0 } else { REQUEST_BYTES };
                 }
             }
@@ -179,8 +192,11 @@ mod tests {
         let live = 2 * CATCH_UP_BYTES_PER_S;
         let fast = sent_in_nine_seconds(2, live);
         assert!((15..=20).contains(&(fast / live)), "{fast} bytes: faster than the live traffic");
-        let free = sent_in_nine_seconds(1, 0);
-        assert!(free > 20 * CATCH_UP_BYTES_PER_S, "{free} bytes: no limit on a quiet node");
+        let unlimited = sent_in_nine_seconds(1, 0);
+        assert!(
+            unlimited > 20 * CATCH_UP_BYTES_PER_S,
+            "{unlimited} bytes: no limit on a quiet node"
+        );
     }
 
     #[test]
@@ -188,9 +204,9 @@ mod tests {
         let append = |bytes, missing| AppendInfo {
             bytes,
             entries: 2,
-            last: FAR,
-            committed: FAR + missing,
-            last_index: FAR + missing,
+            last: LEADER_INDEX,
+            committed: LEADER_INDEX + missing,
+            last_index: LEADER_INDEX + missing,
         };
         let table = [
             (1 << 10, 127, true),
@@ -210,18 +226,18 @@ mod tests {
     #[test]
     fn follower_that_blocks_commits_is_not_throttled() {
         let (begin, catch_up) = (Instant::now(), Arc::new(CatchUpThrottle::default()));
-        let (mut near, mut throttle) =
+        let (mut healthy, mut throttle) =
             (StreamThrottle::new(Arc::clone(&catch_up)), StreamThrottle::new(catch_up));
         for step in 0..2000 {
             let now = begin + Duration::from_millis(step);
             // Another group is busy meanwhile.
-            near.due(
+            healthy.due(
                 AppendInfo {
                     bytes: 1 << 20,
                     entries: 1,
-                    last: FAR + step,
-                    committed: FAR + step,
-                    last_index: FAR + step,
+                    last: LEADER_INDEX + step,
+                    committed: LEADER_INDEX + step,
+                    last_index: LEADER_INDEX + step,
                 },
                 now,
             );
@@ -230,8 +246,8 @@ mod tests {
                     bytes: 1 << 20,
                     entries: 1,
                     last: step,
-                    committed: FAR,
-                    last_index: FAR + 1,
+                    committed: LEADER_INDEX,
+                    last_index: LEADER_INDEX + 1,
                 },
                 now,
             );

@@ -1,12 +1,13 @@
-//! Delays append requests without entries, which only carry a new commit index.
+//! Delays commit notifications: append requests without entries, which only carry a new commit
+//! index.
 //!
 //! ```text
 //!  entry 7 ─> (7 is committed) ─> entry 8 with "7 is committed"     the notification is dropped
 //!  entry 9 ─> (9 is committed) ─> COMMIT_NOTIFY_DELAY passes        it is sent alone
 //! ```
 //! Raft notifies each follower of each commit at once. Under load the next entry carries the same
-//! index, and a separate message costs almost as much as an entry. Only reads on followers wait for
-//! the notification. Entries are never delayed.
+//! commit index, and a separate message costs almost as much as an entry. The delay affects only
+//! reads on followers, which wait for the commit index. Entries are never delayed.
 
 use std::pin::Pin;
 
@@ -24,8 +25,8 @@ struct CommitCoalescer<S> {
     requests: Fuse<S>,
     /// A delayed notification.
     pending: Option<Append>,
-    /// Reset for each new notification and never cancelled. Moving a pending timer to a later time
-    /// takes no lock.
+    /// The timer of the pending notification. It is reset for each notification and never
+    /// cancelled, because tokio takes no lock to move a running timer to a later time.
     delay: Pin<Box<Sleep>>,
 }
 
@@ -49,9 +50,9 @@ impl<S: Stream<Item = Append> + Unpin> CommitCoalescer<S> {
                     }
                     self.pending = Some(notification);
                 }
-                Some(entries) => {
+                Some(with_entries) => {
                     self.pending = None;
-                    return Some(entries);
+                    return Some(with_entries);
                 }
                 None => return self.pending.take(),
             }
@@ -91,7 +92,7 @@ mod tests {
     fn request(committed: u64, entries: u64) -> Append {
         let id = |index| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         let entry = |index| Entry { log_id: id(index), payload: EntryPayload::Blank };
-        let entries = (1..=entries).map(|more| entry(committed + more)).collect();
+        let entries = (1..=entries).map(|offset| entry(committed + offset)).collect();
         Append {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,
@@ -100,7 +101,7 @@ mod tests {
         }
     }
 
-    fn of(request: &Append) -> (u64, usize) {
+    fn commit_and_count(request: &Append) -> (u64, usize) {
         (request.leader_commit.map_or(0, |id| id.index), request.entries.len())
     }
 
@@ -109,31 +110,31 @@ mod tests {
         let (sender, requests) = mpsc::channel(8);
         let mut coalesced = Box::pin(coalesce_commits(ReceiverStream::new(requests)));
         for (committed, entries) in [(1, 1), (2, 0), (3, 0), (3, 2)] {
-            sender.send(request(committed, entries)).await.expect("taken");
+            sender.send(request(committed, entries)).await.expect("the channel is open");
         }
         for expected in [(1, 1), (3, 2)] {
-            assert_eq!(coalesced.next().await.as_ref().map(of), Some(expected));
+            assert_eq!(coalesced.next().await.as_ref().map(commit_and_count), Some(expected));
         }
         for committed in [5, 6] {
-            sender.send(request(committed, 0)).await.expect("taken");
+            sender.send(request(committed, 0)).await.expect("the channel is open");
             let began = Instant::now();
-            assert_eq!(coalesced.next().await.as_ref().map(of), Some((committed, 0)));
+            assert_eq!(coalesced.next().await.as_ref().map(commit_and_count), Some((committed, 0)));
             assert!(
                 began.elapsed() <= COMMIT_NOTIFY_DELAY + Duration::from_millis(1),
                 "{:?}",
                 began.elapsed()
             );
         }
-        sender.send(request(7, 0)).await.expect("taken");
+        sender.send(request(7, 0)).await.expect("the channel is open");
         drop(sender);
         let began = Instant::now();
         assert_eq!(
-            coalesced.next().await.as_ref().map(of),
+            coalesced.next().await.as_ref().map(commit_and_count),
             Some((7, 0)),
             "the last notification is sent"
         );
         assert_eq!(
-            (coalesced.next().await.as_ref().map(of), began.elapsed()),
+            (coalesced.next().await.as_ref().map(commit_and_count), began.elapsed()),
             (None, Duration::ZERO)
         );
     }
@@ -143,12 +144,12 @@ mod tests {
         let (sender, requests) = mpsc::channel(8);
         let mut coalesced = Box::pin(coalesce_commits(ReceiverStream::new(requests)));
         for committed in 1..=4 {
-            sender.send(request(committed, 0)).await.expect("taken");
+            sender.send(request(committed, 0)).await.expect("the channel is open");
             assert!(coalesced.next().now_or_never().is_none(), "it is delayed");
             advance(COMMIT_NOTIFY_DELAY * 3 / 4).await;
             assert!(coalesced.next().now_or_never().is_none(), "it is still delayed");
-            sender.send(request(committed, 1)).await.expect("taken");
-            assert_eq!(coalesced.next().await.as_ref().map(of), Some((committed, 1)));
+            sender.send(request(committed, 1)).await.expect("the channel is open");
+            assert_eq!(coalesced.next().await.as_ref().map(commit_and_count), Some((committed, 1)));
         }
     }
 }

@@ -1,4 +1,8 @@
 //! The replication protocol over gRPC: the client with its lazily opened channels, and the server.
+//!
+//! Each frame carries the sender's cluster epoch, and the frames of Raft also carry store ids. They
+//! expose a node of another cluster ([`crate::cluster_epoch`]), and one with a replaced data
+//! directory ([`crate::store_id`]).
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -33,6 +37,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// How often a peer is probed after its connection has ended.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// The HTTP/2 flow control window of one stream.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
 /// The certificates with which nodes authenticate each other.
@@ -44,14 +49,15 @@ pub struct NodeTls {
 }
 
 impl NodeTls {
-    /// `None`: the nodes of this cluster have no certificates.
+    /// Returns `None` if the nodes of this cluster have no certificates.
     #[must_use]
     pub fn of(identity: &TlsIdentity) -> Option<Self> {
         let service = identity.service();
         identity.certificates().map(|certificates| Self { certificates, service })
     }
 
-    /// The node that the peer's certificate names. `None`: the peer is not a node of this service.
+    /// The node id in the peer's certificate. Returns `None` if the peer is not a node of this
+    /// service.
     pub(super) fn node(&self, peer: &PeerInfo) -> Option<u64> {
         peer.names.iter().find_map(|name| match name {
             CertName::Node { service, number } if service == self.service => Some(*number),
@@ -74,11 +80,11 @@ impl GrpcTransport {
     /// With `tls`, each peer must show the certificate of its node id.
     #[must_use]
     pub fn new(tls: Option<NodeTls>) -> Self {
-        Self::of(tls, Arc::default(), Arc::default())
+        Self::with_identity(tls, Arc::default(), Arc::default())
     }
 
     /// As [`Self::new`], with the identity of a data directory.
-    pub(crate) fn of(
+    pub(crate) fn with_identity(
         tls: Option<NodeTls>,
         epoch_guard: Arc<EpochGuard>,
         store_ids: Arc<StoreIds>,
@@ -145,7 +151,8 @@ impl Transport for GrpcTransport {
             Arc::clone(&self.store_ids),
             Arc::clone(&self.epoch_guard),
         );
-        // Forwarded requests belong to clients, so the store of the forwarding node is irrelevant.
+        // A forwarded request is made for a client, so it carries no store ids. It is valid even if
+        // the data directory of the forwarding node was replaced.
         let is_forwarded =
             matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall);
         let node = self.nodes.lock().get(address).copied().filter(|_| !is_forwarded);
@@ -160,8 +167,9 @@ impl Transport for GrpcTransport {
                 .await;
             let response =
                 response.map_err(|status| transport_error(address, &status))?.into_inner();
-            // The result of the comparison is not needed here. If the peer's data directory was
-            // replaced, the peer has seen that in the request, and refused it.
+            // The response is returned even if the store ids do not match. If the peer's data
+            // directory was replaced, the peer has already seen that in the request, and has
+            // refused it.
             let from =
                 response.from.map(StoreIdentity::from).filter(|from| Some(from.node) == node);
             store_ids.on_response(
@@ -169,7 +177,7 @@ impl Transport for GrpcTransport {
                 remembered_store(
                     response.to,
                     &epoch_guard,
-                    ClusterEpoch::of(response.cluster_epoch),
+                    ClusterEpoch::from_number(response.cluster_epoch),
                 ),
             );
             Ok(response.data)
@@ -189,10 +197,10 @@ impl Transport for GrpcTransport {
     }
 
     fn register_peer(&self, node: u64, address: &str) {
-        let before = self.nodes.lock().insert(address.to_owned(), node);
+        let previous_node = self.nodes.lock().insert(address.to_owned(), node);
         // The open channels expect the certificate of the previous node.
-        if self.tls.is_some() && before.is_some_and(|before| before != node) {
-            self.channels.lock().retain(|(_, at), _| at != address);
+        if self.tls.is_some() && previous_node.is_some_and(|previous| previous != node) {
+            self.channels.lock().retain(|(_, channel_address), _| channel_address != address);
         }
     }
 
@@ -202,6 +210,8 @@ impl Transport for GrpcTransport {
         Box::pin(async move {
             // An invalid address does not prove that the process is gone.
             let Ok(mut client) = client else { return std::future::pending().await };
+            // The call returns `Ok` when the peer announces its stop. An error only means that the
+            // connection ended, so a new connection must be refused as well.
             while client.wait_closed(Frame::default()).await.is_err() && !is_refused(&address).await
             {
                 sleep(PROBE_INTERVAL).await;
@@ -234,7 +244,7 @@ async fn open_stream(
 
 fn transport_error(address: String, status: &Status) -> TransportError {
     let reason = status.message().to_owned();
-    // The request was surely not sent only if the connection could not be opened.
+    // Only a failure to connect proves that the request was not sent.
     let mut cause = status.source();
     while let Some(error) = cause
         && !error.is::<ConnectError>()
@@ -292,13 +302,13 @@ impl GrpcHandler {
     }
 
     /// Checks the identities in a request. Returns its sender, and the node id that it claims.
-    fn sender(
+    fn check_sender(
         &self,
         peer: PeerIdentity,
         cluster_epoch: u64,
         (from, to): (Option<wire::StoreIdentity>, Option<wire::StoreIdentity>),
     ) -> (Sender, Option<u64>) {
-        let cluster_epoch = ClusterEpoch::of(cluster_epoch);
+        let cluster_epoch = ClusterEpoch::from_number(cluster_epoch);
         let from = from.map(StoreIdentity::from).filter(|from| peer.may_be(from.node));
         let stores_match = self
             .store_ids
@@ -318,7 +328,7 @@ impl Replication for GrpcHandler {
     async fn call(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let peer = authenticated_peer(&request)?;
         let Frame { data, cluster_epoch, from, to } = request.into_inner();
-        let (sender, node) = self.sender(peer, cluster_epoch, (from, to));
+        let (sender, node) = self.check_sender(peer, cluster_epoch, (from, to));
         let data = self.router.call_from(sender, data).await;
         let cluster_epoch = self.router.epoch_guard().own().number();
         Ok(Response::new(with_store_ids(
@@ -341,14 +351,15 @@ impl Replication for GrpcHandler {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let peer = authenticated_peer(&request)?;
-        // A broken connection ends the input like a close does; the leader opens a new stream.
+        // A broken connection ends the input as a normal close does. The leader then opens a new
+        // stream.
         let mut frames =
             request.into_inner().scan((), |(), frame| futures::future::ready(frame.ok()));
         let Some(Some(first)) = self.router.while_open(frames.next()).await else {
             return Ok(Response::new(futures::stream::empty().boxed()));
         };
         // Only the first frame has the sender's identity. It cannot change within a stream.
-        let (sender, _) = self.sender(peer, first.cluster_epoch, (first.from, first.to));
+        let (sender, _) = self.check_sender(peer, first.cluster_epoch, (first.from, first.to));
         let messages = futures::stream::iter([first.data]).chain(frames.map(|frame| frame.data));
         let responses = self.router.stream_from(sender, messages.boxed()).await;
         Ok(Response::new(responses.map(|data| Ok(Frame { data, ..Frame::default() })).boxed()))

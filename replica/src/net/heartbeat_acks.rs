@@ -1,8 +1,9 @@
-//! The answers to this leader's heartbeats, which confirm its leadership for linearizable reads.
+//! Records the answers to this leader's heartbeats, which confirm its leadership for linearizable
+//! reads.
 //!
-//! openraft counts them too, but it can mistake the response to an entry for the response to a
-//! later commit notification. A leader that was suspended then finds old responses in its socket,
-//! treats them as new, and serves a stale read.
+//! openraft counts these answers too, but it can mistake the response to an entry for the response
+//! to a later request that only carries a commit index. A leader that was suspended then finds old
+//! responses in its socket, treats them as new, and serves a stale read.
 //!
 //! Invariant: an answer confirms the leadership only as of the time its heartbeat was sent.
 
@@ -23,26 +24,28 @@ pub(crate) struct HeartbeatAcks(watch::Sender<TermAcks>);
 struct TermAcks {
     leader_id: Option<TermLeader>,
     /// For each node, when the newest heartbeat that it answered was sent.
-    sent: BTreeMap<u64, Instant>,
+    sent_at: BTreeMap<u64, Instant>,
 }
 
 impl TermAcks {
+    /// Whether `node` has answered a heartbeat of this leader and term that was sent at `since` or
+    /// later. The leader itself always counts.
     fn has_acked(&self, node: u64, leader_id: TermLeader, since: Instant) -> bool {
-        let sent = self.sent.get(&node).filter(|_| self.leader_id == Some(leader_id));
-        node == leader_id.node_id || sent.is_some_and(|sent| *sent >= since)
+        let sent_at = self.sent_at.get(&node).filter(|_| self.leader_id == Some(leader_id));
+        node == leader_id.node_id || sent_at.is_some_and(|sent_at| *sent_at >= since)
     }
 }
 
 impl HeartbeatAcks {
-    /// Records that `node` answered a heartbeat that was sent at `sent`.
-    pub(crate) fn record_ack(&self, leader_id: TermLeader, node: u64, sent: Instant) {
+    /// Records that `node` answered a heartbeat that was sent at `sent_at`.
+    pub(crate) fn record_ack(&self, leader_id: TermLeader, node: u64, sent_at: Instant) {
         self.0.send_modify(|acks| {
             if acks.leader_id < Some(leader_id) {
-                *acks = TermAcks { leader_id: Some(leader_id), sent: BTreeMap::new() };
+                *acks = TermAcks { leader_id: Some(leader_id), sent_at: BTreeMap::new() };
             }
             if acks.leader_id == Some(leader_id) {
-                let last = acks.sent.entry(node).or_insert(sent);
-                *last = sent.max(*last);
+                let last = acks.sent_at.entry(node).or_insert(sent_at);
+                *last = sent_at.max(*last);
             }
         });
     }
@@ -76,7 +79,7 @@ mod tests {
     #[tokio::test]
     async fn only_answers_to_later_heartbeats_confirm_the_leader() {
         let leader_id = |term| TermLeader { term, node_id: 1 };
-        let (before, three) = (Instant::now(), [BTreeSet::from([1, 2, 3])]);
+        let (before, three_voters) = (Instant::now(), [BTreeSet::from([1, 2, 3])]);
         let since = before + Duration::from_millis(1);
         let heartbeat_acks = HeartbeatAcks::default();
         let is_confirmed = |voters: &[BTreeSet<u64>]| {
@@ -89,17 +92,17 @@ mod tests {
             (5, 4, since, false, "not a voter"),
             (5, 2, since, true, "two of three"),
             (5, 2, before, true, "a late answer changes nothing"),
-            (4, 3, since, true, "nor does one of an earlier term"),
+            (4, 3, since, true, "an answer of an earlier term changes nothing"),
         ];
         for (term, node, sent, expected, what) in table {
             heartbeat_acks.record_ack(leader_id(term), node, sent);
-            assert_eq!(is_confirmed(&three), expected, "{what}");
+            assert_eq!(is_confirmed(&three_voters), expected, "{what}");
         }
-        let between = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 5, 6])];
-        assert!(!is_confirmed(&between), "a joint configuration needs both majorities");
+        let joint_voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 5, 6])];
+        assert!(!is_confirmed(&joint_voters), "a joint configuration needs both majorities");
         heartbeat_acks.record_ack(leader_id(5), 6, since);
-        assert!(is_confirmed(&between));
+        assert!(is_confirmed(&joint_voters));
         heartbeat_acks.record_ack(leader_id(7), 2, since);
-        assert!(!is_confirmed(&three), "a later term has begun");
+        assert!(!is_confirmed(&three_voters), "a later term has begun");
     }
 }

@@ -3,7 +3,8 @@
 //! ```text
 //!  membership with its log id | term u64 | leader u64, 0 = unknown | feature level u32
 //! ```
-//! The membership must be committed: a node that is not in it deletes its replica.
+//! The reported membership must be a committed one, because a node that is not in it deletes its
+//! replica.
 
 use machine::{DecodeError, Layout, Reader, Writer};
 
@@ -17,7 +18,7 @@ pub(crate) struct MembershipInfo {
     /// The leader's term.
     pub term: u64,
     pub leader: Option<u64>,
-    /// The group's feature level.
+    /// The group's feature level: the format version that all members support.
     pub feature_level: u32,
 }
 
@@ -77,9 +78,9 @@ mod tests {
         let nodes: BTreeMap<_, _> = members.iter().map(node).collect();
         let voters: BTreeSet<_> = members.iter().copied().collect();
         let membership = Membership::new(vec![voters], nodes).expect("a valid membership");
-        let at = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+        let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         MembershipInfo {
-            membership: StoredMembership::new(Some(at), membership),
+            membership: StoredMembership::new(Some(log_id), membership),
             term,
             leader,
             feature_level: 2,

@@ -24,10 +24,30 @@ use crate::state::SnapshotFile;
 const VERSION: u8 = 1;
 const MAX_APPEND_ENTRIES: usize = 1 << 20;
 const MAX_SNAPSHOT_FILES: usize = 100_000;
-/// Bytes of a message besides entries and chunks, at most.
+/// An upper bound of the bytes of a message, not counting its entries or other payload.
 const MESSAGE_HEAD_BYTES: usize = 256;
-/// Bytes of an entry besides its commands.
+/// Bytes of an entry in a message, not counting its commands: the frame header and a length.
 const ENTRY_HEAD_BYTES: usize = codec::FRAME_HEADER_BYTES + 4;
+
+/// The byte that identifies each kind of [`Request`] on the wire.
+mod kind {
+    pub(super) const VOTE: u8 = 1;
+    pub(super) const PRE_VOTE: u8 = 2;
+    pub(super) const TRANSFER_LEADER: u8 = 3;
+    pub(super) const APPEND: u8 = 4;
+    pub(super) const SNAPSHOT_OFFER: u8 = 5;
+    pub(super) const SNAPSHOT_CHUNK: u8 = 6;
+    pub(super) const SNAPSHOT_INSTALL: u8 = 7;
+    pub(super) const PROPOSE: u8 = 8;
+    pub(super) const HELLO: u8 = 9;
+    pub(super) const READ_INDEX: u8 = 10;
+    pub(super) const BODY: u8 = 11;
+    pub(super) const MEMBERSHIP_INFO: u8 = 12;
+    pub(super) const FORWARDED_CALL: u8 = 13;
+    pub(super) const ENTRY: u8 = 14;
+    pub(super) const FETCH_SNAPSHOT: u8 = 15;
+    pub(super) const CLAIM_LEADERSHIP: u8 = 16;
+}
 
 /// A request from one node to another.
 #[derive(Debug)]
@@ -57,12 +77,13 @@ pub(crate) enum Request {
         request: RequestId,
         /// For the leader's admission controller.
         priority: u64,
+        /// Whether `command` is a `machine::SystemCommand`, and not one of the state machine.
         is_system: bool,
         command: Bytes,
     },
     /// Requests the leader's read index.
     ReadIndex,
-    /// Requests a body for a repair.
+    /// Requests the payload of a queue message, to repair a damaged copy.
     Body {
         body: BodyRef,
     },
@@ -70,17 +91,18 @@ pub(crate) enum Request {
     Entry {
         index: u64,
     },
-    /// Requests a [`Hello`]. `node` is the sender.
+    /// Requests the receiver's state as a [`Hello`]. `node` is the sender.
     Hello {
         node: u64,
     },
     /// Requests the committed membership and the leader. Only members answer.
     MembershipInfo,
-    /// Node `node` is halted, and requests a snapshot from the leader.
+    /// The sender `node` cannot apply an entry (it is halted), and requests a snapshot from the
+    /// leader.
     FetchSnapshot {
         node: u64,
     },
-    /// Node `node` is the preferred leader, and requests a leader transfer.
+    /// The sender `node` is the group's preferred leader, and requests a leader transfer to itself.
     ClaimLeadership {
         node: u64,
     },
@@ -97,7 +119,7 @@ pub(crate) struct Hello {
     pub is_initialized: bool,
     /// The sender of the request is a voter.
     pub is_voter: bool,
-    /// On the leader: the highest index that the sender of the request has acknowledged.
+    /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
     pub acknowledged: Option<u64>,
     /// The wall clock in milliseconds.
     pub wall_ms: u64,
@@ -105,7 +127,7 @@ pub(crate) struct Hello {
     pub max_feature_level: FeatureLevel,
     /// The last applied index.
     pub applied: u64,
-    /// Encoded only if the cluster was recovered.
+    /// The responding node's cluster epoch. It is encoded only if the cluster was recovered.
     pub cluster_epoch: ClusterEpoch,
 }
 
@@ -115,10 +137,10 @@ pub(crate) enum ProposeResponse {
     Applied {
         answer: Answer,
         log_id: LogId,
-        /// From the leader's admission controller.
+        /// How loaded the leader is, in the encoding of its admission controller.
         load_hint: u64,
     },
-    /// Surely not applied.
+    /// The command was certainly not applied.
     NotApplied(String),
     /// It may have been applied, or may be later.
     Unknown(String),
@@ -138,17 +160,17 @@ impl Request {
         out.u8(VERSION);
         out.u32(group.0);
         match self {
-            Self::Vote(vote) => write_vote_request(out, 1, vote),
-            Self::PreVote(vote) => write_vote_request(out, 2, vote),
+            Self::Vote(vote) => write_vote_request(out, kind::VOTE, vote),
+            Self::PreVote(vote) => write_vote_request(out, kind::PRE_VOTE, vote),
             Self::TransferLeader(transfer) => {
-                out.u8(3);
+                out.u8(kind::TRANSFER_LEADER);
                 codec::write_vote(out, transfer.from_leader());
                 out.u64(*transfer.to_node_id());
                 codec::write_optional_log_id(out, transfer.last_log_id());
             }
             Self::Append(append) => write_append(&mut writer, append),
             Self::SnapshotOffer { id, files } => {
-                out.u8(5);
+                out.u8(kind::SNAPSHOT_OFFER);
                 out.u64(*id);
                 out.len(files.len());
                 for file in files {
@@ -157,7 +179,7 @@ impl Request {
                 }
             }
             Self::SnapshotChunk { id, name, offset, chunk } => {
-                out.u8(6);
+                out.u8(kind::SNAPSHOT_CHUNK);
                 out.u64(*id);
                 out.str(name);
                 out.u64(*offset);
@@ -165,49 +187,49 @@ impl Request {
                 out.bytes(chunk);
             }
             Self::SnapshotInstall { id, vote, meta } => {
-                out.u8(7);
+                out.u8(kind::SNAPSHOT_INSTALL);
                 out.u64(*id);
                 codec::write_vote(out, vote);
                 codec::write_snapshot_meta(out, meta);
             }
             Self::Propose { request, priority, is_system, command } => {
-                out.u8(8);
+                out.u8(kind::PROPOSE);
                 request.encode(out);
                 out.u64(*priority);
                 out.bool(*is_system);
                 out.bytes(command);
             }
-            Self::ReadIndex => out.u8(10),
+            Self::ReadIndex => out.u8(kind::READ_INDEX),
             Self::Body { body } => {
-                out.u8(11);
+                out.u8(kind::BODY);
                 body.encode(out);
             }
             Self::Entry { index } => {
-                out.u8(14);
+                out.u8(kind::ENTRY);
                 out.u64(*index);
             }
             Self::Hello { node } => {
-                out.u8(9);
+                out.u8(kind::HELLO);
                 out.u64(*node);
             }
-            Self::MembershipInfo => out.u8(12),
+            Self::MembershipInfo => out.u8(kind::MEMBERSHIP_INFO),
             Self::FetchSnapshot { node } => {
-                out.u8(15);
+                out.u8(kind::FETCH_SNAPSHOT);
                 out.u64(*node);
             }
             Self::ClaimLeadership { node } => {
-                out.u8(16);
+                out.u8(kind::CLAIM_LEADERSHIP);
                 out.u64(*node);
             }
             Self::ForwardedCall { payload } => {
-                out.u8(13);
+                out.u8(kind::FORWARDED_CALL);
                 out.bytes(payload);
             }
         }
         writer.finish()
     }
 
-    /// An upper bound of the bytes that are copied.
+    /// An upper bound of the bytes that encoding copies. Large entries are not copied.
     fn size_hint(&self) -> usize {
         MESSAGE_HEAD_BYTES
             + match self {
@@ -232,9 +254,9 @@ impl Request {
         }
         let group = GroupId(input.u32()?);
         let request = match input.u8()? {
-            1 => Self::Vote(read_vote_request(&mut input)?),
-            2 => Self::PreVote(read_vote_request(&mut input)?),
-            3 => {
+            kind::VOTE => Self::Vote(read_vote_request(&mut input)?),
+            kind::PRE_VOTE => Self::PreVote(read_vote_request(&mut input)?),
+            kind::TRANSFER_LEADER => {
                 let (from, to) = (codec::read_vote(&mut input)?, input.u64()?);
                 Self::TransferLeader(TransferLeaderRequest::new(
                     from,
@@ -242,9 +264,11 @@ impl Request {
                     codec::read_optional_log_id(&mut input)?,
                 ))
             }
-            4 => Self::Append(read_append(&mut input)?),
-            5 => Self::SnapshotOffer { id: input.u64()?, files: read_files(&mut input)? },
-            6 => {
+            kind::APPEND => Self::Append(read_append(&mut input)?),
+            kind::SNAPSHOT_OFFER => {
+                Self::SnapshotOffer { id: input.u64()?, files: read_files(&mut input)? }
+            }
+            kind::SNAPSHOT_CHUNK => {
                 let (id, name, offset, checksum) =
                     (input.u64()?, input.str()?, input.u64()?, input.u32()?);
                 let chunk = input.bytes()?;
@@ -253,24 +277,24 @@ impl Request {
                 }
                 Self::SnapshotChunk { id, name, offset, chunk }
             }
-            7 => Self::SnapshotInstall {
+            kind::SNAPSHOT_INSTALL => Self::SnapshotInstall {
                 id: input.u64()?,
                 vote: codec::read_vote(&mut input)?,
                 meta: codec::read_snapshot_meta(&mut input)?,
             },
-            8 => {
+            kind::PROPOSE => {
                 let request = RequestId::decode(&mut input)?;
                 let (priority, is_system) = (input.u64()?, input.bool()?);
                 Self::Propose { request, priority, is_system, command: input.bytes()? }
             }
-            9 => Self::Hello { node: input.u64()? },
-            10 => Self::ReadIndex,
-            11 => Self::Body { body: BodyRef::decode(&mut input)? },
-            12 => Self::MembershipInfo,
-            13 => Self::ForwardedCall { payload: input.bytes()? },
-            14 => Self::Entry { index: input.u64()? },
-            15 => Self::FetchSnapshot { node: input.u64()? },
-            16 => Self::ClaimLeadership { node: input.u64()? },
+            kind::HELLO => Self::Hello { node: input.u64()? },
+            kind::READ_INDEX => Self::ReadIndex,
+            kind::BODY => Self::Body { body: BodyRef::decode(&mut input)? },
+            kind::MEMBERSHIP_INFO => Self::MembershipInfo,
+            kind::FORWARDED_CALL => Self::ForwardedCall { payload: input.bytes()? },
+            kind::ENTRY => Self::Entry { index: input.u64()? },
+            kind::FETCH_SNAPSHOT => Self::FetchSnapshot { node: input.u64()? },
+            kind::CLAIM_LEADERSHIP => Self::ClaimLeadership { node: input.u64()? },
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
         input.end()?;
@@ -294,7 +318,7 @@ fn read_vote_request(input: &mut Reader) -> Result<VoteRequest<Config>, DecodeEr
 
 fn write_append(writer: &mut VectoredWriter, append: &AppendEntriesRequest<Config>) {
     let out = &mut writer.out;
-    out.u8(4);
+    out.u8(kind::APPEND);
     codec::write_vote(out, &append.vote);
     codec::write_optional_log_id(out, append.prev_log_id.as_ref());
     codec::write_optional_log_id(out, append.leader_commit.as_ref());
@@ -391,8 +415,11 @@ impl Layout for Hello {
         let (has_acknowledged, index) = (input.bool()?, input.u64()?);
         let (acknowledged, wall_ms) = (has_acknowledged.then_some(index), input.u64()?);
         let (max_feature_level, applied) = (FeatureLevel(input.u32()?), input.u64()?);
-        let cluster_epoch =
-            if input.left() > 0 { ClusterEpoch::of(input.u64()?) } else { ClusterEpoch::NONE };
+        let cluster_epoch = if input.left() > 0 {
+            ClusterEpoch::from_number(input.u64()?)
+        } else {
+            ClusterEpoch::NONE
+        };
         Ok(Self {
             is_initialized,
             is_voter,

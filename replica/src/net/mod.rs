@@ -3,6 +3,8 @@
 //! ```text
 //!  openraft ─> Peer ─> Transport (gRPC or simulated) ─> GroupRouter ─> RpcHandler ─> openraft
 //! ```
+//! `Peer` is the client side for one group and one other node. On that node `GroupRouter` checks
+//! the sender and finds the group, and the group's `RpcHandler` handles the request.
 
 mod append_stream;
 mod catch_up;

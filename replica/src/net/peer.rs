@@ -32,7 +32,8 @@ use crate::codec;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::SnapshotData;
 
-/// The pause between calls to a dead peer. Short, so that it catches up soon after a restart.
+/// The pause between calls to an unreachable peer. It is short, so that the peer catches up soon
+/// after a restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// An answer to a heartbeat that takes longer than this is useless.
@@ -44,7 +45,7 @@ pub(crate) struct Peers {
     pub transport: Arc<dyn Transport>,
     /// The last index of this node's log.
     pub last_index: Arc<AtomicU64>,
-    /// The log up to this index is not kept even for slow followers.
+    /// Entries up to this index are purged even if a slow follower still needs them.
     pub purge_limit: Arc<AtomicU64>,
     pub catch_up: Arc<CatchUpThrottle>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
@@ -97,7 +98,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    async fn request_control(
+    async fn send_control_request(
         &self,
         request: &Request,
         option: &RPCOption,
@@ -114,9 +115,9 @@ impl Peer {
         response.map_err(|error| rpc_error(&error))
     }
 
-    /// Sends a heartbeat. openraft drops this future after one interval, which would cancel the
-    /// request before a busy peer has read it. So the request runs in its own task.
-    async fn heartbeat(
+    /// Sends a heartbeat. openraft drops this future after one heartbeat interval, which would
+    /// cancel the request before a busy peer has read it. So the request runs in its own task.
+    async fn send_heartbeat(
         &self,
         heartbeat: AppendEntriesRequest<Config>,
     ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
@@ -124,7 +125,7 @@ impl Peer {
         let message = Request::Append(heartbeat).encode(self.group);
         let (transport, address) = (Arc::clone(&self.transport), self.address.clone());
         let (heartbeat_acks, node) = (Arc::clone(&self.heartbeat_acks), self.node);
-        let answered = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let body =
                 call(&*transport, ConnectionClass::Control, &address, message, HEARTBEAT_TIMEOUT)
                     .await;
@@ -135,12 +136,12 @@ impl Peer {
             }
             Ok::<_, RPCError<Config>>(response)
         });
-        answered.await.map_err(|error| network_error(error.to_string()))?
+        task.await.map_err(|error| network_error(error.to_string()))?
     }
 }
 
-/// Fails for a follower that is behind `purge_limit`. Raft then purges the log and sends a
-/// snapshot.
+/// Fails for a follower that is behind `purge_limit`, which ends its append stream. Raft then
+/// purges the log and sends the follower a snapshot.
 fn check_purge_limit(
     response: AppendResult,
     purge_limit: u64,
@@ -170,12 +171,12 @@ impl RaftNetworkV2<Config> for Peer {
     ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
         let input = futures::stream::iter([rpc]);
         let mut responses = self.stream_append(input, option).await?;
-        let lost = || {
+        let no_answer = || {
             RPCError::Network(NetworkError::from_string(
                 "the append stream ended without an answer",
             ))
         };
-        responses.next().await.ok_or_else(lost)?.map(AppendEntriesResponse::from)
+        responses.next().await.ok_or_else(no_answer)?.map(AppendEntriesResponse::from)
     }
 
     fn stream_append<'s, S>(
@@ -199,13 +200,15 @@ impl RaftNetworkV2<Config> for Peer {
         );
         let purge_limit = Arc::clone(&self.purge_limit);
         Box::pin(async move {
-            // openraft waits for its backoff inside the input, so opening the stream before the
-            // first request would retry a dead peer in a busy loop. The input may end before its
-            // first request, and must not be polled after that.
+            // The stream is opened only after the first request has arrived. openraft's backoff
+            // delays that request, so opening earlier would reconnect to a dead peer in a busy
+            // loop. `input` is fused, because it may end before its first request and must not be
+            // polled after that.
             let mut input = input.fuse();
             let first = input.next().await;
+            // openraft sends only heartbeats to a peer of the class `Control`, one per stream.
             if let (ConnectionClass::Control, Some(heartbeat)) = (self.class, &first) {
-                let response = self.heartbeat(heartbeat.clone()).await?;
+                let response = self.send_heartbeat(heartbeat.clone()).await?;
                 return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
             // The purge limit applies only to streams that start with entries. A follower that is
@@ -245,7 +248,7 @@ impl RaftNetworkV2<Config> for Peer {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        read_vote_response(self.request_control(&Request::Vote(rpc), &option).await?)
+        read_vote_response(self.send_control_request(&Request::Vote(rpc), &option).await?)
             .map_err(bad_response)
     }
 
@@ -254,7 +257,7 @@ impl RaftNetworkV2<Config> for Peer {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        read_vote_response(self.request_control(&Request::PreVote(rpc), &option).await?)
+        read_vote_response(self.send_control_request(&Request::PreVote(rpc), &option).await?)
             .map_err(bad_response)
     }
 
@@ -285,7 +288,7 @@ impl RaftNetworkV2<Config> for Peer {
         req: TransferLeaderRequest<Config>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
-        self.request_control(&Request::TransferLeader(req), &option).await.map(|_| Ok(()))
+        self.send_control_request(&Request::TransferLeader(req), &option).await.map(|_| Ok(()))
     }
 }
 
@@ -323,6 +326,9 @@ mod tests {
             let response = check_purge_limit(Ok(Some(at(matched))), purge_limit);
             assert_eq!(response.is_ok(), is_kept, "{purge_limit} {matched}: {response:?}");
         }
-        assert!(check_purge_limit(Ok(None), 100).is_ok(), "its position is not known yet");
+        assert!(
+            check_purge_limit(Ok(None), 100).is_ok(),
+            "the follower's position is not known yet"
+        );
     }
 }

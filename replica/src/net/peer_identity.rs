@@ -1,7 +1,8 @@
 //! The authenticated peer of a connection. It may send messages only in its own name.
 //!
-//! All nodes have certificates of the same authority, so the node id in each vote or entry is
-//! compared with the certificate.
+//! All nodes have certificates of the same authority, so a valid certificate alone would allow one
+//! node to pose as another. Therefore the node id that a request names as its sender is compared
+//! with the node id in the certificate.
 
 use super::message::Request;
 
@@ -51,8 +52,8 @@ fn claimed_sender(request: &Request) -> Option<u64> {
         Request::Hello { node }
         | Request::FetchSnapshot { node }
         | Request::ClaimLeadership { node } => Some(*node),
-        // Commands come from clients, the group checks the sender of snapshot chunks, and the other
-        // requests change nothing.
+        // These requests name no sender. Commands come from clients, the group itself checks the
+        // sender of a snapshot transfer, and the remaining requests change nothing.
         Request::Propose { .. }
         | Request::ReadIndex
         | Request::MembershipInfo

@@ -1,4 +1,8 @@
 //! The server side: checks the messages of peers, and routes them to their groups.
+//!
+//! A message is refused if it names another sender than the peer's certificate, if a data directory
+//! was replaced ([`crate::store_id`]), or if the peer has another cluster epoch
+//! ([`crate::cluster_epoch`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +41,8 @@ pub(crate) trait GroupRpc: Send + Sync + 'static {
 
 /// Runs calls that other nodes forward to this process.
 pub trait ForwardedCallHandler: Send + Sync + 'static {
-    /// Runs a call. The process defines its encoding. The future is dropped if the caller gives up.
+    /// Runs a call. `payload` and the response are opaque to this crate. The future is dropped if
+    /// the caller gives up.
     fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
 }
 
@@ -51,7 +56,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// A sender without authentication or identity.
+    /// A sender without authentication or identity, as in simulations.
     const ANONYMOUS: Self = Self {
         peer: PeerIdentity::Anonymous,
         cluster_epoch: ClusterEpoch::NONE,
@@ -70,7 +75,7 @@ pub(crate) struct GroupRouter {
 
 impl GroupRouter {
     /// A router that checks cluster epochs.
-    pub(crate) fn of(epoch_guard: Arc<EpochGuard>) -> Self {
+    pub(crate) fn new(epoch_guard: Arc<EpochGuard>) -> Self {
         Self { epoch_guard, ..Self::default() }
     }
 
@@ -78,7 +83,7 @@ impl GroupRouter {
         self.groups.write().insert(group, handler);
     }
 
-    /// Afterwards requests for the group fail.
+    /// Removes a group, so that requests for it fail.
     pub(crate) fn remove(&self, group: GroupId) {
         self.groups.write().remove(&group);
     }
@@ -107,11 +112,12 @@ impl GroupRouter {
         }
     }
 
-    /// Runs `work`. `None`: the router was closed first, and the outcome is unknown.
+    /// Runs `work`. Returns `None` if the router is closed first. Then `work` is cancelled, and may
+    /// or may not have had an effect.
     pub(super) async fn while_open<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            done = work => Some(done),
+            result = work => Some(result),
             () = self.wait_closed() => None,
         }
     }
@@ -121,8 +127,8 @@ impl GroupRouter {
     }
 
     fn find(&self, group: GroupId) -> Result<Arc<dyn GroupRpc>, String> {
-        let found = self.groups.read().get(&group).map(Arc::clone);
-        found.ok_or_else(|| format!("group {} is not open on this node", group.0))
+        let handler = self.groups.read().get(&group).map(Arc::clone);
+        handler.ok_or_else(|| format!("group {} is not open on this node", group.0))
     }
 
     /// As [`Self::call_from`], for an anonymous sender.
@@ -139,7 +145,8 @@ impl GroupRouter {
     async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, String> {
         let (group, request) = Request::decode(message).map_err(|error| error.to_string())?;
         if let Request::ForwardedCall { payload } = request {
-            self.epoch_guard.admit(sender.cluster_epoch, false)?;
+            let writes = false;
+            self.epoch_guard.admit(sender.cluster_epoch, writes)?;
             let forwarded_calls = self
                 .forwarded_calls
                 .read()
@@ -159,10 +166,11 @@ impl GroupRouter {
         if matches!(request, Request::Hello { .. }) {
             return Ok(());
         }
-        // A blank node adopts the cluster epoch only from a request that writes to it.
+        // A node without data adopts the sender's cluster epoch only from a request that writes to
+        // it.
         let is_vote = matches!(request, Request::Vote(_) | Request::PreVote(_));
-        let is_offered = matches!(request, Request::SnapshotOffer { .. });
-        let writes = is_vote || is_offered || matches!(request, Request::Append(_));
+        let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
+        let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
         let admitted = match sender.stores_match {
             true => self.epoch_guard.admit(sender.cluster_epoch, writes),
             false => Err(STORE_MISMATCH.to_owned()),
@@ -201,13 +209,15 @@ impl GroupRouter {
         };
         let (handler, group, first) = match opened {
             Ok((handler, group, Request::Append(first))) => (handler, group, first),
-            Ok(_) => return failure("a stream carries append requests only".to_owned()),
-            Err(text) => return failure(text),
+            Ok(_) => return error_stream("a stream carries append requests only".to_owned()),
+            Err(text) => return error_stream(text),
         };
         // A message that does not decode ends the stream: the leader opens a new one.
         let rest = messages.scan((), move |(), message| {
             futures::future::ready(match Request::decode(message) {
-                Ok((of, request)) if of == group && peer.authorize(&request).is_ok() => {
+                Ok((message_group, request))
+                    if message_group == group && peer.authorize(&request).is_ok() =>
+                {
                     match request {
                         Request::Append(append) => Some(append),
                         _ => None,
@@ -224,7 +234,7 @@ impl GroupRouter {
     }
 }
 
-fn failure(text: String) -> BoxStream<'static, Bytes> {
+fn error_stream(text: String) -> BoxStream<'static, Bytes> {
     async move { write_response(Err(text)) }.into_stream().boxed()
 }
 
@@ -259,7 +269,7 @@ mod tests {
         }
     }
 
-    fn silent() -> GroupRouter {
+    fn router_with_silent_group() -> GroupRouter {
         let router = GroupRouter::default();
         router.add(GROUP, Arc::new(Silent));
         router
@@ -267,7 +277,7 @@ mod tests {
 
     #[tokio::test]
     async fn close_ends_pending_calls() {
-        let router = silent();
+        let router = router_with_silent_group();
         let mut response = router.call(Request::ReadIndex.encode(GROUP)).boxed();
         assert!((&mut response).now_or_never().is_none(), "the group is silent");
         router.close();
@@ -277,7 +287,7 @@ mod tests {
 
     #[tokio::test]
     async fn close_ends_pending_streams() {
-        let router = silent();
+        let router = router_with_silent_group();
         let vote = Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: true };
         let append = AppendEntriesRequest {
             vote,

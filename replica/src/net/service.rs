@@ -1,5 +1,6 @@
 //! The replication service as a server mounts it. It authenticates the peer before it reads any
-//! byte of a request's body: with TLS by a node certificate, without TLS by a loopback address.
+//! byte of a request's body. With TLS the peer needs a node certificate. Without TLS it must
+//! connect from a loopback address.
 //!
 //! The check is here and not in each server, because a caller of this service can write any command
 //! to any group.
@@ -25,15 +26,16 @@ use crate::limits::{
     MAX_MESSAGE_BYTES, MAX_PEER_BUFFER_BYTES, MAX_TOTAL_PEER_BUFFER_BYTES, MESSAGE_TIMEOUT,
 };
 
-/// The call that streams requests.
-const APPEND: &str = "/tercet.replica.v1.Replication/Append";
+/// The path of the only call that streams its requests.
+const APPEND_PATH: &str = "/tercet.replica.v1.Replication/Append";
 
 /// The service that peers call. Add it to the server that listens on the node's address.
 #[derive(Clone)]
 pub struct ReplicationService {
     handler: ReplicationServer<GrpcHandler>,
     tls: Option<NodeTls>,
-    bodies: Arc<SharedBudget>,
+    /// Limits the memory for partly received messages, for each peer and in total.
+    buffer_budget: Arc<SharedBudget>,
 }
 
 impl ReplicationService {
@@ -41,9 +43,9 @@ impl ReplicationService {
         let handler = ReplicationServer::new(handler)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let bodies =
+        let buffer_budget =
             Arc::new(SharedBudget::new(MAX_TOTAL_PEER_BUFFER_BYTES, MAX_PEER_BUFFER_BYTES));
-        Self { handler, tls, bodies }
+        Self { handler, tls, buffer_budget }
     }
 
     /// Authenticates the peer of a connection. Fails unless it is a node of this cluster.
@@ -94,9 +96,9 @@ where
         };
         request.extensions_mut().insert(peer);
         let limits = BodyLimits {
-            budget: self.bodies.of(&peer.number().to_string()),
+            budget: self.buffer_budget.of(&peer.number().to_string()),
             within: MESSAGE_TIMEOUT,
-            is_stream: request.uri().path() == APPEND,
+            is_stream: request.uri().path() == APPEND_PATH,
             to_status: body_error,
         };
         self.handler.call(request.map(|body| LimitedBody::new(body, limits)))

@@ -1,4 +1,8 @@
-//! Snapshot transfers: an offer, chunks from where the last attempt ended, and the installation.
+//! Snapshot transfers between nodes, in three steps.
+//!
+//! The sender offers a list of files, and the receiver answers how many bytes of each file it
+//! already has from an earlier attempt. Then the sender sends the remaining bytes in chunks.
+//! Finally it requests the installation.
 
 use std::time::Duration;
 
@@ -17,6 +21,10 @@ use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotWriter};
 
+/// The shortest timeout of the last step. An installation opens a database and loads a state
+/// machine, so it may take longer than a chunk.
+const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
@@ -27,7 +35,7 @@ pub(crate) struct IncomingSnapshot {
     pub writer: SnapshotWriter,
 }
 
-/// The response to an offer during another snapshot transfer.
+/// What a receiver does with an offer that arrives while a snapshot transfer is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OfferDecision {
     /// It is the same snapshot, and the transfer resumes.
@@ -37,7 +45,8 @@ pub(crate) enum OfferDecision {
 }
 
 impl OfferDecision {
-    /// Fails if another node tries to replace a transfer from the leader.
+    /// Decides about the `offered` snapshot while the `current` one is in transfer. Each is given
+    /// by its sender and its id. Fails if another node tries to replace a transfer from the leader.
     pub(crate) fn of(
         current: (PeerIdentity, u64),
         offered: (PeerIdentity, u64),
@@ -81,33 +90,34 @@ impl SnapshotRecipient<'_> {
     async fn send(
         &self,
         request: &Request,
-        deadline: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, StreamingError<Config>> {
         let response = call(
             self.transport,
             ConnectionClass::Snapshot,
             self.address,
             request.encode(self.group),
-            deadline,
+            time_limit,
         )
         .await;
         response.map_err(|error| streaming_error(&error))
     }
 
-    /// Checks that the node is reachable. Any response counts: a blank node answers with an error.
-    async fn check_reachable(&self, deadline: Duration) -> Result<(), StreamingError<Config>> {
+    /// Checks that the node is reachable. An error response counts too, because a node without data
+    /// answers with one.
+    async fn check_reachable(&self, time_limit: Duration) -> Result<(), StreamingError<Config>> {
         let request = self.transport.call(
             ConnectionClass::Snapshot,
             self.address,
             Request::MembershipInfo.encode(self.group),
         );
-        let silent = |_| {
+        let timed_out = |_| {
             Err(TransportError::Broken {
                 address: self.address.to_owned(),
                 reason: "no response in time".to_owned(),
             })
         };
-        let response = timeout(deadline, request).await.unwrap_or_else(silent);
+        let response = timeout(time_limit, request).await.unwrap_or_else(timed_out);
         response.map(drop).map_err(|error| streaming_error(&error))
     }
 }
@@ -119,42 +129,48 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
     }
 }
 
-/// Sends a snapshot and waits until it is installed.
+/// Sends a snapshot and waits until it is installed. `time_limit` applies to each request.
 pub(crate) async fn send_snapshot(
     to: &SnapshotRecipient<'_>,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
-    deadline: Duration,
+    time_limit: Duration,
 ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
     // Completing a snapshot copies the message bodies from the log, which can be gigabytes. Raft
     // retries every few seconds, so this work is skipped while the receiver is down.
-    to.check_reachable(deadline).await?;
+    to.check_reachable(time_limit).await?;
     let Snapshot { meta, snapshot } = snapshot;
-    let whole = run_blocking(move || snapshot.complete()).await.map_err(failed)?.map_err(failed)?;
-    let snapshot = Snapshot { meta, snapshot: whole };
+    let completed = run_blocking(move || snapshot.complete())
+        .await
+        .map_err(network_error)?
+        .map_err(network_error)?;
+    let snapshot = Snapshot { meta, snapshot: completed };
     let files = snapshot.snapshot.files.clone();
     let id = snapshot_id(&snapshot);
-    let progress = to.send(&Request::SnapshotOffer { id, files: files.clone() }, deadline).await?;
+    let progress =
+        to.send(&Request::SnapshotOffer { id, files: files.clone() }, time_limit).await?;
     let mut progress = Reader::new(progress);
     for file in &files {
-        let mut offset = progress.u64().map_err(failed)?;
+        let mut offset = progress.u64().map_err(network_error)?;
         while offset < file.bytes {
-            let chunk =
-                snapshot.snapshot.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES).map_err(failed)?;
+            let chunk = snapshot
+                .snapshot
+                .read(&file.name, offset, SNAPSHOT_CHUNK_BYTES)
+                .map_err(network_error)?;
             let sent = chunk.len() as u64;
             let name = file.name.clone();
-            to.send(&Request::SnapshotChunk { id, name, offset, chunk }, deadline).await?;
+            to.send(&Request::SnapshotChunk { id, name, offset, chunk }, time_limit).await?;
             offset += sent;
         }
     }
-    // The installation opens a database and loads a state machine, so it may take longer.
     let install = Request::SnapshotInstall { id, vote, meta: snapshot.meta };
-    let response = to.send(&install, deadline.max(Duration::from_secs(60))).await?;
-    let vote = codec::read_vote(&mut Reader::new(response)).map_err(failed)?;
+    let response = to.send(&install, time_limit.max(MIN_INSTALL_TIMEOUT)).await?;
+    let vote = codec::read_vote(&mut Reader::new(response)).map_err(network_error)?;
     Ok(SnapshotResponse::new(vote))
 }
 
-/// An id from the snapshot's content, so that a transfer resumes only with the same files.
+/// An id from the snapshot's position and the names and sizes of its files, so that a transfer
+/// resumes only with the same files.
 fn snapshot_id(snapshot: &Snapshot<SnapshotData>) -> u64 {
     let position = Position {
         applied: snapshot.meta.last_log_id,
@@ -170,7 +186,7 @@ fn snapshot_id(snapshot: &Snapshot<SnapshotData>) -> u64 {
     u64::from(crc32fast::hash(&bytes)) << 32 | (bytes.len() as u64 & 0xffff_ffff)
 }
 
-fn failed(error: impl std::fmt::Display) -> StreamingError<Config> {
+fn network_error(error: impl std::fmt::Display) -> StreamingError<Config> {
     StreamingError::Network(NetworkError::from_string(error.to_string()))
 }
 
@@ -224,14 +240,15 @@ mod tests {
     #[tokio::test]
     async fn snapshot_is_not_completed_for_an_unreachable_node() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let copy = dir.path().join("checkpoint");
-        std::fs::create_dir(&copy).expect("made");
+        let checkpoint_dir = dir.path().join("checkpoint");
+        std::fs::create_dir(&checkpoint_dir).expect("made");
         let is_written = Arc::new(AtomicBool::new(false));
         let written = Arc::clone(&is_written);
-        let snapshot = SnapshotData::of_dir(copy).expect("read").with_completion(move || {
-            written.store(true, Ordering::Relaxed);
-            Ok(())
-        });
+        let snapshot =
+            SnapshotData::of_dir(checkpoint_dir).expect("read").with_completion(move || {
+                written.store(true, Ordering::Relaxed);
+                Ok(())
+            });
         let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
         let to = SnapshotRecipient {
             group: GroupId(1),

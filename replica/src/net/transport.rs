@@ -9,7 +9,8 @@ use futures::stream::BoxStream;
 use super::message::read_response;
 use super::vectored::VectoredMessage;
 
-/// Each class has its own connection, so that snapshots and entries never delay heartbeats.
+/// The kind of traffic. Each class has its own connection to a peer, so that snapshots and entries
+/// never delay heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionClass {
     /// Votes, heartbeats and other small requests.
@@ -27,7 +28,7 @@ pub enum ConnectionClass {
 /// Why a request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
-    /// The peer cannot be reached; the message surely did not arrive.
+    /// The peer cannot be reached, so the message certainly did not arrive.
     #[error("{address} cannot be reached: {reason}")]
     Unreachable {
         /// The peer's address.
@@ -66,7 +67,8 @@ pub trait Transport: Send + Sync + 'static {
         requests: BoxStream<'static, VectoredMessage>,
     ) -> BoxFuture<'static, Result<ResponseStream, TransportError>>;
 
-    /// Records that `node` is at `address`. With TLS, the peer there must have its certificate.
+    /// Records that `node` is at `address`. With TLS, the peer at that address must then show the
+    /// certificate of `node`.
     fn register_peer(&self, node: u64, address: &str) {
         let _ = (node, address);
     }
@@ -76,17 +78,17 @@ pub trait Transport: Send + Sync + 'static {
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()>;
 }
 
-/// Sends a request, and waits at most `deadline` for the body of its response.
+/// Sends a request, and waits at most `time_limit` for the body of its response.
 pub(crate) async fn call(
     transport: &dyn Transport,
     class: ConnectionClass,
     address: &str,
     request: Bytes,
-    deadline: Duration,
+    time_limit: Duration,
 ) -> Result<Bytes, TransportError> {
     let broken = |reason: String| TransportError::Broken { address: address.to_owned(), reason };
-    match tokio::time::timeout(deadline, transport.call(class, address, request)).await {
+    match tokio::time::timeout(time_limit, transport.call(class, address, request)).await {
         Ok(response) => read_response(response?).map_err(broken),
-        Err(_) => Err(broken(format!("no response within {} ms", deadline.as_millis()))),
+        Err(_) => Err(broken(format!("no response within {} ms", time_limit.as_millis()))),
     }
 }

@@ -7,7 +7,8 @@
 use bytes::{Bytes, BytesMut};
 use machine::Writer;
 
-/// Each part needs its own HTTP/2 frame, so smaller ones are copied.
+/// A payload below this size is copied into the current part, because each part costs an HTTP/2
+/// frame.
 const MIN_PART_BYTES: usize = 4 * 1024;
 
 /// One message in several buffers.
@@ -30,9 +31,9 @@ impl VectoredMessage {
         if self.0.len() == 1 {
             return self.0.pop().unwrap_or_default();
         }
-        let mut whole = BytesMut::with_capacity(self.len());
-        self.0.iter().for_each(|part| whole.extend_from_slice(part));
-        whole.freeze()
+        let mut joined = BytesMut::with_capacity(self.len());
+        self.0.iter().for_each(|part| joined.extend_from_slice(part));
+        joined.freeze()
     }
 }
 
@@ -45,7 +46,7 @@ pub(super) struct VectoredWriter {
 }
 
 impl VectoredWriter {
-    /// With capacity for `bytes` of small fields.
+    /// A writer with capacity for `bytes` of small fields.
     pub(super) fn with_capacity(bytes: usize) -> Self {
         Self { parts: Vec::new(), out: Writer::with_capacity(bytes) }
     }
@@ -57,7 +58,7 @@ impl VectoredWriter {
 
     /// Appends a payload, without its length.
     pub(super) fn add(&mut self, bytes: &Bytes) {
-        if Self::copied(bytes.len()) == bytes.len() {
+        if bytes.len() < MIN_PART_BYTES {
             self.out.raw(bytes);
         } else {
             self.parts.push(std::mem::take(&mut self.out).finish());
@@ -90,8 +91,8 @@ mod tests {
         let parts: Vec<Bytes> = vectored.clone().parts().collect();
         assert_eq!(parts.len(), 3);
         assert!(parts.iter().any(|part| part.as_ptr() == large.as_ptr()), "it was not copied");
-        let whole = [&[1][..], &small, &large, &small].concat();
-        assert_eq!((vectored.len(), vectored.join()), (whole.len(), Bytes::from(whole)));
+        let expected = [&[1][..], &small, &large, &small].concat();
+        assert_eq!((vectored.len(), vectored.join()), (expected.len(), Bytes::from(expected)));
         assert_eq!(VectoredWriter::default().finish().join(), Bytes::new());
     }
 }

@@ -27,8 +27,8 @@ use crate::rng;
 use crate::state::MemoryRows;
 use crate::timers::RaftTimers;
 
-/// Wall time at the start of a run.
-const EPOCH_MS: i64 = 1_700_000_000_000;
+/// The wall time at the start of a simulation, in milliseconds since the Unix epoch.
+const START_WALL_MS: i64 = 1_700_000_000_000;
 
 /// Parameters of a simulated cluster.
 pub struct ClusterSpec {
@@ -62,6 +62,13 @@ struct SimulatedNode<M: Machine> {
     failed: watch::Sender<Option<String>>,
     clock_offset_ms: Arc<AtomicI64>,
     running: Mutex<Option<Group<M>>>,
+}
+
+/// What fails in a crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CrashScope {
+    Process,
+    Host,
 }
 
 impl<M: Machine> SimulatedCluster<M> {
@@ -135,26 +142,26 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Kills a node's process and drops its unsynced writes. The host stays up, so peers notice the
     /// closed connections at once.
     pub async fn kill(&self, node: u64) {
-        self.crash(node, false, MemoryDisk::cut_power).await;
+        self.crash(node, CrashScope::Process, MemoryDisk::cut_power).await;
     }
 
     /// Like [`Self::kill`], with a torn write: the first `written_percent` of the unsynced changes
     /// reach the disk.
     pub async fn kill_during_write(&self, node: u64, written_percent: usize) {
-        self.crash(node, false, |disk| disk.tear_write(written_percent)).await;
+        self.crash(node, CrashScope::Process, |disk| disk.tear_write(written_percent)).await;
     }
 
     /// Like [`Self::kill`], but the host is down too, so peers notice it only by a timeout.
     pub async fn kill_host(&self, node: u64) {
-        self.crash(node, true, MemoryDisk::cut_power).await;
+        self.crash(node, CrashScope::Host, MemoryDisk::cut_power).await;
     }
 
-    async fn crash(&self, node: u64, is_host_down: bool, cut_power: impl FnOnce(&MemoryDisk)) {
+    async fn crash(&self, node: u64, scope: CrashScope, cut_power: impl FnOnce(&MemoryDisk)) {
         let Some(state) = self.nodes.get(&node) else { return };
         let Some(group) = state.running.lock().take() else { return };
         cut_power(&state.disk);
         self.outbox_network.unregister(self.group, node);
-        self.network.disconnect(node, is_host_down);
+        self.network.disconnect(node, scope == CrashScope::Host);
         group.shutdown().await;
     }
 
@@ -272,7 +279,8 @@ impl<M: Machine> SimulatedCluster<M> {
                 Ok(())
             }
             Err(error) => {
-                self.network.disconnect(node, false);
+                let is_host_down = false;
+                self.network.disconnect(node, is_host_down);
                 Err(error)
             }
         }
@@ -294,7 +302,8 @@ impl<M: Machine> SimulatedCluster<M> {
         self.nodes.get(&node).and_then(|state| state.running.lock().clone())
     }
 
-    /// The first node in the leader role. It may be a stale leader.
+    /// The running node with the lowest id that considers itself the leader. It may have been
+    /// deposed already.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         self.nodes
@@ -320,7 +329,7 @@ impl<M: Machine> SimulatedCluster<M> {
         leader.ok_or(MemberError::NotLeader)?.change_member(change).await
     }
 
-    /// Skips the entry at which the group is halted.
+    /// Makes the group skip the entry that it cannot apply, and at which it is therefore halted.
     pub async fn skip_entry(&self, index: u64) -> Result<(), MemberError> {
         let leader = self.leader().and_then(|leader| self.group(leader));
         leader.ok_or(MemberError::NotLeader)?.skip_entry(index).await
@@ -332,7 +341,8 @@ impl<M: Machine> SimulatedCluster<M> {
         node.to_string()
     }
 
-    /// Proposes through `node`, which forwards to the leader. `NotApplied` if `node` is down.
+    /// Proposes through `node`, which forwards to the leader. Fails with `NotApplied` if `node` is
+    /// down.
     pub async fn propose(
         &self,
         node: u64,
@@ -367,5 +377,5 @@ impl<M: Machine> SimulatedCluster<M> {
 
 fn wall_time_ms(started: Instant, offset_ms: i64) -> u64 {
     let elapsed = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
-    u64::try_from(EPOCH_MS.saturating_add(elapsed).saturating_add(offset_ms)).unwrap_or(0)
+    u64::try_from(START_WALL_MS.saturating_add(elapsed).saturating_add(offset_ms)).unwrap_or(0)
 }

@@ -1,4 +1,5 @@
-//! A log and a row store with fault injection. Without a fault they only delegate.
+//! A log and a row store for simulations that fail on demand. Without an injected fault they pass
+//! every call to the in-memory implementation.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +16,7 @@ use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter
 pub(super) struct FailingLog {
     pub inner: MemoryLog,
     pub is_failing: Arc<AtomicBool>,
-    /// Set to make the next write panic.
+    /// If this is set, the next write panics and clears it.
     pub panics_on_write: Arc<AtomicBool>,
 }
 

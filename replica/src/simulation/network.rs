@@ -1,4 +1,5 @@
-//! The simulated network: delay, loss, partitions and paused nodes. It also draws fsync latencies.
+//! The simulated network, with delay, loss, partitions and paused nodes. It also chooses the random
+//! fsync latencies, so that one seeded generator decides the timing of both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -36,8 +37,9 @@ struct NetworkState {
     nodes: BTreeMap<u64, Arc<GroupRouter>>,
     /// Hosts that are down. Their connections time out instead of being closed.
     down_hosts: BTreeSet<u64>,
+    /// Links, as sender and receiver, on which all messages are lost.
     blocked: BTreeSet<(u64, u64)>,
-    /// Links on which messages are held back.
+    /// Links, as sender and receiver, on which messages are held back and delivered later.
     clogged: BTreeSet<(u64, u64)>,
     /// All messages from and to these nodes are held back.
     paused: BTreeSet<u64>,
@@ -155,13 +157,13 @@ impl SimulatedNetwork {
 
     /// Removes a node from the network and ends the streams that it serves.
     pub(super) fn disconnect(&self, node: u64, is_host_down: bool) {
-        let gone = self.update(|state| {
+        let removed_router = self.update(|state| {
             if is_host_down {
                 state.down_hosts.insert(node);
             }
             state.nodes.remove(&node)
         });
-        if let Some(router) = gone {
+        if let Some(router) = removed_router {
             router.close();
         }
     }
@@ -175,8 +177,9 @@ impl SimulatedNetwork {
         if !state.nodes.contains_key(&to) || !state.nodes.contains_key(&from) {
             return MessageOutcome::NodeDown;
         }
-        let lost = state.loss_per_mille;
-        if state.blocked.contains(&(from, to)) || state.rng.random_range(0..1_000) < lost {
+        let loss_per_mille = state.loss_per_mille;
+        if state.blocked.contains(&(from, to)) || state.rng.random_range(0..1_000) < loss_per_mille
+        {
             return MessageOutcome::Lost;
         }
         let max_delay_us = state.max_delay_us.max(1);
@@ -216,12 +219,12 @@ pub(super) struct SimulatedTransport {
 impl SimulatedTransport {
     fn target(&self, address: &str) -> Result<(u64, Arc<GroupRouter>), TransportError> {
         let node = address.parse().ok();
-        let found = node.and_then(|node| Some((node, self.network.router(node)?)));
+        let target = node.and_then(|node| Some((node, self.network.router(node)?)));
         let unreachable = || TransportError::Unreachable {
             address: address.to_owned(),
             reason: "the node is down".to_owned(),
         };
-        found.ok_or_else(unreachable)
+        target.ok_or_else(unreachable)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Carries outbox records between simulated clusters, and loses some records and replies.
+//! Carries outbox records between simulated clusters, and loses some records and replies. An outbox
+//! record is a message from one Raft group to another, and each simulated cluster has one group.
 //!
 //! A record goes to a random member of its target group. That member forwards it to its leader over
 //! its own cluster's network.

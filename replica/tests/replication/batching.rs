@@ -1,4 +1,8 @@
-//! Which commands share a log entry. Most of the cost of replication is per entry.
+//! Tests which commands share a log entry. That matters because most of the cost of replication is
+//! per entry.
+//!
+//! A background command is one that no caller waits for. It lingers (is delayed) for up to
+//! `BACKGROUND_LINGER`, so that it can share the next entry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +18,9 @@ use tokio::time::{Instant, sleep};
 use crate::loopback::{DEADLINE, write};
 use crate::register::{Command, Register};
 
+/// A priority that [`AdmitAll`] treats as background work.
+const BACKGROUND: u64 = 1;
+
 #[tokio::test(start_paused = true)]
 async fn proposer_survives_a_leader_change_while_a_background_command_lingers() {
     let cluster = SimulatedCluster::<Register>::start(1, 2).await.expect("the cluster starts");
@@ -22,7 +29,7 @@ async fn proposer_survives_a_leader_change_while_a_background_command_lingers() 
     group.set_admission_controller(Arc::new(AdmitAll));
     // Leadership moves while the command lingers.
     let command = write(1, 1);
-    let background = group.propose_with_priority(1, RequestId::NONE, &command, DEADLINE);
+    let background = group.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
     let (_, transferred) = tokio::join!(background, cluster.transfer_leader(leader));
     transferred.expect("leadership is transferred");
     sleep(BACKGROUND_LINGER * 2).await;
@@ -95,11 +102,14 @@ async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
         // Longer than the delivery of a record, shorter than the linger of its acknowledgement.
         sleep(BACKGROUND_LINGER * 4 / 5).await;
     }
-    let span = entries.last().zip(entries.first()).map(|(last, first)| last - first);
-    assert!(span.is_some_and(|span| span < RECORDS * 3 / 2), "{RECORDS} records: {entries:?}");
+    let entry_span = entries.last().zip(entries.first()).map(|(last, first)| last - first);
+    assert!(
+        entry_span.is_some_and(|entry_span| entry_span < RECORDS * 3 / 2),
+        "{RECORDS} records: {entries:?}"
+    );
     let posted = Instant::now();
     while !group.outbox_status().is_empty() {
-        assert!(posted.elapsed() < Duration::from_secs(1), "the last record stays in the outbox");
+        assert!(posted.elapsed() < Duration::from_secs(1), "the last record is never acknowledged");
         sleep(Duration::from_millis(1)).await;
     }
     for cluster in [source, target] {
@@ -142,7 +152,8 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
     }
     let command = write(1, 1);
     for (group, other) in groups.iter().zip(groups.iter().cycle().skip(1)) {
-        let background = group.propose_with_priority(1, RequestId::NONE, &command, DEADLINE);
+        let background =
+            group.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
         let urgent = async {
             sleep(BACKGROUND_LINGER / 2).await;
             other.propose_via_leader(RequestId::NONE, &command, DEADLINE).await
@@ -155,7 +166,7 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
         assert_eq!(background.index, urgent.index, "both commands share an entry");
         let started = Instant::now();
         group
-            .propose_with_priority(1, RequestId::NONE, &command, DEADLINE)
+            .propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE)
             .await
             .expect("the proposal is applied");
         assert!(started.elapsed() >= BACKGROUND_LINGER, "a single background command lingers");

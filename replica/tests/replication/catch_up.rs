@@ -1,4 +1,5 @@
-//! Catching up from the log or from a snapshot, and repair of damaged bodies.
+//! A follower catches up from the log or from a snapshot, and damaged bodies (the payloads of
+//! messages) are repaired from peers.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use replica::simulation::SimulatedCluster;
 use replica::{Role, StartError};
 use tokio::time::{Instant, sleep};
 
-use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::{Command, Register};
 
 const GROUP: GroupId = GroupId(1);
@@ -60,10 +61,6 @@ async fn follower_behind_the_purged_log_gets_a_snapshot() {
     cluster.stop_all().await;
 }
 
-fn body(number: u64) -> Bytes {
-    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
-}
-
 async fn write_bodies(cluster: &LoopbackCluster, numbers: std::ops::RangeInclusive<u64>) {
     for number in numbers {
         let command = Command::Write { client: 5, number, body: body(number) };
@@ -75,10 +72,10 @@ async fn write_bodies(cluster: &LoopbackCluster, numbers: std::ops::RangeInclusi
 fn check_bodies(cluster: &LoopbackCluster, node: u64, numbers: std::ops::RangeInclusive<u64>) {
     let group = cluster.group(node, GROUP);
     for number in numbers {
-        let found = group
+        let stored = group
             .read_stale(|view| view.rows.body(BodyRef(number)))
             .expect("the replica is readable");
-        assert_eq!(found, Ok(Some(body(number))), "body {number} on node {node}");
+        assert_eq!(stored, Ok(Some(body(number))), "body {number} on node {node}");
     }
 }
 
@@ -121,7 +118,8 @@ async fn bodies_survive_purges_snapshots_and_restarts() {
 
 /// Flips a bit of body `number` on the disk of `node`, and restarts the node.
 async fn corrupt_body(cluster: &mut LoopbackCluster, node: u64, number: u64) {
-    // The first restart closes the segment. Later starts do not read its records.
+    // The first restart closes the log segment. Later starts do not read the records of a closed
+    // segment, so they do not notice the damage.
     cluster.stop(node).await;
     cluster.restart(node).await.expect("the node restarts");
     cluster.stop(node).await;
@@ -155,10 +153,10 @@ async fn damaged_body_is_quarantined_until_a_peer_repairs_it() {
         cluster.stop(*other).await;
     }
     check_bodies(&cluster, node, 9..=9);
-    let first = read_body_3(&cluster, node);
+    let read = read_body_3(&cluster, node);
     assert!(
-        first.as_ref().is_err_and(|failure| failure.0.contains("checksum")),
-        "a damaged body is never returned: {first:?}"
+        read.as_ref().is_err_and(|failure| failure.0.contains("checksum")),
+        "a damaged body is never returned: {read:?}"
     );
     let status = cluster.group(node, GROUP).status();
     let repairing = status.repairing.expect("the status reports the damage");
@@ -190,7 +188,8 @@ async fn body_damaged_on_all_nodes_stops_a_replica() {
     assert!(read.as_ref().is_err_and(|failure| failure.0.contains("checksum")), "{read:?}");
     let repairing = wait_for("the status reports the damage", || group.status().repairing).await;
     assert!(repairing.contains("checksum"), "{repairing}");
-    // Only one replica is sure to stop. The others then wait for its response.
+    // Only one replica is sure to stop. The other two then get no answer from it, and keep waiting
+    // because it might have the body.
     let groups: Vec<_> = (1..=3).map(|node| cluster.group(node, GROUP)).collect();
     let stopped =
         || groups.iter().map(|group| group.status()).find(|status| status.role == Role::Stopped);
@@ -269,7 +268,8 @@ async fn acknowledged_snapshot_survives_an_immediate_crash() {
         assert!(Instant::now() < deadline, "the log is not purged");
         sleep(Duration::from_millis(10)).await;
     }
-    // With slow disks, an ack that is sent before the fsync would arrive first.
+    // With slow disks, an acknowledgement that is wrongly sent before the fsync would arrive while
+    // the snapshot is not durable yet.
     cluster.network().set_fsync_latency(100_000..100_001);
     cluster.restart(lagging).await.expect("the node restarts");
     while matched_index(&cluster, lagging) < Some(purged()) {

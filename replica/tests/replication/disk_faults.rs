@@ -1,4 +1,5 @@
-//! A failed write or fsync stops the node and is never retried. One slow disk delays no reply.
+//! A failed write or fsync stops the node, and is never retried. A single slow disk does not delay
+//! replies.
 
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ async fn wait_for_failure(cluster: &Cluster, node: u64) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn failed_fsync_or_commit_stops_only_that_node() {
+    // The case, the fault, whether it hits the leader, and the expected error text.
     let table: [(&str, InjectFault, bool, &str); 4] = [
         ("fsync of the leader", Cluster::fail_log_writes, true, "fsync failed"),
         ("fsync of a follower", Cluster::fail_log_writes, false, "fsync failed"),
@@ -65,14 +67,14 @@ async fn failed_fsync_or_commit_stops_only_that_node() {
 
 #[tokio::test(start_paused = true)]
 async fn leader_with_a_slow_disk_replies_once_both_followers_have_synced() {
-    const SLOW: Duration = Duration::from_millis(400);
+    const SLOW_FSYNC: Duration = Duration::from_millis(400);
     let cluster = Cluster::start(12, 3).await.expect("the cluster starts");
     let leader = cluster.leader().expect("a leader is elected");
     cluster
         .propose(leader, RequestId::NONE, &write(1, 1), CALL_TIMEOUT)
         .await
         .expect("the proposal is applied");
-    cluster.network().slow_disk(leader, SLOW);
+    cluster.network().slow_disk(leader, SLOW_FSYNC);
     let started = Instant::now();
     for number in 2..20 {
         cluster
@@ -80,7 +82,7 @@ async fn leader_with_a_slow_disk_replies_once_both_followers_have_synced() {
             .await
             .expect("the proposal is applied");
     }
-    assert!(started.elapsed() < SLOW, "18 commands took {:?}", started.elapsed());
+    assert!(started.elapsed() < SLOW_FSYNC, "18 commands took {:?}", started.elapsed());
     // Flush while the leader's log is behind its rows, then crash.
     cluster.flush(leader, 0).await.expect("rows are flushed");
     cluster.kill(leader).await;

@@ -1,4 +1,5 @@
-//! Exports for backups, and state hashes, at the index of a write pause.
+//! Exports for backups, and state hashes. A write pause holds a group at one log index, so that all
+//! replicas can be exported or compared at that index.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,10 +51,10 @@ async fn paused_group_is_exported_at_its_index_and_resumes() {
     );
 
     let index = leader.pause_writes(GROUP, MAX_PAUSE).await.expect("writes are paused");
-    let (group, late) = (cluster.group(leader.node(), GROUP).clone(), write_with_body(50));
-    let late =
+    let (group, command) = (cluster.group(leader.node(), GROUP).clone(), write_with_body(50));
+    let delayed_write =
         tokio::spawn(
-            async move { group.propose_via_leader(RequestId::NONE, &late, DEADLINE).await },
+            async move { group.propose_via_leader(RequestId::NONE, &command, DEADLINE).await },
         );
     assert!(
         collect_parts(
@@ -67,10 +68,11 @@ async fn paused_group_is_exported_at_its_index_and_resumes() {
         follower.export(GROUP, Some(index), Vec::new()).expect("the node has the group");
     let first = export.recv().await.expect("a first part").expect("the replica is at the index");
     assert_eq!(first, ExportPart { index, ..ExportPart::default() });
-    assert!(!late.is_finished(), "a proposal waits during the pause");
+    assert!(!delayed_write.is_finished(), "a proposal waits during the pause");
     assert_eq!(leader.resume_writes(GROUP).await, Ok(index), "no entry was added during the pause");
-    let late = late.await.expect("the task does not panic").expect("applied after the pause");
-    assert!(late.receipt.index > index);
+    let applied =
+        delayed_write.await.expect("the task does not panic").expect("applied after the pause");
+    assert!(applied.receipt.index > index);
 
     let parts = collect_parts(export).await.expect("the export completes");
     let last = parts.last().expect("there is a last part");
@@ -106,11 +108,11 @@ async fn replicas_under_load_report_equal_hashes_at_one_index() {
         let index = leader.pause_writes(GROUP, MAX_PAUSE).await.expect("writes are paused");
         let mut streams = Vec::new();
         for node in cluster.nodes.values() {
-            let mut hash =
+            let mut export =
                 node.replica.export_hash(GROUP, Some(index)).expect("the node has the group");
-            let first = hash.recv().await.expect("the operation starts");
+            let first = export.recv().await.expect("the export has a first part");
             assert_eq!(first, Ok(ExportPart { index, ..ExportPart::default() }));
-            streams.push(hash);
+            streams.push(export);
         }
         assert_eq!(
             leader.resume_writes(GROUP).await,
@@ -118,8 +120,8 @@ async fn replicas_under_load_report_equal_hashes_at_one_index() {
             "no entry was added during the pause"
         );
         let mut hashes = BTreeSet::new();
-        for hash in streams {
-            let parts = collect_parts(hash).await.expect("the export completes");
+        for export in streams {
+            let parts = collect_parts(export).await.expect("the export completes");
             assert!(
                 parts.iter().all(|part| part.index == index && part.file.is_empty()),
                 "a hash needs no files: {parts:?}"
@@ -139,9 +141,10 @@ async fn replicas_under_load_report_equal_hashes_at_one_index() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incremental_export_omits_known_chunks() {
     let cluster = LoopbackCluster::start(1).await;
-    let big = |number| Command::Write { client: 1, number, body: Bytes::from(vec![7; 256 * 1024]) };
+    let large_write =
+        |number| Command::Write { client: 1, number, body: Bytes::from(vec![7; 256 * 1024]) };
     for number in 0..96 {
-        cluster.propose(GROUP, &big(number)).await.expect("the write succeeds");
+        cluster.propose(GROUP, &large_write(number)).await.expect("the write succeeds");
     }
     let node = cluster.follower(GROUP).await;
     let export = |known| {
@@ -156,7 +159,7 @@ async fn incremental_export_omits_known_chunks() {
     let known: BTreeSet<Bytes> =
         full.iter().filter_map(|part| Some(part.chunk.as_ref()?.1.clone())).collect();
     for number in 96..100 {
-        cluster.propose(GROUP, &big(number)).await.expect("the write succeeds");
+        cluster.propose(GROUP, &large_write(number)).await.expect("the write succeeds");
     }
     let incremental = export(known.iter().cloned().collect()).await.expect("the export completes");
     let (full, incremental) = (total_bytes(&full), total_bytes(&incremental));

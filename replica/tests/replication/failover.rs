@@ -1,4 +1,5 @@
-//! Failover time. Closed connections reveal a killed leader; an unresponsive one needs a timeout.
+//! Failover time. Followers notice a killed leader at once by its closed connections, but an
+//! unresponsive leader only by a timeout.
 //!
 //! Tests with real nodes print their measurements and have wide bounds, because the machine may be
 //! busy. Tests with simulated nodes have tight bounds.
@@ -36,7 +37,7 @@ async fn time_to_serve(cluster: &LoopbackCluster, node: u64, number: u64) -> Dur
     }
 }
 
-fn median(what: &str, mut gaps: Vec<Duration>) -> Duration {
+fn report_median(what: &str, mut gaps: Vec<Duration>) -> Duration {
     gaps.sort_unstable();
     let median = gaps[gaps.len() / 2];
     let texts: Vec<String> = gaps.iter().map(|gap| gap.as_millis().to_string()).collect();
@@ -56,7 +57,7 @@ async fn real_killed_leader_is_replaced_without_a_timeout() {
         cluster.restart_when_free(leader).await;
         cluster.converge(GROUP).await;
     }
-    let median = median("from the kill of the leader to the next applied proposal", gaps);
+    let median = report_median("from the kill of the leader to the next applied proposal", gaps);
     assert!(median < Duration::from_millis(400), "failover waited for a timeout");
     cluster.stop_all().await;
 }
@@ -73,8 +74,8 @@ async fn real_paused_leader_is_replaced_after_the_election_timeout() {
         drop(paused);
         cluster.converge(GROUP).await;
     }
-    let median = median("from the pause of the leader to the next applied proposal", gaps);
-    assert!(median < Duration::from_millis(1300), "more than a lease and an election timeout");
+    let median = report_median("from the pause of the leader to the next applied proposal", gaps);
+    assert!(median < Duration::from_millis(1300), "failover took too long");
     cluster.stop_all().await;
 }
 
@@ -82,6 +83,7 @@ type Cluster = SimulatedCluster<Register>;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Returns a simulated cluster, its leader, and a follower.
 async fn start_simulated() -> (Cluster, u64, u64) {
     let cluster = Cluster::start(7, 3).await.expect("the cluster starts");
     // After one acknowledged write the leader is established.
@@ -101,7 +103,7 @@ async fn stop_all(cluster: Cluster) {
 
 #[tokio::test(start_paused = true)]
 async fn failover_waits_for_a_timeout_only_if_the_host_is_down() {
-    for (is_host_down, at_least, at_most) in [(false, 0, 100), (true, 700, 950)] {
+    for (is_host_down, min_ms, max_ms) in [(false, 0, 100), (true, 700, 950)] {
         let (cluster, leader, follower) = start_simulated().await;
         let started = Instant::now();
         if is_host_down {
@@ -113,8 +115,8 @@ async fn failover_waits_for_a_timeout_only_if_the_host_is_down() {
             .propose(follower, RequestId::NONE, &write(1, 1), CALL_TIMEOUT)
             .await
             .expect("the proposal is applied");
-        let gap = u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64");
-        assert!((at_least..at_most).contains(&gap), "host down: {is_host_down}, took {gap} ms");
+        let gap_ms = u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64");
+        assert!((min_ms..max_ms).contains(&gap_ms), "host down: {is_host_down}, took {gap_ms} ms");
         stop_all(cluster).await;
     }
 }
@@ -160,35 +162,35 @@ async fn machine_time_advances_without_entries_and_across_failover() {
         .expect("the proposal is applied");
     let leader = cluster.leader().expect("a leader is elected");
     let now = cluster.read(leader, |view| view.now).await.expect("the read succeeds");
-    let passed = u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64");
+    let elapsed_ms = u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64");
     assert!(
-        now.0.abs_diff(before.0 + passed) < 200,
-        "{passed} ms have passed, and machine time went from {before:?} to {now:?}"
+        now.0.abs_diff(before.0 + elapsed_ms) < 200,
+        "{elapsed_ms} ms have passed, and machine time went from {before:?} to {now:?}"
     );
     stop_all(cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn delayed_acks_do_not_allow_a_stale_read_on_the_old_leader() {
-    let (cluster, old, _) = start_simulated().await;
-    let others: Vec<u64> = (1..=3).filter(|other| *other != old).collect();
-    // Two entries reach the followers, but the acks are held back. Then the other direction is
-    // clogged too.
-    others.iter().for_each(|other| cluster.network().clog(*other, old));
+    let (cluster, old_leader, _) = start_simulated().await;
+    let others: Vec<u64> = (1..=3).filter(|other| *other != old_leader).collect();
+    // Two entries reach the followers, but the network holds their acknowledgements back. Then it
+    // holds back the leader's messages too, so that the followers elect a new leader.
+    others.iter().for_each(|other| cluster.network().clog(*other, old_leader));
     for number in 1..=2 {
-        let group = cluster.group(old).expect("the node is running");
+        let group = cluster.group(old_leader).expect("the node is running");
         tokio::spawn(async move { group.propose(RequestId::NONE, &write(1, number)).await });
         sleep(Duration::from_millis(30)).await;
     }
-    others.iter().for_each(|other| cluster.network().clog(old, *other));
-    let new = loop {
+    others.iter().for_each(|other| cluster.network().clog(old_leader, *other));
+    let new_leader = loop {
         match cluster.leader() {
-            Some(new) if new != old => break new,
+            Some(new_leader) if new_leader != old_leader => break new_leader,
             _ => sleep(Duration::from_millis(10)).await,
         }
     };
-    let newest = cluster
-        .propose(new, RequestId::NONE, &write(1, 3), CALL_TIMEOUT)
+    let acknowledged_total = cluster
+        .propose(new_leader, RequestId::NONE, &write(1, 3), CALL_TIMEOUT)
         .await
         .expect("the proposal is applied")
         .reply
@@ -199,14 +201,14 @@ async fn delayed_acks_do_not_allow_a_stale_read_on_the_old_leader() {
         sleep(Duration::from_millis(5)).await;
         others
             .iter()
-            .filter(|other| **other != new)
-            .for_each(|other| cluster.network().unclog(*other, old));
+            .filter(|other| **other != new_leader)
+            .for_each(|other| cluster.network().unclog(*other, old_leader));
     };
     let (read, ()) =
-        tokio::join!(cluster.read(old, |view| view.machine.total()), deliver_late_acks);
+        tokio::join!(cluster.read(old_leader, |view| view.machine.total()), deliver_late_acks);
     assert!(
-        !matches!(read, Ok(total) if total < newest),
-        "stale read after {newest} acknowledged writes: {read:?}"
+        !matches!(read, Ok(total) if total < acknowledged_total),
+        "stale read after {acknowledged_total} acknowledged writes: {read:?}"
     );
     cluster.network().heal();
     stop_all(cluster).await;

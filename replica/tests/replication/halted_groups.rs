@@ -1,4 +1,5 @@
-//! A panic while an entry is applied halts one group, or one replica, and nothing else.
+//! A panic while an entry is applied halts one group, or one replica, and nothing else. A halted
+//! replica applies no further entries until the entry is skipped or it gets a snapshot.
 
 use machine::{GroupId, RequestId};
 use replica::{MemberError, ProposeError};
@@ -7,12 +8,13 @@ use crate::loopback::{LoopbackCluster, wait_for, write};
 use crate::register::Command;
 
 const GROUP: GroupId = GroupId(1);
-const OTHER: GroupId = GroupId(2);
+const OTHER_GROUP: GroupId = GroupId(2);
+/// Nodes 1 to 3, as the bit set of `Command::Panics`.
 const ALL_NODES: u32 = 0b1110;
 
 async fn start() -> LoopbackCluster {
     let cluster = LoopbackCluster::start(2).await;
-    for group in [GROUP, OTHER] {
+    for group in [GROUP, OTHER_GROUP] {
         cluster.propose(group, &write(1, 1)).await.expect("the proposal is applied");
         cluster.converge(group).await;
     }
@@ -58,7 +60,7 @@ async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
     assert!(matches!(proposed.0, Err(ProposeError::Unknown(_))), "{proposed:?}");
     drop(group);
     let index = halted_at(&cluster).await;
-    cluster.propose(OTHER, &write(1, 2)).await.expect("the other group serves");
+    cluster.propose(OTHER_GROUP, &write(1, 2)).await.expect("the other group serves");
     for node in 1..=3 {
         assert_eq!(
             cluster.nodes[&node].replica.state_hash(GROUP),
@@ -75,7 +77,7 @@ async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
     assert!(is_refused(&unanswered, "does not answer"), "{unanswered:?}");
     cluster.restart_when_free(follower).await;
     assert_eq!(halted_at(&cluster).await, index, "a restart changes nothing");
-    cluster.propose(OTHER, &write(1, 3)).await.expect("the other group serves");
+    cluster.propose(OTHER_GROUP, &write(1, 3)).await.expect("the other group serves");
 
     skip(&cluster, index).await.expect("no replica has applied the entry");
     cluster.propose(GROUP, &write(1, 3)).await.expect("the group serves");

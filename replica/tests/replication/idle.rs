@@ -8,14 +8,14 @@ use tokio::time::sleep;
 use crate::loopback::{LoopbackCluster, wait_for, write};
 
 const GROUPS: u32 = 6;
-/// Heartbeats cause about a third of this. One task for each group that polls every 20 ms, or
-/// openraft's timer, exceeds it.
+/// Heartbeats cause about a third of this many wakeups. The limit would be exceeded if each group
+/// had a task that polls every 20 ms, or if openraft's timer ran.
 const MAX_WAKEUPS_PER_S: u128 = 120;
 const WINDOW: Duration = Duration::from_secs(1);
-/// An election or the start can disturb a window, so the best one counts.
+/// An election or the start can disturb a measurement, so it is repeated up to this many times.
 const MAX_WINDOWS: usize = 20;
 
-/// Whether each group is led by voter number (group mod 3).
+/// Returns `Some` if each group is led by its preferred leader, which is node (group id mod 3) + 1.
 fn is_balanced(cluster: &LoopbackCluster) -> Option<()> {
     let leads = |id: &GroupId| cluster.group(u64::from(id.0 % 3 + 1), *id).is_leader();
     cluster.groups.iter().all(leads).then_some(())

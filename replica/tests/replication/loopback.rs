@@ -85,14 +85,20 @@ pub(crate) struct LoopbackCluster {
 pub(crate) async fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = poll() {
-            return found;
+        if let Some(value) = poll() {
+            return value;
         }
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
+/// A body of 1,000 bytes that depends on `number`, so that a test can find it in a file.
+pub(crate) fn body(number: u64) -> Bytes {
+    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
+}
+
+/// A write without a body.
 pub(crate) fn write(client: u32, number: u64) -> Command {
     Command::Write { client, number, body: Bytes::new() }
 }
@@ -112,6 +118,7 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
     }
 }
 
+/// A node, its groups, the sender that stops its server, and the server's task.
 type OpenedNode =
     (RaftNode, BTreeMap<GroupId, Group<Register>>, oneshot::Sender<()>, JoinHandle<()>);
 
@@ -129,8 +136,8 @@ async fn open(
     };
     let listener = TcpListener::from_std(listener).expect("the listener is non-blocking");
     let incoming = TcpListenerStream::new(listener).inspect(|socket| {
-        let is_set = socket.as_ref().map_or(Ok(()), |socket| socket.set_nodelay(true));
-        is_set.expect("TCP_NODELAY can be set");
+        let result = socket.as_ref().map_or(Ok(()), |socket| socket.set_nodelay(true));
+        result.expect("TCP_NODELAY can be set");
     });
     let server = server.serve_with_incoming_shutdown(incoming, shutdown);
     let server =
@@ -231,6 +238,7 @@ impl LoopbackCluster {
     pub(crate) fn pause(&self, node: u64) -> PauseGuard {
         let (sender, receiver) = std::sync::mpsc::channel();
         let receiver = std::sync::Arc::new(parking_lot::Mutex::new(receiver));
+        // More tasks than threads, so that every worker thread is certainly blocked.
         for _ in 0..2 * NODE_THREADS {
             let receiver = std::sync::Arc::clone(&receiver);
             self.nodes[&node].runtime.handle().spawn(async move {
@@ -258,8 +266,8 @@ impl LoopbackCluster {
     pub(crate) async fn restart(&mut self, node: u64) -> Result<(), StartError> {
         let address: SocketAddr = self.members[&node].parse().expect("an address");
         let listener = bind_when_free(address).await;
-        let start = self.start_node(node, listener).await?;
-        self.nodes.insert(node, start);
+        let running = self.start_node(node, listener).await?;
+        self.nodes.insert(node, running);
         Ok(())
     }
 
@@ -289,6 +297,11 @@ impl LoopbackCluster {
             self.stop(node).await;
         }
         self.supported_levels.insert(node, level);
+        self.try_restart_when_free(node).await
+    }
+
+    /// Restarts a node, and retries while its data directory is still locked.
+    async fn try_restart_when_free(&mut self, node: u64) -> Result<(), StartError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             match self.restart(node).await {
@@ -304,8 +317,8 @@ impl LoopbackCluster {
     pub(crate) async fn start_spare(&mut self, node: u64) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         self.members.insert(node, listener.local_addr().expect("a bound address").to_string());
-        let start = self.start_node(node, listener).await.expect("an empty node starts");
-        self.nodes.insert(node, start);
+        let running = self.start_node(node, listener).await.expect("an empty node starts");
+        self.nodes.insert(node, running);
     }
 
     pub(crate) fn address(&self, node: u64) -> String {
@@ -314,15 +327,7 @@ impl LoopbackCluster {
 
     /// Restarts a killed node as soon as its data directory is unlocked.
     pub(crate) async fn restart_when_free(&mut self, node: u64) {
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            match self.restart(node).await {
-                Err(StartError::InUse) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-                started => return started.expect("the node restarts"),
-            }
-        }
+        self.try_restart_when_free(node).await.expect("the node restarts");
     }
 
     pub(crate) fn data_dir(&self, node: u64) -> std::path::PathBuf {

@@ -20,7 +20,15 @@ const UP_TO_DATE: u64 = 2;
 const LAGGING: u64 = 3;
 const WRITES: u64 = 20;
 
-/// The store ids in a node's data directory, its own first.
+/// What node 1 has in place of its lost data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReplacementDir {
+    Empty,
+    Stale,
+}
+
+/// The lines of a node's file `STORE_IDS`. Each has the id and the start counter of a data
+/// directory, and the node's own comes first.
 fn store_ids(cluster: &LoopbackCluster, node: u64) -> Vec<String> {
     let text =
         fs::read_to_string(cluster.data_dir(node).join("STORE_IDS")).expect("the file exists");
@@ -58,7 +66,8 @@ async fn assert_rejected(
     }
 }
 
-/// Copies node 1's data directory, and waits until all nodes have stored its next incarnation.
+/// Copies node 1's data directory and restarts the node. Waits until all nodes have stored its
+/// increased start counter, which makes the copy stale.
 async fn make_stale_copy(cluster: &mut LoopbackCluster) -> PathBuf {
     let directory = cluster.data_dir(LOST);
     let stale = directory.with_extension("older");
@@ -66,7 +75,7 @@ async fn make_stale_copy(cluster: &mut LoopbackCluster) -> PathBuf {
     copy_dir(&directory, &stale);
     let before = store_ids(cluster, LOST).remove(0);
     cluster.restart(LOST).await.expect("the node restarts");
-    wait_for("all nodes have stored the new incarnation", || {
+    wait_for("all nodes have stored the new start counter", || {
         let own = store_ids(cluster, LOST).remove(0);
         let is_known = cluster.nodes.keys().all(|node| store_ids(cluster, *node).contains(&own));
         (own != before && is_known).then_some(())
@@ -76,7 +85,7 @@ async fn make_stale_copy(cluster: &mut LoopbackCluster) -> PathBuf {
 }
 
 /// Restarts node 1 with an empty or a stale data directory, concurrently with `others`.
-async fn check_rejected_after_data_loss(is_empty: bool, others: &[u64]) {
+async fn check_rejected_after_data_loss(replacement: ReplacementDir, others: &[u64]) {
     let mut cluster = LoopbackCluster::start(1).await;
     cluster.leader(GROUP).await;
     let (directory, stale) = (cluster.data_dir(LOST), make_stale_copy(&mut cluster).await);
@@ -88,7 +97,7 @@ async fn check_rejected_after_data_loss(is_empty: bool, others: &[u64]) {
     cluster.stop(LOST).await;
     cluster.stop(UP_TO_DATE).await;
     fs::remove_dir_all(&directory).expect("the data directory is removed");
-    if !is_empty {
+    if replacement == ReplacementDir::Stale {
         fs::rename(&stale, &directory).expect("the older copy is moved into place");
     }
 
@@ -109,14 +118,14 @@ async fn check_rejected_after_data_loss(is_empty: bool, others: &[u64]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_data_dir_is_rejected_when_all_nodes_start_together() {
-    check_rejected_after_data_loss(true, &[UP_TO_DATE, LAGGING]).await;
-    check_rejected_after_data_loss(true, &[LAGGING]).await;
+    check_rejected_after_data_loss(ReplacementDir::Empty, &[UP_TO_DATE, LAGGING]).await;
+    check_rejected_after_data_loss(ReplacementDir::Empty, &[LAGGING]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_data_dir_is_rejected_when_all_nodes_start_together() {
-    check_rejected_after_data_loss(false, &[UP_TO_DATE, LAGGING]).await;
-    check_rejected_after_data_loss(false, &[LAGGING]).await;
+    check_rejected_after_data_loss(ReplacementDir::Stale, &[UP_TO_DATE, LAGGING]).await;
+    check_rejected_after_data_loss(ReplacementDir::Stale, &[LAGGING]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,7 +138,7 @@ async fn recovered_stale_data_dir_starts_beside_its_former_peers() {
     fs::remove_dir_all(&directory).expect("the data directory is removed");
     fs::rename(&stale, &directory).expect("the older copy is moved into place");
     recover(&directory).await;
-    cluster.restart(LOST).await.expect("peers of the old epoch cannot reject it");
+    cluster.restart(LOST).await.expect("its former peers cannot reject a recovered node");
     wait_for("the node is the leader", || cluster.group(LOST, GROUP).is_leader().then_some(()))
         .await;
     cluster.stop_all().await;

@@ -1,5 +1,6 @@
-//! Replicates a small state machine (`register`) on real nodes in this process (`loopback`) and on
-//! simulated nodes with faults. Each other module tests one subject.
+//! Tests of replication with a small state machine (`register`). They run on real nodes in this
+//! process (`loopback`), or on simulated nodes with faults. Each of the other modules tests one
+//! subject.
 
 mod batching;
 mod catch_up;
@@ -14,9 +15,9 @@ mod non_member;
 mod outbox;
 mod recovery;
 mod register;
+mod rejoin_check;
 mod replacement;
 mod scrub;
 mod simulation;
-mod startup_check;
 mod three_nodes;
 mod upgrades;

@@ -35,7 +35,8 @@ async fn change_members(cluster: &LoopbackCluster, change: MemberChange) {
     }
 }
 
-/// Proposals are forwarded, and reads are redirected to the leader.
+/// Asserts that `node` forwards proposals to the leader, and refuses reads with the leader's
+/// address.
 async fn assert_serves_as_non_member(cluster: &LoopbackCluster, node: u64, number: u64) {
     let group = cluster.group(node, GROUP);
     wait_for("the node has found the leader", || {

@@ -1,4 +1,4 @@
-//! Delivery of outbox records between two groups.
+//! Delivery of outbox records, the messages that one group sends to another.
 
 use machine::{GroupId, RequestId};
 

@@ -1,15 +1,17 @@
 //! Recovery from the loss of a majority: one node continues alone with all its data, accepts new
 //! members, and never exchanges entries with the lost ones.
+//!
+//! A recovery gives the node a new cluster epoch. Nodes refuse messages of another epoch, and the
+//! lost nodes still have the old one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bytes::Bytes;
 use machine::{BodyRef, FeatureLevel, GroupId, RequestId};
 use replica::{Group, Inspection, MemberChange, MemberError, ProposeError, Recovery, StartError};
 
-use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::{
     Command, FENCE_COUNT_KEY, Register, decode_number, delivery_count_key, write_count_key,
 };
@@ -21,22 +23,18 @@ const WRITES: u64 = 40;
 
 /// The contents of all files below a directory.
 fn read_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
+    let mut files = BTreeMap::new();
     for item in std::fs::read_dir(directory).expect("the directory is readable") {
         let path = item.expect("the entry is readable").path();
         match path.is_dir() {
-            true => found.extend(read_files(&path)),
+            true => files.extend(read_files(&path)),
             false => {
                 let bytes = std::fs::read(&path).expect("the file is readable");
-                found.insert(path, bytes);
+                files.insert(path, bytes);
             }
         }
     }
-    found
-}
-
-fn body(number: u64) -> Bytes {
-    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
+    files
 }
 
 /// Three stopped nodes with data. The tests treat nodes 1 and 2 as lost.
@@ -63,7 +61,7 @@ async fn cluster_after_majority_loss() -> LoopbackCluster {
 /// Makes the node the only member of its groups. The group `READ_ONLY` becomes read-only.
 pub(crate) async fn recover(directory: &Path) {
     let mut recovery =
-        Recovery::begin(directory, FeatureLevel::LATEST).expect("the operation starts");
+        Recovery::begin(directory, FeatureLevel::LATEST).expect("the recovery begins");
     for id in recovery.groups() {
         recovery.recover::<Register>(id, id == READ_ONLY).await.expect("the group is recovered");
     }
@@ -74,11 +72,12 @@ async fn propose(group: &Group<Register>, command: &Command) -> Result<(), Propo
     group.propose_via_leader(RequestId::NONE, command, DEADLINE).await.map(|_| ())
 }
 
+/// How often the write `number` of `client` was applied on this replica.
 fn apply_count(group: &Group<Register>, client: u32, number: u64) -> u64 {
-    let found = group.read_stale(|view| {
+    let count = group.read_stale(|view| {
         view.rows.get(&write_count_key(client, number)).map(|row| decode_number(row.as_ref()))
     });
-    found.expect("the replica is readable").expect("the row is readable")
+    count.expect("the replica is readable").expect("the row is readable")
 }
 
 async fn change_members(group: &Group<Register>, cluster: &LoopbackCluster, change: MemberChange) {
@@ -140,14 +139,14 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
         let fence_count = group.read_stale(|view| {
             view.rows.get(&FENCE_COUNT_KEY).map(|row| decode_number(row.as_ref()))
         });
-        assert_eq!(fence_count, Ok(Ok(1)), "ids issued by the lost nodes are fenced once");
+        assert_eq!(fence_count, Ok(Ok(1)), "the id sequences are advanced once");
     }
     for number in 1..=WRITES {
         assert_eq!(apply_count(&writable, 1, number), 1, "write {number}");
-        let found = writable
+        let stored = writable
             .read_stale(|view| view.rows.body(BodyRef(number)))
             .expect("the replica is readable");
-        assert_eq!(found, Ok(Some(body(number))), "body {number}");
+        assert_eq!(stored, Ok(Some(body(number))), "body {number}");
     }
     propose(&writable, &write(1, WRITES + 1)).await.expect("the group accepts writes");
     propose(&writable, &Command::Post { target: READ_ONLY, number: 7 })
@@ -226,16 +225,18 @@ async fn returning_lost_members_are_rejected_and_change_nothing() {
     for node in [1, 2] {
         cluster.restart(node).await.expect("no running node rejects the old epoch");
     }
-    let old = cluster.group(1, WRITABLE).clone();
+    let old_group = cluster.group(1, WRITABLE).clone();
     for number in 1..=WRITES {
-        propose(&old, &write(4, number)).await.expect("two of three are a majority");
+        propose(&old_group, &write(4, number)).await.expect("two of three are a majority");
     }
     cluster.restart(SURVIVOR).await.expect("the recovered node ignores the old epoch");
     let writable = cluster.group(SURVIVOR, WRITABLE).clone();
     // Both sides run at the same time, and the old leader sends its entries to the recovered node.
     for number in 1..=WRITES {
         propose(&writable, &write(3, number)).await.expect("the group accepts writes");
-        propose(&old, &write(4, WRITES + number)).await.expect("the old majority accepts writes");
+        propose(&old_group, &write(4, WRITES + number))
+            .await
+            .expect("the old majority accepts writes");
     }
     assert_eq!(
         (
@@ -245,13 +246,13 @@ async fn returning_lost_members_are_rejected_and_change_nothing() {
         ),
         (1, 0, 0)
     );
-    assert_eq!((apply_count(&old, 3, 1), apply_count(&old, 3, WRITES)), (0, 0));
+    assert_eq!((apply_count(&old_group, 3, 1), apply_count(&old_group, 3, WRITES)), (0, 0));
     assert!(
         writable.is_leader() && writable.status().members.len() == 1,
         "{:?}",
         writable.status()
     );
-    drop((writable, old));
+    drop((writable, old_group));
     cluster.stop_all().await;
 }
 
@@ -260,7 +261,7 @@ async fn interrupted_recovery_blocks_the_start_until_it_is_repeated() {
     let mut cluster = cluster_after_majority_loss().await;
     let directory = cluster.data_dir(SURVIVOR);
     let mut recovery =
-        Recovery::begin(&directory, FeatureLevel::LATEST).expect("the operation starts");
+        Recovery::begin(&directory, FeatureLevel::LATEST).expect("the recovery begins");
     recovery
         .recover::<Register>(WRITABLE, false)
         .await

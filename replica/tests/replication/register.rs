@@ -17,15 +17,17 @@ use machine::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// Sets the client's register to `number`. The body is stored under the command count.
+    /// Sets the client's register to `number`. A body that is not empty is stored, with the total
+    /// number of applied commands as its id.
     Write { client: u32, number: u64, body: Bytes },
     /// Sends `number` to another group through the outbox.
     Post { target: GroupId, number: u64 },
     /// Requires feature level 2.
     Newer,
-    /// Encoded like `Newer`, but passes the feature level check, as it would after a bug there.
+    /// Encoded like `Newer`, but claims to need only level 1. So it passes the feature level check,
+    /// as it could after a bug in that check.
     Ungated,
-    /// Panics after a partial change on the nodes in this bit set. Bit 1 is node 1.
+    /// Changes a row and then panics, on the nodes in this bit set. Bit n selects node n.
     Panics { nodes: u32 },
 }
 
@@ -77,16 +79,19 @@ pub(crate) fn register_key(client: u32) -> Key {
 /// The row that counts the calls of `fence_old_ids`, one for each recovery or restore.
 pub(crate) const FENCE_COUNT_KEY: [u8; 1] = [0x14];
 
+/// The row that counts all applied commands.
+const TOTAL_KEY: [u8; 1] = [0x12];
+
 /// Decodes a row's value. A missing row counts as 0.
 pub(crate) fn decode_number(row: Option<&Bytes>) -> u64 {
     row.map_or(0, |value| Reader::new(value.clone()).u64().expect("a row holds a number"))
 }
 
-fn key(kind: u8, first: u32, second: u64) -> Key {
+fn key(kind: u8, client_or_group: u32, number: u64) -> Key {
     let mut out = Writer::with_capacity(13);
     out.u8(kind);
-    out.u32(first);
-    out.u64(second);
+    out.u32(client_or_group);
+    out.u64(number);
     out.finish()
 }
 
@@ -108,7 +113,7 @@ impl Machine for Register {
     }
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        Ok(Self { total: decode_number(rows.get(&[0x12])?.as_ref()) })
+        Ok(Self { total: decode_number(rows.get(&TOTAL_KEY)?.as_ref()) })
     }
 
     fn keys(&self, command: &Command, keys: &mut Vec<Key>) {
@@ -120,9 +125,9 @@ impl Machine for Register {
     fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> RegisterReply {
         self.total += 1;
         match command {
-            Command::Write { client, number: written, body } => {
-                increment(rows, write_count_key(client, written));
-                rows.put(register_key(client), encode_number(written));
+            Command::Write { client, number, body } => {
+                increment(rows, write_count_key(client, number));
+                rows.put(register_key(client), encode_number(number));
                 if !body.is_empty() {
                     rows.keep_body(BodyRef(self.total), body);
                 }
@@ -142,11 +147,12 @@ impl Machine for Register {
     }
 
     fn save(&mut self, rows: &mut Rows) {
-        rows.put(Bytes::from_static(&[0x12]), encode_number(self.total));
+        rows.put(Bytes::from_static(&TOTAL_KEY), encode_number(self.total));
     }
 
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
-        // The source is not available here, so declare the keys of all groups of these tests.
+        // The source group is not passed to this method, so it declares the keys for all groups
+        // that these tests use.
         keys.extend(
             (0..8).map(|source| delivery_count_key(GroupId(source), decode_number(Some(record)))),
         );

@@ -1,8 +1,9 @@
 //! The outage when one node is lost for good, and another is killed during its replacement.
 //!
-//! The replacement adds a learner, promotes it, and removes the lost node; the kill comes before or
-//! after each step. It can take the majority away, so the outage is the killed node's downtime plus
-//! the recovery after it. Simulated time makes both exact.
+//! The replacement adds a learner, promotes it, and removes the lost node. The second node is
+//! killed before or after each of these steps. That can take the majority away, so the outage is
+//! the killed node's downtime plus the time to elect a leader. Simulated time makes the measurement
+//! exact.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +65,8 @@ async fn write_until_applied(cluster: &Cluster, number: u64) {
     }
 }
 
-/// The time without writes after `victim` is killed. `None` if there is no such node.
+/// Loses a node, runs the first `steps_done` steps of its replacement, and kills `victim`. Returns
+/// how long no write succeeded, or `None` if no node has the victim's role.
 async fn measure_outage(
     seed: u64,
     steps_done: usize,

@@ -1,4 +1,5 @@
-//! The scrub finds damage in data that is not read, and peers supply the intact bytes.
+//! The scrub, a background check of all stored data, finds damage that no client has read. Peers
+//! then supply the intact bytes.
 
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
@@ -7,14 +8,10 @@ use bytes::Bytes;
 use machine::{BodyRef, GroupId, StoreFailure};
 use replica::ScrubSchedule;
 
-use crate::loopback::{LoopbackCluster, wait_for, write};
+use crate::loopback::{LoopbackCluster, body, wait_for, write};
 use crate::register::Command;
 
 const GROUP: GroupId = GroupId(1);
-
-fn body(number: u64) -> Bytes {
-    Bytes::from(vec![u8::try_from(number % 251).expect("the remainder fits a byte"); 1000])
-}
 
 /// Three nodes that scrub continuously. Bodies `1..=20` are in closed segments and in no cache.
 async fn start_scrubbing_cluster() -> LoopbackCluster {
@@ -38,7 +35,7 @@ async fn start_scrubbing_cluster() -> LoopbackCluster {
     cluster
 }
 
-/// Waits for a scrub pass that starts after this call.
+/// Waits until a scrub pass that started after this call has ended.
 async fn wait_for_full_pass(cluster: &LoopbackCluster, node: u64) {
     let replica = &cluster.nodes[&node].replica;
     for _ in 0..2 {
@@ -53,14 +50,14 @@ async fn wait_for_full_pass(cluster: &LoopbackCluster, node: u64) {
 /// Flips one bit of the first occurrence of `bytes` in a running node's first segment.
 fn flip_bit(cluster: &LoopbackCluster, node: u64, bytes: &[u8]) {
     let path = cluster.data_dir(node).join("log/segment-00000000000000000001");
-    let found = std::fs::read(&path).expect("the segment exists");
-    let offset = found
+    let segment = std::fs::read(&path).expect("the segment exists");
+    let offset = segment
         .windows(bytes.len())
         .position(|window| window == bytes)
         .expect("the segment contains the bytes")
         + 50;
     let file = std::fs::File::options().write(true).open(&path).expect("the segment exists");
-    file.write_all_at(&[found[offset] ^ 1], offset as u64).expect("the segment is written");
+    file.write_all_at(&[segment[offset] ^ 1], offset as u64).expect("the segment is written");
 }
 
 fn read_body(

@@ -2,8 +2,8 @@
 //!
 //! 1. Clients write and read during crashes, partitions, message loss and clock skew.
 //! 2. All faults are healed. Every client must make progress, and the replicas must converge.
-//! 3. Each acknowledged write was applied exactly once, each read returned the last acknowledged
-//!    write, and machine time never went back.
+//! 3. Each acknowledged write must have been applied exactly once, each read must have returned the
+//!    last acknowledged write, and the timestamps of entries (machine time) must never go back.
 //!
 //! `TERCET_SEED=7` runs one seed. Add a seed that found a bug to `REGRESSION_SEEDS`.
 
@@ -29,8 +29,9 @@ const FAULT_PHASE: Duration = Duration::from_secs(40);
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const HOUR_MS: i64 = 3_600_000;
-/// Largest allowed difference between machine time and true time. It covers the slew of one run and
-/// the lag that the leader's clock corrects without a step.
+/// Largest allowed difference between machine time and true time. It covers how far a skewed wall
+/// clock can pull the machine time in one run, plus the lag that the leader corrects only
+/// gradually.
 const MAX_TIME_ERROR_MS: u64 = 15_000;
 /// Number of random seeds, and the real time after which no further seed starts.
 const RUNS: u64 = 50;
@@ -44,10 +45,19 @@ const REGRESSION_SEEDS: [(&str, u64); 4] = [
     ("one-way cut", 4),
 ];
 
+/// A write for which a client has received the reply.
+struct AcknowledgedWrite {
+    client: u32,
+    number: u64,
+    /// The log index of its entry.
+    index: u64,
+    /// The machine time of its entry.
+    stamp: TimestampMs,
+}
+
 #[derive(Default)]
 struct RegisterHistory {
-    /// Client, number, log index and timestamp of every acknowledged write.
-    acknowledged: Vec<(u32, u64, u64, TimestampMs)>,
+    acknowledged: Vec<AcknowledgedWrite>,
     /// Invariant violations found during the run.
     violations: Vec<String>,
 }
@@ -60,6 +70,7 @@ struct RegisterRun {
 
 struct RegisterClient {
     id: u32,
+    /// The id of the client's session, or 0 until it is opened.
     session: u64,
     next_number: u64,
     rng: StdRng,
@@ -101,7 +112,8 @@ impl RegisterClient {
             }
             return;
         }
-        // Each attempt has a new body, so the digest covers only the sequence number.
+        // The digest must be equal for all attempts of a request. Each attempt has a new random
+        // body, so the sequence number is used as the digest.
         let (session, sequence) = (self.session, self.next_number);
         let request = RequestId { session, sequence, owner: self.id.into(), digest: sequence };
         let body = Bytes::from(vec![0; self.rng.random_range(0..200)]);
@@ -117,12 +129,12 @@ impl RegisterClient {
                         reply.index
                     ));
                 }
-                run.history.lock().acknowledged.push((
-                    self.id,
-                    self.next_number,
-                    reply.index,
-                    reply.stamp,
-                ));
+                run.history.lock().acknowledged.push(AcknowledgedWrite {
+                    client: self.id,
+                    number: self.next_number,
+                    index: reply.index,
+                    stamp: reply.stamp,
+                });
                 self.next_number += 1;
                 self.check_read(run).await;
             }
@@ -260,7 +272,7 @@ impl RegisterRun {
                 .read_stale(|view| view.rows.get(&write_count_key(client, number)).ok().flatten());
             decode_number(row.ok().flatten().as_ref())
         };
-        for (client, number, index, _) in &history.acknowledged {
+        for AcknowledgedWrite { client, number, index, .. } in &history.acknowledged {
             let apply_count = apply_count(*client, *number);
             if apply_count != 1 {
                 history.violations.push(format!(
@@ -277,12 +289,12 @@ impl RegisterRun {
                 ));
             }
         }
-        history.acknowledged.sort_by_key(|(_, _, index, _)| *index);
+        history.acknowledged.sort_by_key(|write| write.index);
         for pair in history.acknowledged.windows(2) {
-            if pair[0].3 > pair[1].3 {
+            if pair[0].stamp > pair[1].stamp {
                 history.violations.push(format!(
                     "machine time went back between entries {} and {}",
-                    pair[0].2, pair[1].2
+                    pair[0].index, pair[1].index
                 ));
             }
         }
@@ -294,7 +306,8 @@ impl RegisterRun {
     }
 }
 
-/// Runs the clients during `nemesis`, heals, and checks. The error lists all violations.
+/// Runs the clients while `nemesis` injects faults, then heals the cluster and checks the history.
+/// Returns the number of acknowledged writes. The error lists all violations.
 async fn run_seed(
     seed: u64,
     nemesis: impl AsyncFnOnce(&RegisterRun, &mut StdRng),
@@ -355,9 +368,9 @@ fn check_seed(name: &str, seed: u64) -> usize {
 
 #[test]
 fn regression_seeds_lose_no_write() {
-    let only: Option<u64> =
+    let given_seed: Option<u64> =
         std::env::var("TERCET_SEED").ok().map(|seed| seed.parse().expect("a seed is a number"));
-    let seeds = only.map_or(REGRESSION_SEEDS.to_vec(), |seed| vec![("given", seed)]);
+    let seeds = given_seed.map_or(REGRESSION_SEEDS.to_vec(), |seed| vec![("given", seed)]);
     for (name, seed) in seeds {
         check_seed(name, seed);
     }

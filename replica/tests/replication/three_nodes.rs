@@ -40,21 +40,22 @@ async fn open_scan_does_not_delay_applying() {
     cluster.propose(GROUP, &write(7, 1)).await.expect("the proposal is applied");
     let leader = cluster.leader(GROUP).await;
     let group = cluster.group(leader, GROUP).clone();
-    let ((open, opened), (close, closed)) = (oneshot::channel(), oneshot::channel::<()>());
+    let (signal_start, scan_started) = oneshot::channel();
+    let (end_scan, scan_may_end) = oneshot::channel::<()>();
     let scan = tokio::task::spawn_blocking(move || {
         group.scan(|rows, _| {
-            open.send(()).expect("the test waits");
-            closed.blocking_recv().expect("the test ends the scan");
+            signal_start.send(()).expect("the test waits");
+            scan_may_end.blocking_recv().expect("the test ends the scan");
             rows.get(&register_key(7)).map(|row| decode_number(row.as_ref()))
         })
     });
-    opened.await.expect("the scan begins");
+    scan_started.await.expect("the scan begins");
     for number in 2..=20 {
         let applied =
             cluster.propose(GROUP, &write(7, number)).await.expect("the proposal is applied");
         assert_eq!(applied.reply.total, number);
     }
-    close.send(()).expect("the scan is open");
+    end_scan.send(()).expect("the scan is open");
     let scanned = scan.await.expect("the scan does not panic").expect("the leader has rows");
     assert_eq!(scanned, Ok(1), "the scan reads a snapshot from its start");
     cluster.converge(GROUP).await;
@@ -67,7 +68,9 @@ async fn follower_redirects_or_forwards_to_the_leader() {
     let (follower, leader) = (cluster.follower(GROUP).await, cluster.leader(GROUP).await);
     let group = cluster.group(follower, GROUP);
     match group.propose(RequestId::NONE, &write(1, 1)).await {
-        Err(ProposeError::NotLeader { leader: Some(named) }) => assert_eq!(named.node, leader),
+        Err(ProposeError::NotLeader { leader: Some(reported) }) => {
+            assert_eq!(reported.node, leader);
+        }
         other => panic!("a follower accepted a proposal: {other:?}"),
     }
     let read = group.read(|_| ()).await;
@@ -119,13 +122,13 @@ async fn stopping_leader_transfers_leadership() {
     let term = cluster.group(leader, GROUP).status().term;
     let stopping = Instant::now();
     cluster.stop(leader).await;
-    let next = cluster.leader(GROUP).await;
+    let new_leader = cluster.leader(GROUP).await;
     cluster
-        .group(next, GROUP)
+        .group(new_leader, GROUP)
         .propose(RequestId::NONE, &write(1, 2))
         .await
         .expect("the next leader serves");
-    let status = cluster.group(next, GROUP).status();
+    let status = cluster.group(new_leader, GROUP).status();
     assert_eq!(
         (status.role, status.term),
         (Role::Leader, term + 1),
@@ -145,10 +148,10 @@ async fn retry_after_a_leader_change_gets_the_cached_reply() {
     let first = group.propose(request, &write(9, 1)).await.expect("the proposal is applied");
     drop(group);
     cluster.stop(leader).await;
-    let next = cluster.leader(GROUP).await;
-    let group = cluster.group(next, GROUP);
-    let again = group.propose(request, &write(9, 1)).await.expect("the retry succeeds");
-    assert_eq!(again.reply, first.reply);
+    let new_leader = cluster.leader(GROUP).await;
+    let group = cluster.group(new_leader, GROUP);
+    let retry = group.propose(request, &write(9, 1)).await.expect("the retry succeeds");
+    assert_eq!(retry.reply, first.reply);
     let other_owner = group.propose(RequestId { owner: 6, ..request }, &write(9, 1)).await;
     assert_eq!(other_owner, Err(ProposeError::Refused(SessionRefusal::RequestTooOld)));
     let apply_count = group
@@ -181,10 +184,10 @@ async fn proposals_in_flight_share_entries_and_fsyncs() {
     }
     let (p50, p99, fsyncs) = cluster.nodes[&leader].replica.fsyncs();
     let commands = u64::from(CLIENTS) * WRITES_PER_CLIENT;
-    let per_s = commands * 1000
+    let rate = commands * 1000
         / u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64").max(1);
     eprintln!(
-        "{per_s} proposals/s of 1 KiB, {CLIENTS} in flight; {} fsyncs, p50 {p50} us, p99 {p99} us",
+        "{rate} proposals/s of 1 KiB, {CLIENTS} in flight; {} fsyncs, p50 {p50} us, p99 {p99} us",
         fsyncs - fsyncs_before
     );
     assert!(fsyncs - fsyncs_before < commands / 4, "an fsync carries several proposals");

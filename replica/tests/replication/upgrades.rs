@@ -1,4 +1,5 @@
-//! Rolling upgrades. The old release supports feature level 1, the new one level 2.
+//! Rolling upgrades. A feature level is a version of the stored and transmitted formats. In these
+//! tests the old release supports level 1, and the new release level 2.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,6 +46,7 @@ impl BackgroundWriters {
         Self { is_stopping, writers }
     }
 
+    /// Returns the client id of each writer, and the numbers of its acknowledged writes.
     async fn stop(self) -> Vec<(u32, Vec<u64>)> {
         self.is_stopping.store(true, Ordering::Relaxed);
         let mut histories = Vec::new();
@@ -66,7 +68,7 @@ async fn start(level: FeatureLevel) -> LoopbackCluster {
     cluster
 }
 
-fn is_gated<T: std::fmt::Debug>(proposed: &Result<T, ProposeError>) -> bool {
+fn is_refused_for_its_level<T: std::fmt::Debug>(proposed: &Result<T, ProposeError>) -> bool {
     matches!(proposed, Err(ProposeError::NotApplied(text)) if text.contains("feature level 2"))
 }
 
@@ -89,7 +91,7 @@ async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level()
         if node < 3 {
             let newer =
                 cluster.group(leader, GROUP).propose(RequestId::NONE, &Command::Newer).await;
-            assert!(is_gated(&newer), "a member has the old release: {newer:?}");
+            assert!(is_refused_for_its_level(&newer), "a member has the old release: {newer:?}");
             assert_eq!(cluster.group(leader, GROUP).status().feature_level, OLD.0);
         }
         histories.append(&mut load.stop().await);
@@ -122,9 +124,9 @@ async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level()
             })
             .collect()
     });
-    let apply_count: Vec<u64> = read.await.expect("the leader reads");
+    let apply_counts: Vec<u64> = read.await.expect("the leader reads");
     assert!(
-        apply_count.iter().all(|apply_count| *apply_count == 1),
+        apply_counts.iter().all(|count| *count == 1),
         "each acknowledged write is applied once"
     );
     cluster.stop_all().await;
@@ -146,15 +148,15 @@ async fn older_release_rejects_newer_data_with_the_reason() {
         "{refused:?}"
     );
     assert!(refused.to_string().contains("start the newer release again"), "{refused}");
-    // The level is also stored in the rows, so editing the metadata file does not help.
+    // The level is also stored in the rows, so editing the identity file does not help.
     std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
-        .expect("the write succeeds");
+        .expect("the identity file is written");
     cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
     let flushed = cluster.nodes[&3].replica.flush(GROUP, 0).await;
     flushed.expect("the rows are flushed");
     cluster.stop(3).await;
     std::fs::write(cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3\n")
-        .expect("the write succeeds");
+        .expect("the identity file is written");
     let refused =
         cluster.restart_at_level(3, OLD).await.expect_err("the rows are of the newer release");
     assert!(

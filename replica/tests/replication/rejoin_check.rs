@@ -1,5 +1,5 @@
-//! The startup check: a node must not start with fewer entries than it has acknowledged. Only a
-//! leader has that information, so the check waits for no other node.
+//! The rejoin check at startup: a node must not start with fewer entries than it has acknowledged.
+//! Only a leader has that information, so the check waits for no other node.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ async fn startup_waits_only_for_a_leader() {
         }
         assert!(started.elapsed() < MAX_FAST_START, "{what}: {:?}", started.elapsed());
     };
-    let third = 6 - leader - follower;
+    let third = (1..=3).find(|node| *node != leader && *node != follower).expect("a third node");
     cluster.kill_host(third).await;
     cluster.kill(follower).await;
     assert_fast_start("one host is down, another node leads", &[follower]).await;
