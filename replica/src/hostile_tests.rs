@@ -72,6 +72,7 @@ fn valid_messages() -> Vec<Bytes> {
         cluster_epoch: ClusterEpoch::from_number(9),
     };
     messages.push(hello.to_bytes());
+    messages.push(ProposeResponse::NotLeader.to_bytes());
     messages.push(ProposeResponse::Unknown("no".to_owned()).to_bytes());
     messages.push(ProposeResponse::Overloaded { load_hint: 7 }.to_bytes());
     messages.push(Position::default().to_bytes());

@@ -166,9 +166,8 @@ impl<M: Machine> Group<M> {
             Ok(ProposeResponse::Overloaded { load_hint }) => {
                 Err(ProposeError::Overloaded { load_hint })
             }
-            // Reported as `NotLeader`, so that the caller retries. That is safe, because the
-            // command was not applied.
-            Ok(ProposeResponse::NotApplied(_)) => Err(ProposeError::NotLeader { leader: None }),
+            Ok(ProposeResponse::NotLeader) => Err(ProposeError::NotLeader { leader: None }),
+            Ok(ProposeResponse::NotApplied(reason)) => Err(ProposeError::NotApplied(reason)),
             Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
             Err(error) => Err(ProposeError::Unknown(format!(
                 "the leader's response does not decode: {error}"

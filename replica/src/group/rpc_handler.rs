@@ -71,7 +71,7 @@ impl<M: Machine> RpcHandler<M> {
                     Command::Machine(command)
                 };
                 let answer = self.group.submit_with_priority(priority, request, command).await;
-                Ok(propose_response(answer, self.group.0.admission.load_hint()).to_bytes())
+                Ok(propose_response(&self.group, answer).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
             Request::ReadIndex => {
@@ -150,11 +150,7 @@ impl<M: Machine> RpcHandler<M> {
         let Some(transfer) = incoming.as_mut().filter(|transfer| transfer.key() == key) else {
             return Err("no such snapshot transfer".to_owned());
         };
-        if !transfer
-            .files
-            .iter()
-            .any(|file| file.name == name && offset + chunk.len() as u64 <= file.bytes)
-        {
+        if !transfer.files.iter().any(|file| contains_chunk(file, name, offset, chunk)) {
             return Err("the chunk lies outside the offered files".to_owned());
         }
         transfer.writer.write(name, offset, chunk).map_err(error_text)?;
@@ -291,18 +287,48 @@ fn optional_bytes(bytes: Option<Bytes>) -> Bytes {
     out.finish()
 }
 
-fn propose_response(
+/// Whether a chunk of the file `name` lies within `file`. The offset comes from a peer, so the end
+/// of the chunk may overflow.
+fn contains_chunk(file: &SnapshotFile, name: &str, offset: u64, chunk: &[u8]) -> bool {
+    file.name == name && offset.checked_add(chunk.len() as u64).is_some_and(|end| end <= file.bytes)
+}
+
+fn propose_response<M: Machine>(
+    group: &Group<M>,
     result: Result<(machine::Answer, crate::raft_types::LogId), ProposeError>,
-    load_hint: u64,
 ) -> ProposeResponse {
+    let load_hint = group.0.admission.load_hint();
+    let is_stopping = group.0.proposals.is_closed();
     match result {
         Ok((answer, log_id)) => ProposeResponse::Applied { answer, log_id, load_hint },
         Err(ProposeError::Overloaded { load_hint }) => ProposeResponse::Overloaded { load_hint },
         Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
-        Err(other) => ProposeResponse::NotApplied(other.to_string()),
+        Err(ProposeError::NotLeader { .. }) => ProposeResponse::NotLeader,
+        Err(ProposeError::NotApplied(_)) if is_stopping => ProposeResponse::NotLeader,
+        Err(ProposeError::NotApplied(reason)) => ProposeResponse::NotApplied(reason),
+        Err(ProposeError::Refused(refusal)) => ProposeResponse::NotApplied(refusal.to_string()),
     }
 }
 
 fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_must_lie_within_its_file() {
+        let file = SnapshotFile { name: "a".to_owned(), bytes: 10 };
+        for (name, offset, expected) in [
+            ("a", 0, true),
+            ("a", 6, true),
+            ("a", 7, false),
+            ("b", 0, false),
+            ("a", u64::MAX, false),
+        ] {
+            assert_eq!(contains_chunk(&file, name, offset, b"four"), expected, "{name} {offset}");
+        }
+    }
 }

@@ -140,7 +140,9 @@ pub(crate) enum ProposeResponse {
         /// How loaded the leader is, in the encoding of its admission controller.
         load_hint: u64,
     },
-    /// The command was certainly not applied.
+    /// Not applied: the node is not the leader, or is stopping. The sender tries the next leader.
+    NotLeader,
+    /// Not applied: the leader refused the command for this reason.
     NotApplied(String),
     /// It may have been applied, or may be later.
     Unknown(String),
@@ -459,6 +461,7 @@ impl Layout for ProposeResponse {
                 out.u8(4);
                 out.u64(*load_hint);
             }
+            Self::NotLeader => out.u8(5),
         }
     }
 
@@ -481,6 +484,7 @@ impl Layout for ProposeResponse {
             2 => Self::NotApplied(input.str()?),
             3 => Self::Unknown(input.str()?),
             4 => Self::Overloaded { load_hint: input.u64()? },
+            5 => Self::NotLeader,
             tag => return Err(DecodeError::Unknown { what: "response to a proposal", tag }),
         })
     }

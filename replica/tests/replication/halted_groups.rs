@@ -4,7 +4,7 @@
 use machine::{GroupId, RequestId};
 use replica::{MemberError, ProposeError};
 
-use crate::loopback::{LoopbackCluster, wait_for, write};
+use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::Command;
 
 const GROUP: GroupId = GroupId(1);
@@ -72,6 +72,14 @@ async fn panic_in_apply_halts_only_its_group_until_the_entry_is_skipped() {
     assert!(is_refused(&skip(&cluster, index + 1).await, "is halted at entry"));
     let leader = cluster.leader(GROUP).await;
     let follower = cluster.follower(GROUP).await;
+    let forwarded = cluster
+        .group(follower, GROUP)
+        .propose_via_leader(RequestId::NONE, &following, DEADLINE)
+        .await;
+    assert!(
+        matches!(&forwarded, Err(ProposeError::NotApplied(text)) if text.starts_with("entry")),
+        "a follower returns the leader's reason: {forwarded:?}"
+    );
     cluster.stop(follower).await;
     let unanswered = cluster.nodes[&leader].replica.skip_entry(GROUP, index).await;
     assert!(is_refused(&unanswered, "does not answer"), "{unanswered:?}");
