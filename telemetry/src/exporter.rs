@@ -20,14 +20,14 @@ use opentelemetry_sdk::trace::{
 
 /// The instrumentation scope of all spans.
 pub(crate) const SCOPE: &str = "tercet";
-/// Spans that wait for export or are being exported.
+/// The most spans that may wait for export or be in an export.
 const MAX_PENDING_SPANS: u16 = 8_192;
 const EXPORT_INTERVAL: Duration = Duration::from_millis(500);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Names are cut to this length, because some are the path of a request.
+/// Span names are cut to this length, because some contain the path of a request.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Set when trace export starts. It is global because the subscriber is.
+/// Set when trace export starts. It is global, like the `tracing` subscriber.
 static COUNTERS: OnceLock<SpanCounters> = OnceLock::new();
 
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ pub fn is_tracing() -> bool {
     COUNTERS.get().is_some()
 }
 
-/// The spans so far. `None`: this process exports no traces.
+/// The numbers of spans so far, or `None` if this process exports no traces.
 #[must_use]
 pub fn span_counts() -> Option<SpanCounts> {
     COUNTERS.get().map(|counters| SpanCounts {
@@ -64,11 +64,12 @@ pub fn span_counts() -> Option<SpanCounts> {
     })
 }
 
-/// Requests with a `traceparent` keep its sampling decision; the others are sampled with
-/// probability `share`.
+/// Builds the provider that samples spans and exports them to `endpoint`. A request with a
+/// `traceparent` keeps the sampling decision in it. Other requests are sampled with the probability
+/// `sample_ratio`.
 pub(crate) fn tracer_provider(
     endpoint: &str,
-    share: f64,
+    sample_ratio: f64,
     service: &'static str,
     node: u64,
 ) -> Result<SdkTracerProvider, ExporterBuildError> {
@@ -82,7 +83,7 @@ pub(crate) fn tracer_provider(
     let config = BatchConfigBuilder::default()
         .with_max_queue_size(MAX_PENDING_SPANS.into())
         .with_scheduled_delay(EXPORT_INTERVAL);
-    let batches = BatchSpanProcessor::builder(CountingExporter { otlp, counters })
+    let batch_processor = BatchSpanProcessor::builder(CountingExporter { otlp, counters })
         .with_batch_config(config.build())
         .build();
     let resource = Resource::builder().with_service_name(service).with_attributes([
@@ -91,8 +92,8 @@ pub(crate) fn tracer_provider(
         KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
     ]);
     Ok(SdkTracerProvider::builder()
-        .with_span_processor(CountingProcessor { batches, counters })
-        .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(share))))
+        .with_span_processor(CountingProcessor { batch_processor, counters })
+        .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(sample_ratio))))
         .with_resource(resource.build())
         .build())
 }
@@ -100,13 +101,13 @@ pub(crate) fn tracer_provider(
 /// Drops spans before the SDK's queue overflows, because the SDK does not report its own drops.
 #[derive(Debug)]
 struct CountingProcessor {
-    batches: BatchSpanProcessor,
+    batch_processor: BatchSpanProcessor,
     counters: &'static SpanCounters,
 }
 
 impl SpanProcessor for CountingProcessor {
     fn on_start(&self, span: &mut Span, parent: &Context) {
-        self.batches.on_start(span, parent);
+        self.batch_processor.on_start(span, parent);
     }
 
     fn on_end(&self, mut span: SpanData) {
@@ -119,19 +120,19 @@ impl SpanProcessor for CountingProcessor {
             let end = span.name.floor_char_boundary(MAX_NAME_BYTES);
             span.name = span.name[..end].to_owned().into();
         }
-        self.batches.on_end(span);
+        self.batch_processor.on_end(span);
     }
 
     fn force_flush(&self) -> OTelSdkResult {
-        self.batches.force_flush()
+        self.batch_processor.force_flush()
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
-        self.batches.shutdown_with_timeout(timeout)
+        self.batch_processor.shutdown_with_timeout(timeout)
     }
 
     fn set_resource(&mut self, resource: &Resource) {
-        self.batches.set_resource(resource);
+        self.batch_processor.set_resource(resource);
     }
 }
 
@@ -143,17 +144,17 @@ struct CountingExporter {
 
 impl SpanExporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let spans = batch.len() as u64;
+        let span_count = batch.len() as u64;
         let result = self.otlp.export(batch).await;
         let counter = match &result {
             Ok(()) => &self.counters.exported,
             Err(error) => {
-                tracing::debug!(%error, spans, "the export of spans failed");
+                tracing::debug!(%error, spans = span_count, "the export of spans failed");
                 &self.counters.dropped
             }
         };
-        counter.fetch_add(spans, Ordering::Relaxed);
-        self.counters.pending.fetch_sub(spans, Ordering::Relaxed);
+        counter.fetch_add(span_count, Ordering::Relaxed);
+        self.counters.pending.fetch_sub(span_count, Ordering::Relaxed);
         result
     }
 

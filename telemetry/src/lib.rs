@@ -1,4 +1,4 @@
-//! Logging, trace export and node metrics, shared by both servers.
+//! Logging, trace export and node metrics, shared by the queue server and the payment server.
 //!
 //! ```text
 //!  events ──> RUST_LOG filter ──> stderr, as text or JSON

@@ -1,4 +1,4 @@
-//! Authentication for `/metrics`, which shares its listener with SQS clients and phones.
+//! Authentication for `/metrics`, which shares its listener with the public HTTP APIs.
 //!
 //! Prometheus uses a separate token, because all other credentials grant more than read access to
 //! the metrics. The peer's address is not used: behind a proxy, all requests come from loopback.
@@ -25,8 +25,9 @@ impl fmt::Debug for MetricsAccess {
 }
 
 impl MetricsAccess {
-    /// Reads the token from `TERCET_METRICS_TOKEN`. Without one, only a local cluster serves its
-    /// metrics, because every caller has all permissions there. Errors: text for the operator.
+    /// Reads the token from `TERCET_METRICS_TOKEN`. Without a token the metrics are disabled,
+    /// except in a local cluster, where every caller has all permissions anyway. An error is a
+    /// message for the operator.
     pub fn from_env(is_local_cluster: bool) -> Result<Self, String> {
         Self::new(&std::env::var(TOKEN_VARIABLE).unwrap_or_default(), is_local_cluster)
     }
@@ -42,14 +43,15 @@ impl MetricsAccess {
         Ok(Self { token, is_local_cluster })
     }
 
-    /// Checks the `Authorization` header of a request. Errors: text for a response with status 401.
+    /// Checks the `Authorization` header of a request. An error is the body for a response with
+    /// status 401.
     pub fn check(&self, authorization: Option<&str>) -> Result<(), &'static str> {
-        let given = authorization.and_then(|header| header.strip_prefix("Bearer "));
-        let is_given = |token: &str| {
-            given.is_some_and(|given| given.as_bytes().ct_eq(token.as_bytes()).into())
+        let bearer = authorization.and_then(|header| header.strip_prefix("Bearer "));
+        let matches_bearer = |token: &str| {
+            bearer.is_some_and(|bearer| bearer.as_bytes().ct_eq(token.as_bytes()).into())
         };
         match &self.token {
-            Some(token) if is_given(token) => Ok(()),
+            Some(token) if matches_bearer(token) => Ok(()),
             Some(_) => Err("send the metrics token as: Authorization: Bearer TOKEN\n"),
             None if self.is_local_cluster => Ok(()),
             None => Err("metrics are disabled; start the node with TERCET_METRICS_TOKEN\n"),

@@ -28,8 +28,8 @@ pub fn seconds(milliseconds: u64) -> f64 {
     Duration::from_millis(milliseconds).as_secs_f64()
 }
 
-/// Metrics under a common prefix. Help texts get their final period, and counters their `_total`,
-/// when the page is encoded.
+/// Metrics under a common prefix. The encoder appends a period to each help text, and `_total` to
+/// the name of each counter.
 #[derive(Debug)]
 pub struct MetricsPage(Registry);
 
@@ -93,8 +93,8 @@ impl MetricsPage {
     }
 }
 
-/// Constant values with their labels. Unlike a `Family`, it keeps their order, and its `HELP` and
-/// `TYPE` lines appear even without values.
+/// Constant values with their labels. Unlike the `Family` of `prometheus-client`, this type keeps
+/// their order, and its `HELP` and `TYPE` lines appear even without values.
 #[derive(Debug)]
 struct Series<M>(Vec<(Labels, M)>);
 

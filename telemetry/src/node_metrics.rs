@@ -1,5 +1,5 @@
-//! The metrics that both servers have: Raft groups, disk, TLS and traces. `docs/metrics.md` lists
-//! them.
+//! The metrics that the queue server and the payment server both have: Raft groups, disk, TLS and
+//! traces. `docs/metrics.md` lists them.
 
 use std::fmt;
 
@@ -33,24 +33,30 @@ impl MetricsPage {
 
     fn add_groups(&mut self, groups: &[GroupStatus]) {
         let mut gauge = |name, help, value: fn(&GroupStatus) -> u64| {
-            self.gauges(name, help, groups.iter().map(|it| (group_label(it.group), value(it))));
+            self.gauges(
+                name,
+                help,
+                groups.iter().map(|status| (group_label(status.group), value(status))),
+            );
         };
-        gauge("group_leader", "1 if this node leads the group", |it| {
-            (it.role == Role::Leader).into()
+        gauge("group_leader", "1 if this node leads the group", |status| {
+            (status.role == Role::Leader).into()
         });
-        gauge("group_term", "Raft term", |it| it.term);
-        gauge("group_last_index", "Last entry in the log of this node", |it| it.last);
-        gauge("group_applied_index", "Last entry applied on this node", |it| it.applied);
-        gauge("group_feature_level", "Feature level that all members support", |it| {
-            it.feature_level.into()
+        gauge("group_term", "Raft term", |status| status.term);
+        gauge("group_last_index", "Last entry in the log of this node", |status| status.last);
+        gauge("group_applied_index", "Last entry applied on this node", |status| status.applied);
+        gauge("group_feature_level", "Feature level that all members support", |status| {
+            status.feature_level.into()
         });
-        gauge("group_repairing", "1 while a damaged replica is repaired from its peers", |it| {
-            it.repairing.is_some().into()
-        });
-        let halted = groups.iter().map(|it| {
-            let mut labels = group_label(it.group);
-            labels.extend(it.halted.clone().map(|reason| ("reason", reason)));
-            (labels, u64::from(it.halted.is_some()))
+        gauge(
+            "group_repairing",
+            "1 while a damaged replica is repaired from its peers",
+            |status| status.repairing.is_some().into(),
+        );
+        let halted = groups.iter().map(|status| {
+            let mut labels = group_label(status.group);
+            labels.extend(status.halted.clone().map(|reason| ("reason", reason)));
+            (labels, u64::from(status.halted.is_some()))
         });
         self.gauges("group_halted", "1 while the replica applies no entries", halted);
     }
@@ -73,7 +79,8 @@ impl MetricsPage {
         self.gauges(
             "tls_certificate_expires_seconds",
             "Time until the certificate expires",
-            lifetimes.map(|(name, left)| (vec![("certificate", name.to_owned())], left)),
+            lifetimes
+                .map(|(name, seconds_left)| (vec![("certificate", name.to_owned())], seconds_left)),
         );
         self.counter("tls_reloads", "Reloads of changed certificate files", status.renewed);
         let help = "1 while the newest certificate files are invalid and the old ones stay in use";
@@ -81,7 +88,9 @@ impl MetricsPage {
         self.counters(
             "tls_refused",
             "Connections refused in the TLS handshake",
-            listeners.iter().map(|it| (vec![("listener", it.name().to_owned())], it.refused())),
+            listeners.iter().map(|listener| {
+                (vec![("listener", listener.name().to_owned())], listener.refused())
+            }),
         );
     }
 }

@@ -1,8 +1,9 @@
 //! Spans for a command on its way through Raft.
 //!
-//! They are recorded afterwards, with explicit times: one fsync serves many requests, and the trace
-//! ids of a receive are known only once it has its messages. `tracing` cannot backdate spans, so
-//! these use the OpenTelemetry API directly.
+//! The spans are recorded after the command has ended, with explicit times. There are two reasons:
+//! one fsync serves many requests, and a receive belongs to the traces of its messages, which are
+//! known only at its end. `tracing` cannot backdate spans, so this file uses the OpenTelemetry API
+//! directly.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -17,11 +18,11 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
 use crate::exporter::SCOPE;
 
-/// A proposal that has just ended.
+/// A command that was proposed to a Raft group, and has just succeeded or failed.
 pub struct Proposal<'a> {
     /// The group to which it was proposed.
     pub group: GroupId,
-    /// The index of its log entry. `None`: it failed.
+    /// The index of its log entry, or `None` if the proposal failed.
     pub index: Option<u64>,
     /// When it was proposed.
     pub began: Instant,
@@ -60,7 +61,8 @@ impl Proposal<'_> {
         let propose =
             SpanBuilder::from_name("propose").with_attributes([group].into_iter().chain(index));
         let propose = record_span(propose, parent, self.began..ended, status);
-        // Absent if the two other replicas were faster than this node.
+        // The local fsync may not have ended yet, because the two other replicas can commit an
+        // entry without this one.
         if let Some(fsync) = self.index.and_then(|index| self.fsyncs.of(self.group, index)) {
             let span = SpanBuilder::from_name("fsync");
             record_span(span, &propose, fsync.began..fsync.ended, Status::Unset);

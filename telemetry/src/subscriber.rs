@@ -1,4 +1,5 @@
-//! The flags for the log and for traces, and the `tracing` subscriber that they configure.
+//! The command-line flags for logging and for traces, and the `tracing` subscriber that they
+//! configure.
 
 use opentelemetry::trace::TracerProvider as _;
 use proto::traces::TARGET;
@@ -88,14 +89,17 @@ pub fn start_log(format: LogFormat) {
     tracing_subscriber::registry().with(log_layer(format)).with(log_filter()).init();
 }
 
-/// Excludes the spans for export from the log. Without a collector they are then disabled entirely.
+/// The filter from `RUST_LOG`, extended so that the spans meant for trace export stay out of the
+/// log. Without a collector nothing else uses those spans, so they are disabled entirely.
 fn log_filter() -> EnvFilter {
-    let with = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
-    let configured = std::env::var(EnvFilter::DEFAULT_ENV).ok().and_then(|filter| with(&filter));
-    configured.or_else(|| with(DEFAULT_FILTER)).unwrap_or_default()
+    let parse_filter = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
+    let configured =
+        std::env::var(EnvFilter::DEFAULT_ENV).ok().and_then(|filter| parse_filter(&filter));
+    configured.or_else(|| parse_filter(DEFAULT_FILTER)).unwrap_or_default()
 }
 
-/// Without colours, because the log is mostly read from files.
+/// The layer that writes the log to stderr. It uses no colours, because the log is mostly read from
+/// files.
 fn log_layer<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,

@@ -1,4 +1,5 @@
-//! The cost of spans without a collector, sampling, and a collector that is down.
+//! Tests that spans cost nothing without a collector, that sampling works, and that a collector
+//! that is down only loses spans.
 //!
 //! This is a binary of its own because it replaces the allocator and installs the global
 //! subscriber.
@@ -13,7 +14,7 @@ use proto::{child_span, remote_span, request_span, traces};
 use telemetry::{LogFormat, TelemetryArgs, span_counts};
 use tracing::Instrument as _;
 
-const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-";
+const TRACE_PREFIX: &str = "00-0af7651916cd43dd8448eb211c80319c-";
 const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const UNSAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
 
@@ -71,7 +72,7 @@ fn rerun_in_child_process(name: &str) -> bool {
     false
 }
 
-fn closed_port() -> Option<String> {
+fn unreachable_endpoint() -> Option<String> {
     let address = std::net::TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr());
     Some(format!("http://{}", address.expect("a free port")))
 }
@@ -99,11 +100,11 @@ async fn sampling_follows_the_traceparent_or_else_the_configured_ratio() {
     if !rerun_in_child_process("sampling_follows_the_traceparent_or_else_the_configured_ratio") {
         return;
     }
-    start(closed_port(), 0.5);
+    start(unreachable_endpoint(), 0.5);
     let mut new_traces = 0;
     for _ in 0..1_000 {
         let sent = handle_request(Some(SAMPLED)).await.expect("the trace is continued");
-        assert!(sent.starts_with(TRACE) && sent != SAMPLED, "{sent}");
+        assert!(sent.starts_with(TRACE_PREFIX) && sent != SAMPLED, "{sent}");
         assert_eq!(handle_request(Some(UNSAMPLED)).await, None);
         new_traces += u32::from(handle_request(None).await.is_some());
         assert!(child_span!("child").is_none(), "a child starts no trace");
@@ -122,8 +123,9 @@ async fn a_collector_that_is_down_only_loses_spans() {
     if !rerun_in_child_process("a_collector_that_is_down_only_loses_spans") {
         return;
     }
-    start(closed_port(), 1.0);
-    // The connection needs this runtime, which the loop blocks: no export ends meanwhile.
+    start(unreachable_endpoint(), 1.0);
+    // An export needs this single-threaded runtime, which the loop blocks. So no export ends during
+    // the loop, and the queue of 8,192 spans overflows.
     for _ in 0..20_000 {
         drop(request_span!(None, "request"));
     }

@@ -1,4 +1,8 @@
 //! The trait that a replicated state machine implements.
+//!
+//! Its durable state is a set of rows (key-value pairs). Committed commands are applied in batches:
+//! first [`Machine::keys`] for each command, then one read of those rows, then [`Machine::apply`]
+//! for each command, and finally [`Machine::save`].
 
 use bytes::Bytes;
 
@@ -19,7 +23,8 @@ pub struct Context {
     /// Random bits, different for each command. The leader draws them from its operating system; a
     /// client cannot choose them.
     pub seed: u64,
-    /// The group's feature level. Formats and behaviour of a higher level must not be used yet.
+    /// The feature level that all members of the group support. Formats and behaviour of a higher
+    /// level must not be used yet.
     pub feature_level: FeatureLevel,
 }
 
@@ -49,12 +54,12 @@ impl LoadError {
     #[must_use]
     pub fn row(key: &[u8], error: DecodeError) -> Self {
         use core::fmt::Write as _;
-        let mut text = String::new();
+        let mut hex = String::new();
         for byte in key {
             // Writing to a String cannot fail.
-            let _ = write!(text, "{byte:02x}");
+            let _ = write!(hex, "{byte:02x}");
         }
-        Self::Row { key: text, error }
+        Self::Row { key: hex, error }
     }
 }
 
@@ -87,12 +92,14 @@ impl core::error::Error for LoadError {}
 /// after [`Machine::save`] gives an equal state machine. The rows after an entry do not depend on
 /// how the entries before it were batched.
 pub trait Machine: Sized + Send + Sync + 'static {
-    /// A command. One that does not decode halts the group, because a newer release wrote it.
+    /// A command. If a committed command does not decode, a newer release must have written it, and
+    /// the group stops applying entries (it halts).
     type Command: Layout + Send + Sync + 'static;
-    /// The reply to a command, also to a rejected one.
+    /// The reply to a command. A rejection is a reply too.
     type Reply: Layout + Send + Sync + 'static;
 
-    /// The key range that holds most of the rows, if its keys are numbered consecutively.
+    /// The key range that holds most of the rows, if its keys are numbered consecutively. The store
+    /// packs the rows of this range.
     ///
     /// Invariant: this never changes. It decides how rows are stored, so existing rows would not be
     /// found after a change.
@@ -126,8 +133,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
         let _ = (record, keys);
     }
 
-    /// Applies an outbox record of group `source`. After an error the record stays in the outbox of
-    /// its source, with the reason, and is sent again later.
+    /// Applies a record that group `source` has sent to this group through its outbox. After an
+    /// error the record stays in the outbox of its source, with the reason, and is sent again
+    /// later.
     fn deliver(
         &mut self,
         context: &Context,

@@ -1,8 +1,9 @@
 //! Finds rows in the order in which commands declared their keys.
 //!
-//! A state machine mostly reads rows in the order in which [`crate::Machine::keys`] declared them.
-//! So a look-up first compares the wanted key with the next few declared keys. It searches the hash
-//! index only if none of them matches.
+//! Before a batch is applied, its commands declare the keys that they may read, and these rows are
+//! loaded into a sorted list. A state machine mostly reads rows in the order of their declaration
+//! ([`crate::Machine::keys`]). So a look-up first compares the wanted key with the next few
+//! declared keys. It searches the hash index only if none of them matches.
 //!
 //! The example shows two transfers. Each declares its id, its payer and its payee.
 //!
@@ -39,11 +40,11 @@ impl DeclaredKeys {
     /// which `is_wanted` is true. The next search begins after that key.
     pub(crate) fn find_next(&self, is_wanted: impl Fn(usize) -> bool) -> Option<usize> {
         let next = self.next.get();
-        let ahead = self.positions.get(next..)?.iter().take(LOOKAHEAD).zip(next..);
-        let mut ahead =
-            ahead.filter_map(|(position, at)| Some((usize::try_from(*position).ok()?, at)));
-        if let Some((position, at)) = ahead.find(|(position, _)| is_wanted(*position)) {
-            self.next.set(at.saturating_add(1));
+        let candidates = self.positions.get(next..)?.iter().take(LOOKAHEAD).zip(next..);
+        let mut candidates = candidates
+            .filter_map(|(position, index)| Some((usize::try_from(*position).ok()?, index)));
+        if let Some((position, index)) = candidates.find(|(position, _)| is_wanted(*position)) {
+            self.next.set(index.saturating_add(1));
             self.misses.set(0);
             return Some(position);
         }

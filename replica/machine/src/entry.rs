@@ -27,13 +27,13 @@ const COMMAND_HEADER_BYTES: usize = 1 + 4;
 /// again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId {
-    /// A session that was opened with [`SystemCommand::OpenSession`]. 0: none, the command is
-    /// applied each time that it is sent.
+    /// A session that was opened with [`SystemCommand::OpenSession`]. 0 means no session, so that
+    /// the command is applied each time that it is sent.
     pub session: u64,
     /// The number of the request in its session, from 1. Requests can arrive out of order, as long
     /// as they stay within [`crate::limits::SESSION_WINDOW`].
     pub sequence: u64,
-    /// The caller. Other callers cannot use the session.
+    /// The authenticated caller that opened the session. Other callers cannot use it.
     pub owner: u64,
     /// A digest of the request. A repeat with another digest is rejected.
     pub digest: u64,
@@ -73,9 +73,10 @@ impl Layout for RequestId {
 /// A command in an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// For the host: sessions, outbox, feature level.
+    /// A command that the [`crate::Host`] handles itself, for sessions, the outbox or the feature
+    /// level.
     System(SystemCommand),
-    /// For the state machine, encoded.
+    /// An encoded command of the state machine.
     Machine(Bytes),
 }
 
@@ -95,10 +96,11 @@ pub enum SystemCommand {
     Deliver {
         /// The group that sends the records.
         source: GroupId,
-        /// Their stream.
+        /// The stream to which the records belong.
         stream: OutboxStream,
-        /// The outbox epoch of the source. If it is lower than in an earlier delivery, the records
-        /// are rejected. If it is higher, the sequence numbers restart at 1.
+        /// The outbox epoch of the source, which rises each time that the source is restored from a
+        /// backup. If it is lower than in an earlier delivery, the records are rejected. If it is
+        /// higher, the sequence numbers restart at 1.
         epoch: u64,
         /// Sequence number of the first record.
         first: u64,
@@ -120,7 +122,8 @@ pub enum SystemCommand {
         /// The new level.
         level: FeatureLevel,
     },
-    /// Skips an earlier entry at which the group is halted. No replica applies that entry.
+    /// Skips an earlier entry that cannot be applied, and at which the group is therefore halted.
+    /// No replica applies that entry.
     #[layout(tag = 4)]
     Skip {
         /// The entry to skip.
@@ -155,8 +158,8 @@ impl EntryWriter {
     pub fn has_room(&self, bytes: usize) -> bool {
         let is_full = self.commands.len() >= MAX_COMMANDS_PER_ENTRY;
         let header_bytes = RequestId::MAX_BYTES.saturating_add(COMMAND_HEADER_BYTES);
-        let after = self.written().saturating_add(bytes).saturating_add(header_bytes);
-        !is_full && (self.commands.is_empty() || after <= ENTRY_SOFT_LIMIT_BYTES)
+        let new_size = self.written().saturating_add(bytes).saturating_add(header_bytes);
+        !is_full && (self.commands.is_empty() || new_size <= ENTRY_SOFT_LIMIT_BYTES)
     }
 
     /// The size of the entry with the commands so far.

@@ -1,10 +1,10 @@
 //! A hash index over sorted keys, and the function that sorts and deduplicates declared keys.
 //!
-//! A batch declares tens of thousands of rows, with many duplicates, and looks up each several
-//! times. A binary search needs about a dozen key comparisons; the index usually needs one. Clients
-//! choose parts of the keys and could force collisions in a standard hash table. So a look-up in
-//! this index probes only a few slots. If they all hold other keys, the caller falls back to a
-//! binary search.
+//! The commands of a batch declare in advance which rows they may read. A batch declares tens of
+//! thousands of rows, with many duplicates, and looks up each several times. A binary search needs
+//! about a dozen key comparisons; the index usually needs one. Clients choose parts of the keys and
+//! could force collisions in a standard hash table. So a look-up in this index probes only a few
+//! slots. If they all hold other keys, the caller falls back to a binary search.
 
 use crate::declared_keys::DeclaredKeys;
 use crate::key::{Key, key_hash, key_head};
@@ -37,9 +37,9 @@ impl HashIndex {
     /// Looks up `key`. `is_at` returns whether `key` is at the given position of the list.
     pub(crate) fn find(&self, key: &[u8], is_at: impl Fn(usize) -> bool) -> Lookup {
         let mask = self.0.len().saturating_sub(1);
-        let first = slot_hash(key);
+        let home_slot = slot_hash(key);
         for probe in 0..MAX_PROBES {
-            let slot = first.wrapping_add(probe) & mask;
+            let slot = home_slot.wrapping_add(probe) & mask;
             match self.0.get(slot) {
                 Some(&VACANT) => return Lookup::Vacant(slot),
                 Some(&position) => {
@@ -80,45 +80,47 @@ pub(crate) fn sort_keys(declared: Vec<Key>) -> SortedKeys {
     let (mut unique, mut positions): (Vec<Key>, Vec<u32>) =
         (Vec::with_capacity(declared.len()), Vec::with_capacity(declared.len()));
     for key in declared {
-        let known = match index.find(&key, |position| unique.get(position) == Some(&key)) {
-            Lookup::Found(position) => Some(position),
-            Lookup::Vacant(slot) => {
-                index.set(slot, unique.len());
-                None
-            }
-            // This may be a duplicate. Sorting removes it.
-            Lookup::Unknown => None,
-        };
-        positions.push(to_u32(known.unwrap_or(unique.len())));
-        if known.is_none() {
+        let existing_position =
+            match index.find(&key, |position| unique.get(position) == Some(&key)) {
+                Lookup::Found(position) => Some(position),
+                Lookup::Vacant(slot) => {
+                    index.set(slot, unique.len());
+                    None
+                }
+                // This may be a duplicate. Sorting removes it.
+                Lookup::Unknown => None,
+            };
+        positions.push(to_u32(existing_position.unwrap_or(unique.len())));
+        if existing_position.is_none() {
             unique.push(key);
         }
     }
     let (keys, new_positions) = sort_unique(&mut unique);
-    let update = |position: &mut u32| {
+    let to_sorted_position = |position: &mut u32| {
         let old = usize::try_from(*position).ok();
         *position = old.and_then(|old| new_positions.get(old)).copied().unwrap_or(VACANT);
     };
-    positions.iter_mut().for_each(update);
-    index.0.iter_mut().filter(|slot| **slot != VACANT).for_each(update);
+    positions.iter_mut().for_each(to_sorted_position);
+    index.0.iter_mut().filter(|slot| **slot != VACANT).for_each(to_sorted_position);
     SortedKeys { keys, index, declared: DeclaredKeys::new(positions) }
 }
 
 /// Moves the keys into a sorted list without duplicates. Also returns the new position of each key.
 fn sort_unique(keys: &mut [Key]) -> (Vec<Key>, Vec<u32>) {
+    // Most comparisons need only the head of a key, which is its first 16 bytes as an integer.
     let mut order: Vec<(u128, usize)> = keys.iter().map(|key| key_head(key)).zip(0..).collect();
-    order.sort_unstable_by(|(head, at), (other_head, other)| {
-        head.cmp(other_head).then_with(|| keys.get(*at).cmp(&keys.get(*other)))
+    order.sort_unstable_by(|(head, index), (other_head, other_index)| {
+        head.cmp(other_head).then_with(|| keys.get(*index).cmp(&keys.get(*other_index)))
     });
     let (mut positions, mut sorted): (Vec<u32>, Vec<Key>) =
         (vec![VACANT; keys.len()], Vec::with_capacity(keys.len()));
     let mut last_head = None;
-    for (head, at) in order {
-        let key = keys.get_mut(at).map(std::mem::take).unwrap_or_default();
+    for (head, index) in order {
+        let key = keys.get_mut(index).map(std::mem::take).unwrap_or_default();
         if last_head.replace(head) != Some(head) || sorted.last() != Some(&key) {
             sorted.push(key);
         }
-        if let Some(position) = positions.get_mut(at) {
+        if let Some(position) = positions.get_mut(index) {
             *position = to_u32(sorted.len().saturating_sub(1));
         }
     }

@@ -1,5 +1,8 @@
 //! Runs a state machine over log entries, together with its client sessions, outbox and clock.
 //!
+//! Sessions detect repeated requests. The outbox holds records for other groups, and the inbox
+//! tracks the records received from them. The clock is the time in the log entries.
+//!
 //! All of this state changes in the same deterministic pass, and is therefore equal on all
 //! replicas. The caller commits the returned rows before it sends any reply.
 
@@ -107,14 +110,15 @@ pub struct Host<M> {
     inbox: Inbox,
     now: TimestampMs,
     feature_level: FeatureLevel,
-    /// The level of this build.
+    /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
     /// Entries that were skipped by an operator's command.
     skipped: BTreeSet<LogIndex>,
 }
 
 impl<M: Machine> Host<M> {
-    /// Loads the state of `group` from its rows. `supported`: the feature level of this build.
+    /// Loads the state of `group` from its rows. `supported` is the highest feature level that this
+    /// build supports.
     pub fn load(
         group: GroupId,
         rows: &dyn RowSource,
@@ -154,7 +158,7 @@ impl<M: Machine> Host<M> {
         self.feature_level
     }
 
-    /// The epoch of this group's outbox.
+    /// The epoch of this group's outbox. It rises each time that the group is restored from a copy.
     pub const fn outbox_epoch(&self) -> u64 {
         self.outbox.epoch()
     }
@@ -269,7 +273,7 @@ impl<M: Machine> Host<M> {
                 Command::System(command) => {
                     match &command {
                         SystemCommand::SetFeatureLevel { level } => {
-                            self.check_level("the group", *level)?;
+                            self.check_level_supported("the group", *level)?;
                         }
                         SystemCommand::Skip { index } if !self.skipped.contains(index) => {
                             return Err(HaltReason::SkipsApplied(*index));
@@ -280,7 +284,7 @@ impl<M: Machine> Host<M> {
                 }
                 Command::Machine(bytes) => {
                     let command = M::Command::from_bytes(&bytes)?;
-                    self.check_level("the command", M::required_level(&command))?;
+                    self.check_level_supported("the command", M::required_level(&command))?;
                     DecodedCommand::Machine(command)
                 }
             };
@@ -289,7 +293,11 @@ impl<M: Machine> Host<M> {
         Ok(DecodedEntry { index, timestamp: view.timestamp, seed: view.seed, commands })
     }
 
-    fn check_level(&self, what: &'static str, level: FeatureLevel) -> Result<(), DecodeError> {
+    fn check_level_supported(
+        &self,
+        what: &'static str,
+        level: FeatureLevel,
+    ) -> Result<(), DecodeError> {
         if level <= self.supported_level {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! The rows that a [`crate::Host`] keeps beside those of its state machine.
+//! The rows that a [`crate::Host`] keeps beside those of its state machine: client sessions, the
+//! outbox and inbox for records between groups, the time, and the feature level.
 
 use bytes::Bytes;
 
@@ -18,7 +19,7 @@ pub(crate) const INBOX_STREAM: u8 = 0x05;
 ///
 /// Invariant: the first byte is below 0x10. Higher bytes belong to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-#[layout(size_hint = key_bytes)]
+#[layout(size_hint = max_key_bytes)]
 pub(crate) enum HostKey {
     /// A client session. Value: `session::SessionRow`.
     #[layout(tag = SESSION)]
@@ -50,7 +51,7 @@ pub(crate) enum HostKey {
 }
 
 /// The length of the longest key, that of `Replies`.
-const fn key_bytes(_: &HostKey) -> usize {
+const fn max_key_bytes(_: &HostKey) -> usize {
     1 + 8 + 8
 }
 

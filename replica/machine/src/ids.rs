@@ -38,7 +38,7 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: Self = Self(1);
-    /// The level of this build.
+    /// The highest level that this build supports.
     pub const LATEST: Self = Self(4);
 }
 
@@ -53,14 +53,14 @@ pub struct LogIndex(pub u64);
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The group with the directory of queues.
+    /// The directory: the group that maps queue names to the groups that hold the queues.
     pub const DIRECTORY: Self = Self(0);
     /// Outbox target for records that leave the cluster. The process that leads the group sends
     /// them.
     pub const OUTSIDE: Self = Self(u32::MAX);
 }
 
-/// An ordered stream of outbox records to one group.
+/// An ordered stream of outbox records, which are the messages that one group sends to another.
 ///
 /// Each stream has its own sequence numbers, so a record that the target rejects delays only its
 /// own stream. The sending state machine decides which records share a stream.

@@ -4,7 +4,8 @@ use std::borrow::Borrow;
 
 use bytes::Bytes;
 
-/// The key of a row. First bytes below 0x10 belong to the host, see `host_rows`.
+/// The key of a row. Keys with a first byte below 0x10 are reserved for [`crate::Host`]; a state
+/// machine must not use them.
 pub type Key = Bytes;
 
 /// A key with its first 16 bytes as an integer, for fast comparison. The order is that of the keys.
@@ -45,7 +46,8 @@ pub struct DenseKeyRange {
     pub first_byte: u8,
     /// The length of each key.
     pub key_bytes: usize,
-    /// True: the rows are never changed or deleted. False: they are small and short-lived.
+    /// Whether the rows are never changed or deleted. If not, they are expected to be small and
+    /// short-lived.
     pub is_append_only: bool,
 }
 
@@ -92,11 +94,11 @@ pub(crate) fn key_head(key: &[u8]) -> u128 {
 pub fn key_hash(key: &[u8]) -> u64 {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
     let (words, rest) = key.as_chunks::<8>();
-    let rest = rest.iter().fold(u64::try_from(key.len()).unwrap_or(0), |sum, byte| {
-        sum.wrapping_shl(8) ^ u64::from(*byte)
+    let rest = rest.iter().fold(u64::try_from(key.len()).unwrap_or(0), |hash, byte| {
+        hash.wrapping_shl(8) ^ u64::from(*byte)
     });
-    let sum = words.iter().fold(rest, |sum, word| {
-        (sum ^ u64::from_le_bytes(*word)).wrapping_mul(MULTIPLIER).rotate_left(29)
+    let hash = words.iter().fold(rest, |hash, word| {
+        (hash ^ u64::from_le_bytes(*word)).wrapping_mul(MULTIPLIER).rotate_left(29)
     });
-    sum.wrapping_mul(MULTIPLIER)
+    hash.wrapping_mul(MULTIPLIER)
 }

@@ -20,7 +20,7 @@ const MAX_PREALLOCATED: usize = 4096;
 pub enum DecodeError {
     /// The bytes end before the value.
     Short,
-    /// This build does not know a tag or version.
+    /// A tag or a version is unknown to this build.
     Unknown {
         /// What was decoded.
         what: &'static str,
@@ -31,7 +31,7 @@ pub enum DecodeError {
     Invalid(&'static str),
     /// The bytes continue after the value.
     Trailing,
-    /// The value needs a higher feature level than that of this build.
+    /// The value needs a higher feature level (format version) than that of this build.
     Newer {
         /// What was decoded.
         what: &'static str,
@@ -93,7 +93,8 @@ pub trait Layout: Sized {
 
 /// An enum with a layout that begins with a tag. Implemented by `#[derive(Layout)]`.
 pub trait TaggedLayout: Layout {
-    /// Decodes the bytes after the tag. Errors: [`DecodeError::Unknown`] if no variant has `tag`.
+    /// Decodes the bytes after the tag. Fails with [`DecodeError::Unknown`] if no variant has
+    /// `tag`.
     fn decode_tagged(tag: u8, input: &mut Reader) -> Result<Self, DecodeError>;
 }
 
@@ -281,31 +282,31 @@ impl Writer {
         self.0.put_u8(u8::from(value));
     }
 
-    /// Appends big-endian.
+    /// Appends the value in big-endian order.
     #[inline]
     pub fn u16(&mut self, value: u16) {
         self.0.put_u16(value);
     }
 
-    /// Appends big-endian.
+    /// Appends the value in big-endian order.
     #[inline]
     pub fn u32(&mut self, value: u32) {
         self.0.put_u32(value);
     }
 
-    /// Appends big-endian.
+    /// Appends the value in big-endian order.
     #[inline]
     pub fn u64(&mut self, value: u64) {
         self.0.put_u64(value);
     }
 
-    /// Appends big-endian.
+    /// Appends the value in big-endian order.
     #[inline]
     pub fn u128(&mut self, value: u128) {
         self.0.put_u128(value);
     }
 
-    /// Appends big-endian two's complement.
+    /// Appends the value as big-endian two's complement.
     #[inline]
     pub fn i64(&mut self, value: i64) {
         self.0.put_i64(value);
@@ -336,7 +337,7 @@ impl Writer {
         self.0.put_u32(count.unwrap_or(u32::MAX));
     }
 
-    /// Appends 0, or 1 and the value.
+    /// Appends the byte 0 for `None`, or the byte 1 and the value.
     pub fn option<T: Layout>(&mut self, value: Option<&T>) {
         self.bool(value.is_some());
         if let Some(value) = value {
@@ -352,7 +353,7 @@ impl Writer {
         }
     }
 
-    /// Bytes written so far.
+    /// The number of bytes written so far.
     #[must_use]
     pub fn written(&self) -> usize {
         self.0.len()
@@ -365,7 +366,7 @@ impl Writer {
     }
 
     /// Bytes that fit before the buffer must grow.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn spare_capacity(&self) -> usize {
         self.0.capacity().saturating_sub(self.0.len())
     }
 
@@ -441,31 +442,31 @@ impl Reader {
         }
     }
 
-    /// Big-endian.
+    /// Reads a big-endian integer.
     #[inline]
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         Ok(u16::from_be_bytes(self.array()?))
     }
 
-    /// Big-endian.
+    /// Reads a big-endian integer.
     #[inline]
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         Ok(u32::from_be_bytes(self.array()?))
     }
 
-    /// Big-endian.
+    /// Reads a big-endian integer.
     #[inline]
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         Ok(u64::from_be_bytes(self.array()?))
     }
 
-    /// Big-endian.
+    /// Reads a big-endian integer.
     #[inline]
     pub fn u128(&mut self) -> Result<u128, DecodeError> {
         Ok(u128::from_be_bytes(self.array()?))
     }
 
-    /// Big-endian two's complement.
+    /// Reads a big-endian integer in two's complement.
     #[inline]
     pub fn i64(&mut self) -> Result<i64, DecodeError> {
         Ok(i64::from_be_bytes(self.array()?))
@@ -490,12 +491,12 @@ impl Reader {
         text
     }
 
-    /// 0, or 1 and a value.
+    /// Reads what [`Writer::option`] wrote.
     pub fn option<T: Layout>(&mut self) -> Result<Option<T>, DecodeError> {
         if self.bool()? { T::decode(self).map(Some) } else { Ok(None) }
     }
 
-    /// A count of at most `max`, and the values.
+    /// Reads a count and that many values. Fails if the count exceeds `max`.
     pub fn list<T: Layout>(&mut self, max: usize) -> Result<Vec<T>, DecodeError> {
         let count = self.count(max)?;
         let mut values = Vec::with_capacity(count.min(self.0.len()).min(MAX_PREALLOCATED));
@@ -505,7 +506,7 @@ impl Reader {
         Ok(values)
     }
 
-    /// A u32 count of at most `max`.
+    /// Reads a u32 count. Fails if it exceeds `max`.
     pub fn count(&mut self, max: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.u32()?).map_err(|_| DecodeError::Short)?;
         if count > max { Err(DecodeError::Invalid("count")) } else { Ok(count) }

@@ -1,21 +1,23 @@
 //! Limits of log entries, sessions and the outbox.
 
-/// Commands in one log entry.
+/// The most commands in one log entry.
 pub const MAX_COMMANDS_PER_ENTRY: usize = 4096;
-/// Bytes of one command, message bodies included: 16 messages of 1 MiB and their headers.
+/// The largest command, message bodies included. It has room for 16 messages of 1 MiB and their
+/// headers.
 pub const MAX_COMMAND_BYTES: usize = 17 * 1024 * 1024;
 /// Commands are added to an entry only while it stays within this size. A single command that is
 /// larger gets an entry of its own.
 pub const ENTRY_SOFT_LIMIT_BYTES: usize = 1024 * 1024;
-/// Rows that one command may declare for reading in [`crate::Machine::keys`].
+/// The most rows that one command may declare for reading in [`crate::Machine::keys`].
 pub const MAX_ROWS_PER_COMMAND: usize = 65_536;
 
-/// Replies cached for each session. A client can have this many requests in flight.
+/// The number of replies that a client session caches, to answer repeated requests. A client can
+/// have this many requests in flight.
 pub const SESSION_WINDOW: usize = 1024;
-/// Sessions of one group. One caller can use at most half of them, see `session`.
+/// The most sessions in one group. One caller (an authenticated identity) can have at most half of
+/// them, see `session`.
 pub const MAX_SESSIONS: usize = 100_000;
-/// A session that was idle for this long can be replaced when a caller cannot open another session
-/// otherwise.
+/// When there is no room for a new session, it can replace one that was idle for this long.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
 /// Bytes of the cached replies of all sessions of a group. Above this limit, the caller with the
 /// most cached bytes loses its least recently used session.
@@ -23,9 +25,9 @@ pub const MAX_SESSION_REPLY_BYTES: usize = 64 * 1024 * 1024;
 /// Bytes added to the size of each cached reply, for the row key and the in-memory index.
 pub const SESSION_REPLY_OVERHEAD_BYTES: usize = 64;
 
-/// Records in one delivery from an outbox.
+/// The most records in one delivery from a group's outbox to another group.
 pub const MAX_OUTBOX_BATCH_RECORDS: usize = 256;
-/// Bytes of one outbox record.
+/// The largest outbox record.
 pub const MAX_OUTBOX_RECORD_BYTES: usize = 2 * 1024 * 1024;
 
 const _: () = assert!(ENTRY_SOFT_LIMIT_BYTES < MAX_COMMAND_BYTES);

@@ -1,4 +1,5 @@
-//! A row store in memory, for simulations and property tests.
+//! A store for rows (key-value pairs) and message bodies in memory, for simulations and property
+//! tests.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -67,7 +68,7 @@ impl MemoryStore {
 
     /// Applies one command as an entry of its own, and commits it.
     ///
-    /// Errors: the command was not applied, or its reply does not decode.
+    /// Fails if the command was not applied, or if its reply does not decode.
     pub fn run<M: Machine>(
         &mut self,
         host: &mut Host<M>,
@@ -77,6 +78,7 @@ impl MemoryStore {
     ) -> Result<M::Reply, String> {
         let mut entry = EntryWriter::default();
         entry.push(RequestId::NONE, &Command::Machine(command.to_bytes()));
+        // Any large odd factor gives each entry a different seed.
         let seed = index.0.wrapping_mul(0x5851_f42d_4c95_7f2d);
         let result = host
             .apply(&[(index, entry.finish(now, seed))], self)
@@ -94,7 +96,7 @@ impl MemoryStore {
         }
     }
 
-    /// A host that is loaded from these rows.
+    /// Loads a host, with its state machine, from these rows.
     pub fn host<M: Machine>(&self, group: GroupId) -> Result<Host<M>, LoadError> {
         Host::load(group, self, FeatureLevel::LATEST)
     }

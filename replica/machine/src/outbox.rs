@@ -1,10 +1,11 @@
 //! The outbox and the inbox of a group: records from one group to another, applied exactly once.
 //!
-//! A state machine posts a record in the same entry as its cause. The outbox keeps the record until
-//! the target group has applied it. Records for a target are sent in ordered streams, and have
-//! consecutive sequence numbers within their stream. The target stores the last applied number of
-//! each stream in its inbox, and ignores a record that it has already applied. A record that the
-//! target rejects stays in the outbox, and delays only its own stream.
+//! A state machine posts a record while it applies the log entry that causes it, so both are
+//! committed together. The outbox keeps the record until the target group has applied it. Records
+//! for a target are sent in ordered streams, and have consecutive sequence numbers within their
+//! stream. The target stores the last applied number of each stream in its inbox, and ignores a
+//! record that it has already applied. A record that the target rejects stays in the outbox, and
+//! delays only its own stream.
 //!
 //! Each source group has an epoch, which is incremented when the group is restored from a copy,
 //! such as a backup. Sequence numbers then restart at 1, and the target rejects records of older
@@ -27,16 +28,16 @@ pub struct DeliveryReply {
     /// The last sequence number that the target has applied. The source can delete the records up
     /// to it.
     pub applied: u64,
-    /// Why the record after `applied` was rejected. `None`: no record was rejected.
+    /// Why the record after `applied` was rejected. It is `None` if no record was rejected.
     pub refused: Option<String>,
 }
 
 /// A record in the outbox that its target has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingRecord {
-    /// Its number in its stream.
+    /// The number of the record within its stream.
     pub sequence: u64,
-    /// Its bytes.
+    /// The contents of the record.
     pub bytes: Bytes,
 }
 
@@ -47,14 +48,16 @@ pub struct OutboxStatus {
     pub target: Destination,
     /// How many records the target has not acknowledged.
     pub waiting: u64,
-    /// Sequence number of the first of them.
+    /// The sequence number of the oldest of these records.
     pub first: u64,
 }
 
 /// The sender's position in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 struct SendPosition {
+    /// The sequence number for the next posted record.
     next: u64,
+    /// The sequence number of the last record that the target has acknowledged.
     acknowledged: u64,
 }
 
@@ -72,6 +75,7 @@ impl SendPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
 struct ReceivePosition {
     epoch: u64,
+    /// The sequence number of the last record that was applied in `epoch`.
     last: u64,
 }
 

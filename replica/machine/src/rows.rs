@@ -1,4 +1,5 @@
-//! Rows: the durable state of a state machine, and the changes of a batch to them.
+//! Rows are the key-value pairs that make up the durable state of a state machine. [`Rows`]
+//! collects the changes that a batch of commands makes to them, and to message bodies.
 //!
 //! ```text
 //!  keys(command) ──one multi-get──> loaded ─┐
@@ -20,7 +21,8 @@ use crate::ids::{BodyRef, Destination};
 use crate::key::{Key, SortKey};
 use crate::layout::{Layout, Writer};
 
-/// The store cannot be read or written: a failing disk, or damage. The replica stops.
+/// The store cannot be read or written, because the disk fails or the data is damaged. The replica
+/// stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreFailure(pub String);
 
@@ -81,7 +83,7 @@ pub enum BodyChange {
 pub struct RowChange {
     /// The row's key.
     pub key: SortKey,
-    /// The new value. `None`: the row is deleted.
+    /// The new value, or `None` if the row is deleted.
     pub value: Option<Bytes>,
     /// True if the row is known not to have existed before the batch. If such a row is deleted
     /// again before it is flushed to disk, it needs no tombstone.
@@ -93,7 +95,7 @@ pub struct RowChange {
 struct DeclaredRow {
     key: Key,
     loaded: Option<Bytes>,
-    /// `None`: unchanged. `Some(None)`: deleted. `Some(Some(value))`: written.
+    /// `None` if the row is unchanged, `Some(None)` if it was deleted, and otherwise its new value.
     change: Option<Option<Bytes>>,
 }
 
@@ -104,7 +106,7 @@ impl DeclaredRow {
 
     /// The change to commit; `Some(None)` is a deletion. Returns `None` if the row is unchanged, or
     /// was both created and deleted in this batch.
-    fn changed(&self) -> Option<Option<&Bytes>> {
+    fn change_to_commit(&self) -> Option<Option<&Bytes>> {
         self.change
             .as_ref()
             .map(Option::as_ref)
@@ -120,8 +122,8 @@ struct WrittenRow {
 }
 
 impl WrittenRow {
-    /// Like [`DeclaredRow::changed`].
-    fn changed(&self) -> Option<Option<&Bytes>> {
+    /// Like [`DeclaredRow::change_to_commit`].
+    fn change_to_commit(&self) -> Option<Option<&Bytes>> {
         Some(self.value.as_ref()).filter(|value| value.is_some() || !self.is_new)
     }
 }
@@ -131,7 +133,9 @@ impl WrittenRow {
 pub struct Rows {
     /// Sorted by key.
     declared: Vec<DeclaredRow>,
+    /// Finds the position of a key in `declared`.
     index: HashIndex,
+    /// Predicts the next row to be read, which is faster than a look-up in `index`.
     declared_keys: DeclaredKeys,
     /// Rows that were written without being declared. There are usually few.
     written: BTreeMap<SortKey, WrittenRow>,
@@ -149,8 +153,7 @@ pub struct Rows {
 
 /// Size of a buffer for values. Small batches get a smaller one.
 const VALUE_BUFFER_BYTES: usize = 64 * 1024;
-/// Estimated size of a value.
-const VALUE_BYTES: usize = 64;
+const ESTIMATED_VALUE_BYTES: usize = 64;
 /// Size of a buffer for new rows. It is small, because one long-lived row keeps its whole buffer
 /// allocated.
 const NEW_ROWS_BUFFER_BYTES: usize = 512;
@@ -187,19 +190,19 @@ impl Rows {
         if self.declared.is_empty() {
             return None;
         }
-        let is_at = |at: usize| self.declared.get(at).is_some_and(|row| row.key == key);
-        if let Some(at) = self.declared_keys.find_next(is_at) {
-            return Some(at);
+        let is_at = |position: usize| self.declared.get(position).is_some_and(|row| row.key == key);
+        if let Some(position) = self.declared_keys.find_next(is_at) {
+            return Some(position);
         }
         match self.index.find(key, is_at) {
-            Lookup::Found(at) => Some(at),
+            Lookup::Found(position) => Some(position),
             Lookup::Vacant(_) => None,
             Lookup::Unknown => self.declared.binary_search_by(|row| row.key.as_ref().cmp(key)).ok(),
         }
     }
 
     fn declared_mut(&mut self, key: &[u8]) -> Option<&mut DeclaredRow> {
-        self.index_of(key).and_then(|at| self.declared.get_mut(at))
+        self.index_of(key).and_then(|position| self.declared.get_mut(position))
     }
 
     /// The declared row at an index, with the changes so far.
@@ -244,10 +247,10 @@ impl Rows {
 
     /// An empty buffer for a value.
     fn value_buffer(&mut self) -> &mut Writer {
-        if self.value_buffer.room() == 0 {
-            let wanted = self.declared.len().saturating_mul(VALUE_BYTES);
+        if self.value_buffer.spare_capacity() == 0 {
+            let wanted = self.declared.len().saturating_mul(ESTIMATED_VALUE_BYTES);
             self.value_buffer =
-                Writer::with_capacity(wanted.clamp(VALUE_BYTES, VALUE_BUFFER_BYTES));
+                Writer::with_capacity(wanted.clamp(ESTIMATED_VALUE_BYTES, VALUE_BUFFER_BYTES));
         }
         &mut self.value_buffer
     }
@@ -276,7 +279,7 @@ impl Rows {
     pub fn set(&mut self, key: &[u8], value: Bytes) {
         match self.declared_mut(key) {
             Some(row) => row.change = Some(Some(value)),
-            None => self.write(Key::copy_from_slice(key), Some(value)),
+            None => self.write_undeclared(Key::copy_from_slice(key), Some(value)),
         }
     }
 
@@ -293,13 +296,14 @@ impl Rows {
             // The row was deleted earlier in this batch. `is_new` keeps its value, because the
             // store may still have the old row.
             Entry::Occupied(mut row) => row.get_mut().value = Some(value),
-            Entry::Vacant(free) => {
-                free.insert(WrittenRow { value: Some(value), is_new: true });
+            Entry::Vacant(vacant) => {
+                vacant.insert(WrittenRow { value: Some(value), is_new: true });
             }
         }
     }
 
-    /// Like [`Self::add`]; key and value share a buffer with other new rows.
+    /// Like [`Self::add`], but encodes `value`. The key and the value go into a buffer that is
+    /// shared with other new rows, which saves allocations.
     pub fn encode_new(&mut self, key: &[u8], value: &impl Layout) {
         let out = self.new_row_buffer(key.len().saturating_add(value.size_hint()));
         out.raw(key);
@@ -311,9 +315,9 @@ impl Rows {
 
     /// The buffer for new rows, with room for `bytes`.
     fn new_row_buffer(&mut self, bytes: usize) -> &mut Writer {
-        if self.new_row_buffer.room() < bytes {
-            let wanted = self.written.len().saturating_mul(VALUE_BYTES);
-            let wanted = wanted.clamp(VALUE_BYTES, NEW_ROWS_BUFFER_BYTES);
+        if self.new_row_buffer.spare_capacity() < bytes {
+            let wanted = self.written.len().saturating_mul(ESTIMATED_VALUE_BYTES);
+            let wanted = wanted.clamp(ESTIMATED_VALUE_BYTES, NEW_ROWS_BUFFER_BYTES);
             self.new_row_buffer = Writer::with_capacity(wanted.max(bytes));
         }
         &mut self.new_row_buffer
@@ -336,14 +340,14 @@ impl Rows {
     fn change(&mut self, key: Key, value: Option<Bytes>) {
         match self.declared_mut(&key) {
             Some(row) => row.change = Some(value),
-            None => self.write(key, value),
+            None => self.write_undeclared(key, value),
         }
     }
 
-    fn write(&mut self, key: Key, value: Option<Bytes>) {
+    fn write_undeclared(&mut self, key: Key, value: Option<Bytes>) {
         match self.written.entry(key.into()) {
             Entry::Occupied(mut row) => row.get_mut().value = value,
-            Entry::Vacant(free) => drop(free.insert(WrittenRow { value, is_new: false })),
+            Entry::Vacant(vacant) => drop(vacant.insert(WrittenRow { value, is_new: false })),
         }
     }
 
@@ -372,13 +376,14 @@ impl Rows {
         std::mem::take(&mut self.posts)
     }
 
-    /// Changed rows in key order. `None`: the row is deleted.
+    /// The changed rows in key order. The value is `None` if the row is deleted.
     pub fn changes(&self) -> impl Iterator<Item = (&Key, Option<&Bytes>)> {
         let declared = self.declared.iter();
-        let mut declared = declared.filter_map(|row| Some((&row.key, row.changed()?))).peekable();
+        let mut declared =
+            declared.filter_map(|row| Some((&row.key, row.change_to_commit()?))).peekable();
         let written = self.written.iter();
         let mut written =
-            written.filter_map(|(key, row)| Some((key.key(), row.changed()?))).peekable();
+            written.filter_map(|(key, row)| Some((key.key(), row.change_to_commit()?))).peekable();
         std::iter::from_fn(move || match (declared.peek(), written.peek()) {
             (Some((key, _)), Some((other, _))) if key > other => written.next(),
             (Some(_), _) => declared.next(),
@@ -402,13 +407,13 @@ impl Rows {
     pub fn into_changes(
         self,
     ) -> (impl Iterator<Item = RowChange>, impl Iterator<Item = (BodyRef, BodyChange)>) {
-        let declared = self.declared.into_iter().filter(|row| row.changed().is_some());
+        let declared = self.declared.into_iter().filter(|row| row.change_to_commit().is_some());
         let declared = declared.map(|DeclaredRow { key, loaded, change }| RowChange {
             key: key.into(),
             value: change.flatten(),
             is_new: loaded.is_none(),
         });
-        let written = self.written.into_iter().filter(|(_, row)| row.changed().is_some());
+        let written = self.written.into_iter().filter(|(_, row)| row.change_to_commit().is_some());
         let written =
             written.map(|(key, WrittenRow { value, is_new })| RowChange { key, value, is_new });
         let dropped = self.dropped_bodies.into_iter().map(|body| (body, BodyChange::Drop));

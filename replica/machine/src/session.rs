@@ -38,7 +38,8 @@ pub enum SessionRefusal {
     /// The session does not exist, or the request is older than its window. The request may have
     /// been applied earlier. It was not applied now, and never will be.
     RequestTooOld = 1,
-    /// The caller has as many sessions as it can have, and none is idle for long enough.
+    /// The caller has reached its limit of sessions, and no session in the group has been idle for
+    /// long enough to be replaced.
     TooManySessions = 2,
     /// The id was used for another request. This one was not applied, and never will be.
     RequestIdReused = 3,
@@ -86,15 +87,15 @@ struct SessionState {
 /// A row with replies.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ReplyRow {
-    /// How many of its replies are in the window.
-    live: usize,
-    /// Bytes that count towards [`MAX_SESSION_REPLY_BYTES`] until the row is deleted.
+    replies_in_window: usize,
+    /// The bytes that count towards [`MAX_SESSION_REPLY_BYTES`] until the row is deleted.
     bytes: usize,
 }
 
 /// The sessions of one caller.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct CallerSessions {
+    /// The time of the last use and the id of each session.
     by_last_use: BTreeSet<(TimestampMs, u64)>,
     reply_bytes: usize,
 }
@@ -110,7 +111,7 @@ struct CachedReply {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RequestStatus {
     New,
-    /// It was applied before. The row with this key has its reply.
+    /// The request was applied before. The row with this key has its reply.
     Repeated(Key),
     Refused(SessionRefusal),
 }
@@ -118,7 +119,9 @@ pub(crate) enum RequestStatus {
 /// All sessions of a group.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SessionTable {
+    /// By session id.
     sessions: BTreeMap<u64, SessionState>,
+    /// By owner.
     callers: BTreeMap<u64, CallerSessions>,
     reply_bytes: usize,
     /// Replies of the current entry by session. [`Self::end_entry`] writes them.
@@ -137,11 +140,13 @@ impl SessionTable {
         load_all(rows, REPLIES, |key, replies: Vec<CachedReply>, value_bytes| {
             let HostKey::Replies { session: id, index } = key else { return };
             let Some(session) = table.sessions.get_mut(&id) else { return };
-            let in_window = replies.iter().filter(|it| it.sequence >= session.row.window_start);
-            let before = session.replies.len();
+            let in_window =
+                replies.iter().filter(|reply| reply.sequence >= session.row.window_start);
+            let count_before = session.replies.len();
             session.replies.extend(in_window.map(|reply| (reply.sequence, index)));
-            let live = session.replies.len().saturating_sub(before);
-            let row = ReplyRow { live, bytes: reply_row_bytes(value_bytes, replies.len()) };
+            let replies_in_window = session.replies.len().saturating_sub(count_before);
+            let row =
+                ReplyRow { replies_in_window, bytes: reply_row_bytes(value_bytes, replies.len()) };
             let caller = table.callers.entry(session.row.owner).or_default();
             caller.reply_bytes = caller.reply_bytes.saturating_add(row.bytes);
             table.reply_bytes = table.reply_bytes.saturating_add(row.bytes);
@@ -166,8 +171,9 @@ impl SessionTable {
         }
         let owned_sessions = self.callers.get(&owner).map_or(0, |caller| caller.by_last_use.len());
         if owned_sessions >= MAX_SESSIONS.saturating_sub(self.sessions.len()) {
-            let oldest = self.callers.values().filter_map(|it| it.by_last_use.first()).min();
-            let idle = oldest.filter(|(used, _)| now.since(*used) >= SESSION_IDLE_MS);
+            let oldest =
+                self.callers.values().filter_map(|caller| caller.by_last_use.first()).min();
+            let idle = oldest.filter(|(last_used, _)| now.since(*last_used) >= SESSION_IDLE_MS);
             let Some((_, oldest)) = idle.copied() else {
                 return Err(SessionRefusal::TooManySessions);
             };
@@ -248,7 +254,7 @@ impl SessionTable {
             let Some(session) = self.sessions.get_mut(id) else { continue };
             let value = encode_replies(replies);
             let row = ReplyRow {
-                live: replies.len(),
+                replies_in_window: replies.len(),
                 bytes: reply_row_bytes(value.len(), replies.len()),
             };
             let caller = self.callers.entry(session.row.owner).or_default();
@@ -305,8 +311,8 @@ impl SessionState {
         let Some((oldest, index)) = self.replies.pop_first() else { return 0 };
         self.row.window_start = oldest.saturating_add(1);
         let Some(row) = self.reply_rows.get_mut(&index) else { return 0 };
-        row.live = row.live.saturating_sub(1);
-        if row.live > 0 {
+        row.replies_in_window = row.replies_in_window.saturating_sub(1);
+        if row.replies_in_window > 0 {
             return 0;
         }
         HostKey::Replies { session: id, index }.delete(rows);
@@ -322,11 +328,13 @@ const fn reply_row_bytes(value_bytes: usize, replies: usize) -> usize {
 }
 
 fn encode_replies(replies: &[CachedReply]) -> Bytes {
+    // The sequence number, the digest and the length of one reply.
     const HEADER_BYTES: usize = 8 + 8 + 4;
+    const COUNT_BYTES: usize = 4;
     let bytes = replies
         .iter()
         .map(|cached| cached.reply.len().saturating_add(HEADER_BYTES))
-        .fold(4, usize::saturating_add);
+        .fold(COUNT_BYTES, usize::saturating_add);
     let mut out = Writer::with_capacity(bytes);
     out.list(replies);
     out.finish()

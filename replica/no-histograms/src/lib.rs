@@ -1,4 +1,4 @@
-//! A replacement for the histogram crate of openraft that stores nothing.
+//! A replacement for `base2histogram`, the histogram crate that openraft uses. It stores nothing.
 //!
 //! The original allocates 27 MiB of tables in each process when the first histogram is created.
 //! openraft fills one histogram, which can be read only with its feature `runtime-stats`; that is
@@ -30,7 +30,7 @@ impl<T> Histogram<T> {
         0
     }
 
-    /// The percentiles of no samples.
+    /// Percentiles that are all 0.
     #[must_use]
     pub const fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {

@@ -1,5 +1,8 @@
-//! A cache of a group's newest entries, for replication to followers that keep up, and for
-//! applying.
+//! A cache of the tail of a group's log, that is, of its newest entries. The apply loop and the
+//! replication to followers that keep up read from it, and so need no disk.
+//!
+//! The caches of all groups share one memory budget. When the budget is exceeded, a cache evicts
+//! its oldest entries, except for those that are not synced yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,7 +12,10 @@ use crate::codec::payload_bytes;
 use crate::limits::{MIN_TAIL_CACHE_SHARE_BYTES, TAIL_CACHE_BYTES};
 use crate::raft_types::Entry;
 
-/// The memory of the caches of all groups of a process.
+/// The estimated memory of a cached entry besides its payload.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// The bytes that the caches of all groups of a process use together.
 #[derive(Debug, Default)]
 pub(crate) struct TailBudget(AtomicUsize);
 
@@ -26,9 +32,10 @@ impl TailBudget {
 pub(super) struct TailCache {
     entries: VecDeque<Entry>,
     bytes: usize,
-    synced: Option<u64>,
+    /// The index of the last entry that is synced to the disk.
+    synced_index: Option<u64>,
     budget: Arc<TailBudget>,
-    /// An entry was added since the last call of [`Self::release_if_idle`].
+    /// Whether an entry was added since the last call of [`Self::release_if_idle`].
     is_used: bool,
 }
 
@@ -40,23 +47,23 @@ impl Drop for TailCache {
 
 impl TailCache {
     pub(super) fn new(budget: Arc<TailBudget>) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, synced: None, budget, is_used: false }
+        Self { entries: VecDeque::new(), bytes: 0, synced_index: None, budget, is_used: false }
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        let bytes = cost(&entry);
+        let bytes = memory_bytes(&entry);
         self.bytes += bytes;
         self.budget.0.fetch_add(bytes, Ordering::Relaxed);
         self.entries.push_back(entry);
         self.is_used = true;
-        self.shrink();
+        self.evict_over_budget();
     }
 
     /// Drops most entries if none was added since the last call, so that busy groups can use the
     /// memory.
     pub(super) fn release_if_idle(&mut self) {
         if !std::mem::take(&mut self.is_used) {
-            while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES && self.may_drop_first() {
+            while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES && self.can_evict_oldest() {
                 self.pop_front();
             }
             self.entries.shrink_to_fit();
@@ -65,26 +72,28 @@ impl TailCache {
 
     fn pop_front(&mut self) {
         let removed = self.entries.pop_front();
-        self.subtract(removed.as_ref());
+        self.release_memory_of(removed.as_ref());
     }
 
-    fn subtract(&mut self, removed: Option<&Entry>) {
-        let bytes = removed.map_or(0, cost);
+    fn release_memory_of(&mut self, removed: Option<&Entry>) {
+        let bytes = removed.map_or(0, memory_bytes);
         self.bytes -= bytes;
         self.budget.0.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Whether the oldest entry is synced, and not the only one.
-    fn may_drop_first(&self) -> bool {
-        let is_synced =
-            |entry: &Entry| self.synced.is_some_and(|synced| entry.log_id.index <= synced);
+    fn can_evict_oldest(&self) -> bool {
+        let is_synced = |entry: &Entry| {
+            self.synced_index.is_some_and(|synced_index| entry.log_id.index <= synced_index)
+        };
         self.entries.len() > 1 && self.entries.front().is_some_and(is_synced)
     }
 
-    /// All entries up to `index` are synced.
+    /// Records that all entries up to `index` are synced.
     pub(super) fn set_synced(&mut self, index: u64) {
-        self.synced = Some(self.synced.map_or(index, |synced| synced.max(index)));
-        self.shrink();
+        self.synced_index =
+            Some(self.synced_index.map_or(index, |synced_index| synced_index.max(index)));
+        self.evict_over_budget();
     }
 
     pub(super) fn truncate_after(&mut self, index: Option<u64>) {
@@ -94,9 +103,10 @@ impl TailCache {
             .is_some_and(|entry| index.is_none_or(|index| entry.log_id.index > index))
         {
             let removed = self.entries.pop_back();
-            self.subtract(removed.as_ref());
+            self.release_memory_of(removed.as_ref());
         }
-        self.synced = self.synced.zip(index).map(|(synced, index)| synced.min(index));
+        self.synced_index =
+            self.synced_index.zip(index).map(|(synced_index, index)| synced_index.min(index));
     }
 
     pub(super) fn purge(&mut self, upto: u64) {
@@ -105,38 +115,38 @@ impl TailCache {
         }
     }
 
-    /// The index of the first entry.
-    pub(super) fn first(&self) -> Option<u64> {
+    pub(super) fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.log_id.index)
     }
 
-    /// Entries `from..to`, at most about `max_bytes` bytes, but at least one. `None`: `from` is not
-    /// in the cache.
+    /// Entries `from..to`, at most about `max_bytes` bytes, but at least one. Returns `None` if the
+    /// cache is empty or begins after `from`.
     pub(super) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Entry>> {
-        let first = self.first()?;
-        let skip = usize::try_from(from.checked_sub(first)?).ok()?;
+        let first_index = self.first_index()?;
+        let position = usize::try_from(from.checked_sub(first_index)?).ok()?;
         let mut bytes = 0;
-        let mut out = Vec::new();
-        for entry in self.entries.iter().skip(skip).take_while(|entry| entry.log_id.index < to) {
-            bytes += cost(entry);
-            if bytes > max_bytes && !out.is_empty() {
+        let mut entries = Vec::new();
+        for entry in self.entries.iter().skip(position).take_while(|entry| entry.log_id.index < to)
+        {
+            bytes += memory_bytes(entry);
+            if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
-            out.push(entry.clone());
+            entries.push(entry.clone());
         }
-        Some(out)
+        Some(entries)
     }
 
     /// Entry `index`, if it is in the cache.
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        let at = usize::try_from(index.checked_sub(self.first()?)?).ok()?;
-        self.entries.get(at)
+        let position = usize::try_from(index.checked_sub(self.first_index()?)?).ok()?;
+        self.entries.get(position)
     }
 
-    fn shrink(&mut self) {
+    fn evict_over_budget(&mut self) {
         while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES
             && self.budget.is_exceeded()
-            && self.may_drop_first()
+            && self.can_evict_oldest()
         {
             self.pop_front();
         }
@@ -144,8 +154,8 @@ impl TailCache {
 }
 
 /// The approximate memory of an entry.
-fn cost(entry: &Entry) -> usize {
-    payload_bytes(entry) + 64
+fn memory_bytes(entry: &Entry) -> usize {
+    payload_bytes(entry) + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -208,6 +218,6 @@ mod tests {
         for index in 1..=2 + (TAIL_CACHE_BYTES / ENTRY_BYTES) as u64 {
             cache.push(entry(index));
         }
-        assert_eq!(cache.first(), Some(1));
+        assert_eq!(cache.first_index(), Some(1));
     }
 }

@@ -1,4 +1,8 @@
-//! The interface of a log. It is implemented with segment files, and in memory for simulations.
+//! The interface of a log. One log stores the Raft entries of all groups of a process. It is
+//! implemented with segment files, and in memory for simulations.
+//!
+//! The log handles each entry as a frame, which is the encoded entry with its checksum (see
+//! `codec`). Scrubbing means reading the log in the background to find damage.
 
 use std::io;
 use std::sync::Arc;
@@ -19,22 +23,23 @@ pub(crate) enum LogOp {
     Append { index: u64, frame: Frame },
     /// Removes all entries from `index` on.
     TruncateFrom { index: u64 },
-    /// Removes all entries up to and including `upto`. [`reset_id`]: removes everything but the
-    /// vote.
+    /// Removes all entries up to and including `upto`. If `upto` is [`reset_id`], the log forgets
+    /// its last purged entry instead.
     Purge { upto: LogId },
     /// Stores the vote.
     Vote(Vote),
-    /// Stores the last committed entry. Only a hint for the next start.
+    /// Stores the id of the last committed entry. It is only a hint for the next start of the
+    /// process.
     Committed(Option<LogId>),
 }
 
-/// A special log id: a purge up to it resets the log of a group, and keeps only the vote. A regular
-/// purge never uses this id.
+/// A special log id for clearing the log of a group. After all entries are truncated, a purge up to
+/// this id resets the last purged entry to none. A regular purge never uses this id.
 pub(crate) fn reset_id() -> LogId {
     LogId::new(LeaderId { term: 0, node_id: 0 }, 0)
 }
 
-/// The last purged entry after a purge.
+/// The last purged entry after a purge up to `upto`, or `None` if `upto` is [`reset_id`].
 pub(crate) fn purged_id(upto: LogId) -> Option<LogId> {
     Some(upto).filter(|upto| *upto != reset_id())
 }
@@ -48,15 +53,18 @@ pub(crate) struct LogJob {
 }
 
 impl LogJob {
-    /// The approximate size, for the limit of one fsync.
+    /// The approximate size on the disk. The writer uses it to limit the bytes of one fsync.
     pub(crate) fn bytes(&self) -> usize {
-        let bytes =
-            |op: &LogOp| if let LogOp::Append { frame, .. } = op { frame.len() } else { 32 };
+        const METADATA_OP_BYTES: usize = 32;
+        let bytes = |op: &LogOp| match op {
+            LogOp::Append { frame, .. } => frame.len(),
+            _ => METADATA_OP_BYTES,
+        };
         self.ops.iter().map(bytes).sum()
     }
 }
 
-/// What is known of a group's log besides its entries.
+/// The metadata of a group's log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GroupLogState {
     pub vote: Option<Vote>,
@@ -86,9 +94,10 @@ pub(crate) struct ScrubPosition {
 pub(crate) struct LogScrubStep {
     /// Bytes read.
     pub bytes: u64,
-    /// Damaged entries. The damage is gone when the group's log is purged up to the entry.
+    /// The group and the index of each damaged entry. The damage is gone when the group's log is
+    /// purged up to the entry.
     pub damaged: Vec<(GroupId, u64)>,
-    /// `None`: all sealed segments were read.
+    /// Where the next step begins, or `None` if the scrub is complete.
     pub next: Option<ScrubPosition>,
 }
 
@@ -104,7 +113,8 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// may not be synced yet. Stops before a damaged record, and fails if that is the first one.
     fn read(&self, group: GroupId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
-    /// The bytes of a body. The caller checks them. `None`: the log does not have the entry.
+    /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does
+    /// not have the entry.
     fn read_slice(
         &self,
         group: GroupId,
@@ -112,14 +122,16 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
         buffer: &ReadBuffer,
     ) -> io::Result<Option<Bytes>>;
 
-    /// The state of a group's log. Fails if the log is damaged; the replica must not start then.
+    /// Reads the metadata with which the replica of a group starts. Fails if the log is damaged;
+    /// the replica must not start then.
     fn start(&self, group: GroupId) -> io::Result<GroupLogState>;
 
-    /// The first entry of a group within the newest `bytes` of the log of all groups. `None`: there
-    /// is none.
+    /// The index of the oldest entry of a group that lies within the newest `bytes` of the whole
+    /// log, if there is one.
     fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64>;
 
-    /// Checks about `max_bytes` of the sealed segments. A log in memory has none.
+    /// Verifies about `max_bytes` of the segment files that are no longer written to. A log in
+    /// memory has nothing to verify.
     fn scrub(&self, _from: ScrubPosition, _max_bytes: u64) -> LogScrubStep {
         LogScrubStep::default()
     }

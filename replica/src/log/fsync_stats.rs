@@ -25,15 +25,15 @@ pub struct Fsync {
 #[derive(Debug)]
 struct RecentFsync {
     fsync: Fsync,
-    /// The last entry of each group in it.
+    /// For each group, the index of the last entry that this fsync made durable.
     last_entries: Vec<(GroupId, u64)>,
 }
 
 /// The durations of all fsyncs since the process started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FsyncDurations {
-    /// Upper bounds, each with the count since the previous bound. The last bucket also counts all
-    /// longer fsyncs.
+    /// The upper bound of each bucket, and the number of fsyncs between the previous bound and this
+    /// one. The last bucket also counts all longer fsyncs.
     pub buckets: Vec<(Duration, u64)>,
     /// The sum of all durations.
     pub total: Duration,
@@ -44,14 +44,14 @@ pub struct FsyncDurations {
 pub(crate) struct FsyncHistogram {
     buckets: [AtomicU64; BUCKETS],
     total_us: AtomicU64,
-    /// Oldest first. Set by [`Self::watch`].
+    /// The most recent fsyncs, oldest first. Unset until [`Self::watch`] is called.
     recent: OnceLock<Mutex<VecDeque<RecentFsync>>>,
 }
 
 impl FsyncHistogram {
     pub(crate) fn record(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1);
-        let bucket = (64 - micros.leading_zeros() as usize).min(BUCKETS - 1);
+        let bucket = ((u64::BITS - micros.leading_zeros()) as usize).min(BUCKETS - 1);
         if let Some(counter) = self.buckets.get(bucket) {
             counter.fetch_add(1, Ordering::Relaxed);
         }
@@ -100,14 +100,15 @@ impl FsyncHistogram {
         let has_entry = |recent: &RecentFsync| {
             recent.last_entries.iter().any(|(other, last)| *other == group && *last >= index)
         };
-        let first = recent.iter().position(has_entry)?;
-        // If the list is full, an fsync before the first one may have had the entry.
-        let is_certain = first > 0 || recent.len() < MAX_RECENT_FSYNCS;
-        recent.get(first).filter(|_| is_certain).map(|recent| recent.fsync)
+        let position = recent.iter().position(has_entry)?;
+        // If the list is full and its oldest fsync matches, an even older fsync that is no longer
+        // listed may have made the entry durable.
+        let is_certain = position > 0 || recent.len() < MAX_RECENT_FSYNCS;
+        recent.get(position).filter(|_| is_certain).map(|recent| recent.fsync)
     }
 
-    /// The upper bound of the bucket with the quantile (0.0 to 1.0), in microseconds. 0 without
-    /// samples.
+    /// The upper bound, in microseconds, of the bucket that contains `quantile` (0.0 to 1.0).
+    /// Returns 0 if there was no fsync.
     pub(crate) fn quantile_us(&self, quantile: f64) -> u64 {
         let counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();

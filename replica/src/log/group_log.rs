@@ -1,5 +1,8 @@
 //! The log of one group, as openraft needs it: appended entries can be read at once, and a callback
 //! reports when they are durable.
+//!
+//! All groups of a process write to one [`LogEngine`]. This type passes the changes of its group to
+//! that engine, caches the newest entries, and tracks how far they are synced.
 
 use std::io;
 use std::sync::Arc;
@@ -23,16 +26,16 @@ use crate::raft_types::{Config, Entry, LogId, Vote};
 struct SharedState {
     state: GroupLogState,
     tail: TailCache,
-    /// While this is not 0, the log is not purged.
-    holds: usize,
-    /// The last entry that a scrub has found damaged.
-    damaged: Option<u64>,
+    /// The number of existing [`PurgeHold`]s. While there is one, the log is not purged.
+    purge_holds: usize,
+    /// The index of the last entry that was found damaged on the disk.
+    last_damaged: Option<u64>,
 }
 
 /// How far a group's log is durable.
 #[derive(Clone, Copy)]
 struct SyncState {
-    /// The last durable entry.
+    /// The index of the last durable entry.
     synced: Option<u64>,
     /// Bytes of appended entries that are not durable yet.
     unsynced_bytes: usize,
@@ -41,7 +44,7 @@ struct SyncState {
 
 /// Reads entries from other members.
 pub(crate) trait RemoteLog: Send + Sync + 'static {
-    /// The committed entry `index`. `None`: no member sent it in time.
+    /// Fetches the committed entry `index`. Returns `None` if no member sent it in time.
     fn fetch(&self, index: u64) -> BoxFuture<'_, Option<Entry>>;
 }
 
@@ -52,8 +55,9 @@ pub(crate) struct GroupLog {
     engine: Arc<dyn LogEngine>,
     shared: Arc<Mutex<SharedState>>,
     sync: Arc<watch::Sender<SyncState>>,
-    /// The last entry, for readers that must not wait for the lock.
+    /// The index of the last appended entry, for readers that must not wait for the lock.
     last_index: Arc<AtomicU64>,
+    /// See [`Self::purge_limit`].
     purge_limit: Arc<AtomicU64>,
     /// Where damaged entries are read from.
     pub(super) remote: Arc<Mutex<Option<Arc<dyn RemoteLog>>>>,
@@ -73,7 +77,7 @@ impl std::ops::Deref for PurgeHold {
 
 impl Drop for PurgeHold {
     fn drop(&mut self) {
-        self.0.shared.lock().holds -= 1;
+        self.0.shared.lock().purge_holds -= 1;
     }
 }
 
@@ -82,8 +86,12 @@ impl GroupLog {
     pub(crate) fn open(group: GroupId, engine: Arc<dyn LogEngine>) -> io::Result<Self> {
         let (state, tail_budget) = (engine.start(group)?, engine.tail_budget());
         let last = state.last.as_ref().map(|id| id.index);
-        let shared =
-            SharedState { state, tail: TailCache::new(tail_budget), holds: 0, damaged: None };
+        let shared = SharedState {
+            state,
+            tail: TailCache::new(tail_budget),
+            purge_holds: 0,
+            last_damaged: None,
+        };
         let sync = SyncState { synced: last, unsynced_bytes: 0, has_failed: false };
         Ok(Self {
             group,
@@ -102,18 +110,19 @@ impl GroupLog {
         self.shared.lock().state.clone()
     }
 
-    /// The index of the last appended entry. It does not decrease when entries are truncated.
+    /// The index of the last appended entry. A truncation does not change it; the next append does.
     pub(crate) fn last_index(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.last_index)
     }
 
-    /// The index up to which the log is not kept for slow followers. A follower that lacks an entry
-    /// up to it gets a snapshot, even if the entry is not purged yet.
+    /// The index up to which entries are purged without waiting for slow followers. A follower that
+    /// lacks one of these entries gets a snapshot, even if the entry is not purged yet.
     pub(crate) fn purge_limit(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.purge_limit)
     }
 
-    /// The bytes of a body. The caller checks them. `None`: the entry is purged.
+    /// Reads a message body, which is a part of an entry's payload. The caller must verify its
+    /// checksum. Returns `None` if the entry is purged.
     pub(crate) fn body(&self, location: &BodyLocation) -> io::Result<Option<Bytes>> {
         let cached = match self.shared.lock().tail.get(location.index).map(|entry| &entry.payload) {
             Some(EntryPayload::Normal(payload)) => Some(payload.bytes().clone()),
@@ -138,20 +147,21 @@ impl GroupLog {
 
     /// Whether entry `index` is durable on this node, or is not in its log.
     pub(crate) fn is_durable(&self, index: u64) -> bool {
-        self.is_synced(&self.sync.borrow(), index)
+        self.is_synced_or_absent(&self.sync.borrow(), index)
     }
 
-    fn is_synced(&self, sync: &SyncState, index: u64) -> bool {
+    fn is_synced_or_absent(&self, sync: &SyncState, index: u64) -> bool {
         sync.synced >= Some(index)
             || self.shared.lock().state.last.is_none_or(|last| last.index < index)
     }
 
-    /// Waits for [`Self::is_durable`].
+    /// Waits until [`Self::is_durable`] is true. So it returns at once if the log lacks the entry.
     pub(crate) async fn wait_durable(&self, index: u64) -> io::Result<()> {
-        self.wait_for(|sync| self.is_synced(sync, index)).await
+        self.wait_for(|sync| self.is_synced_or_absent(sync, index)).await
     }
 
-    /// Waits until the log has entry `index` durably, or has durably purged it.
+    /// Waits until the log has entry `index` durably, or has durably purged it. Unlike
+    /// [`Self::wait_durable`], this also waits for an entry that is not appended yet.
     pub(crate) async fn wait_synced(&self, index: u64) -> io::Result<()> {
         self.wait_for(|sync| sync.synced >= Some(index)).await
     }
@@ -160,7 +170,7 @@ impl GroupLog {
     /// [`MAX_APPLY_AHEAD_BYTES`] of this log are unsynced.
     pub(crate) async fn wait_for_sync_backlog(&self, index: u64) -> io::Result<()> {
         let is_within_limit = |sync: &SyncState| {
-            sync.unsynced_bytes <= MAX_APPLY_AHEAD_BYTES || self.is_synced(sync, index)
+            sync.unsynced_bytes <= MAX_APPLY_AHEAD_BYTES || self.is_synced_or_absent(sync, index)
         };
         self.wait_for(is_within_limit).await
     }
@@ -174,13 +184,13 @@ impl GroupLog {
 
     /// Keeps the log from being purged.
     pub(crate) fn hold(&self) -> PurgeHold {
-        self.shared.lock().holds += 1;
+        self.shared.lock().purge_holds += 1;
         PurgeHold(self.clone())
     }
 
     /// Whether there is a [`PurgeHold`].
     pub(crate) fn is_held(&self) -> bool {
-        self.shared.lock().holds > 0
+        self.shared.lock().purge_holds > 0
     }
 
     /// Remembers that an entry is damaged on the disk.
@@ -188,13 +198,13 @@ impl GroupLog {
         let mut shared = self.shared.lock();
         let is_purged = shared.state.purged.as_ref().is_some_and(|purged| purged.index >= index);
         if !is_purged {
-            shared.damaged = shared.damaged.max(Some(index));
+            shared.last_damaged = shared.last_damaged.max(Some(index));
         }
     }
 
-    /// The last damaged entry. Others before it can be damaged too.
+    /// The index of the last damaged entry. Earlier entries can be damaged too.
     pub(crate) fn damaged(&self) -> Option<u64> {
-        self.shared.lock().damaged
+        self.shared.lock().last_damaged
     }
 
     /// Frees caches that were not used since the last call.
@@ -204,28 +214,31 @@ impl GroupLog {
     }
 
     /// The last entry of this group that is older than the tail of the log. An entry belongs to the
-    /// tail if it is within both the newest `bytes` of the shared log and the newest `entries` of
-    /// this group. `None`: no unpurged entry is older.
-    pub(crate) fn last_index_before_tail(&self, bytes: u64, entries: u64) -> Option<u64> {
+    /// tail if it is within both the newest `tail_bytes` of the shared log and the newest
+    /// `tail_entries` of this group. Returns `None` if all older entries are purged.
+    pub(crate) fn last_index_before_tail(&self, tail_bytes: u64, tail_entries: u64) -> Option<u64> {
         let GroupLogState { purged, last, .. } = self.state();
         let purged = purged.map(|id| id.index);
         let last = last.map(|id| id.index).filter(|last| purged < Some(*last))?;
         let before_tail = self
             .engine
-            .first_within(self.group, bytes)
+            .first_within(self.group, tail_bytes)
             .map_or(Some(last), |first| first.checked_sub(1));
-        before_tail.max(last.checked_sub(entries)).filter(|before_tail| purged < Some(*before_tail))
+        before_tail
+            .max(last.checked_sub(tail_entries))
+            .filter(|before_tail| purged < Some(*before_tail))
     }
 
-    /// Some of the entries from `from` on. Empty after the last one.
+    /// Reads about [`MAX_APPEND_BYTES`] of entries, beginning at index `from`. The result is empty
+    /// if the log ends before `from`.
     pub(crate) fn entries(&self, from: u64) -> io::Result<Vec<Entry>> {
         self.read(from, u64::MAX, MAX_APPEND_BYTES)
     }
 
     /// Entry `index`, if this node has it undamaged.
     pub(crate) fn entry(&self, index: u64) -> Option<Entry> {
-        let read = self.read(index, index.saturating_add(1), usize::MAX).ok()?;
-        read.into_iter().next().filter(|entry| entry.log_id.index == index)
+        let entries = self.read(index, index.saturating_add(1), usize::MAX).ok()?;
+        entries.into_iter().next().filter(|entry| entry.log_id.index == index)
     }
 
     /// Removes everything but the vote, because a node must not vote twice in a term. Nothing else
@@ -235,7 +248,7 @@ impl GroupLog {
             let mut shared = self.shared.lock();
             shared.tail.truncate_after(None);
             shared.state = GroupLogState { vote: shared.state.vote, ..GroupLogState::default() };
-            shared.damaged = None;
+            shared.last_damaged = None;
         }
         let ops = vec![
             LogOp::TruncateFrom { index: 0 },
@@ -268,7 +281,7 @@ impl GroupLog {
     /// Entries from the cache and this disk. Stops before a damaged entry, and fails if that is the
     /// first one.
     pub(super) fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let (from, to, end) = {
+        let (from, disk_to, to) = {
             let shared = self.shared.lock();
             let first = shared.state.purged.as_ref().map_or(0, |id| id.index + 1);
             let end = shared.state.last.as_ref().map_or(0, |id| id.index + 1);
@@ -279,15 +292,16 @@ impl GroupLog {
             if let Some(entries) = shared.tail.read(from, to, max_bytes) {
                 return Ok(entries);
             }
-            // Entries in the cache may not be on the disk yet.
-            (from, shared.tail.first().map_or(to, |first| to.min(first)), to)
+            // The read from the disk ends where the cache begins, because cached entries may not be
+            // on the disk yet.
+            (from, shared.tail.first_index().map_or(to, |first| to.min(first)), to)
         };
-        let frames = self.engine.read(self.group, from, to, max_bytes)?;
+        let frames = self.engine.read(self.group, from, disk_to, max_bytes)?;
         if frames.is_empty() {
             // The disk has nothing in this range. A log can begin at any index, so its first entry
             // may be in the cache.
             let tail = &self.shared.lock().tail;
-            let cached = tail.first().and_then(|first| tail.read(first, end, max_bytes));
+            let cached = tail.first_index().and_then(|first| tail.read(first, to, max_bytes));
             return Ok(cached.unwrap_or_default());
         }
         let mut entries = Vec::with_capacity(frames.len());
@@ -319,7 +333,8 @@ impl RaftLogStorage<Config> for GroupLog {
         self.submit_and_wait(vec![LogOp::Vote(*vote)]).await
     }
 
-    /// Written with the next entries: it is only a hint for a start, and needs no fsync of its own.
+    /// The commit index is written together with the next entries. It is only a hint for the next
+    /// start of the process, so it needs no fsync of its own.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.lock().state.committed = committed;
         Ok(())
@@ -385,7 +400,8 @@ impl RaftLogStorage<Config> for GroupLog {
             if removes_entries {
                 shared.state.last = last_log_id.or(shared.state.purged);
             }
-            shared.damaged = shared.damaged.filter(|damaged| Some(*damaged) <= upto);
+            shared.last_damaged =
+                shared.last_damaged.filter(|last_damaged| Some(*last_damaged) <= upto);
         }
         let index = upto.map_or(0, |upto| upto + 1);
         self.submit_and_wait(vec![LogOp::TruncateFrom { index }]).await?;
@@ -401,7 +417,8 @@ impl RaftLogStorage<Config> for GroupLog {
             let mut shared = self.shared.lock();
             shared.tail.purge(log_id.index);
             shared.state.purged = Some(log_id);
-            shared.damaged = shared.damaged.filter(|damaged| *damaged > log_id.index);
+            shared.last_damaged =
+                shared.last_damaged.filter(|last_damaged| *last_damaged > log_id.index);
             if shared.state.last.is_none_or(|last| last.index < log_id.index) {
                 shared.state.last = Some(log_id);
             }

@@ -1,4 +1,8 @@
 //! A simulated disk and the log on it. Writes take time, and a power failure removes unsynced ones.
+//!
+//! The disk also holds the flushed rows (the state machine's data) of each group, so that a power
+//! failure affects the log and the rows together. Entries are stored as frames, that is, encoded
+//! and with their checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,28 +20,29 @@ use super::read_buffer::ReadBuffer;
 use crate::codec;
 use crate::raft_types::{LogId, Vote};
 
-/// What the disk has of one group.
+/// The disk's contents for one group.
 #[derive(Clone, Debug, Default)]
 struct GroupImage {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
     frames: BTreeMap<u64, Bytes>,
-    /// The flushed rows. Empty: none.
+    /// The flushed rows, encoded. Empty if nothing was flushed.
     rows: Bytes,
-    /// Rows that are written as soon as the log has this entry.
+    /// Flushes of rows that wait for the log, each under the index of the entry that must be synced
+    /// first.
     pending_rows: BTreeMap<u64, Bytes>,
 }
 
 impl GroupImage {
     fn write_pending_rows(&mut self) {
-        let last = self.frames.last_key_value().map(|(index, _)| *index);
-        let last = last.max(self.purged.map(|id| id.index));
-        while let Some(first) = self.pending_rows.first_entry() {
-            if last < Some(*first.key()) {
+        let last_index = self.frames.last_key_value().map(|(index, _)| *index);
+        let last_index = last_index.max(self.purged.map(|id| id.index));
+        while let Some(oldest) = self.pending_rows.first_entry() {
+            if last_index < Some(*oldest.key()) {
                 break;
             }
-            self.rows = first.remove();
+            self.rows = oldest.remove();
         }
     }
 }
@@ -52,7 +57,8 @@ pub(crate) struct MemoryDisk {
     backup: Mutex<DiskImage>,
     /// The changes that the log's writer has begun to write, in order.
     unsynced: Mutex<Vec<(GroupId, LogOp)>>,
-    /// Number of power failures. Logs that were opened before the last one cannot write any more.
+    /// The number of power failures so far. A log remembers this number when it is opened, and
+    /// cannot write any more once the number has changed.
     power_failures: AtomicU64,
     /// Entries that are damaged when they are read.
     damaged: Mutex<BTreeSet<(GroupId, u64)>>,
@@ -94,8 +100,8 @@ impl MemoryDisk {
     }
 
     /// Begins a write, which a power failure can tear until it is synced.
-    fn begin_write(&self, power_failures: u64, jobs: &[LogJob]) {
-        if self.power_failures.load(Ordering::Relaxed) == power_failures {
+    fn begin_write(&self, failures_at_open: u64, jobs: &[LogJob]) {
+        if self.power_failures.load(Ordering::Relaxed) == failures_at_open {
             let ops = jobs.iter().flat_map(|job| job.ops.iter().map(|op| (job.group, op.clone())));
             *self.unsynced.lock() = ops.collect();
         }
@@ -122,8 +128,8 @@ impl MemoryDisk {
         std::mem::swap(&mut *self.synced.lock(), &mut *self.backup.lock());
     }
 
-    fn check_power(&self, power_failures: u64) -> io::Result<()> {
-        if self.power_failures.load(Ordering::Relaxed) == power_failures {
+    fn check_power(&self, failures_at_open: u64) -> io::Result<()> {
+        if self.power_failures.load(Ordering::Relaxed) == failures_at_open {
             Ok(())
         } else {
             Err(io::Error::other("the power has failed"))
@@ -131,9 +137,9 @@ impl MemoryDisk {
     }
 
     /// Writes jobs, unless the power has failed since the log was opened.
-    fn sync(&self, power_failures: u64, jobs: &[LogJob]) -> io::Result<()> {
+    fn sync(&self, failures_at_open: u64, jobs: &[LogJob]) -> io::Result<()> {
         let mut image = self.synced.lock();
-        self.check_power(power_failures)?;
+        self.check_power(failures_at_open)?;
         for job in jobs {
             apply_ops(image.entry(job.group).or_default(), &job.ops);
         }
@@ -142,30 +148,33 @@ impl MemoryDisk {
     }
 }
 
-/// The file with the rows of a group on a [`MemoryDisk`], opened by one start of its node.
+/// The file with the rows of a group on a [`MemoryDisk`]. It must be opened again after a power
+/// failure.
 #[derive(Debug)]
 pub(crate) struct RowsFile {
     disk: Arc<MemoryDisk>,
     group: GroupId,
-    power_failures: u64,
+    /// The disk's number of power failures when the file was opened.
+    failures_at_open: u64,
 }
 
 impl RowsFile {
     pub(crate) fn new(disk: Arc<MemoryDisk>, group: GroupId) -> Self {
-        let power_failures = disk.power_failures.load(Ordering::Relaxed);
-        Self { disk, group, power_failures }
+        let failures_at_open = disk.power_failures.load(Ordering::Relaxed);
+        Self { disk, group, failures_at_open }
     }
 
-    /// The flushed rows. `None`: nothing was flushed.
+    /// The flushed rows, or `None` if nothing was flushed.
     pub(crate) fn read(&self) -> Option<Bytes> {
         let image = self.disk.synced.lock();
         image.get(&self.group).map(|group| group.rows.clone()).filter(|rows| !rows.is_empty())
     }
 
-    /// Writes the rows durably as soon as the log has entry `after`, or at once.
+    /// Writes the rows durably as soon as the log has synced entry `after`. If `after` is `None`,
+    /// they are written at once.
     pub(crate) fn write(&self, rows: Bytes, after: Option<u64>) -> io::Result<()> {
         let mut image = self.disk.synced.lock();
-        self.disk.check_power(self.power_failures)?;
+        self.disk.check_power(self.failures_at_open)?;
         let image = image.entry(self.group).or_default();
         match after {
             Some(after) => {
@@ -181,23 +190,23 @@ impl RowsFile {
 /// A log on a [`MemoryDisk`]. If it is dropped, jobs that are not synced are lost.
 pub(crate) struct MemoryLog {
     disk: Arc<MemoryDisk>,
-    /// The log with unsynced changes.
+    /// The log as readers see it, including unsynced changes.
     current: Arc<Mutex<DiskImage>>,
     jobs: mpsc::UnboundedSender<LogJob>,
 }
 
 impl MemoryLog {
-    /// Opens the log. `fsync` returns how long the next fsync takes.
+    /// Opens the log. `fsync_duration` returns how long the next fsync takes.
     pub(crate) fn open(
         disk: Arc<MemoryDisk>,
-        mut fsync: impl FnMut() -> Duration + Send + 'static,
+        mut fsync_duration: impl FnMut() -> Duration + Send + 'static,
     ) -> Self {
         // A node with a damaged log does not start, which is not what simulations test.
         disk.repair();
         disk.synced.lock().values_mut().for_each(|group| group.pending_rows.clear());
         let current = Arc::new(Mutex::new(disk.synced.lock().clone()));
         let (jobs, mut queue) = mpsc::unbounded_channel::<LogJob>();
-        let (target, power_failures) =
+        let (writer_disk, failures_at_open) =
             (Arc::clone(&disk), disk.power_failures.load(Ordering::Relaxed));
         tokio::spawn(async move {
             while let Some(first) = queue.recv().await {
@@ -205,9 +214,10 @@ impl MemoryLog {
                 while let Ok(next) = queue.try_recv() {
                     batch.push(next);
                 }
-                target.begin_write(power_failures, &batch);
-                tokio::time::sleep(fsync()).await;
-                let synced = target.sync(power_failures, &batch).map_err(|error| error.to_string());
+                writer_disk.begin_write(failures_at_open, &batch);
+                tokio::time::sleep(fsync_duration()).await;
+                let synced =
+                    writer_disk.sync(failures_at_open, &batch).map_err(|error| error.to_string());
                 for done in batch.into_iter().filter_map(|job| job.done) {
                     done(synced.clone().map_err(io::Error::other));
                 }
@@ -272,10 +282,10 @@ impl LogEngine for MemoryLog {
 
     fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
         let image = self.current.lock();
-        let mut left = bytes;
+        let mut remaining_bytes = bytes;
         let fits = |(_, frame): &(&u64, &Bytes)| {
-            let rest = left.checked_sub(frame.len() as u64);
-            left = rest.unwrap_or(0);
+            let rest = remaining_bytes.checked_sub(frame.len() as u64);
+            remaining_bytes = rest.unwrap_or(0);
             rest.is_some()
         };
         image.get(&group)?.frames.iter().rev().take_while(fits).last().map(|(index, _)| *index)

@@ -1,12 +1,13 @@
-//! The Raft log of all groups of a process: one writer, and one fsync for everything that waits.
+//! The Raft log of all groups of a process. Groups submit their changes as jobs. One writer thread
+//! writes all waiting jobs and makes them durable with one fsync (group commit).
 //!
 //! ```text
-//!  group 0 ─┐                                                             ┌─ done(group 0)
+//!  group 0 ─┐                                                          ┌─ done(group 0)
 //!  group 1 ─┼─ submit(job) ─> queue ─> writer ─> one write, one fsync ─┼─ done(group 1)
-//!  group 2 ─┘                                                             └─ done(group 2)
+//!  group 2 ─┘                                                          └─ done(group 2)
 //! ```
 //! Invariant: a job is done when its bytes are on disk. After a failed fsync the log stops, because
-//! the system may have dropped the written pages.
+//! the operating system may have dropped the written pages.
 
 mod cache;
 mod engine;

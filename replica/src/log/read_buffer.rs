@@ -30,36 +30,37 @@ struct BufferedBytes {
     bytes: Vec<u8>,
     /// Position after the last requested body.
     last_end: u64,
-    /// There was a request since the last call of [`ReadBuffer::release_if_idle`].
+    /// Whether there was a request since the last call of [`ReadBuffer::release_if_idle`].
     is_used: bool,
 }
 
-/// A request for a body.
+/// Where a requested body lies in the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BodyRange {
-    /// Position of its first byte.
+    /// The position of the body's first byte.
     pub position: u64,
-    /// Its length.
+    /// The length of the body.
     pub bytes: usize,
-    /// Number of synced bytes from there on.
+    /// The number of synced bytes from `position` on. The buffer reads no further.
     pub synced_bytes: usize,
 }
 
 impl ReadBuffer {
-    /// Reads a body. `read` fills a buffer with the bytes from its position on.
+    /// Reads a body. `read_disk` must fill the given slice with the log's bytes from the body's
+    /// position on.
     pub(super) fn read(
         &self,
         body: BodyRange,
-        read: impl Fn(&mut [u8]) -> io::Result<()>,
+        read_disk: impl Fn(&mut [u8]) -> io::Result<()>,
     ) -> io::Result<Bytes> {
         // If another reader uses the buffer, this one does not wait.
         if let Some(mut buffer) = self.0.try_lock()
-            && let Some(bytes) = buffer.read(body, &read)
+            && let Some(bytes) = buffer.read(body, &read_disk)
         {
             return Ok(bytes);
         }
         let mut bytes = BytesMut::zeroed(body.bytes);
-        read(&mut bytes)?;
+        read_disk(&mut bytes)?;
         Ok(bytes.freeze())
     }
 
@@ -78,31 +79,32 @@ impl ReadBuffer {
 }
 
 impl BufferedBytes {
-    /// The body, if it is in the buffer, or a neighbour of the last one. `None`: it must be read
-    /// alone.
+    /// Returns the body from the buffer. If the body is not there but lies close to the previous
+    /// one, the buffer is refilled first. Returns `None` if the caller must read the body by
+    /// itself.
     fn read(
         &mut self,
         body: BodyRange,
-        read: impl Fn(&mut [u8]) -> io::Result<()>,
+        read_disk: impl Fn(&mut [u8]) -> io::Result<()>,
     ) -> Option<Bytes> {
         self.is_used = true;
         let last_end = std::mem::replace(&mut self.last_end, body.position + body.bytes as u64);
         let gap = body.position.abs_diff(last_end);
         let is_neighbour = gap.max(body.bytes as u64) <= MAX_READ_BUFFER_GAP_BYTES as u64;
-        let buffered = self.copy(body);
+        let buffered = self.copy_body(body);
         if buffered.is_some() || !is_neighbour {
             return buffered;
         }
         self.start = body.position;
         self.bytes.resize(body.synced_bytes.min(READ_BUFFER_BYTES), 0);
-        if read(&mut self.bytes).is_err() {
+        if read_disk(&mut self.bytes).is_err() {
             // The error may be in a neighbour's bytes, so this body is then read alone.
             self.bytes.clear();
         }
-        self.copy(body)
+        self.copy_body(body)
     }
 
-    fn copy(&self, body: BodyRange) -> Option<Bytes> {
+    fn copy_body(&self, body: BodyRange) -> Option<Bytes> {
         let from = usize::try_from(body.position.checked_sub(self.start)?).ok()?;
         self.bytes.get(from..from.checked_add(body.bytes)?).map(Bytes::copy_from_slice)
     }
@@ -136,15 +138,17 @@ mod tests {
         let (buffer, reads) = (ReadBuffer::default(), RefCell::new(Vec::new()));
         let far = 10 * READ_BUFFER_BYTES as u64;
         let large = MAX_READ_BUFFER_GAP_BYTES + 1;
+        // Each case has the position and the length of a body, the synced bytes from there on, and
+        // the expected size of the read from the disk.
         let table = [
             (far, 100, usize::MAX, Some(100), "the first body is read alone"),
-            (far + 150, 100, usize::MAX, Some(READ_BUFFER_BYTES), "a neighbour"),
+            (far + 150, 100, usize::MAX, Some(READ_BUFFER_BYTES), "a neighbour fills the buffer"),
             (far + 300, 100, usize::MAX, None, "in the buffer"),
             (far + 150, 100, usize::MAX, None, "still in the buffer"),
-            (3 * far, 100, usize::MAX, Some(100), "far away"),
+            (3 * far, 100, usize::MAX, Some(100), "a distant body is read alone"),
             (far + 5000, 100, usize::MAX, None, "that read has not replaced the buffer"),
             (5 * far, 100, usize::MAX, Some(100), "far away again"),
-            (5 * far + 100, 100, 300, Some(300), "only synced bytes"),
+            (5 * far + 100, 100, 300, Some(300), "only synced bytes are buffered"),
             (5 * far + 400, 100, 300, Some(300), "the bytes that were synced later"),
             (5 * far + 500, large, usize::MAX, Some(large), "a large body is read alone"),
         ];
@@ -215,7 +219,7 @@ mod tests {
             receiver.recv().expect("the writer answers").expect("written");
         }
 
-        /// The body of an entry, which consists of equal bytes.
+        /// Reads the body in an entry, checks that all its bytes are equal, and returns that byte.
         fn body(&self, index: u64) -> Option<u8> {
             let bytes = u32::try_from(BODY_BYTES).expect("small");
             let body = self.log.body(&BodyLocation { index, offset: 10, bytes }).expect("read")?;
@@ -228,7 +232,7 @@ mod tests {
         LogId::new(LeaderId { term: 1, node_id: 1 }, index)
     }
 
-    /// Appends an entry of equal bytes.
+    /// An operation that appends an entry in which every payload byte is `fill`.
     fn append(index: u64, fill: u8) -> LogOp {
         let payload = EntryPayload::Normal(Payload::new(Bytes::from(vec![fill; BODY_BYTES + 50])));
         LogOp::Append { index, frame: Frame::of(&Entry { log_id: id(index), payload }) }

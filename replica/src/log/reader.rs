@@ -29,14 +29,16 @@ impl GroupLog {
     /// As [`Self::read`]; if the first entry is damaged, it is fetched from another member.
     async fn read_or_fetch(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         match self.read(from, to, max_bytes) {
-            Err(damage) if is_damage(&damage) => {
-                self.fetch(from, damage).await.map(|entry| vec![entry])
+            Err(error) if is_damage(&error) => {
+                self.fetch_damaged_entry(from, error).await.map(|entry| vec![entry])
             }
-            read => read,
+            result => result,
         }
     }
 
-    async fn fetch(&self, from: u64, damage: io::Error) -> io::Result<Entry> {
+    /// Fetches the first unpurged entry at or after `from` from another member. Returns the error
+    /// `damage` if that entry is not committed, or if no member sends it.
+    async fn fetch_damaged_entry(&self, from: u64, damage: io::Error) -> io::Result<Entry> {
         let state = self.state();
         // `read` begins after the purged entries.
         let index = state.purged.map_or(from, |purged| from.max(purged.index + 1));
@@ -88,12 +90,12 @@ impl RaftLogReader<Config> for GroupLog {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let read = self.read_or_fetch(start, end, MAX_APPEND_BYTES).await;
+        let result = self.read_or_fetch(start, end, MAX_APPEND_BYTES).await;
         // Raft can purge entries while it still reads them for a follower that has disconnected.
-        // `read` would then return later entries, or an error that stops the replica. So the result
-        // is empty instead.
+        // The result would then be later entries, or an error that stops the replica. So no entries
+        // are returned instead.
         let is_purged = self.state().purged.is_some_and(|purged| purged.index >= start);
-        if is_purged { Ok(Vec::new()) } else { read }
+        if is_purged { Ok(Vec::new()) } else { result }
     }
 }
 

@@ -22,17 +22,17 @@ use crate::codec;
 pub(super) struct SyncMarker(File);
 
 impl SyncMarker {
-    /// Opens or creates the marker. Fails if the log ends before it. `position`: the end of the
-    /// log.
-    pub(super) fn open(path: &Path, position: u64) -> io::Result<Self> {
+    /// Opens or creates the marker. Fails if the log, which ends at position `log_end`, is shorter
+    /// than the marker records.
+    pub(super) fn open(path: &Path, log_end: u64) -> io::Result<Self> {
         let file =
             File::options().create(true).truncate(false).read(true).write(true).open(path)?;
-        Self::check(path, position)?;
+        Self::check(path, log_end)?;
         Ok(Self(file))
     }
 
-    /// As [`Self::open`], without changing the file.
-    pub(super) fn check(path: &Path, position: u64) -> io::Result<()> {
+    /// Does the check of [`Self::open`] without creating the file.
+    pub(super) fn check(path: &Path, log_end: u64) -> io::Result<()> {
         let content = match std::fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             content => content?,
@@ -45,17 +45,18 @@ impl SyncMarker {
         let synced = codec::verify_checksum(&Bytes::from(content))
             .and_then(|mut input| input.u64())
             .map_err(|error| invalid(format!("the sync marker does not decode: {error}")))?;
-        if position >= synced {
+        if log_end >= synced {
             return Ok(());
         }
         let show = |position: u64| {
             format!("segment {} at {}", position >> 32, position & u64::from(u32::MAX))
         };
-        let (end, synced) = (show(position), show(synced));
+        let (end, synced) = (show(log_end), show(synced));
         Err(invalid(format!("the log ends in {end}, but was synced up to {synced}")))
     }
 
-    /// Stores that the log is synced up to `position`.
+    /// Records that the log is synced up to `position`, which has the segment number in its upper
+    /// 32 bits and the offset in its lower 32 bits.
     pub(super) fn set(&self, position: u64) -> io::Result<()> {
         let mut out = Writer::with_capacity(8);
         out.u64(position);

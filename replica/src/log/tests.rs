@@ -1,4 +1,5 @@
-//! Tests of both logs: openraft's test suite, and damage of the files on disk.
+//! Tests of the segment log and of the log in memory: openraft's test suite, snapshots, and damaged
+//! files.
 
 use std::fs::{self, File};
 use std::io;
@@ -37,7 +38,7 @@ const PAYLOAD: [u8; 300] = [0x5a; 300];
 #[derive(Debug)]
 struct EmptyMachine;
 
-/// Its command and its reply.
+/// The command and the reply of [`EmptyMachine`].
 #[derive(Debug, Layout)]
 struct EmptyCommand(u8);
 
@@ -126,7 +127,7 @@ async fn other_tasks_run_while_a_snapshot_is_installed() {
     let mut apply_loop = apply_loop(rows("target"), log.clone());
     let installed =
         tokio::spawn(async move { apply_loop.install_snapshot(&position.meta(), copy).await });
-    installed.await.expect("it ends").expect("the other task did not run");
+    installed.await.expect("it ends").expect("the other task runs during the installation");
 }
 
 #[tokio::test]
@@ -165,7 +166,7 @@ fn submit(log: &SegmentLog, ops: Vec<LogOp>) {
 }
 
 /// A closed log of `entries` entries, each with an fsync of its own.
-fn written(entries: u64) -> TempDir {
+fn closed_log(entries: u64) -> TempDir {
     let dir = temp_dir();
     let log = open(dir.path()).expect("a new log opens");
     for index in 0..entries {
@@ -174,7 +175,7 @@ fn written(entries: u64) -> TempDir {
     dir
 }
 
-fn reopened(dir: &Path) -> io::Result<GroupLogState> {
+fn reopen(dir: &Path) -> io::Result<GroupLogState> {
     open(dir)?.start(GROUP)
 }
 
@@ -187,25 +188,25 @@ fn first_segment(dir: &Path) -> (PathBuf, u64) {
 
 #[test]
 fn closed_log_opens_with_all_entries() {
-    let dir = written(20);
-    let start = reopened(dir.path()).expect("an intact log opens");
+    let dir = closed_log(20);
+    let start = reopen(dir.path()).expect("an intact log opens");
     assert_eq!(start.last.map(|id| id.index), Some(19));
 }
 
 #[test]
 fn sync_marker_of_zeros_is_ignored() {
     for bytes in [0, 5, 12] {
-        let dir = written(20);
+        let dir = closed_log(20);
         fs::write(dir.path().join("log.synced"), vec![0_u8; bytes]).expect("the sync marker");
-        let start = reopened(dir.path()).expect("the log is intact");
-        assert_eq!(start.last.map(|id| id.index), Some(19), "{bytes} bytes are left");
+        let start = reopen(dir.path()).expect("the log is intact");
+        assert_eq!(start.last.map(|id| id.index), Some(19), "a marker of {bytes} zeros");
     }
 }
 
 #[test]
 fn truncated_log_prevents_the_start() {
     for cut in [1, 100, 1000, 4000] {
-        let dir = written(20);
+        let dir = closed_log(20);
         let (path, length) = first_segment(dir.path());
         File::options()
             .write(true)
@@ -213,8 +214,8 @@ fn truncated_log_prevents_the_start() {
             .expect("the file")
             .set_len(length - cut)
             .expect("cut");
-        let found = reopened(dir.path());
-        assert!(found.is_err(), "{cut} bytes are missing: {found:?}");
+        let result = reopen(dir.path());
+        assert!(result.is_err(), "{cut} bytes are missing: {result:?}");
     }
 }
 
@@ -239,7 +240,7 @@ impl RemoteLog for MemberWithoutEntry {
 
 #[tokio::test]
 async fn damaged_entry_is_fetched_from_a_member_only_if_it_is_committed() {
-    let dir = written(20);
+    let dir = closed_log(20);
     let committed = LogId::new(LeaderId { term: 1, node_id: 1 }, 12);
     submit(
         &open(dir.path()).expect("an intact log opens"),
@@ -274,7 +275,7 @@ async fn damaged_entry_is_fetched_from_a_member_only_if_it_is_committed() {
 
 #[tokio::test]
 async fn reader_gets_no_later_entries_instead_of_purged_ones() {
-    let dir = written(20);
+    let dir = closed_log(20);
     let upto = LogId::new(LeaderId { term: 1, node_id: 1 }, 9);
     submit(&open(dir.path()).expect("an intact log opens"), vec![LogOp::Purge { upto }]);
     let mut log =
@@ -289,21 +290,21 @@ async fn reader_gets_no_later_entries_instead_of_purged_ones() {
 fn any_flipped_bit_prevents_the_start() {
     const POSITIONS: u64 = 60;
     for position in 0..POSITIONS {
-        let dir = written(20);
+        let dir = closed_log(20);
         let (path, length) = first_segment(dir.path());
         let file = File::options().read(true).write(true).open(&path).expect("the file");
         let at = length * position / POSITIONS + 3;
         let mut byte = [0];
         file.read_exact_at(&mut byte, at).expect("a byte");
         file.write_all_at(&[byte[0] ^ 0x10], at).expect("the byte flipped");
-        let found = reopened(dir.path());
-        assert!(found.is_err(), "a flipped bit in byte {at}: {found:?}");
+        let result = reopen(dir.path());
+        assert!(result.is_err(), "a flipped bit in byte {at}: {result:?}");
     }
 }
 
 #[test]
 fn record_that_was_damaged_before_the_write_prevents_the_start() {
-    let dir = written(5);
+    let dir = closed_log(5);
     let LogOp::Append { index, frame } = append(5) else { panic!("not an append") };
     let mut broken = frame.join().to_vec();
     broken[40] ^= 1;
@@ -319,24 +320,24 @@ fn record_that_was_damaged_before_the_write_prevents_the_start() {
         ],
     );
     drop(log);
-    let found = reopened(dir.path());
+    let result = reopen(dir.path());
     assert!(
-        found.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData),
-        "{found:?}"
+        result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData),
+        "{result:?}"
     );
 }
 
 #[test]
 fn gap_between_entries_stops_the_log() {
-    let dir = written(5);
+    let dir = closed_log(5);
     let log = open(dir.path()).expect("an intact log opens");
     let refused = try_submit(&log, vec![append(7)]);
     assert!(refused.as_ref().is_err_and(|error| error.to_string().contains("gap")), "{refused:?}");
     let later = try_submit(&log, vec![append(5)]);
     assert!(later.is_err(), "the log has stopped");
     drop(log);
-    let found = reopened(dir.path()).expect("earlier entries are intact");
-    assert_eq!(found.last.map(|id| id.index), Some(4));
+    let state = reopen(dir.path()).expect("earlier entries are intact");
+    assert_eq!(state.last.map(|id| id.index), Some(4));
 }
 
 #[test]

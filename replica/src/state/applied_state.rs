@@ -1,7 +1,13 @@
-//! The applied state of a group, which the apply loop changes and all readers use.
+//! The applied state of a group: its state machine and its rows (key-value pairs). The apply loop
+//! changes it, and all readers use it. The state machine runs inside a [`Host`], which adds client
+//! sessions and the outbox.
 //!
-//! The apply loop and Raft use it through the trait [`Applier`], so they are compiled once and not
-//! for each state machine.
+//! This file also decides how much of the log is kept. Message bodies stay in the log entries that
+//! brought them, and are called live while a row refers to them. Before the log is purged, live
+//! bodies are relocated, that is, copied into the row store.
+//!
+//! The apply loop and Raft use it through the trait [`Applier`], so that they are compiled once and
+//! not for each state machine.
 
 use std::any::Any;
 use std::io;
@@ -35,7 +41,7 @@ use crate::raft_types::{Answers, Entry, LogId, SnapshotMeta, StoredMembership};
 
 /// The state machine of a group with its rows.
 ///
-/// Invariant: while `host` is locked for reading, host and rows are at the same position.
+/// Invariant: while `host` is locked for reading, host and rows have applied the same entries.
 pub(crate) struct AppliedState<M: Machine> {
     pub host: RwLock<Host<M>>,
     progress: ApplyProgress,
@@ -54,10 +60,10 @@ pub(crate) struct ApplyProgress {
     pub group: GroupId,
     pub rows: Arc<dyn RowEngine>,
     pub position: Mutex<Position>,
-    /// The entry at which the group is halted. After a skip it stays set until the replica has
-    /// applied the later entries too.
+    /// The entry that could not be applied and has halted the group. After an operator has skipped
+    /// that entry, this stays set until the replica has applied the later entries too.
     pub halted: Mutex<Option<Halted>>,
-    /// An entry was skipped, and the rows were not flushed since.
+    /// Whether an entry was skipped since the rows were last flushed.
     pub has_skipped: AtomicBool,
     pub metadata: NodeMetadata,
     /// The group's feature level.
@@ -67,16 +73,18 @@ pub(crate) struct ApplyProgress {
     /// No flushed row needs the body of an entry up to this one, so the log can be purged up to it.
     pub relocated_index: AtomicU64,
     /// A request to the next flush: relocate the bodies of all entries into the store, except for
-    /// this many newest entries. `u64::MAX`: there is no request.
+    /// this many newest entries. `u64::MAX` means that there is no request.
     pub max_unrelocated: AtomicU64,
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub applied_index: watch::Sender<u64>,
-    /// When the time of the state machine last changed here. Changed while the host is locked.
+    /// When this node last applied an entry that set the time of the state machine. It is changed
+    /// only while the host is locked.
     time_updated: Mutex<Instant>,
     /// Notified when the outbox has records.
     pub outbox_ready: Notify,
     pub change_listener: OnceLock<Arc<dyn ChangeListener>>,
-    /// Nothing more is applied, because the node has left the group. Set while the host is locked.
+    /// Whether the node has left the group, so that nothing more is applied. It is set only while
+    /// the host is locked.
     is_stopped: AtomicBool,
 }
 
@@ -149,8 +157,8 @@ impl<M: Machine> AppliedState<M> {
         Ok(Self { host: RwLock::new(host), progress })
     }
 
-    /// Locks the host for reading, between two batches. If a batch takes long, other tasks continue
-    /// on another thread.
+    /// Locks the host for reading, between two batches. If the wait takes long, the runtime moves
+    /// the other tasks of this thread to another one.
     pub(crate) fn read_host(&self) -> RwLockReadGuard<'_, Host<M>> {
         self.host
             .try_read_for(MAX_APPLY_LOCK_WAIT)
@@ -172,7 +180,8 @@ impl<M: Machine> AppliedState<M> {
     }
 
     /// Applies a batch. If the state machine panics, it is loaded again from its rows, and the
-    /// inner error names the first entry of the batch as the place of the halt.
+    /// inner error is a halt at the first entry of the batch. The outer error is a failure of the
+    /// store.
     fn apply_batch(
         &self,
         host: &mut Host<M>,
@@ -232,10 +241,10 @@ impl<M: Machine> Applier for AppliedState<M> {
         let commands: Vec<(LogIndex, Bytes)> = entries.iter().filter_map(commands_of).collect();
         let mut host = self.write_host();
         self.check_running()?;
-        let result = match commands.is_empty() {
+        let batch = match commands.is_empty() {
             true => None,
             false => match self.apply_batch(&mut host, &commands)? {
-                Ok(result) => Some(result),
+                Ok(batch) => Some(batch),
                 // One of the entries causes a panic. Those before it can be applied.
                 Err(_) if entries.len() > 1 => {
                     drop(host);
@@ -248,10 +257,10 @@ impl<M: Machine> Applier for AppliedState<M> {
             },
         };
         self.record_feature_level(host.feature_level())?;
-        if result.is_some() {
+        if batch.is_some() {
             *self.time_updated.lock() = Instant::now();
         }
-        let (rows, answers, halted) = match result {
+        let (rows, answers, halted) = match batch {
             Some(AppliedBatch { rows, answers, halted }) => (Some(rows), answers, halted),
             None => (None, Vec::new(), None),
         };
@@ -349,7 +358,7 @@ impl ApplyProgress {
         Ok(())
     }
 
-    /// Bytes of the log that are kept. `None`: the live bytes are not counted yet.
+    /// How many bytes of the log are kept, or `None` if the live bodies are not counted yet.
     fn kept_bytes(&self) -> Option<u64> {
         self.rows.live_log_bytes().map(bytes_to_keep)
     }
@@ -377,20 +386,20 @@ impl ApplyProgress {
         index.unwrap_or(0) > self.relocated_index.load(Ordering::Relaxed)
     }
 
-    /// The last damaged entry. The log should be purged up to it. `None`: there is none, or the
-    /// live bytes are not counted yet or exceed [`LOG_BYTES_KEPT`].
+    /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
+    /// damaged, and also if the live bodies are not counted yet or exceed [`LOG_BYTES_KEPT`].
     pub(crate) fn damaged_purge_index(&self, log: &GroupLog) -> Option<u64> {
         log.damaged()
             .filter(|_| self.rows.live_log_bytes().is_some_and(|live| live <= LOG_BYTES_KEPT))
     }
 
-    /// Whether live bytes must be counted before the log can be purged.
+    /// Whether the bytes of live bodies must be counted before the log can be purged.
     pub(crate) fn needs_live_count(&self) -> bool {
         self.rows.live_log_bytes().is_none()
     }
 }
 
-/// The log may grow to twice its live bytes, and at least to [`LOG_BYTES_KEPT`].
+/// The log may grow to twice the bytes of its live bodies, and at least to [`LOG_BYTES_KEPT`].
 const fn bytes_to_keep(live: u64) -> u64 {
     let wanted = live.saturating_mul(2);
     if wanted > LOG_BYTES_KEPT { wanted } else { LOG_BYTES_KEPT }

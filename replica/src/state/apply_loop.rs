@@ -4,9 +4,9 @@
 //!  committed entries ─> up to 256 at a time ─> Applier::apply ─> state machine ─> rows ─> answers
 //! ```
 //! The group halts at the first entry that it cannot apply. Raft does not notice: it counts all
-//! entries that it passed to this loop as applied. When an operator's command skips the entry, or
-//! rows of another member replace those of this replica, the entries after the halt are read from
-//! the log.
+//! entries that it has passed to this loop as applied. The halt ends when an operator's command
+//! skips the entry, or when a snapshot from another member replaces the rows of this replica. This
+//! loop then reads the entries after the halt from the log by itself.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::limits::MAX_APPLY_INLINE_BYTES;
 use crate::log::GroupLog;
 use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
 
-/// Entries that are applied as one batch.
+/// The most entries that are applied as one batch.
 const MAX_BATCH_ENTRIES: usize = 256;
 
 /// The newest snapshot of a group.
@@ -40,45 +40,46 @@ pub(crate) struct ApplyLoop {
     log: GroupLog,
     current: CurrentSnapshot,
     /// The first entry that Raft has not passed to this loop yet.
-    next: u64,
-    /// Where the search for a `Skip` command for the halted entry continues.
-    searched: u64,
+    next_index: u64,
+    /// The next entry to search for a `Skip` command that names the halted entry.
+    skip_search_index: u64,
 }
 
 impl ApplyLoop {
     pub(crate) fn new(state: Arc<dyn Applier>, log: GroupLog) -> Self {
-        Self { state, log, current: Arc::default(), next: 0, searched: 0 }
+        Self { state, log, current: Arc::default(), next_index: 0, skip_search_index: 0 }
     }
 
     /// Applies all entries of the log, for a recovery. Returns the entry at which the group halts,
     /// if it does.
     pub(crate) async fn replay(&mut self) -> io::Result<Option<Halted>> {
-        self.next = self.log.state().last.map_or(0, |last| last.index + 1);
+        self.next_index = self.log.state().last.map_or(0, |last| last.index + 1);
         self.catch_up().await?;
-        self.resume().await?;
+        self.resume_if_skipped().await?;
         Ok(self.state.halted.lock().clone())
     }
 
     /// Replaces the rows of a halted group by those of a member that has applied the entry.
-    pub(crate) async fn rebuild(&mut self, rows: Snapshot<SnapshotData>) -> io::Result<()> {
-        let (halted, upto) = (self.state.halted_at(), rows.meta.last_log_id.map(|id| id.index));
-        if halted.is_none_or(|halted| upto < Some(halted.0)) {
+    pub(crate) async fn rebuild(&mut self, snapshot: Snapshot<SnapshotData>) -> io::Result<()> {
+        let (halted_at, snapshot_index) =
+            (self.state.halted_at(), snapshot.meta.last_log_id.map(|id| id.index));
+        if halted_at.is_none_or(|halted_at| snapshot_index < Some(halted_at.0)) {
             return Ok(());
         }
-        run_in_place(|| self.state.install(&rows.meta, &rows.snapshot))?;
-        *self.current.lock() = Some(rows);
+        run_in_place(|| self.state.install(&snapshot.meta, &snapshot.snapshot))?;
+        *self.current.lock() = Some(snapshot);
         self.catch_up().await?;
-        self.resume().await
+        self.resume_if_skipped().await
     }
 
     /// If a later entry skips the one at which the group is halted, continues after it.
-    async fn resume(&mut self) -> io::Result<()> {
+    async fn resume_if_skipped(&mut self) -> io::Result<()> {
         while let Some(halted) = self.state.halted_at() {
             if !self.is_skipped(halted).await? {
                 return Ok(());
             }
-            let entry = self.read(halted.0).await?.first().map(|entry| entry.log_id);
-            self.state.skip(entry.ok_or_else(|| missing(halted.0))?)?;
+            let entry = self.read_entries(halted.0).await?.first().map(|entry| entry.log_id);
+            self.state.skip(entry.ok_or_else(|| missing_entry(halted.0))?)?;
             self.catch_up().await?;
         }
         Ok(())
@@ -86,35 +87,36 @@ impl ApplyLoop {
 
     /// Whether one of the entries that Raft has passed skips entry `index`.
     async fn is_skipped(&mut self, index: LogIndex) -> io::Result<bool> {
-        self.searched = self.searched.max(index.0 + 1);
-        while self.searched < self.next {
-            let entries = self.read(self.searched).await?;
-            let last = entries.last().ok_or_else(|| missing(self.searched))?.log_id.index;
-            if entries.iter().any(|entry| skips(entry, index)) {
+        self.skip_search_index = self.skip_search_index.max(index.0 + 1);
+        while self.skip_search_index < self.next_index {
+            let entries = self.read_entries(self.skip_search_index).await?;
+            let last =
+                entries.last().ok_or_else(|| missing_entry(self.skip_search_index))?.log_id.index;
+            if entries.iter().any(|entry| has_skip_command(entry, index)) {
                 return Ok(true);
             }
-            self.searched = last + 1;
+            self.skip_search_index = last + 1;
         }
         Ok(false)
     }
 
-    /// Applies the entries that Raft has passed, from the log. If that succeeds, the group is not
-    /// halted any more.
+    /// Reads the unapplied entries that Raft has passed from the log, and applies them. If all can
+    /// be applied, the group is not halted any more.
     async fn catch_up(&mut self) -> io::Result<()> {
         loop {
             let applied = self.state.position.lock().applied;
             let from = applied.map_or(0, |applied| applied.index + 1);
-            if from >= self.next {
+            if from >= self.next_index {
                 break;
             }
-            let entries = self.read(from).await?;
+            let entries = self.read_entries(from).await?;
             let (first, count) = (entries.first().map(|entry| entry.log_id.index), entries.len());
             // The first entry of a log can have any index.
             if first.is_none_or(|first| applied.is_some() && first != from) {
-                return Err(missing(from));
+                return Err(missing_entry(from));
             }
             if run_in_place(|| self.state.apply(entries))?.len() < count {
-                self.searched = 0;
+                self.skip_search_index = 0;
                 return Ok(());
             }
         }
@@ -124,9 +126,9 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Some of the entries from `from` on that Raft has passed.
-    async fn read(&mut self, from: u64) -> io::Result<Vec<Entry>> {
-        self.log.limited_get_log_entries(from, self.next).await
+    /// Reads a limited number of entries from `from` on, but none that Raft has not passed yet.
+    async fn read_entries(&mut self, from: u64) -> io::Result<Vec<Entry>> {
+        self.log.limited_get_log_entries(from, self.next_index).await
     }
 
     fn snapshot_builder(&self) -> RowSnapshotBuilder {
@@ -138,12 +140,12 @@ impl ApplyLoop {
     }
 }
 
-fn skips(entry: &Entry, index: LogIndex) -> bool {
+fn has_skip_command(entry: &Entry, index: LogIndex) -> bool {
     let EntryPayload::Normal(payload) = &entry.payload else { return false };
     EntryView::decode(payload.bytes().clone()).is_ok_and(|entry| entry.skips(index))
 }
 
-fn missing(index: u64) -> io::Error {
+fn missing_entry(index: u64) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} is missing from the log"))
 }
 
@@ -168,7 +170,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
             let applied = self.state.position.lock().applied;
             for item in batch {
                 let (entry, responder) = item?;
-                self.next = entry.log_id.index + 1;
+                self.next_index = entry.log_id.index + 1;
                 // After a halted replica was rebuilt from a snapshot, its rows can already include
                 // entries that Raft passes only now.
                 if Some(entry.log_id) > applied {
@@ -197,7 +199,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
                 }
             }
         }
-        self.resume().await
+        self.resume_if_skipped().await
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
@@ -225,13 +227,13 @@ impl RaftStateMachine<Config> for ApplyLoop {
             return Ok(current);
         }
         // A starting node or a follower waits for this snapshot, so the slow relocation of bodies
-        // is left out.
+        // is left out (`upto` is 0).
         self.snapshot_builder().build(0).await.map(Some)
     }
 }
 
-/// Flushes the rows and copies them. Then the log can be purged, and followers that are far behind
-/// can get the copy.
+/// Builds a snapshot: flushes the rows and copies them. Then the log can be purged, and followers
+/// that are far behind can get the copy.
 pub(crate) struct RowSnapshotBuilder {
     state: Arc<dyn Applier>,
     log: GroupLog,
@@ -243,15 +245,16 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<SnapshotData>, io::Error> {
         let applied = self.state.position.lock().applied.as_ref().map_or(0, |id| id.index);
-        let requested = self.state.max_unrelocated.load(Ordering::Relaxed);
-        let upto = match self.state.needs_relocation(&self.log) {
+        let max_unrelocated = self.state.max_unrelocated.load(Ordering::Relaxed);
+        let relocate_upto = match self.state.needs_relocation(&self.log) {
             true => self.state.retention_index(&self.log).min(applied),
             false => 0,
         };
-        let snapshot = self.build(upto.max(applied.saturating_sub(requested))).await?;
-        // Resets the request, unless there is a new one.
+        let snapshot =
+            self.build(relocate_upto.max(applied.saturating_sub(max_unrelocated))).await?;
+        // Resets the request for relocation, unless a different one has arrived meanwhile.
         let _ = self.state.max_unrelocated.compare_exchange(
-            requested,
+            max_unrelocated,
             u64::MAX,
             Ordering::Relaxed,
             Ordering::Relaxed,
@@ -261,7 +264,8 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
 }
 
 impl RowSnapshotBuilder {
-    /// Relocates the bodies of entries up to `upto` from the log, and flushes the rows.
+    /// Copies the message bodies in entries up to `upto` from the log into the row store, flushes
+    /// the rows, and returns a snapshot of them.
     async fn build(&self, upto: u64) -> Result<Snapshot<SnapshotData>, io::Error> {
         let rows = Arc::clone(&self.state.rows);
         self.state.unflushed_bytes.store(0, Ordering::Relaxed);

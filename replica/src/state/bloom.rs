@@ -1,32 +1,33 @@
 //! A bloom filter for the keys of a memtable.
 //!
 //! Most new rows, such as those of new transfers, are looked up before they are written. Without a
-//! filter each of these look-ups would search both memtables in vain.
+//! filter each of these look-ups would search both memtables (the active and the frozen one) in
+//! vain.
 //!
 //! ```text
 //!  hash of a key ─> one word of 64 bits ─> two bits in it: both set if the key is present
 //! ```
 
-/// With this many keys for each word, about 5 % of absent keys pass.
+/// With this many keys for each word, about 5 % of absent keys are false positives.
 const KEYS_PER_WORD: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct BloomFilter {
-    /// The length is a power of two, or 0.
+    /// The bits of the filter. The number of words is a power of two, or 0.
     words: Vec<u64>,
-    keys: usize,
+    key_count: usize,
 }
 
 impl BloomFilter {
     /// An empty filter with room for `count` keys.
     pub(super) fn with_capacity(count: usize) -> Self {
-        Self { words: vec![0; count.div_ceil(KEYS_PER_WORD).next_power_of_two()], keys: 0 }
+        Self { words: vec![0; count.div_ceil(KEYS_PER_WORD).next_power_of_two()], key_count: 0 }
     }
 
     /// A filter with `count` keys, given by their hashes, and with room for as many more.
     pub(super) fn from_hashes(count: usize, hashes: impl Iterator<Item = u64>) -> Self {
         let mut filter = Self::with_capacity(2 * count);
-        filter.keys = count;
+        filter.key_count = count;
         hashes.for_each(|hash| filter.set(hash));
         filter
     }
@@ -34,9 +35,9 @@ impl BloomFilter {
     /// Adds a key. Returns false if the filter is full; the caller then makes a larger one.
     #[must_use]
     pub(super) fn insert(&mut self, hash: u64) -> bool {
-        let has_room = self.keys < self.words.len() * KEYS_PER_WORD;
+        let has_room = self.key_count < self.words.len() * KEYS_PER_WORD;
         if has_room {
-            self.keys += 1;
+            self.key_count += 1;
             self.set(hash);
         }
         has_room
@@ -44,23 +45,25 @@ impl BloomFilter {
 
     /// Returns false only if the key was never added.
     pub(super) fn may_contain(&self, hash: u64) -> bool {
-        self.words.get(self.word_of(hash)).is_some_and(|word| word & bits(hash) == bits(hash))
+        self.words
+            .get(self.word_index(hash))
+            .is_some_and(|word| word & bit_mask(hash) == bit_mask(hash))
     }
 
     fn set(&mut self, hash: u64) {
-        let word = self.word_of(hash);
+        let word = self.word_index(hash);
         if let Some(word) = self.words.get_mut(word) {
-            *word |= bits(hash);
+            *word |= bit_mask(hash);
         }
     }
 
-    fn word_of(&self, hash: u64) -> usize {
+    fn word_index(&self, hash: u64) -> usize {
         usize::try_from(hash >> 32).unwrap_or(0) & self.words.len().wrapping_sub(1)
     }
 }
 
 /// The two bits of a key in its word.
-const fn bits(hash: u64) -> u64 {
+const fn bit_mask(hash: u64) -> u64 {
     (1 << (hash >> 58)) | (1 << ((hash >> 26) & 63))
 }
 
@@ -94,7 +97,7 @@ mod tests {
             assert!(filter.may_contain(hash(id)));
         }
         assert!((0..20_000).all(|id| filter.may_contain(hash(id))));
-        let others = (20_000..40_000).filter(|id| filter.may_contain(hash(*id))).count();
-        assert!(others < 2_000, "{others} of 20,000 absent keys pass");
+        let false_positives = (20_000..40_000).filter(|id| filter.may_contain(hash(*id))).count();
+        assert!(false_positives < 2_000, "{false_positives} of 20,000 absent keys pass");
     }
 }

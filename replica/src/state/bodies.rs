@@ -5,7 +5,7 @@
 //! snapshot gets the bodies that are in the log as a file:
 //!
 //! ```text
-//!  bodies.log   { body u64 | length u32 | crc32 u32 | bytes } …      in the order of the bodies
+//!  bodies.log   { id u64 | length u32 | crc32 u32 | bytes } …      sorted by id
 //! ```
 
 use std::fs::File;
@@ -20,11 +20,14 @@ use crate::limits::{BACKUP_CHUNK_BYTES, MAX_BODY_BYTES};
 use crate::log::BodyLocation;
 
 pub(super) const BODIES_FILE: &str = "bodies.log";
-/// Bytes before each body in that file.
+/// The bytes before each body in [`BODIES_FILE`].
 const HEADER_BYTES: usize = 8 + 4 + 4;
-/// The golden ratio times 2^64.
+/// 2^64 divided by the golden ratio, the multiplier of Fibonacci hashing.
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+/// The size of an encoded [`BodyIndexEntry`].
 const INDEX_ENTRY_BYTES: usize = 8 + 4 + 4 + 4;
+/// The buffer for reading or writing [`BODIES_FILE`].
+const FILE_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// Where the log has a body, and the checksum of its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +95,7 @@ impl EntrySlices {
         Self(slices)
     }
 
-    /// Where the log has `bytes`. `None`: they are not a slice of an entry.
+    /// Where the log has `bytes`, or `None` if they are not a slice of one of the entries.
     pub(super) fn locate(&self, bytes: &Bytes) -> Option<BodyLocation> {
         let start = bytes.as_ptr().addr();
         let after = self.0.partition_point(|entry| entry.start <= start);
@@ -107,8 +110,8 @@ impl EntrySlices {
         })
     }
 
-    /// Copies `bytes` if they are a slice of an entry: otherwise they would keep all of it in
-    /// memory.
+    /// Copies `bytes` if they are a slice of an entry, because the slice would keep the whole entry
+    /// in memory.
     pub(super) fn detach(&self, bytes: Bytes) -> Bytes {
         if self.locate(&bytes).is_some() { Bytes::copy_from_slice(&bytes) } else { bytes }
     }
@@ -119,7 +122,7 @@ pub(super) struct BodiesWriter(BufWriter<File>);
 
 impl BodiesWriter {
     pub(super) fn create(dir: &Path) -> io::Result<Self> {
-        Ok(Self(BufWriter::with_capacity(1024 * 1024, File::create(dir.join(BODIES_FILE))?)))
+        Ok(Self(BufWriter::with_capacity(FILE_BUFFER_BYTES, File::create(dir.join(BODIES_FILE))?)))
     }
 
     pub(super) fn add(&mut self, body: BodyRef, bytes: &[u8]) -> io::Result<()> {
@@ -144,60 +147,64 @@ pub(super) fn read_bodies(
 ) -> io::Result<()> {
     let file = File::open(dir.join(BODIES_FILE))?;
     let bytes = file.metadata()?.len();
-    decode_bodies(BufReader::with_capacity(1024 * 1024, file), bytes, visit)
+    decode_bodies(BufReader::with_capacity(FILE_BUFFER_BYTES, file), bytes, visit)
 }
 
-/// As [`read_bodies`], for the next `left` bytes of `input`.
+/// As [`read_bodies`], for the next `remaining_bytes` of `input`.
 pub(super) fn decode_bodies(
     mut input: impl Read,
-    mut left: u64,
+    mut remaining_bytes: u64,
     visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     let damaged = |what: &str| {
         io::Error::new(io::ErrorKind::InvalidData, format!("bodies of a snapshot: {what}"))
     };
     let mut bytes = Vec::new();
-    while left > 0 {
+    while remaining_bytes > 0 {
         let mut header = [0; HEADER_BYTES];
         input.read_exact(&mut header)?;
         let mut fields = Reader::new(Bytes::copy_from_slice(&header));
-        let short = |_: DecodeError| damaged("the file is truncated");
-        let body = fields.u64().map_err(short)?;
-        let count = fields.count(MAX_BODY_BYTES).map_err(|_| damaged("a body is too large"))?;
-        let checksum = fields.u32().map_err(short)?;
-        bytes.resize(count, 0);
+        let truncated = |_: DecodeError| damaged("the file is truncated");
+        let body = fields.u64().map_err(truncated)?;
+        let body_bytes =
+            fields.count(MAX_BODY_BYTES).map_err(|_| damaged("a body is too large"))?;
+        let checksum = fields.u32().map_err(truncated)?;
+        bytes.resize(body_bytes, 0);
         input.read_exact(&mut bytes)?;
         if crc32fast::hash(&bytes) != checksum {
             return Err(damaged("a checksum is wrong"));
         }
         visit(body, &bytes)?;
-        left = left.saturating_sub((HEADER_BYTES + count) as u64);
+        remaining_bytes = remaining_bytes.saturating_sub((HEADER_BYTES + body_bytes) as u64);
     }
     Ok(())
 }
 
-/// The end of the chunk that begins at `from`, for incremental backups. At most `end`.
+/// Splits [`BODIES_FILE`] into chunks for incremental backups. Returns the end of the chunk that
+/// begins at offset `from`, which is at most `end`.
 ///
 /// The ids of the bodies decide where a chunk ends, and not a number of bytes. So the same bodies
 /// make the same chunks, no matter what was deleted before them or added later. Multiplying by the
 /// golden ratio spreads consecutive numbers evenly, so that chunks have [`BACKUP_CHUNK_BYTES`] on
 /// average.
 pub(super) fn bodies_chunk_end(file: &File, from: u64, end: u64) -> io::Result<u64> {
-    let mut at = from;
-    while at < end {
+    let mut offset = from;
+    while offset < end {
         let mut header = [0; HEADER_BYTES];
-        file.read_exact_at(&mut header, at)?;
+        file.read_exact_at(&mut header, offset)?;
         let mut fields = Reader::new(Bytes::copy_from_slice(&header));
-        let short =
+        let invalid =
             |error: DecodeError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
-        let (body, count) = (fields.u64().map_err(short)?, fields.u32().map_err(short)?);
-        let record_bytes = u64::from(count) + HEADER_BYTES as u64;
-        at += record_bytes;
+        let (body, body_bytes) = (fields.u64().map_err(invalid)?, fields.u32().map_err(invalid)?);
+        let record_bytes = u64::from(body_bytes) + HEADER_BYTES as u64;
+        offset += record_bytes;
+        // The hash of the id is spread evenly over 0..2^32. So a body ends its chunk with the
+        // probability `record_bytes / BACKUP_CHUNK_BYTES`.
         if (body.wrapping_mul(GOLDEN_RATIO) >> 32) * BACKUP_CHUNK_BYTES < record_bytes << 32 {
             break;
         }
     }
-    Ok(at.min(end))
+    Ok(offset.min(end))
 }
 
 #[cfg(test)]

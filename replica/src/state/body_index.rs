@@ -1,11 +1,11 @@
-//! The index of message bodies that are in the log.
+//! The body index: for each message body that is stored only in the Raft log, its place there.
 //!
 //! ```text
-//!  body u64 -> index u64 | offset u32 | bytes u32 | crc32 u32
+//!  body id u64 -> log index u64 | offset in the payload u32 | length u32 | crc32 u32
 //! ```
 //! Each replica purges its log at its own pace, so the index differs between replicas and is not
-//! part of the state hash. The index in a received snapshot points into the sender's log, so the
-//! receiver deletes it. Changes need the write lock of the store.
+//! part of the hash by which replicas compare their state. The index in a received snapshot points
+//! into the sender's log, so the receiver deletes it. Changes need the write lock of the store.
 
 use bytes::Bytes;
 use machine::{BodyRef, StoreFailure};
@@ -14,7 +14,7 @@ use rocksdb::{DB, WriteBatch};
 use super::bodies::{BodyIndexEntry, decode_body_ref, decode_index_entry};
 use super::packed_rows::{PackedRows, StoredChange};
 
-/// The entry of a body. `None`: the body is not in the log.
+/// The index entry of a body, or `None` if the body is not in the log.
 pub(super) fn find(db: &DB, body: BodyRef) -> Result<Option<BodyIndexEntry>, StoreFailure> {
     let entry = PackedRows::of_body_index(db)?.get(&body.0.to_be_bytes())?;
     entry.map(|entry| decode_index_entry(&entry)).transpose()
@@ -51,7 +51,7 @@ pub(super) fn visit(
     db: &DB,
     visit: &mut dyn FnMut(BodyRef, BodyIndexEntry) -> Result<(), StoreFailure>,
 ) -> Result<(), StoreFailure> {
-    PackedRows::of_body_index(db)?.scan(None, false, true).try_for_each(|row| {
+    PackedRows::of_body_index(db)?.scan_all().try_for_each(|row| {
         let (key, entry) = row?;
         visit(decode_body_ref(&key)?, decode_index_entry(&entry)?)
     })

@@ -1,7 +1,9 @@
-//! Reads bodies from the memtables, the log or the store.
+//! Reads message bodies. A body is either in the Raft log, where an entry of the body index locates
+//! it, or in the row store. Recent changes to both are in the memtables.
 //!
 //! A body can move from the log to the store while it is read, so both are searched before it
-//! counts as missing.
+//! counts as missing. A damaged body is quarantined, that is, listed for repair from another
+//! replica.
 
 use bytes::Bytes;
 use machine::{BodyRef, StoreFailure};
@@ -14,7 +16,7 @@ use super::rocks::RocksRows;
 use super::tables::{BODIES, failed, family};
 
 impl RocksRows {
-    /// The index entry of a body. `None`: it is not in the log.
+    /// The index entry of a body. Returns `None` if the body is not in the log.
     pub(super) fn index_entry(
         &self,
         body: BodyRef,
@@ -26,22 +28,22 @@ impl RocksRows {
         }
     }
 
-    /// As [`Self::index_entry`], for many bodies. Neighbours are read together.
+    /// As [`Self::index_entry`], for many bodies. Bodies with adjacent ids are looked up together.
     pub(super) fn index_entries(
         &self,
         bodies: &[BodyRef],
     ) -> Result<Vec<Option<BodyIndexEntry>>, StoreFailure> {
-        let newest: Vec<Option<BodyState>> =
+        let in_memtables: Vec<Option<BodyState>> =
             bodies.iter().map(|body| self.store.memtables.body(*body)).collect();
-        let older = bodies.iter().zip(&newest).filter(|(_, newest)| newest.is_none());
-        let older = older.map(|(body, _)| *body);
-        let mut older = body_index::find_many(&self.db(), older)?.into_iter();
-        let entry = |newest: Option<BodyState>| match newest {
+        let flushed = bodies.iter().zip(&in_memtables).filter(|(_, state)| state.is_none());
+        let flushed = flushed.map(|(body, _)| *body);
+        let mut flushed = body_index::find_many(&self.db(), flushed)?.into_iter();
+        let entry = |state: Option<BodyState>| match state {
             Some(BodyState::InLog(entry)) => Some(entry),
             Some(BodyState::Stored(_) | BodyState::Dropped) => None,
-            None => older.next().flatten(),
+            None => flushed.next().flatten(),
         };
-        Ok(newest.into_iter().map(entry).collect())
+        Ok(in_memtables.into_iter().map(entry).collect())
     }
 
     /// A body that is in the store, and not in the log.
@@ -65,7 +67,7 @@ impl RocksRows {
                 self.quarantine.add(body, entry, &failure);
                 return Err(failure);
             }
-            // It was deleted or repaired meanwhile.
+            // The body was deleted or repaired meanwhile.
             Err(_) => return self.stored_body(body),
         }
         // The log was purged: the body was relocated or deleted meanwhile.

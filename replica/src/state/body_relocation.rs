@@ -1,8 +1,10 @@
-//! Copies bodies out of the log: into the store before the log is purged, or into a snapshot.
+//! Copies message bodies out of the Raft log: into the row store before the log is purged (this is
+//! called relocation), or into a snapshot. The body index lists the bodies that are in the log. A
+//! damaged body is quarantined, that is, listed for repair from another replica.
 //!
 //! ```text
 //!  before a purge        bodies of old entries ─> store; their index entries are deleted
-//!  sending a snapshot    all bodies in the log ─> bodies.log, beside the tables
+//!  sending a snapshot    all bodies in the log ─> bodies.log, beside RocksDB's files
 //!  after receiving one   bodies.log ─> store; the sender's index entries are deleted
 //! ```
 //! Invariant: the index entry of a body is deleted in the same batch that stores it. A body that is
@@ -30,7 +32,7 @@ use crate::limits::{
 };
 use crate::log::GroupLog;
 
-/// Reads a body from the log. `None`: the log does not have the entry any more.
+/// Reads a body from the log. Returns `None` if the log does not have the entry any more.
 pub(super) fn read_log_body(
     log: &GroupLog,
     body: BodyRef,
@@ -60,16 +62,16 @@ pub(super) fn relocate(
     write_lock: &Mutex<WriteState>,
     quarantine: &Quarantine,
 ) -> Result<BodyTotals, StoreFailure> {
-    let (mut batch, mut batch_bytes, mut left) = (Vec::new(), 0, BodyTotals::default());
+    let (mut batch, mut batch_bytes, mut remaining) = (Vec::new(), 0, BodyTotals::default());
     let mut throttle = Throttle::start();
     body_index::visit(db, &mut |body, entry| {
         if entry.location.index > upto {
-            left.add(u64::from(entry.location.bytes));
+            remaining.add(u64::from(entry.location.bytes));
             return Ok(());
         }
         let bytes = match read_log_body(log, body, &entry) {
             Ok(Some(bytes)) => bytes,
-            // Deleted since the scan began, and purged with its entry.
+            // The body was deleted since the scan began, and its log entry was purged.
             Ok(None) if body_index::find(db, body)?.is_none() => return Ok(()),
             Ok(None) => {
                 quarantine.add(body, entry, &missing(body));
@@ -90,7 +92,7 @@ pub(super) fn relocate(
         Ok(())
     })?;
     store_bodies(db, batch, write_lock)?;
-    Ok(left)
+    Ok(remaining)
 }
 
 /// Relocates the bodies of entries up to `upto` on a replica without peers, as in a recovery.
@@ -111,14 +113,14 @@ pub(crate) fn relocate_without_peers(
         damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
         rows.commit(Some(changes), &[], &rows.position()?)?;
         lost.extend(damaged);
-        // Drops the deleted bodies from the quarantine. Its size is limited, so the next round may
-        // find more damage.
+        // As a side effect, this call removes the deleted bodies from the quarantine. The
+        // quarantine has a limited size, so the next round may find more damage.
         rows.quarantine();
     }
 }
 
 /// Counts the bodies in the log.
-pub(super) fn count(db: &DB) -> Result<BodyTotals, StoreFailure> {
+pub(super) fn count_log_bodies(db: &DB) -> Result<BodyTotals, StoreFailure> {
     let (mut totals, mut throttle) = (BodyTotals::default(), Throttle::start());
     body_index::visit(db, &mut |_, entry| {
         totals.add(u64::from(entry.location.bytes));
@@ -154,20 +156,22 @@ pub(super) fn store_bodies(
 ) -> Result<(), StoreFailure> {
     let family = family(db, BODIES)?;
     let mut state = write_lock.lock();
-    let (mut batch, mut stored) = (WriteBatch::default(), Vec::with_capacity(bodies.len()));
+    let (mut batch, mut index_deletions) =
+        (WriteBatch::default(), Vec::with_capacity(bodies.len()));
     for (body, bytes) in bodies {
         if body_index::find(db, body)?.is_some() {
             state.has_bodies = true;
             batch.put_cf(family, body.0.to_be_bytes(), bytes);
-            stored.push((body, None, true));
+            // No new index entry, and RocksDB has an older one.
+            index_deletions.push((body, None, true));
         }
     }
-    body_index::change(db, &mut batch, stored.into_iter())?;
+    body_index::change(db, &mut batch, index_deletions.into_iter())?;
     db.write_opt(batch, &no_wal()).map_err(failed)
 }
 
-/// Writes the bodies that are in the log beside the checkpoint in `dir`. Fails if some are damaged;
-/// they are quarantined, and a later checkpoint is complete.
+/// Writes the bodies that are in the log beside the checkpoint in `dir`. Fails if some are damaged.
+/// They are quarantined, so that a later checkpoint can succeed after their repair.
 pub(super) fn write_snapshot_bodies(
     dir: &Path,
     log: &GroupLog,
@@ -199,6 +203,7 @@ pub(super) fn write_snapshot_bodies(
 /// deleted, because it points into the log of the sender.
 pub(super) fn load_snapshot_bodies(db: &DB, dir: &Path) -> Result<(), StoreFailure> {
     let (bodies, mut batch) = (family(db, BODIES)?, WriteBatch::default());
+    // Keys have 8 bytes, so this range covers all of them.
     batch.delete_range_cf(family(db, BODY_INDEX)?, [0; 8].as_slice(), [u8::MAX; 9].as_slice());
     let read = read_bodies(dir, &mut |body, bytes| {
         batch.put_cf(bodies, body.to_be_bytes(), bytes);

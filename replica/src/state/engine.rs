@@ -1,4 +1,8 @@
-//! The interface of a row store. It is implemented over RocksDB, and in memory for simulations.
+//! The interface of a row store, which holds the state of a group: its rows (key-value pairs) and
+//! its message bodies. It is implemented over RocksDB, and in memory for simulations.
+//!
+//! Most bodies are not copied into the store, but stay in the Raft log entries that brought them.
+//! Scrubbing means reading stored data in the background to find damage.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +48,7 @@ impl Layout for Position {
 pub(crate) struct StoreScrubStep {
     /// Bytes read.
     pub bytes: u64,
-    /// The body where the next step begins. `None`: all bodies were read.
+    /// The id of the body at which the next step begins, or `None` if all bodies were read.
     pub next: Option<u64>,
 }
 
@@ -70,18 +74,20 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure>;
 
     /// The live bytes of the log: the size of all bodies in it that are still needed, over all
-    /// groups of the process. `None`: not counted yet since the start.
+    /// groups of the process. Returns `None` until all groups have counted them after the process
+    /// started.
     fn live_log_bytes(&self) -> Option<u64>;
 
-    /// Counts this group's bodies in the log, unless that is done or under way. Takes a while, and
-    /// leaves time for other work.
+    /// Counts this group's bodies in the log, unless that is done or under way. This is slow,
+    /// because it pauses to leave time for other work.
     fn count_live_log_bytes(&self) -> Result<(), StoreFailure>;
 
-    /// Damage that cannot be repaired from another replica. This replica must stop.
+    /// Describes damage that cannot be repaired from another replica, if there is any. This replica
+    /// must stop then.
     fn damage(&self) -> Option<String>;
 
-    /// Damaged bodies with the reasons. Their bytes are not returned to readers until they are
-    /// repaired.
+    /// The bodies that are known to be damaged, each with its error. Readers cannot get them until
+    /// they are repaired. The call also forgets damaged bodies that were deleted meanwhile.
     fn quarantine(&self) -> Vec<(BodyRef, String)>;
 
     /// Restores a damaged body. Returns false if `bytes` are not its original bytes.
@@ -108,12 +114,12 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// Begins or resumes to receive snapshot `id` from node `from`.
     fn receive(&self, from: u64, id: u64) -> Result<SnapshotWriter, StoreFailure>;
 
-    /// Calls `read` with the rows as they are now. The caller must block commits until `taken` is
-    /// called, which happens almost at once. Later commits neither wait for `read` nor change what
-    /// it sees.
+    /// Takes a consistent view of the rows, calls `on_snapshot_taken`, and then calls `read` with
+    /// the view. The caller must block commits until `on_snapshot_taken` is called, which happens
+    /// almost at once. Later commits neither wait for `read` nor change what it sees.
     fn read_snapshot(
         &self,
-        taken: &mut dyn FnMut(),
+        on_snapshot_taken: &mut dyn FnMut(),
         read: &mut dyn FnMut(&dyn RowSource) -> Result<(), StoreFailure>,
     ) -> Result<(), StoreFailure>;
 }

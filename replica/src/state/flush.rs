@@ -1,4 +1,6 @@
-//! Writes frozen memtables to RocksDB, one after the other, on a thread of their own.
+//! Writes frozen memtables to RocksDB, one after the other, on a thread of their own. A memtable
+//! collects the newest changes of a group. When it is full, it is frozen, and a new one takes the
+//! later changes (see `memtable`).
 //!
 //! ```text
 //!  commit ──full──> wait for the last flush ─> freeze the memtable
@@ -25,8 +27,8 @@ use crate::log::GroupLog;
 /// records.
 #[derive(Default)]
 pub(super) struct WriteState {
-    /// The store may have bodies, so that a dropped body must be deleted there too. Most stores
-    /// never have any.
+    /// Whether RocksDB may hold message bodies. Only then must a dropped body be deleted there too.
+    /// Most stores never hold any, because the bodies stay in the Raft log.
     pub has_bodies: bool,
 }
 
@@ -65,8 +67,9 @@ impl RowStore {
         let mut state = self.write_lock.lock();
         // Allocated at its full size, because growing would copy the content.
         let mut batch = WriteBatch::with_capacity_bytes(memtable.batch_bytes());
-        // Each list is read only once, because most of it is not in the processor's cache any more.
-        let (mut other_rows, mut stored_bodies) = (Vec::new(), Vec::new());
+        // The rows and the bodies are each iterated only once, because most of them are not in the
+        // processor's cache any more. Items for a later step are set aside on the way.
+        let (mut other_rows, mut bodies_outside_log) = (Vec::new(), Vec::new());
         let dense_rows = memtable.rows().filter_map(|(key, value, has_older)| {
             if self.dense.is_some_and(|dense| dense.contains(key)) {
                 return Some(StoredChange { key, value, has_older });
@@ -85,11 +88,11 @@ impl RowStore {
             if let BodyState::InLog(entry) = state {
                 return Some((body, Some(*entry), has_older));
             }
-            stored_bodies.push((body, state));
+            bodies_outside_log.push((body, state));
             has_older.then_some((body, None, true))
         });
         body_index::change(&db, &mut batch, index_changes)?;
-        for (body, body_state) in stored_bodies {
+        for (body, body_state) in bodies_outside_log {
             let key = body.0.to_be_bytes();
             match body_state {
                 BodyState::Stored(bytes) => {
@@ -107,12 +110,12 @@ impl RowStore {
     }
 }
 
-/// The last flush.
+/// The state of the most recent flush.
 enum LastFlush {
     Done,
     Running {
         thread: JoinHandle<Result<(), StoreFailure>>,
-        /// The last entry in it.
+        /// The index of the last log entry that this flush covers.
         upto: u64,
     },
     Failed(StoreFailure),
@@ -139,7 +142,7 @@ pub(super) struct Flusher {
 }
 
 impl Flusher {
-    /// `log`: the log with the entries of the changes.
+    /// `log` is the Raft log with the entries that cause the changes.
     pub(super) const fn new(store: Arc<RowStore>, log: GroupLog) -> Self {
         Self { store, log, last: Mutex::new(LastFlush::Done) }
     }
@@ -147,7 +150,7 @@ impl Flusher {
     /// As [`Self::start`], but does nothing if the last flush waits for the log: commits must not
     /// wait for that. The next commit tries again.
     pub(super) fn start_if_idle(&self) -> Result<(), StoreFailure> {
-        // If it is locked, another thread waits for the last flush.
+        // If the lock is taken, another thread is waiting for the last flush.
         let Some(mut last) = self.last.try_lock() else { return Ok(()) };
         let waits_for_log =
             matches!(&*last, LastFlush::Running { upto, .. } if !self.log.is_durable(*upto));

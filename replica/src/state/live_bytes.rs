@@ -1,5 +1,5 @@
-//! Counts the bytes of message bodies in the log that are still needed, for each group and in
-//! total.
+//! Counts the live bytes of the Raft log, for each group and in total. These are the bytes of the
+//! message bodies in the log that are still needed.
 //!
 //! While at least half of the log is live, old segments are kept, and no body is copied out of
 //! them. The numbers are estimates, and only decide how long the log gets. Whether a purge is safe
@@ -58,7 +58,7 @@ struct Total {
 }
 
 impl LiveBytes {
-    /// `None`: some groups are not counted yet.
+    /// The total, or `None` if some groups are not counted yet.
     pub(super) fn bytes(&self) -> Option<u64> {
         let total = self.0.lock();
         (total.uncounted_groups == 0).then_some(total.bytes)
@@ -68,7 +68,7 @@ impl LiveBytes {
 /// The live bytes of one group, which are removed from the total when this is dropped.
 pub(super) struct GroupLiveBytes {
     total: LiveBytes,
-    own: Mutex<GroupTotals>,
+    group_totals: Mutex<GroupTotals>,
 }
 
 #[derive(Default)]
@@ -79,40 +79,42 @@ struct GroupTotals {
 }
 
 impl GroupLiveBytes {
-    /// `is_empty`: the group has no body in the log. Otherwise they must be counted.
+    /// `is_empty` means that the group has no body in the log. Otherwise the total is unknown until
+    /// the group's bodies are counted.
     pub(super) fn new(total: LiveBytes, is_empty: bool) -> Self {
         total.0.lock().uncounted_groups += usize::from(!is_empty);
-        let own = GroupTotals { is_counted: is_empty, ..GroupTotals::default() };
-        Self { total, own: Mutex::new(own) }
+        let group_totals = GroupTotals { is_counted: is_empty, ..GroupTotals::default() };
+        Self { total, group_totals: Mutex::new(group_totals) }
     }
 
     /// Changes the group's numbers and the total. Groups that are not counted are not in the total.
     fn update(&self, change: impl FnOnce(&mut GroupTotals)) {
-        let mut own = self.own.lock();
-        let (before, was_counted) = (own.bodies.bytes, own.is_counted);
-        change(&mut own);
+        let mut group_totals = self.group_totals.lock();
+        let (before, was_counted) = (group_totals.bodies.bytes, group_totals.is_counted);
+        change(&mut group_totals);
         let mut total = self.total.0.lock();
         total.bytes -= if was_counted { before } else { 0 };
-        total.bytes += if own.is_counted { own.bodies.bytes } else { 0 };
-        total.uncounted_groups -= usize::from(own.is_counted && !was_counted);
+        total.bytes += if group_totals.is_counted { group_totals.bodies.bytes } else { 0 };
+        total.uncounted_groups -= usize::from(group_totals.is_counted && !was_counted);
     }
 
-    /// Counts the changes of a commit.
+    /// Records a commit that added bodies to the log, and deleted `dropped` bodies.
     pub(super) fn commit(&self, added: BodyTotals, dropped: u64) {
         if added == BodyTotals::default() && dropped == 0 {
             return;
         }
-        self.update(|own| {
-            let BodyTotals { count, bytes } = own.bodies;
+        self.update(|group_totals| {
+            let BodyTotals { count, bytes } = group_totals.bodies;
             let bodies = BodyTotals { count: count + added.count, bytes: bytes + added.bytes };
-            own.bodies = bodies.without(dropped);
+            group_totals.bodies = bodies.without(dropped);
         });
     }
 
-    /// Returns whether the caller should count the bodies: no count has run or is running.
+    /// Returns true if the caller should count the bodies, because no count has succeeded or is
+    /// running. The count is then marked as running.
     pub(super) fn start_count(&self) -> bool {
-        let mut own = self.own.lock();
-        !own.is_counted && !std::mem::replace(&mut own.is_being_counted, true)
+        let mut group_totals = self.group_totals.lock();
+        !group_totals.is_counted && !std::mem::replace(&mut group_totals.is_being_counted, true)
     }
 
     /// Replaces the numbers by the result of `count`, plus the changes of commits meanwhile.
@@ -120,13 +122,13 @@ impl GroupLiveBytes {
         &self,
         count: impl FnOnce() -> Result<BodyTotals, E>,
     ) -> Result<(), E> {
-        let before = self.own.lock().bodies;
+        let before = self.group_totals.lock().bodies;
         let counted = count();
-        self.update(|own| {
-            own.is_being_counted = false;
+        self.update(|group_totals| {
+            group_totals.is_being_counted = false;
             if let Ok(counted) = &counted {
-                own.bodies = counted.plus_change(before, own.bodies);
-                own.is_counted = true;
+                group_totals.bodies = counted.plus_change(before, group_totals.bodies);
+                group_totals.is_counted = true;
             }
         });
         counted.map(|_| ())
@@ -134,16 +136,18 @@ impl GroupLiveBytes {
 
     /// The group has no body in the log any more.
     pub(super) fn clear(&self) {
-        self.update(|own| *own = GroupTotals { is_counted: true, ..GroupTotals::default() });
+        self.update(|group_totals| {
+            *group_totals = GroupTotals { is_counted: true, ..GroupTotals::default() };
+        });
     }
 }
 
 impl Drop for GroupLiveBytes {
     fn drop(&mut self) {
-        let own = self.own.get_mut();
+        let group_totals = self.group_totals.get_mut();
         let mut total = self.total.0.lock();
-        if own.is_counted {
-            total.bytes -= own.bodies.bytes;
+        if group_totals.is_counted {
+            total.bytes -= group_totals.bodies.bytes;
         } else {
             total.uncounted_groups -= 1;
         }
@@ -168,21 +172,21 @@ mod tests {
         assert_eq!(total.bytes(), None, "one group is not counted");
         assert!(old.start_count() && !old.start_count(), "only one thread counts");
         assert_eq!(old.recount(|| Err("the disk")), Err("the disk"));
-        assert!(old.start_count(), "after a failure another one can");
+        assert!(old.start_count(), "a failed count can be repeated");
         let counted = old.recount(|| {
             old.commit(bodies(1, 50), 0);
             Ok::<_, &str>(bodies(3, 300))
         });
         assert_eq!(counted, Ok(()));
         assert!(!old.start_count());
-        assert_eq!(total.bytes(), Some(1350), "with commits during the count");
+        assert_eq!(total.bytes(), Some(1350), "commits during the count are included");
         new.clear();
         assert_eq!(total.bytes(), Some(350));
         new.commit(bodies(10, 1000), 0);
         drop(old);
         assert_eq!(total.bytes(), Some(1000));
         drop(GroupLiveBytes::new(total.clone(), false));
-        assert_eq!(total.bytes(), Some(1000), "after a group that was never counted");
+        assert_eq!(total.bytes(), Some(1000), "a dropped uncounted group has no effect");
     }
 
     #[test]

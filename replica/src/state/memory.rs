@@ -1,5 +1,5 @@
-//! A row store in memory, for simulations. Flushed rows survive a simulated power failure; the
-//! others are replayed from the log.
+//! A row store in memory, for simulations. Flushed rows survive a simulated power failure; later
+//! changes are applied again from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,17 +14,21 @@ use crate::log::RowsFile;
 /// The only file of a snapshot.
 const IMAGE_FILE: &str = "image";
 
-type StoreAtPosition = (MemoryStore, Position);
+#[derive(Debug, Default)]
+struct StoreAtPosition {
+    store: MemoryStore,
+    position: Position,
+}
 
 /// A [`MemoryStore`] with a position.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryRows {
     inner: RwLock<StoreAtPosition>,
-    /// Where the rows are flushed to. `None`: nowhere.
+    /// The simulated file to which the rows are flushed. With `None`, a flush does nothing.
     file: Option<RowsFile>,
 }
 
-/// Encoded rows.
+/// The whole store in the form in which it is flushed, and sent as a snapshot.
 #[derive(Layout)]
 struct RowsImage {
     position: Position,
@@ -38,7 +42,7 @@ impl RowsImage {
             .map_err(|error| StoreFailure(format!("the flushed rows do not decode: {error}")))?;
         let mut store = MemoryStore::default();
         store.replace(rows.into_iter().collect(), bodies.into_iter().collect());
-        Ok((store, position))
+        Ok(StoreAtPosition { store, position })
     }
 }
 
@@ -51,7 +55,8 @@ impl MemoryRows {
         Ok(Self { inner: RwLock::new(inner), file: Some(file) })
     }
 
-    /// Writes an image as soon as the log has synced entry `after`, or at once.
+    /// Writes an encoded [`RowsImage`] as soon as the log has synced entry `after`. If `after` is
+    /// `None`, it is written at once.
     fn flush(&self, image: Bytes, after: Option<u64>) -> Result<(), StoreFailure> {
         let Some(file) = &self.file else { return Ok(()) };
         file.write(image, after).map_err(|error| StoreFailure(error.to_string()))
@@ -60,7 +65,7 @@ impl MemoryRows {
 
 impl RowSource for MemoryRows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
-        self.inner.read().0.get(key)
+        self.inner.read().store.get(key)
     }
 
     fn scan(
@@ -69,7 +74,7 @@ impl RowSource for MemoryRows {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFailure> {
-        self.inner.read().0.scan(from, to, visit)
+        self.inner.read().store.scan(from, to, visit)
     }
 
     fn scan_back(
@@ -78,11 +83,11 @@ impl RowSource for MemoryRows {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFailure> {
-        self.inner.read().0.scan_back(from, to, visit)
+        self.inner.read().store.scan_back(from, to, visit)
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
-        self.inner.read().0.body(body)
+        self.inner.read().store.body(body)
     }
 }
 
@@ -96,14 +101,14 @@ impl RowEngine for MemoryRows {
     ) -> Result<(), StoreFailure> {
         let mut inner = self.inner.write();
         if let Some(rows) = rows {
-            inner.0.commit(&rows);
+            inner.store.commit(&rows);
         }
-        inner.1 = position.clone();
+        inner.position = position.clone();
         Ok(())
     }
 
     fn position(&self) -> Result<Position, StoreFailure> {
-        Ok(self.inner.read().1.clone())
+        Ok(self.inner.read().position.clone())
     }
 
     fn relocate_bodies(&self, _upto: u64) -> Result<(), StoreFailure> {
@@ -140,7 +145,7 @@ impl RowEngine for MemoryRows {
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {
         let inner = self.inner.read();
-        let (store, position) = &*inner;
+        let StoreAtPosition { store, position } = &*inner;
         let rows = store.rows().map(|(key, value)| (key.clone(), value.clone()));
         let bodies = store.bodies().map(|(body, bytes)| (body, bytes.clone()));
         let (rows, bodies) = (rows.collect(), bodies.collect());
@@ -174,11 +179,11 @@ impl RowEngine for MemoryRows {
 
     fn read_snapshot(
         &self,
-        taken: &mut dyn FnMut(),
+        on_snapshot_taken: &mut dyn FnMut(),
         read: &mut dyn FnMut(&dyn RowSource) -> Result<(), StoreFailure>,
     ) -> Result<(), StoreFailure> {
-        let rows = self.inner.read().0.clone();
-        taken();
+        let rows = self.inner.read().store.clone();
+        on_snapshot_taken();
         read(&rows)
     }
 }

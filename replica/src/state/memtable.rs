@@ -34,7 +34,8 @@ const BATCH_OVERHEAD_BYTES: usize = 40;
 
 struct RowEntry {
     value: Option<Bytes>,
-    /// The frozen memtable or RocksDB may have this row. So its deletion must reach RocksDB.
+    /// Whether the frozen memtable or RocksDB may have an older version of this row. If so, a
+    /// deletion must reach RocksDB.
     has_older: bool,
 }
 
@@ -47,9 +48,9 @@ impl RowEntry {
 /// The newest state of a body.
 #[derive(Clone)]
 pub(super) enum BodyState {
-    /// The log has it.
+    /// The body is in the Raft log.
     InLog(BodyIndexEntry),
-    /// It is stored with the rows.
+    /// The body is stored with the rows.
     Stored(Bytes),
     Dropped,
 }
@@ -62,8 +63,8 @@ impl BodyState {
 
 struct BodyEntry {
     state: BodyState,
-    /// As [`RowEntry::has_older`]. A new body has no older version, except when it was dropped
-    /// before: a redriven dead letter comes back.
+    /// As [`RowEntry::has_older`]. A body that is added has no older version, unless it was dropped
+    /// earlier in this memtable. That happens when a dead letter is moved back to its queue.
     has_older: bool,
 }
 
@@ -105,10 +106,10 @@ impl Memtable {
     fn change(&mut self, RowChange { key, value, is_new }: RowChange) {
         let row = RowEntry { value, has_older: !is_new };
         let new_hash = match self.rows.entry(key) {
-            Entry::Vacant(free) => {
-                let hash = key_hash(free.key().key());
-                self.bytes += row.bytes(free.key().key());
-                free.insert(row);
+            Entry::Vacant(vacant) => {
+                let hash = key_hash(vacant.key().key());
+                self.bytes += row.bytes(vacant.key().key());
+                vacant.insert(row);
                 Some(hash)
             }
             Entry::Occupied(mut existing) => {
@@ -132,7 +133,9 @@ impl Memtable {
         self.bytes += state.bytes();
         let is_dropped = matches!(state, BodyState::Dropped);
         match self.bodies.entry(body) {
-            Entry::Vacant(free) => drop(free.insert(BodyEntry { state, has_older: is_dropped })),
+            Entry::Vacant(vacant) => {
+                vacant.insert(BodyEntry { state, has_older: is_dropped });
+            }
             Entry::Occupied(mut existing) => {
                 self.bytes -= existing.get().state.bytes();
                 if is_dropped && !existing.get().has_older {
@@ -145,7 +148,8 @@ impl Memtable {
         }
     }
 
-    /// The newest version of a row. `None`: it is not in this memtable.
+    /// The version of a row in this memtable. `None` means that there is none, and `Some(None)`
+    /// that the row is deleted.
     pub(super) fn row(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if !self.filter.may_contain(key_hash(key)) {
             return None;
@@ -173,7 +177,7 @@ pub(super) struct ScanRange<'a> {
     pub is_descending: bool,
 }
 
-/// A key and its value. `None`: the row is deleted.
+/// A key and its value. The value is `None` if the row is deleted.
 type MemtableRow = (Key, Option<Bytes>);
 
 /// Merges two sorted sequences of rows. Of two versions of a row it returns the newer one.
@@ -285,18 +289,20 @@ impl Memtables {
     ) -> bool {
         let mut tables = self.tables.write();
         let active = &mut tables.active;
-        let before = active.bytes;
+        let bytes_before = active.bytes;
         rows.for_each(|change| active.change(change));
         bodies.for_each(|(body, state)| active.change_body(body, state));
         active.position = Some(position);
         let MemtableBudget { used, memtable_bytes } = &self.budget;
         used.fetch_add(active.bytes, Ordering::Relaxed);
-        let used = used.fetch_sub(before, Ordering::Relaxed) - before;
+        let used = used.fetch_sub(bytes_before, Ordering::Relaxed) - bytes_before;
+        // All groups together may use as much as two full memtables.
         let is_over_budget = used > 2 * memtable_bytes;
         active.bytes > *memtable_bytes || (active.bytes > MIN_MEMTABLE_BYTES && is_over_budget)
     }
 
-    /// The newest version of a row. `None`: RocksDB has it, if there is one.
+    /// The newest version of a row. `Some(None)` means that the row is deleted. `None` means that
+    /// no memtable has it, so the caller must look in RocksDB.
     pub(super) fn row(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.tables.read_recursive().row(key, || Key::copy_from_slice(key).into())
     }
@@ -307,14 +313,14 @@ impl Memtables {
         keys.iter().map(|key| tables.row(key, || key.clone().into())).collect()
     }
 
-    /// The newest state of a body. `None`: RocksDB has it, if there is one.
+    /// The newest state of a body. `None` means that the caller must look in RocksDB.
     pub(super) fn body(&self, body: BodyRef) -> Option<BodyState> {
         let tables = self.tables.read_recursive();
         let frozen = || tables.frozen.as_ref()?.bodies.get(&body);
         tables.active.bodies.get(&body).or_else(frozen).map(|entry| entry.state.clone())
     }
 
-    /// The position of the last commit. `None`: RocksDB has it.
+    /// The position of the last commit. `None` means that the caller must look in RocksDB.
     pub(super) fn position(&self) -> Option<Position> {
         let tables = self.tables.read_recursive();
         let frozen = || tables.frozen.as_ref()?.position.clone();
@@ -340,9 +346,9 @@ impl Memtables {
         visit_merged(newer, stored()?, is_descending, visit)
     }
 
-    /// Freezes the active memtable and returns it. `None`: it is empty.
+    /// Freezes the active memtable and returns it. Returns `None` if it has no commit.
     ///
-    /// Invariant: the one that was frozen before is in RocksDB.
+    /// Invariant: the previously frozen memtable is already in RocksDB.
     pub(super) fn freeze(&self) -> Option<Arc<Memtable>> {
         let mut tables = self.tables.write();
         assert!(tables.frozen.is_none(), "memtables are flushed one after the other");

@@ -1,4 +1,5 @@
-//! The state of a group: its rows, and the loop that applies committed log entries to them.
+//! The state of a group: its rows (key-value pairs), and the loop that applies committed log
+//! entries to them.
 //!
 //! ```text
 //!  committed entries ─> ApplyLoop ─> AppliedState ─> state machine ─> row changes
@@ -6,8 +7,8 @@
 //!                  RocksDB <──flush── frozen memtable <──full── active memtable
 //! ```
 //! Rows have no write-ahead log of their own: after a crash the Raft log is applied again from the
-//! last flush on. Message bodies stay in the Raft log until it is purged; the store has their
-//! locations.
+//! last flush on. Message bodies stay in the Raft log, and the store has only their locations.
+//! Before the log is purged, the bodies that are still needed are copied into the store.
 
 mod applied_state;
 mod apply_loop;

@@ -1,4 +1,5 @@
-//! Compares the RocksDB store, with its memtables, to the store in memory.
+//! Compares the RocksDB store, with its memtables, to the store in memory, which serves as the
+//! model. Both get the same random operations and must return the same results.
 
 use std::collections::BTreeMap;
 
@@ -41,29 +42,30 @@ fn operations() -> impl Strategy<Value = StoreOperation> {
     ]
 }
 
-/// Most rows are packed into two records. Some have longer keys between them, and are not packed.
+/// The key of row `number`. Most keys are in the dense range, and are packed into two records.
+/// Every fifth key is longer, and is not packed.
 fn key(number: u8) -> Key {
     let name = [0x10, 10 + number, 7];
     Key::copy_from_slice(if number % 5 == 3 { &name } else { &name[..2] })
 }
 
-/// Some values are large.
+/// A value of equal bytes. Some values are too large to be packed.
 fn value(value: u8) -> Bytes {
     Bytes::from(vec![value; if value > 180 { 300 } else { 1 }])
 }
 
 fn changes(model: &MemoryRows, commit: &[(u8, Option<u8>)]) -> Rows {
     let mut rows = Rows::new(BTreeMap::new());
-    let mut now: BTreeMap<u8, bool> = BTreeMap::new();
+    let mut exists_in_commit: BTreeMap<u8, bool> = BTreeMap::new();
     for (number, value) in commit {
-        let exists = now.get(number).copied();
+        let exists = exists_in_commit.get(number).copied();
         let exists = exists.unwrap_or_else(|| model.get(&key(*number)).expect("memory").is_some());
         match value {
             Some(value) if exists => rows.put(key(*number), self::value(*value)),
             Some(value) => rows.add(key(*number), self::value(*value)),
             None => rows.delete(key(*number)),
         }
-        now.insert(*number, value.is_some());
+        exists_in_commit.insert(*number, value.is_some());
     }
     rows
 }
@@ -82,24 +84,24 @@ fn scan_rows(
         rows_found.len() < limit
     };
     let (from, to) = (key(from), key(to));
-    let done = if is_descending {
+    let result = if is_descending {
         rows.scan_back(&from, &to, &mut visit)
     } else {
         rows.scan(&from, &to, &mut visit)
     };
-    done.expect("read");
+    result.expect("read");
     rows_found
 }
 
 fn snapshot_rows(rows: &dyn RowEngine) -> RowList {
-    let mut all = RowList::new();
-    let mut visit = |key: &[u8], value: &[u8]| all.push((key.to_vec(), value.to_vec()));
+    let mut row_list = RowList::new();
+    let mut visit = |key: &[u8], value: &[u8]| row_list.push((key.to_vec(), value.to_vec()));
     let read = &mut |rows: &dyn RowSource| visit_all(rows, &mut visit);
     rows.read_snapshot(&mut || {}, read).expect("read");
-    all
+    row_list
 }
 
-fn check(rows: &RocksRows, model: &MemoryRows) -> Result<(), TestCaseError> {
+fn check_equal(rows: &RocksRows, model: &MemoryRows) -> Result<(), TestCaseError> {
     let keys: Vec<Key> = (0..12).map(key).collect();
     let descending: Vec<Key> = keys.iter().rev().cloned().collect();
     for keys in [&keys, &descending] {
@@ -121,7 +123,7 @@ fn check(rows: &RocksRows, model: &MemoryRows) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn reopened(store: TestStore, is_append_only: bool) -> TestStore {
+fn reopen(store: TestStore, is_append_only: bool) -> TestStore {
     let TestStore { dir, engine, rows } = store;
     drop(rows);
     let rows = open_rows_of(
@@ -142,7 +144,7 @@ proptest! {
     ) {
         let mut store = TestStore::new();
         if is_append_only {
-            store = reopened(store, is_append_only);
+            store = reopen(store, is_append_only);
         }
         let (model, mut entries) = (MemoryRows::default(), 0);
         for (index, operation) in (1..).zip(operations) {
@@ -180,9 +182,9 @@ proptest! {
                     prop_assert_eq!(snapshot_rows(&store.rows), snapshot_rows(&model));
                 }
                 StoreOperation::Checkpoint => drop(store.rows.checkpoint().expect("flushed")),
-                StoreOperation::Restart => store = reopened(store, is_append_only),
+                StoreOperation::Restart => store = reopen(store, is_append_only),
             }
-            check(&store.rows, &model)?;
+            check_equal(&store.rows, &model)?;
         }
         prop_assert_eq!(snapshot_rows(&store.rows), snapshot_rows(&model));
     }
@@ -207,6 +209,6 @@ fn unreadable_row_ends_a_scan() {
         keys_read.push(key[1]);
         keys_read.len() < 2
     });
-    assert!(scanned.is_err(), "also if the caller stops early");
+    assert!(scanned.is_err(), "the error is reported even if the caller stops early");
     assert_eq!(keys_read, [key(1)[1]], "newer rows after the unreadable one are not read");
 }

@@ -1,4 +1,4 @@
-//! Reads the rows of a stopped node or of a copy, without changing a file.
+//! Reads the rows of a stopped node or of a checkpoint, without changing a file.
 
 use std::fs;
 use std::io;
@@ -12,14 +12,15 @@ use super::packed_rows::PackedRows;
 use super::rocks::{CURRENT, read_position_of};
 use super::tables::{PACKED_ROWS, POSITION, ROWS, failed};
 
-/// The position of the flushed rows in `dir`. `None`: there are no rows.
+/// The last applied entry and the membership of the flushed rows in `dir`. Returns `None` if `dir`
+/// has no row store.
 pub(crate) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> {
     let current = match fs::read_to_string(dir.join(CURRENT)) {
         Ok(current) => current,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let db = open(&dir.join(current), &[POSITION]).map_err(io::Error::other)?;
+    let db = open_read_only(&dir.join(current), &[POSITION]).map_err(io::Error::other)?;
     read_position_of(&db).map(Some).map_err(io::Error::other)
 }
 
@@ -28,13 +29,13 @@ pub(crate) fn visit_checkpoint_rows(
     dir: &Path,
     visit: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<(), StoreFailure> {
-    let db = open(dir, &[ROWS, PACKED_ROWS]).map_err(failed)?;
+    let db = open_read_only(dir, &[ROWS, PACKED_ROWS]).map_err(failed)?;
     PackedRows::of_rows(&db, None)?
-        .scan(None, false, true)
+        .scan_all()
         .try_for_each(|row| row.map(|(key, value)| visit(&key, &value)))
 }
 
-fn open(dir: &Path, families: &[&str]) -> Result<DB, rocksdb::Error> {
+fn open_read_only(dir: &Path, families: &[&str]) -> Result<DB, rocksdb::Error> {
     let mut options = Options::default();
     // Without a logger of its own RocksDB writes a log file into the directory.
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));

@@ -1,15 +1,15 @@
 //! Packs neighbouring rows of RocksDB into shared records.
 //!
-//! The rows of messages are numbered consecutively, as are their bodies, and neighbours are written
-//! and deleted at about the same time. The cost of a record in RocksDB is mostly constant, so up to
-//! 16 rows share one:
+//! A record is one key-value pair of RocksDB. The rows of messages are numbered consecutively, as
+//! are their bodies, and neighbours are written and deleted at about the same time. The cost of a
+//! record in RocksDB is mostly constant, so up to 16 rows share one:
 //!
 //! ```text
 //!  record key      the rows' key, with the last four bits set to 0
 //!  record value    { last byte of the key u8 | length u32 | value } …
 //! ```
-//! Large values that can change get a record of their own. Otherwise they would be written again
-//! with each change of a neighbour.
+//! Only rows in the state machine's [`DenseKeyRange`] are packed. Large values that can change get
+//! a record of their own. Otherwise they would be written again with each change of a neighbour.
 //!
 //! Invariant: the caller of `change` holds the write lock, because a change is a read-modify-write
 //! of a whole record.
@@ -23,7 +23,7 @@ use super::tables::{BODY_INDEX, PACKED_ROWS, ROWS, failed, family};
 /// Rows that can share a record.
 const ROWS_PER_RECORD: usize = 16;
 /// The bits of a key's last byte that differ within a record.
-const SLOT_BITS: u8 = 0x0f;
+const SLOT_MASK: u8 = 0x0f;
 /// Bytes before each value in a record.
 const VALUE_HEADER_BYTES: usize = 1 + 4;
 /// Larger values get a record of their own, if they can change.
@@ -35,22 +35,23 @@ pub(super) type StoredRow = (Box<[u8]>, Box<[u8]>);
 /// A change of a row in RocksDB.
 pub(super) struct StoredChange<K, V> {
     pub key: K,
-    /// `None`: the row is deleted.
+    /// The new value, or `None` if the row is deleted.
     pub value: Option<V>,
-    /// RocksDB may have an older version.
+    /// Whether RocksDB may have an older version of the row.
     pub has_older: bool,
 }
 
-/// Rows of which some share records.
+/// A view of rows that are stored partly in shared records, and partly in records of their own.
 #[derive(Clone, Copy)]
 pub(super) struct PackedRows<'db> {
     db: &'db DB,
+    /// The column family with the shared records.
     packed: &'db ColumnFamily,
-    /// Rows with records of their own.
-    single: Option<&'db ColumnFamily>,
+    /// The column family with one record for each row. `None` if all rows are packed.
+    unpacked: Option<&'db ColumnFamily>,
     /// Length of the keys in `packed`.
     key_bytes: usize,
-    /// Larger values are in `single`.
+    /// Larger values are in `unpacked`.
     max_packed_value_bytes: usize,
     /// If set, rows are read as they were at this snapshot.
     snapshot: Option<&'db Snapshot<'db>>,
@@ -63,7 +64,7 @@ impl<'db> PackedRows<'db> {
         Ok(Self {
             db,
             packed: family(db, PACKED_ROWS)?,
-            single: Some(family(db, ROWS)?),
+            unpacked: Some(family(db, ROWS)?),
             key_bytes: dense.map_or(0, |dense| dense.key_bytes),
             max_packed_value_bytes: if is_append_only {
                 usize::MAX
@@ -79,7 +80,7 @@ impl<'db> PackedRows<'db> {
         Ok(Self {
             db,
             packed: family(db, BODY_INDEX)?,
-            single: None,
+            unpacked: None,
             key_bytes: size_of::<u64>(),
             max_packed_value_bytes: usize::MAX,
             snapshot: None,
@@ -99,9 +100,10 @@ impl<'db> PackedRows<'db> {
         options
     }
 
-    /// The column family for values that are too large to be packed. `None`: all values are packed.
+    /// The column family for values that are too large to be packed. Returns `None` if values of
+    /// any size are packed.
     fn large_values(&self) -> Option<&'db ColumnFamily> {
-        self.single.filter(|_| self.max_packed_value_bytes < usize::MAX)
+        self.unpacked.filter(|_| self.max_packed_value_bytes < usize::MAX)
     }
 
     /// The value under a key.
@@ -114,10 +116,10 @@ impl<'db> PackedRows<'db> {
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Vec<Option<Bytes>>, StoreFailure> {
-        let (mut found, options) = (Vec::with_capacity(keys.size_hint().0), self.read_options());
-        let mut last: Option<(Vec<u8>, _)> = None;
+        let (mut results, options) = (Vec::with_capacity(keys.size_hint().0), self.read_options());
+        let mut previous_record: Option<(Vec<u8>, _)> = None;
         for key in keys {
-            let (record_key, record) = match last.take() {
+            let (record_key, record) = match previous_record.take() {
                 Some((record_key, record)) if is_in_record(&record_key, key) => {
                     (record_key, record)
                 }
@@ -129,17 +131,17 @@ impl<'db> PackedRows<'db> {
             };
             let values = record.as_deref().map(decode_record).transpose()?.unwrap_or_default();
             let value = values.iter().find(|(last_byte, _)| key.last() == Some(last_byte));
-            found.push(match (value, self.single) {
+            results.push(match (value, self.unpacked) {
                 (Some((_, value)), _) => Some(Bytes::copy_from_slice(value)),
                 // A large value, or a key outside the dense range.
-                (None, Some(single)) => {
-                    self.db.get_cf_opt(single, key, &options).map_err(failed)?.map(Bytes::from)
+                (None, Some(unpacked)) => {
+                    self.db.get_cf_opt(unpacked, key, &options).map_err(failed)?.map(Bytes::from)
                 }
                 (None, None) => None,
             });
-            last = Some((record_key, record));
+            previous_record = Some((record_key, record));
         }
-        Ok(found)
+        Ok(results)
     }
 
     /// Adds changes to a batch. They are sorted by key, and all keys have the same length.
@@ -167,45 +169,52 @@ impl<'db> PackedRows<'db> {
         &self,
         batch: &mut WriteBatch,
         record_key: &[u8],
-        rows: &[Option<StoredChange<K, V>>; ROWS_PER_RECORD],
+        changes: &[Option<StoredChange<K, V>>; ROWS_PER_RECORD],
     ) -> Result<(), StoreFailure> {
         // Most records are written once with new rows only, and need not be read.
-        let is_new = rows.iter().all(|row| row.as_ref().is_some_and(|change| !change.has_older));
-        let old = match is_new {
+        let is_new = changes.iter().all(|row| row.as_ref().is_some_and(|change| !change.has_older));
+        let old_record = match is_new {
             true => None,
             false => self.db.get_pinned_cf(self.packed, record_key).map_err(failed)?,
         };
         let mut values = [None; ROWS_PER_RECORD];
-        for (last_byte, value) in old.as_deref().map(decode_record).transpose()?.unwrap_or_default()
+        for (last_byte, value) in
+            old_record.as_deref().map(decode_record).transpose()?.unwrap_or_default()
         {
             values[slot_of(&[last_byte])] = Some(value);
         }
-        for (value, change) in values.iter_mut().zip(rows) {
+        for (value, change) in values.iter_mut().zip(changes) {
             let Some(StoredChange { key, value: new_value, has_older }) = change else { continue };
             let was_packed = value.is_some();
             *value = new_value.as_ref().map(AsRef::as_ref);
             let Some(large_values) = self.large_values() else { continue };
-            if let Some(large) = value.take_if(|it| it.len() > self.max_packed_value_bytes) {
+            if let Some(large) = value.take_if(|bytes| bytes.len() > self.max_packed_value_bytes) {
                 batch.put_cf(large_values, key, large);
             } else if *has_older && !was_packed {
                 batch.delete_cf(large_values, key);
             }
         }
-        let first = record_key.last().copied().unwrap_or_default();
+        let base_byte = record_key.last().copied().unwrap_or_default();
         let bytes = values.iter().flatten().map(|value| VALUE_HEADER_BYTES + value.len()).sum();
         let mut record = Writer::with_capacity(bytes);
         for (slot, value) in (0..).zip(values) {
             if let Some(value) = value {
-                record.u8(first | slot);
+                record.u8(base_byte | slot);
                 record.bytes(value);
             }
         }
         match record.as_slice() {
-            [] if old.is_some() => batch.delete_cf(self.packed, record_key),
+            [] if old_record.is_some() => batch.delete_cf(self.packed, record_key),
             [] => {}
             record => batch.put_cf(self.packed, record_key, record),
         }
         Ok(())
+    }
+
+    /// All rows in ascending order. The scan does not fill the block cache.
+    pub(super) fn scan_all(self) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> {
+        let (is_descending, is_one_time) = (false, true);
+        self.scan(None, is_descending, is_one_time)
     }
 
     /// The rows with `from <= key < to`, or all rows, in ascending or descending order. Changes
@@ -227,10 +236,10 @@ impl<'db> PackedRows<'db> {
             }
             options
         };
-        let single = self
-            .single
-            .map(|single| self.db.iterator_cf_opt(single, options(&<[u8]>::to_vec), mode()));
-        let mut single = single.into_iter().flatten().map(|row| row.map_err(failed)).peekable();
+        let unpacked = self
+            .unpacked
+            .map(|unpacked| self.db.iterator_cf_opt(unpacked, options(&<[u8]>::to_vec), mode()));
+        let mut unpacked = unpacked.into_iter().flatten().map(|row| row.map_err(failed)).peekable();
         let first_record =
             |from: &[u8]| from.get(..self.key_bytes).map_or_else(|| from.to_vec(), record_key_of);
         let packed = self.db.iterator_cf_opt(self.packed, options(&first_record), mode());
@@ -240,11 +249,11 @@ impl<'db> PackedRows<'db> {
             .filter(move |row| row.as_ref().map_or(true, |(key, _)| is_in_range(key)))
             .peekable();
         std::iter::from_fn(move || {
-            let is_single_next = match (single.peek(), packed.peek()) {
+            let is_unpacked_next = match (unpacked.peek(), packed.peek()) {
                 // The row is in both column families, because a flush is moving it. Either version
                 // will do: the caller uses the value in the frozen memtable instead.
                 (Some(Ok((key, _))), Some(Ok((other, _)))) if key == other => {
-                    single.next();
+                    unpacked.next();
                     false
                 }
                 (Some(Ok((key, _))), Some(Ok((other, _)))) => (key < other) != is_descending,
@@ -252,16 +261,16 @@ impl<'db> PackedRows<'db> {
                 (Some(Ok(_)), Some(Err(_))) | (None, _) => false,
                 (Some(_), _) => true,
             };
-            if is_single_next { single.next() } else { packed.next() }
+            if is_unpacked_next { unpacked.next() } else { packed.next() }
         })
     }
 }
 
-/// The key of the record with a row.
+/// The key of the record that holds the row with `key`.
 fn record_key_of(key: &[u8]) -> Vec<u8> {
     let mut record_key = key.to_vec();
     if let Some(last) = record_key.last_mut() {
-        *last &= !SLOT_BITS;
+        *last &= !SLOT_MASK;
     }
     record_key
 }
@@ -269,14 +278,14 @@ fn record_key_of(key: &[u8]) -> Vec<u8> {
 fn is_in_record(record_key: &[u8], key: &[u8]) -> bool {
     record_key.split_last().zip(key.split_last()).is_some_and(
         |((record_last, record_prefix), (last, prefix))| {
-            record_prefix == prefix && *record_last == last & !SLOT_BITS
+            record_prefix == prefix && *record_last == last & !SLOT_MASK
         },
     )
 }
 
 /// The position of a row in its record.
 fn slot_of(key: &[u8]) -> usize {
-    usize::from(key.last().copied().unwrap_or_default() & SLOT_BITS)
+    usize::from(key.last().copied().unwrap_or_default() & SLOT_MASK)
 }
 
 /// The rows of a record: the last byte of the key, and the value.
@@ -291,7 +300,8 @@ fn decode_record(mut record: &[u8]) -> Result<Vec<(u8, &[u8])>, StoreFailure> {
     Ok(values)
 }
 
-/// The first row of a record, and the rest.
+/// Splits off the first row of a record. Returns the last byte of its key, its value, and the rest
+/// of the record.
 fn split_value(record: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let ([last_byte, length @ ..], rest) = record.split_first_chunk::<VALUE_HEADER_BYTES>()?;
     let (value, rest) =
@@ -351,7 +361,7 @@ mod tests {
     }
 
     fn rows(db: &DB) -> Vec<(u8, u8)> {
-        let rows = PackedRows::of_rows(db, Some(DENSE)).expect("families").scan(None, false, true);
+        let rows = PackedRows::of_rows(db, Some(DENSE)).expect("families").scan_all();
         rows.map(|row| row.map(|(key, value)| (key[0], value[0])).expect("read")).collect()
     }
 
@@ -417,6 +427,6 @@ mod tests {
         db.put_cf_opt(packed, [0x20], [0x21, 0, 0, 0, 9, 7], &no_wal()).expect("written");
         let rows = PackedRows::of_rows(&db, Some(DENSE)).expect("families");
         assert!(rows.get(&[0x21]).is_err());
-        assert!(rows.scan(None, false, true).next().is_some_and(|row| row.is_err()));
+        assert!(rows.scan_all().next().is_some_and(|row| row.is_err()));
     }
 }

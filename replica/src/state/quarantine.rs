@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::bodies::BodyIndexEntry;
 use crate::limits::MAX_QUARANTINED_BODIES;
 
-/// The damaged bodies of one replica with the reasons.
+/// The damaged bodies of one replica, each with its entry in the body index and its error.
 #[derive(Default)]
 pub(super) struct Quarantine(Mutex<BTreeMap<BodyRef, (BodyIndexEntry, String)>>);
 
@@ -38,9 +38,14 @@ impl Quarantine {
         ))
     }
 
-    /// Whether `bytes` are the original bytes of a damaged body. `None`: it is not in quarantine.
+    /// Whether `bytes` are the original bytes of a damaged body. Returns `None` if the body is not
+    /// in quarantine.
     pub(super) fn matches(&self, body: BodyRef, bytes: &[u8]) -> Option<bool> {
         self.0.lock().get(&body).map(|(entry, _)| entry.matches(bytes))
+    }
+
+    pub(super) fn contains(&self, body: BodyRef) -> bool {
+        self.0.lock().contains_key(&body)
     }
 
     /// Removes a body that is repaired or deleted.

@@ -1,4 +1,4 @@
-//! A row store over RocksDB.
+//! The store for the rows and message bodies of one group, over RocksDB.
 //!
 //! ```text
 //!  dir/CURRENT         name of the database directory, replaced by rename
@@ -8,6 +8,9 @@
 //! ```
 //! Commits go into the memtable, which is flushed later. After a crash the Raft log is applied
 //! again from the last flush on.
+//!
+//! Most bodies stay in the Raft log, and the store has only an index of them. The live bytes are
+//! the size of those bodies. Bodies that are damaged in the log wait in the quarantine for repair.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -26,7 +29,8 @@ use rocksdb::{DB, Options};
 
 use super::bodies::{BODIES_FILE, BodyIndexEntry, EntrySlices};
 use super::body_relocation::{
-    count, load_snapshot_bodies, read_log_body, relocate, store_bodies, write_snapshot_bodies,
+    count_log_bodies, load_snapshot_bodies, read_log_body, relocate, store_bodies,
+    write_snapshot_bodies,
 };
 use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
@@ -43,8 +47,8 @@ use crate::limits::{MAX_MULTI_GET_ROWS, MAX_SMALL_BODY_BYTES};
 use crate::log::GroupLog;
 
 pub(super) const CURRENT: &str = "CURRENT";
-/// Marks a received snapshot that was installed. The process keeps it for other followers, and the
-/// next start deletes it.
+/// An empty file that marks a received snapshot as installed. The process keeps such a snapshot to
+/// send it to other followers, and the next start deletes it.
 const INSTALLED: &str = "INSTALLED";
 
 /// The rows of one group.
@@ -53,7 +57,7 @@ pub(crate) struct RocksRows {
     budget: RocksBudget,
     pub(super) store: Arc<RowStore>,
     pub(super) flusher: Flusher,
-    /// For the name of the next directory.
+    /// The number in the name of the next `rows-` or `checkpoint-` directory.
     next_number: AtomicU64,
     pub(super) log: GroupLog,
     live_bytes: GroupLiveBytes,
@@ -64,7 +68,8 @@ pub(crate) struct RocksRows {
 
 impl RocksRows {
     /// Opens or creates the rows in `dir`, and deletes the remains of interrupted snapshots. `log`
-    /// has the bodies, and `dense` comes from the state machine.
+    /// has the bodies. `dense` is the state machine's range of keys that are packed into shared
+    /// records.
     pub(crate) fn open(
         dir: &Path,
         budget: RocksBudget,
@@ -80,12 +85,12 @@ impl RocksRows {
             }
             Err(error) => return Err(error),
         };
-        let mut highest: u64 = 0;
+        let mut highest_number: u64 = 0;
         for item in fs::read_dir(dir)? {
             let item = item?;
             let name = item.file_name().to_string_lossy().into_owned();
             let number = name.rsplit('-').next().and_then(|number| number.parse().ok());
-            highest = highest.max(number.unwrap_or(0));
+            highest_number = highest_number.max(number.unwrap_or(0));
             let is_incoming =
                 name.starts_with("incoming-") && !item.path().join(INSTALLED).exists();
             if name != CURRENT && name != current && !is_incoming {
@@ -111,7 +116,7 @@ impl RocksRows {
             budget,
             flusher: Flusher::new(Arc::clone(&store), log.clone()),
             store,
-            next_number: AtomicU64::new(highest.saturating_add(1)),
+            next_number: AtomicU64::new(highest_number.saturating_add(1)),
             log,
             live_bytes,
             quarantine: Arc::default(),
@@ -153,6 +158,7 @@ impl RocksRows {
         &self,
         count: impl FnOnce(&DB) -> Result<BodyTotals, StoreFailure>,
     ) -> Result<(), StoreFailure> {
+        // `Err(None)` means that the database was replaced.
         let counted = self.live_bytes.recount(|| {
             self.flusher.flush().map_err(Some)?;
             let db = self.db();
@@ -192,7 +198,8 @@ impl RocksRows {
         }
         let db = self.db();
         let rows = PackedRows::of_rows(&db, self.store.dense)?;
-        let stored = || Ok(rows.scan(Some((from, to)), is_descending, false));
+        let is_one_time = false;
+        let stored = || Ok(rows.scan(Some((from, to)), is_descending, is_one_time));
         self.store.memtables.visit(range, stored, visit)
     }
 }
@@ -210,33 +217,33 @@ impl RowSource for RocksRows {
     }
 
     fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
-        let newest = self.store.memtables.rows(keys);
-        let older = keys.iter().zip(&newest).filter(|(_, newest)| newest.is_none());
-        let older: Vec<&Key> = older.map(|(key, _)| key).collect();
-        if older.is_empty() {
-            return Ok(newest.into_iter().flatten().collect());
+        let in_memtables = self.store.memtables.rows(keys);
+        let flushed = keys.iter().zip(&in_memtables).filter(|(_, row)| row.is_none());
+        let flushed: Vec<&Key> = flushed.map(|(key, _)| key).collect();
+        if flushed.is_empty() {
+            return Ok(in_memtables.into_iter().flatten().collect());
         }
         let db = self.db();
-        if older.iter().any(|key| self.is_dense(key)) {
+        if flushed.iter().any(|key| self.is_dense(key)) {
             let rows = PackedRows::of_rows(&db, self.store.dense)?;
-            let mut older = rows.get_many(older.iter().map(AsRef::as_ref))?.into_iter();
-            let row = |newest: Option<_>| newest.unwrap_or_else(|| older.next().flatten());
-            return Ok(newest.into_iter().map(row).collect());
+            let mut flushed = rows.get_many(flushed.iter().map(AsRef::as_ref))?.into_iter();
+            let row = |newest: Option<_>| newest.unwrap_or_else(|| flushed.next().flatten());
+            return Ok(in_memtables.into_iter().map(row).collect());
         }
         // RocksDB misses existing rows if unsorted keys are passed as sorted.
-        let is_sorted = older.is_sorted();
+        let is_sorted = flushed.is_sorted();
         let rows = family(&db, ROWS)?;
         let multi_get =
             |keys: &[&Key]| db.batched_multi_get_cf(rows, keys.iter().copied(), is_sorted);
-        let mut older = older.chunks(MAX_MULTI_GET_ROWS).flat_map(multi_get);
+        let mut flushed = flushed.chunks(MAX_MULTI_GET_ROWS).flat_map(multi_get);
         let row = |newest: Option<Option<Bytes>>| match newest {
             Some(newest) => Ok(newest),
             None => {
-                let slice = older.next().transpose().map_err(failed)?.flatten();
+                let slice = flushed.next().transpose().map_err(failed)?.flatten();
                 Ok(slice.map(|slice| Bytes::copy_from_slice(&slice)))
             }
         };
-        newest.into_iter().map(row).collect()
+        in_memtables.into_iter().map(row).collect()
     }
 
     fn scan(
@@ -272,13 +279,14 @@ impl RowSource for RocksRows {
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
-        let read = self.store.read(|_| self.read_body(body));
-        if let Err(failure) = &read
-            && self.quarantine.matches(body, &[]).is_none()
+        let result = self.store.read(|_| self.read_body(body));
+        // A quarantined body can be repaired. Any other error stops the replica.
+        if let Err(failure) = &result
+            && !self.quarantine.contains(body)
         {
             self.damage.lock().get_or_insert_with(|| failure.0.clone());
         }
-        read
+        result
     }
 }
 
@@ -328,7 +336,7 @@ impl RowEngine for RocksRows {
         }
         // The shared log is not purged until every group is counted, so a failed count is treated
         // as 0 live bytes.
-        self.recount_bodies(count).inspect_err(|_| self.live_bytes.clear())
+        self.recount_bodies(count_log_bodies).inspect_err(|_| self.live_bytes.clear())
     }
 
     fn damage(&self) -> Option<String> {
@@ -384,19 +392,20 @@ impl RowEngine for RocksRows {
                 Checkpoint::new(db).and_then(|checkpoint| checkpoint.create_checkpoint(&path));
             copied.map(|()| path).map_err(failed)
         })?;
-        // Read from the copy, because later commits may be in it.
+        // The position is read from the checkpoint, which may include commits after the flush
+        // above.
         let copy = DB::open_cf_for_read_only(&Options::default(), &path, [POSITION], false);
         let position = copy.map_err(failed).and_then(|copy| read_position_of(&copy))?;
         let (log, dir, quarantine) = (self.log.clone(), path.clone(), Arc::clone(&self.quarantine));
         let data = SnapshotData::of_dir(path).map_err(failed)?;
-        // Most snapshots are never sent, and need no bodies.
+        // Most snapshots are never sent, so the bodies are added only when they are needed.
         let complete = move || write_snapshot_bodies(&dir, &log.hold(), &quarantine);
         Ok((position, data.with_completion(complete)))
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
         self.flusher.discard()?;
-        // A received snapshot is complete already.
+        // Only a local checkpoint can lack its bodies. For a received snapshot this does nothing.
         let data = data.complete().map_err(failed)?;
         let source = data
             .dir()
@@ -432,7 +441,7 @@ impl RowEngine for RocksRows {
 
     fn read_snapshot(
         &self,
-        taken: &mut dyn FnMut(),
+        on_snapshot_taken: &mut dyn FnMut(),
         read: &mut dyn FnMut(&dyn RowSource) -> Result<(), StoreFailure>,
     ) -> Result<(), StoreFailure> {
         // The flush continues meanwhile. It is atomic, so the snapshot contains either the whole
@@ -440,7 +449,7 @@ impl RowEngine for RocksRows {
         let frozen = self.flusher.start()?;
         let db = self.db();
         let snapshot = db.snapshot();
-        taken();
+        on_snapshot_taken();
         read(&RowSnapshot { rows: self, frozen, db: &db, snapshot: &snapshot })
     }
 }
@@ -459,7 +468,7 @@ pub(super) fn read_position_of(db: &DB) -> Result<Position, StoreFailure> {
     value.map_or_else(|| Ok(Position::default()), read_position)
 }
 
-/// Makes a copy of a database. Tables never change, and are shared by hard links.
+/// Makes a copy of a database. Table and blob files never change, and are shared by hard links.
 fn link_tables(source: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     for item in fs::read_dir(source)? {

@@ -1,7 +1,8 @@
 //! The rows at one commit, for long scans while later commits continue.
 //!
-//! The scan reads the frozen memtable, which does not change any more, and a snapshot of RocksDB.
-//! It holds no lock that a commit needs.
+//! When the snapshot is taken, the memtable with the newest changes is frozen, so that it does not
+//! change any more. A scan reads that memtable and a snapshot of RocksDB. It holds no lock that a
+//! commit needs.
 
 use std::sync::Arc;
 
@@ -37,7 +38,8 @@ impl RowSnapshot<'_> {
         if from >= to {
             return Ok(());
         }
-        let stored = self.packed_rows()?.scan(Some((from, to)), is_descending, true);
+        let is_one_time = true;
+        let stored = self.packed_rows()?.scan(Some((from, to)), is_descending, is_one_time);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.scan(&range));
         visit_merged(frozen, stored, is_descending, visit)
     }

@@ -1,8 +1,10 @@
-//! Scrubbing of bodies: finds damage while other replicas still have the bytes.
+//! Scrubbing of message bodies: reads them in the background, to find damage while other replicas
+//! still have the bytes.
 //!
 //! Bodies in the log are part of its entries, which the log scrubs itself. For each damaged entry
-//! the bodies in it are checked, and quarantined if they are damaged. Bodies in the store are read,
-//! so that RocksDB checks its checksums; damage there stops the replica, as it does for any reader.
+//! the bodies in it are checked, and the damaged ones are quarantined (listed for repair from
+//! another replica). Bodies in the store are read, so that RocksDB verifies its checksums. Damage
+//! there stops the replica, as it does when a normal read finds it.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +47,7 @@ pub(super) fn scrub_stored(
 ) -> Result<StoreScrubStep, StoreFailure> {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
-    // A new iterator for each step: an old one would keep deleted files and memory.
+    // Each step uses a new iterator, because a long-lived one would pin deleted files and memory.
     let mut bodies = db.raw_iterator_cf_opt(family(db, BODIES)?, options);
     let mut step = StoreScrubStep::default();
     bodies.seek(from.to_be_bytes());

@@ -1,4 +1,7 @@
 //! A snapshot: a set of named files, on disk or (for simulations) in memory. It is sent in chunks.
+//!
+//! Most snapshots only allow the log to be purged, and are never sent. So a new snapshot lacks the
+//! file with the message bodies, which is expensive to write. [`SnapshotData::complete`] adds it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -52,12 +55,12 @@ enum CompletionState {
     Done,
 }
 
-/// A snapshot.
+/// The files of a snapshot. Clones share them.
 #[derive(Clone)]
 pub(crate) struct SnapshotData {
     pub files: Vec<SnapshotFile>,
     storage: SnapshotStorage,
-    /// `None`: no file is missing.
+    /// Adds the missing files. `None` if no file is missing.
     completion: Option<Arc<Completion>>,
 }
 
@@ -87,7 +90,8 @@ impl SnapshotData {
         Self { completion: Some(Arc::new(completion)), ..self }
     }
 
-    /// The snapshot with all files. Blocks. After an error a newer snapshot is needed.
+    /// Adds the missing files, and returns the complete snapshot. This blocks the thread. After an
+    /// error the caller needs a newer snapshot.
     pub(crate) fn complete(&self) -> io::Result<Self> {
         let (Some(completion), SnapshotStorage::Dir(dir)) = (&self.completion, &self.storage)
         else {
@@ -95,6 +99,7 @@ impl SnapshotData {
         };
         let mut state = completion.state.lock();
         if *state != CompletionState::Done {
+            // This state remains if `add_files` returns an error.
             *state = CompletionState::Failed;
             (completion.add_files)()?;
             *state = CompletionState::Done;
@@ -125,25 +130,27 @@ impl SnapshotData {
     pub(crate) fn read(&self, name: &str, offset: u64, count: usize) -> io::Result<Bytes> {
         match &self.storage {
             SnapshotStorage::Memory(files) => {
-                let whole =
+                let contents =
                     files.get(name).ok_or_else(|| io::Error::other("no such snapshot file"))?;
-                let from =
-                    usize::try_from(offset).map_or(whole.len(), |offset| offset.min(whole.len()));
-                Ok(whole.slice(from..whole.len().min(from.saturating_add(count))))
+                let from = usize::try_from(offset)
+                    .map_or(contents.len(), |offset| offset.min(contents.len()));
+                Ok(contents.slice(from..contents.len().min(from.saturating_add(count))))
             }
             SnapshotStorage::Dir(dir) => {
                 let file = File::open(dir.0.join(name))?;
-                let left = file.metadata()?.len().saturating_sub(offset);
-                let mut buffer =
-                    BytesMut::zeroed(usize::try_from(left).map_or(count, |left| left.min(count)));
+                let remaining_bytes = file.metadata()?.len().saturating_sub(offset);
+                let mut buffer = BytesMut::zeroed(
+                    usize::try_from(remaining_bytes)
+                        .map_or(count, |remaining_bytes| remaining_bytes.min(count)),
+                );
                 file.read_exact_at(&mut buffer, offset)?;
                 Ok(buffer.freeze())
             }
         }
     }
 
-    /// The end of the backup chunk that begins at `from`. The file with bodies has many chunks. All
-    /// others never change, and are one chunk each.
+    /// The end of the backup chunk that begins at `from`. The file with bodies has many chunks.
+    /// RocksDB's files never change, and are one chunk each.
     pub(crate) fn chunk_end(&self, file: &SnapshotFile, from: u64) -> io::Result<u64> {
         match self.dir() {
             Some(dir) if file.name == BODIES_FILE => {
@@ -173,7 +180,7 @@ fn files_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
     Ok(files)
 }
 
-/// Whether a received file name cannot lead out of the directory.
+/// Whether a received file name stays within the snapshot's directory.
 fn is_safe_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(['/', '\\']) && !name.starts_with('.')
 }
@@ -220,13 +227,18 @@ impl SnapshotWriter {
         if !expected.iter().all(|file| is_safe_name(&file.name)) {
             return Err(io::Error::other("a snapshot file has an unsafe name"));
         }
-        if let Some(short) = expected.iter().find(|file| self.received(&file.name) != file.bytes) {
-            return Err(io::Error::other(format!("snapshot file {} is not complete", short.name)));
+        if let Some(incomplete) =
+            expected.iter().find(|file| self.received(&file.name) != file.bytes)
+        {
+            return Err(io::Error::other(format!(
+                "snapshot file {} is not complete",
+                incomplete.name
+            )));
         }
         match self {
             Self::Dir(dir) => {
                 for file in expected {
-                    // Creates empty files, for which no chunk was received.
+                    // No chunk is received for an empty file, so it may have to be created here.
                     File::options()
                         .create(true)
                         .append(true)

@@ -4,8 +4,8 @@
 //!  rows          rows with a record each
 //!  packed_rows   rows that share records (see `packed_rows`)
 //!  bodies        bodies that are small, or were relocated from the log
-//!  body_index    where the log has the other bodies
-//!  position      the position of the last flushed commit
+//!  body_index    where the Raft log has the other message bodies
+//!  position      the last applied entry and the membership, as of the last flush
 //! ```
 //! There is no write-ahead log: the Raft log has all changes until they are flushed. All column
 //! families are flushed together, so they always agree.
@@ -35,8 +35,9 @@ pub(super) const FAMILIES: [&str; 5] = [ROWS, PACKED_ROWS, BODIES, BODY_INDEX, P
 /// Options that the bindings have no function for. Batches read and write rows in key order, and
 /// these options make the search in a write buffer begin at the last key with the same first byte.
 const SORTED_ACCESS: &str = "memtable_batch_lookup_optimization=true;memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1";
-/// Part of a write buffer for its bloom filter: about 12 bits for each row.
+/// The fraction of a write buffer that its bloom filter takes: about 12 bits for each row.
 const WRITE_BUFFER_FILTER_RATIO: f64 = 0.01;
+const BLOOM_BITS_PER_KEY: f64 = 10.0;
 const MIB: u64 = 1024 * 1024;
 
 /// What the row stores of a process share.
@@ -53,9 +54,10 @@ pub(crate) struct RocksBudget {
 pub struct RowStoreMemory {
     /// Write buffers and block cache together. The cache gets what the buffers do not use.
     pub all_bytes: usize,
-    /// The limit of all write buffers. When they are full, all are flushed.
+    /// The limit of all of RocksDB's write buffers. When they are full, all are flushed.
     pub write_buffers_bytes: usize,
-    /// The size at which a group's memtable is flushed.
+    /// The size at which a group's memtable is flushed. This memtable is a buffer in front of
+    /// RocksDB, not one of RocksDB's write buffers.
     pub memtable_bytes: usize,
 }
 
@@ -82,9 +84,10 @@ impl RocksBudget {
         cache.set_capacity(all_bytes);
         cache.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
         let cache = Cache::new_lru_cache_opts(&cache);
+        let allow_stall = false;
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             write_buffers_bytes,
-            false,
+            allow_stall,
             cache.clone(),
         );
         let memtables = MemtableBudget::new(memtable_bytes);
@@ -100,9 +103,9 @@ struct CompactionProfile {
     level0_slowdown_files: i32,
     level1_bytes: u64,
     file_bytes: u64,
-    /// Indexes and filters are read in parts, and not as one block for each file.
+    /// Whether indexes and filters are read in parts, and not as one block for each file.
     has_partitioned_index: bool,
-    /// Compactions use only processor time that nothing else needs.
+    /// Whether compactions use only processor time that nothing else needs.
     has_low_priority: bool,
 }
 
@@ -155,7 +158,7 @@ pub(super) fn open_db(
     options.set_max_open_files(MAX_TABLE_FILES_OPEN);
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&budget.cache);
-    table.set_bloom_filter(10.0, false);
+    table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     table.set_cache_index_and_filter_blocks(true);
     if profile.has_partitioned_index {
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -172,7 +175,7 @@ pub(super) fn open_db(
     family.set_level_zero_stop_writes_trigger(2 * profile.level0_slowdown_files);
     family.set_max_bytes_for_level_base(profile.level1_bytes);
     family.set_target_file_size_base(profile.file_bytes);
-    // Compactions copy the keys of relocated bodies, and not the bytes.
+    // Large bodies go into blob files, so that compactions copy their keys and not their bytes.
     let mut bodies = family.clone();
     bodies.set_enable_blob_files(true);
     bodies.set_min_blob_size(MAX_SMALL_BODY_BYTES as u64);

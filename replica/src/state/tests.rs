@@ -40,16 +40,16 @@ pub(super) fn id(index: u64) -> LogId {
     LogId::new(LeaderId { term: 1, node_id: 1 }, index)
 }
 
-fn text(number: u64) -> Bytes {
+fn body_bytes(number: u64) -> Bytes {
     Bytes::from(vec![u8::try_from(number % 251).expect("small"); BODY_BYTES])
 }
 
 /// The payload of entry `number`: its body between other bytes.
 fn payload(number: u64) -> Bytes {
-    Bytes::from([b"head ".as_slice(), &text(number), b" tail"].concat())
+    Bytes::from([b"head ".as_slice(), &body_bytes(number), b" tail"].concat())
 }
 
-pub(super) fn open_rows(dir: &Path, engine: &Arc<SegmentLog>) -> RocksRows {
+fn open_rows(dir: &Path, engine: &Arc<SegmentLog>) -> RocksRows {
     open_rows_of(dir, engine, Some(DENSE))
 }
 
@@ -100,7 +100,7 @@ impl TestStore {
 
     /// Writes and applies entry 2 with many bodies that are the same slice of it.
     fn add_many_bodies(&self, count: usize) {
-        let body = text(2);
+        let body = body_bytes(2);
         self.append(2, &body);
         let mut changes = Rows::new(BTreeMap::new());
         (1000..).take(count).for_each(|number| changes.keep_body(BodyRef(number), body.clone()));
@@ -118,7 +118,7 @@ impl TestStore {
         self.rows.body(BodyRef(number))
     }
 
-    /// Number of bodies in the log and in the store.
+    /// Flushes the rows. Returns the number of bodies in the log, and the number in the store.
     fn counts(&self) -> (usize, usize) {
         self.rows.checkpoint().expect("flushed");
         let (db, mut in_log) = (self.rows.db(), 0);
@@ -180,13 +180,13 @@ fn keys(numbers: std::ops::Range<u8>) -> Vec<Key> {
 
 #[test]
 fn rows_are_found_in_any_order() {
-    // More than one call to RocksDB.
+    // So many keys need more than one call to RocksDB.
     let numbers = 0..u16::try_from(2 * MAX_MULTI_GET_ROWS + 10).expect("small");
     let ascending: Vec<Key> =
         numbers.map(|number| Key::from([&[0x10][..], &number.to_be_bytes()].concat())).collect();
     let store = TestStore::new();
     put_rows(&store.rows, &ascending);
-    // In a write buffer of RocksDB.
+    // This moves the rows into a write buffer of RocksDB.
     store.rows.flusher.flush().expect("flushed");
     let descending = ascending.iter().rev().cloned().collect();
     let twice = ascending.iter().chain(&ascending).cloned().collect();
@@ -205,8 +205,8 @@ fn row_snapshot_does_not_change_and_does_not_block_commits() {
     put_rows(&store.rows, &keys(0..20));
     store.rows.flusher.flush().expect("flushed");
     put_rows(&store.rows, &keys(20..40));
-    let mut seen = Vec::new();
-    let mut later = || {
+    let mut scanned_keys = Vec::new();
+    let mut change_rows = || {
         put_rows(&store.rows, &keys(40..60));
         let mut changes = Rows::new(BTreeMap::new());
         keys(0..30).into_iter().for_each(|key| changes.delete(key));
@@ -214,15 +214,19 @@ fn row_snapshot_does_not_change_and_does_not_block_commits() {
         store.rows.flusher.flush().expect("flushed");
     };
     let read = &mut |rows: &dyn RowSource| {
-        assert!(rows.get(&keys(0..1)[0])?.is_some(), "the row was deleted later");
-        assert_eq!(rows.get(&keys(50..51)[0])?, None, "the row was added later");
-        visit_all(rows, &mut |key, _| seen.push(Key::copy_from_slice(key)))
+        assert!(
+            rows.get(&keys(0..1)[0])?.is_some(),
+            "a row that was deleted later is still visible"
+        );
+        assert_eq!(rows.get(&keys(50..51)[0])?, None, "a row that was added later is not visible");
+        visit_all(rows, &mut |key, _| scanned_keys.push(Key::copy_from_slice(key)))
     };
-    store.rows.read_snapshot(&mut later, read).expect("read");
-    assert_eq!(seen, keys(0..40));
-    seen.clear();
-    visit_all(&store.rows, &mut |key, _| seen.push(Key::copy_from_slice(key))).expect("read");
-    assert_eq!(seen, keys(30..60));
+    store.rows.read_snapshot(&mut change_rows, read).expect("read");
+    assert_eq!(scanned_keys, keys(0..40));
+    scanned_keys.clear();
+    visit_all(&store.rows, &mut |key, _| scanned_keys.push(Key::copy_from_slice(key)))
+        .expect("read");
+    assert_eq!(scanned_keys, keys(30..60));
 }
 
 #[test]
@@ -231,7 +235,7 @@ fn body_is_read_from_the_log() {
     store.add(1..=20);
     assert_eq!(store.counts(), (20, 0), "no body was written twice");
     for number in 1..=20 {
-        assert_eq!(store.body(number), Ok(Some(text(number))));
+        assert_eq!(store.body(number), Ok(Some(body_bytes(number))));
     }
     store.drop_bodies([3]);
     assert_eq!(store.body(3), Ok(None));
@@ -243,14 +247,14 @@ fn small_bodies_and_those_outside_of_entries_are_stored() {
     let store = TestStore::new();
     let mut rows = Rows::new(BTreeMap::new());
     let small = payload(2).slice(0..10);
-    rows.keep_body(BodyRef(1), text(1));
+    rows.keep_body(BodyRef(1), body_bytes(1));
     rows.keep_body(BodyRef(2), small.clone());
     store
         .rows
         .commit(Some(rows), &[(LogIndex(1), payload(2))], &Position::default())
         .expect("committed");
     assert_eq!(store.counts(), (0, 2));
-    assert_eq!((store.body(1), store.body(2)), (Ok(Some(text(1))), Ok(Some(small))));
+    assert_eq!((store.body(1), store.body(2)), (Ok(Some(body_bytes(1))), Ok(Some(small))));
     store.drop_bodies([1, 2]);
     assert_eq!(store.counts(), (0, 0));
 }
@@ -260,10 +264,10 @@ fn body_can_be_dropped_kept_and_dropped_again() {
     let store = TestStore::new();
     store.add(1..=2);
     let mut small = Rows::new(BTreeMap::new());
-    small.keep_body(BodyRef(3), text(3));
+    small.keep_body(BodyRef(3), body_bytes(3));
     store.rows.commit(Some(small), &[], &Position::default()).expect("committed");
     assert_eq!(store.counts(), (2, 1));
-    // As a dead letter that is redriven and consumed at once.
+    // This happens to a dead letter that is moved back to its queue and consumed at once.
     store.drop_bodies([1, 3]);
     for number in [1, 3] {
         apply(&store.rows, number, &payload(number));
@@ -285,7 +289,7 @@ fn body_can_be_dropped_and_kept_in_one_batch() {
         .rows
         .commit(Some(changes), &[(LogIndex(1), payload)], &Position::default())
         .expect("committed");
-    assert_eq!(store.body(1), Ok(Some(text(1))));
+    assert_eq!(store.body(1), Ok(Some(body_bytes(1))));
     store.drop_bodies([1]);
     assert_eq!((store.body(1), store.counts()), (Ok(None), (1, 0)));
 }
@@ -305,7 +309,7 @@ fn old_bodies_do_not_keep_segments() {
     store.submit(LogOp::Committed(None));
     assert!(store.segments() < before / 2, "{} of {before} segments are left", store.segments());
     for number in old.into_iter().chain(31..=40) {
-        assert_eq!(store.body(number), Ok(Some(text(number))), "body {number}");
+        assert_eq!(store.body(number), Ok(Some(body_bytes(number))), "body {number}");
     }
     assert_eq!(store.body(2), Ok(None));
     store.drop_bodies(old);
@@ -367,24 +371,24 @@ fn snapshot_has_all_live_bodies() {
         !snapshot.files.iter().any(|file| file.name == BODIES_FILE),
         "most snapshots are never sent"
     );
-    let whole = snapshot.complete().expect("the log has all bodies");
-    assert!(whole.files.iter().any(|file| file.name == BODIES_FILE));
+    let complete = snapshot.complete().expect("the log has all bodies");
+    assert!(complete.files.iter().any(|file| file.name == BODIES_FILE));
     assert_eq!(
         snapshot.complete().expect("again").files,
-        whole.files,
+        complete.files,
         "a transfer resumes with the same files"
     );
-    // The sender continues.
+    // Later changes on the sender do not affect the snapshot.
     source.drop_bodies(1..=30);
-    target.rows.install(&whole).expect("installed");
+    target.rows.install(&complete).expect("installed");
     let check = |rows: &RocksRows, when: &str| {
         for number in 1..=30 {
-            let expected = if [5, 25].contains(&number) { None } else { Some(text(number)) };
+            let expected = if [5, 25].contains(&number) { None } else { Some(body_bytes(number)) };
             assert_eq!(rows.body(BodyRef(number)), Ok(expected), "body {number} {when}");
         }
     };
     check(&target.rows, "when installed");
-    assert_eq!(target.counts(), (0, 28), "neither the sender's index nor old rows");
+    assert_eq!(target.counts(), (0, 28), "the sender's body index and the old rows are gone");
     let TestStore { dir, engine, rows } = target;
     drop(rows);
     check(&open_rows(&dir.path().join("rows"), &engine), "after a restart");
@@ -395,10 +399,10 @@ fn received_snapshot_survives_a_restart_until_it_is_installed() {
     let (source, target) = (TestStore::new(), TestStore::new());
     source.add(1..=3);
     let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
-    let whole = snapshot.complete().expect("the log has all bodies");
+    let complete = snapshot.complete().expect("the log has all bodies");
     let mut writer = target.rows.receive(1, 7).expect("created");
-    for file in &whole.files {
-        let bytes = whole.read(&file.name, 0, usize::MAX).expect("read");
+    for file in &complete.files {
+        let bytes = complete.read(&file.name, 0, usize::MAX).expect("read");
         writer.write(&file.name, 0, &bytes).expect("written");
     }
     let TestStore { dir, engine, rows } = target;
@@ -406,14 +410,14 @@ fn received_snapshot_survives_a_restart_until_it_is_installed() {
     drop(rows);
     let rows = open_rows(&rows_dir, &engine);
     assert!(incoming.exists(), "the transfer can resume");
-    let received = writer.finish(&whole.files).expect("complete");
+    let received = writer.finish(&complete.files).expect("complete");
     rows.install(&received).expect("installed");
     // A killed process deletes nothing.
     std::mem::forget(received);
     drop(rows);
     let rows = open_rows(&rows_dir, &engine);
-    assert!(!incoming.exists(), "not needed any more");
-    assert_eq!(rows.body(BodyRef(2)), Ok(Some(text(2))));
+    assert!(!incoming.exists(), "an installed snapshot is deleted at the next start");
+    assert_eq!(rows.body(BodyRef(2)), Ok(Some(body_bytes(2))));
 }
 
 #[test]
@@ -445,7 +449,7 @@ fn lost_rows_are_applied_again_from_the_log() {
         apply(&rows, number, payload.bytes());
     }
     for number in 1..=20 {
-        assert_eq!(rows.body(BodyRef(number)), Ok(Some(text(number))), "body {number}");
+        assert_eq!(rows.body(BodyRef(number)), Ok(Some(body_bytes(number))), "body {number}");
     }
 }
 
@@ -454,23 +458,27 @@ fn damaged_body_is_not_returned_until_it_is_repaired() {
     let store = TestStore::new();
     store.add(1..=3);
     store.damage_body_2();
-    assert_eq!(store.body(1), Ok(Some(text(1))));
+    assert_eq!(store.body(1), Ok(Some(body_bytes(1))));
     assert_eq!(store.rows.damage(), None);
     let damaged = store.body(2).expect_err("not returned");
     assert!(damaged.0.contains("checksum"), "{damaged}");
-    assert_eq!(store.rows.damage(), None, "another replica has it");
+    assert_eq!(store.rows.damage(), None, "the body can be repaired from another replica");
     let quarantined = |store: &TestStore| {
         store.rows.quarantine().iter().map(|(body, _)| body.0).collect::<Vec<_>>()
     };
     assert_eq!(quarantined(&store), [2]);
     let (_, snapshot) = store.rows.checkpoint().expect("a checkpoint");
-    assert!(snapshot.complete().is_err(), "nor is it sent");
+    assert!(snapshot.complete().is_err(), "a snapshot with a damaged body is not sent");
     store.rows.relocate_bodies(3).expect("the others are relocated");
-    assert_eq!(store.body(3), Ok(Some(text(3))));
-    assert_eq!(store.rows.repair(BodyRef(2), &text(3)), Ok(false), "other bytes are rejected");
+    assert_eq!(store.body(3), Ok(Some(body_bytes(3))));
+    assert_eq!(
+        store.rows.repair(BodyRef(2), &body_bytes(3)),
+        Ok(false),
+        "other bytes are rejected"
+    );
     store.body(2).expect_err("still not returned");
-    assert_eq!(store.rows.repair(BodyRef(2), &text(2)), Ok(true));
-    assert_eq!((store.body(2), quarantined(&store)), (Ok(Some(text(2))), Vec::new()));
+    assert_eq!(store.rows.repair(BodyRef(2), &body_bytes(2)), Ok(true));
+    assert_eq!((store.body(2), quarantined(&store)), (Ok(Some(body_bytes(2))), Vec::new()));
     let (_, snapshot) = store.rows.checkpoint().expect("a checkpoint");
     snapshot.complete().expect("complete again");
 }
@@ -494,22 +502,22 @@ fn relocation_without_peers_drops_all_damaged_bodies() {
     store.damage_body_2();
     let lost = relocate_without_peers(&store.rows, 4).expect("the others are relocated");
     assert_eq!((lost.len(), store.rows.quarantine()), (2 * MAX_QUARANTINED_BODIES, Vec::new()));
-    assert_eq!((store.counts(), store.body(4)), ((0, 2), Ok(Some(text(4)))));
+    assert_eq!((store.counts(), store.body(4)), ((0, 2), Ok(Some(body_bytes(4)))));
 }
 
 #[test]
 fn missing_bodies_of_replaced_rows_do_not_count_as_damage() {
     let store = TestStore::new();
     store.add_many_bodies(MAX_QUARANTINED_BODIES + 1);
-    let (_, former) = store.rows.checkpoint().expect("a checkpoint");
+    let (_, old_snapshot) = store.rows.checkpoint().expect("a checkpoint");
     let recounted = store.rows.recount_bodies(|_| {
         store.submit(LogOp::Purge { upto: id(2) });
         store.rows.clear().expect("cleared");
         Err(StoreFailure("the files are deleted".to_owned()))
     });
     assert_eq!((recounted, store.rows.live_log_bytes()), (Ok(()), Some(0)));
-    former.complete().expect_err("its bodies are purged");
-    assert_eq!(store.rows.damage(), None, "they are not needed");
+    old_snapshot.complete().expect_err("its bodies are purged");
+    assert_eq!(store.rows.damage(), None, "the bodies of the old rows are not needed");
 }
 
 #[test]
@@ -517,9 +525,9 @@ fn read_is_repeated_if_the_database_is_replaced() {
     let store = TestStore::new();
     store.add(1..=3);
     store.rows.checkpoint().expect("flushed");
-    let former = store.rows.db();
+    let old_db = store.rows.db();
     let found = store.rows.store.read(|db| {
-        if !std::ptr::eq(db, Arc::as_ptr(&former)) {
+        if !std::ptr::eq(db, Arc::as_ptr(&old_db)) {
             return read_position_of(db);
         }
         store.rows.clear()?;
@@ -537,7 +545,7 @@ fn scrub_quarantines_bodies_of_damaged_entries_and_reads_the_store() {
     assert_eq!(store.rows.quarantine(), Vec::new(), "body 2 is not checked");
     store.rows.scrub_entries(&BTreeSet::from([2])).expect("checked");
     assert_eq!(store.rows.quarantine().iter().map(|(body, _)| body.0).collect::<Vec<_>>(), [2]);
-    assert_eq!(store.rows.repair(BodyRef(2), &text(2)), Ok(true));
+    assert_eq!(store.rows.repair(BodyRef(2), &body_bytes(2)), Ok(true));
     store.rows.relocate_bodies(3).expect("relocated");
     store.rows.checkpoint().expect("flushed");
     let (mut next, mut bytes, mut steps) = (Some(0), 0, 0);
@@ -566,5 +574,5 @@ fn damaged_stored_body_stops_the_replica() {
     file.write_all_at(&[9], at as u64).expect("damaged");
     assert_eq!(store.rows.damage(), None);
     store.rows.scrub_store(0, u64::MAX).expect_err("a body is damaged");
-    assert!(store.rows.damage().is_some(), "as if the body was read");
+    assert!(store.rows.damage().is_some(), "the scrub reports damage as a read does");
 }

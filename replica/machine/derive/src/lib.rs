@@ -1,17 +1,18 @@
-//! `#[derive(Layout)]`: implements `machine::Layout` for a struct or an enum.
+//! `#[derive(Layout)]`: implements `machine::Layout`, the binary format of commands, replies and
+//! rows, for a struct or an enum.
 //!
-//! Fields are encoded in the order of their declaration. An enum begins with a `u8` tag, which each
-//! variant names, so that variants can be reordered without changing stored bytes. A variant with
-//! an explicit discriminant (`Sent = 1`) has that number as its tag.
+//! Fields are encoded in the order of their declaration. An enum begins with a `u8` tag. Each
+//! variant declares its own tag, so that variants can be reordered without changing stored bytes. A
+//! variant with an explicit discriminant (`Sent = 1`) has that number as its tag.
 //!
 //! | attribute | on | meaning |
 //! |---|---|---|
-//! | `#[layout(tag = 3)]` | variant | its first byte |
+//! | `#[layout(tag = 3)]` | variant | the first byte of the encoded variant |
 //! | `#[layout(flatten)]` | variant that wraps a derived enum | uses that enum's tags |
 //! | `#[layout(max = N)]` | field of type `Vec` | a longer list is a decoding error |
 //! | `#[layout(with = module)]` | field | uses `module::encode` and `module::decode` |
 //! | `#[layout(skip)]` | field | is not encoded, and decoded as its default |
-//! | `#[layout(version = 1)]` | struct or enum | its first byte; other values do not decode |
+//! | `#[layout(version = 1)]` | struct or enum | a leading byte; other values do not decode |
 //! | `#[layout(check = function)]` | struct or enum | validates the value after decoding |
 //! | `#[layout(size_hint = function)]` | struct or enum | implements `Layout::size_hint` |
 //!
@@ -37,7 +38,7 @@ pub fn derive_layout(input: proc_macro::TokenStream) -> proc_macro::TokenStream 
 #[derive(Default)]
 struct Options {
     tag: Option<Expr>,
-    is_flat: bool,
+    is_flattened: bool,
     max: Option<Expr>,
     with: Option<Path>,
     is_skipped: bool,
@@ -52,7 +53,7 @@ impl Options {
         for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("layout")) {
             attribute.parse_nested_meta(|meta| {
                 if meta.path.is_ident("flatten") {
-                    options.is_flat = true;
+                    options.is_flattened = true;
                 } else if meta.path.is_ident("tag") {
                     options.tag = Some(meta.value()?.parse()?);
                 } else if meta.path.is_ident("max") {
@@ -137,7 +138,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
     });
     let check = options.check.map(|function| quote!(#function(&value)?;));
     let (write_version, read_version) = match options.version {
-        Some(version) => version_code(&words(&name.to_string()), &version),
+        Some(version) => version_code(&to_words(&name.to_string()), &version),
         None => (TokenStream::new(), TokenStream::new()),
     };
     let (encode, decode, tagged) = match &input.data {
@@ -211,20 +212,20 @@ fn version_code(what: &str, version: &Expr) -> (TokenStream, TokenStream) {
 /// The `match` that encodes an enum, and the one that decodes it by `tag`.
 fn enum_code(name: &Ident, data: &DataEnum) -> Result<(TokenStream, TokenStream)> {
     let (mut encode, mut decode) = (TokenStream::new(), TokenStream::new());
-    let mut flat = None;
+    let mut flattened_arm = None;
     let mut tags = Vec::new();
     for variant in &data.variants {
         let options = Options::parse(&variant.attrs)?;
         let variant_name = &variant.ident;
-        if options.is_flat {
-            let inner = flat_type(variant)?;
+        if options.is_flattened {
+            let inner = flattened_type(variant)?;
             encode.extend(
                 quote!(Self::#variant_name(inner) => ::machine::Layout::encode(inner, out),),
             );
             let arm = quote! {
                 tag => Self::#variant_name(<#inner as ::machine::TaggedLayout>::decode_tagged(tag, input)?),
             };
-            if flat.replace(arm).is_some() {
+            if flattened_arm.replace(arm).is_some() {
                 return Err(Error::new(variant.span(), "only one variant can be flattened"));
             }
             continue;
@@ -236,31 +237,31 @@ fn enum_code(name: &Ident, data: &DataEnum) -> Result<(TokenStream, TokenStream)
                 "a variant needs #[layout(tag = …)] or a number",
             ));
         };
-        let text = quote!(#tag).to_string();
-        if tags.contains(&text) {
+        let tag_text = quote!(#tag).to_string();
+        if tags.contains(&tag_text) {
             return Err(Error::new(tag.span(), "another variant has this tag"));
         }
-        tags.push(text);
+        tags.push(tag_text);
         let FieldCode { pattern, encode: fields, construct } = field_code(&variant.fields)?;
         encode.extend(quote!(Self::#variant_name #pattern => { out.u8(#tag); #fields }));
         decode.extend(quote!(#tag => Self::#variant_name #construct,));
     }
-    let what = words(&name.to_string());
-    decode.extend(flat.unwrap_or_else(
+    let what = to_words(&name.to_string());
+    decode.extend(flattened_arm.unwrap_or_else(
         || quote!(tag => return Err(::machine::DecodeError::Unknown { what: #what, tag }),),
     ));
     Ok((quote!(match self { #encode }), quote!(match tag { #decode })))
 }
 
-fn flat_type(variant: &Variant) -> Result<&syn::Type> {
+fn flattened_type(variant: &Variant) -> Result<&syn::Type> {
     match &variant.fields {
         Fields::Unnamed(fields) if fields.unnamed.len() == 1 => Ok(&fields.unnamed[0].ty),
         _ => Err(Error::new(variant.span(), "a flattened variant has one unnamed field")),
     }
 }
 
-/// `AccountKey` as `account key`, for errors.
-fn words(name: &str) -> String {
+/// Converts a type name such as `AccountKey` to `account key`, for error messages.
+fn to_words(name: &str) -> String {
     let mut words = String::new();
     for letter in name.chars() {
         if letter.is_uppercase() && !words.is_empty() {

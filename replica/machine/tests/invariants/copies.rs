@@ -1,8 +1,8 @@
 //! Two groups exchange records, are copied while they run, and continue from the copies.
 //!
-//! If both groups are copied at the same instant, each record arrives exactly once. Copies of two
-//! instants lose or repeat records, even if the outbox deletes nothing in between. That is why all
-//! groups pause while a backup is taken. The test tries every pair of instants.
+//! If both groups are copied at the same instant, each record arrives exactly once. Copies from two
+//! different instants lose or repeat records, even if the outbox deletes nothing in between. That
+//! is why all groups pause while a backup is taken. The test tries every pair of instants.
 
 use machine::{
     Answer, DeliveryReply, GroupId, Layout as _, MemoryStore, OutboxStream, RequestId,
@@ -16,7 +16,7 @@ const TARGET: GroupId = GroupId(2);
 /// The record that the source sends after it was restored.
 const AFTER_RESTORE: u64 = 1_000_000;
 
-/// Two groups, and the target's last reply.
+/// Two groups, and the last sequence number that the target has reported as applied.
 struct GroupPair {
     source: TestHost,
     target: TestHost,
@@ -63,9 +63,11 @@ struct CopiedPair {
 }
 
 /// Runs a script and copies both groups after each step.
+/// Without `acknowledges` the source never deletes a record.
 fn run_and_copy(acknowledges: bool) -> Vec<CopiedPair> {
     let mut pair = GroupPair { source: TestHost::new(), target: TestHost::new(), applied: 0 };
     let (mut posted, mut copies) = (0, Vec::new());
+    // The letters mean post, deliver and acknowledge.
     for step in "p p d a p d p a d p a p d a".split(' ') {
         match step {
             "p" => {
@@ -116,11 +118,11 @@ fn groups_copied_at_one_instant_neither_lose_nor_repeat_records() {
 fn groups_copied_at_two_instants_lose_or_repeat_records() {
     for (acknowledges, is_older_target_safe) in [(true, false), (false, true)] {
         let copies = run_and_copy(acknowledges);
-        let all_exactly_once = |is_chosen: &dyn Fn(usize, usize) -> bool| {
+        let all_exactly_once = |selects_pair: &dyn Fn(usize, usize) -> bool| {
             let pairs = (0..copies.len())
                 .flat_map(|source| (0..copies.len()).map(move |target| (source, target)));
             pairs
-                .filter(|(source, target)| is_chosen(*source, *target))
+                .filter(|(source, target)| selects_pair(*source, *target))
                 .all(|(source, target)| is_exactly_once(&copies[source], &copies[target]))
         };
         assert_eq!(

@@ -1,4 +1,5 @@
-//! A small state machine: counts, sends records to other groups, and rejects the record 13.
+//! A small state machine for tests. It keeps a sum, sends numbers as records to other groups, and
+//! adds up the records that it receives. It rejects a record with the value 13.
 
 use bytes::Bytes;
 use machine::{
@@ -9,6 +10,8 @@ use machine::{
 
 /// The group of the tested host.
 pub(crate) const GROUP: GroupId = GroupId(3);
+/// The row with the sum of all `Add` commands.
+const SUM: &[u8] = &[0x10];
 /// The row with the sum of all received records.
 const RECEIVED: &[u8] = &[0x11];
 
@@ -32,13 +35,17 @@ pub(crate) struct Counter {
 
 /// A reply: the sum, and the time and seed that the state machine got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Layout)]
-pub(crate) struct CounterReply(pub u64, pub TimestampMs, pub u64);
+pub(crate) struct CounterReply {
+    pub sum: u64,
+    pub now: TimestampMs,
+    pub seed: u64,
+}
 
 fn read_number(row: Option<&Bytes>) -> u64 {
     row.map_or(0, |value| Reader::new(value.clone()).u64().expect("a row is a number"))
 }
 
-/// A number as a record or a row.
+/// Encodes a number as a record or as the value of a row.
 pub(crate) fn number(value: u64) -> Bytes {
     value.to_bytes()
 }
@@ -52,7 +59,7 @@ impl Machine for Counter {
     }
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        Ok(Self { sum: read_number(rows.get(&[0x10])?.as_ref()) })
+        Ok(Self { sum: read_number(rows.get(SUM)?.as_ref()) })
     }
 
     fn keys(&self, _: &CounterCommand, _: &mut Vec<Key>) {}
@@ -64,15 +71,15 @@ impl Machine for Counter {
         rows: &mut Rows,
     ) -> CounterReply {
         match command {
-            CounterCommand::Add(more) => self.sum += more,
+            CounterCommand::Add(amount) => self.sum += amount,
             CounterCommand::Post(target, record) => rows.post(target, number(record)),
             CounterCommand::Level2 => {}
         }
-        CounterReply(self.sum, context.now, context.seed)
+        CounterReply { sum: self.sum, now: context.now, seed: context.seed }
     }
 
     fn save(&mut self, rows: &mut Rows) {
-        rows.put(Bytes::from_static(&[0x10]), number(self.sum));
+        rows.put(Bytes::from_static(SUM), number(self.sum));
     }
 
     fn record_keys(&self, _: &Bytes, keys: &mut Vec<Key>) {

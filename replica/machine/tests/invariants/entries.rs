@@ -25,7 +25,7 @@ fn entries_have_golden_bytes() {
         records: vec![Bytes::from_static(b"r")],
     };
     let header = "01".to_owned() + "000000000000000a" + "000000000000005f";
-    let none = "0000000000000000";
+    let no_request_id = "0000000000000000";
     let table = [
         (vec![], "0000".to_owned()),
         (
@@ -43,7 +43,7 @@ fn entries_have_golden_bytes() {
                 Command::System(SystemCommand::OpenSession { id: 3, owner: 4 }),
             )],
             "0001".to_owned()
-                + none
+                + no_request_id
                 + "00"
                 + "00000011"
                 + "00"
@@ -52,7 +52,7 @@ fn entries_have_golden_bytes() {
         (
             vec![(RequestId::NONE, Command::System(deliver))],
             "0001".to_owned()
-                + none
+                + no_request_id
                 + "00"
                 + "00000020"
                 + "0100000004020300000000000000010000000000000009"
@@ -64,7 +64,11 @@ fn entries_have_golden_bytes() {
                 RequestId::NONE,
                 Command::System(SystemCommand::Acknowledge { target: GroupId(5).into(), upto: 6 }),
             )],
-            "0001".to_owned() + none + "00" + "0000000f" + "020000000500000000000000000006",
+            "0001".to_owned()
+                + no_request_id
+                + "00"
+                + "0000000f"
+                + "020000000500000000000000000006",
         ),
     ];
     for (commands, tail) in table {
@@ -93,10 +97,10 @@ fn group_halts_before_an_entry_that_does_not_decode() {
         let result = host.apply_batch(&[add.clone(), unreadable, add]);
         let halted = result.halted.expect("the group halts");
         assert_eq!((halted.index, halted.reason), (LogIndex(2), HaltReason::Unreadable(error)));
-        assert_eq!(result.answers.len(), 1, "only the entry before is applied");
+        assert_eq!(result.answers.len(), 1, "only the entry before the halt is applied");
         host.reload();
         let answer = host.apply(2, RequestId::NONE, &command(CounterCommand::Add(1)));
-        assert_eq!(reply(&answer).0, 5, "the rows of the first entry are committed");
+        assert_eq!(reply(&answer).sum, 5, "the rows of the first entry are committed");
     }
 }
 
@@ -165,9 +169,10 @@ fn skip_halts_a_replica_that_has_applied_the_entry() {
 #[test]
 fn time_never_goes_back() {
     let mut host = TestHost::new();
-    let stamps = [100, 90, 0, 101]
-        .map(|now| reply(&host.apply(now, RequestId::NONE, &command(CounterCommand::Add(1)))).1.0);
-    assert_eq!(stamps, [100, 100, 100, 101]);
+    let timestamps = [100, 90, 0, 101].map(|now| {
+        reply(&host.apply(now, RequestId::NONE, &command(CounterCommand::Add(1)))).now.0
+    });
+    assert_eq!(timestamps, [100, 100, 100, 101]);
     host.reload();
     assert_eq!(host.host.now(), TimestampMs(101), "after a restart");
 }
@@ -178,7 +183,7 @@ fn each_command_gets_its_own_seed() {
     let add = (RequestId::NONE, command(CounterCommand::Add(1)));
     let answers =
         host.apply_batch(&[entry(1, &[add.clone(), add.clone()]), entry(2, &[add])]).answers;
-    let seeds: Vec<u64> = answers.iter().flatten().map(|answer| reply(answer).2).collect();
+    let seeds: Vec<u64> = answers.iter().flatten().map(|answer| reply(answer).seed).collect();
     assert!(seeds[0] != seeds[1] && seeds[1] != seeds[2] && seeds[0] != seeds[2], "{seeds:?}");
 }
 
@@ -200,7 +205,7 @@ fn destinations() -> impl Strategy<Value = Destination> {
 
 fn commands() -> impl Strategy<Value = Command> {
     prop_oneof![
-        (0_u64..9).prop_map(|more| command(CounterCommand::Add(more))),
+        (0_u64..9).prop_map(|amount| command(CounterCommand::Add(amount))),
         (destinations(), 0_u64..20)
             .prop_map(|(target, record)| command(CounterCommand::Post(target, record))),
         (0_u64..3, 0_u64..2)
@@ -245,22 +250,22 @@ proptest! {
         let open_session = SystemCommand::OpenSession { id: 1, owner: 0 };
         let open_session = entry(1, &[(RequestId::NONE, Command::System(open_session))]);
         let later = entries.iter().map(|(now, commands)| entry(*now, commands));
-        let all: Vec<Bytes> = std::iter::once(open_session).chain(later).collect();
+        let all_entries: Vec<Bytes> = std::iter::once(open_session).chain(later).collect();
 
-        let mut whole = TestHost::new();
-        let expected = whole.apply_batch(&all).answers;
+        let mut single_batch = TestHost::new();
+        let expected = single_batch.apply_batch(&all_entries).answers;
 
-        let (mut parts, mut answers, mut batch) = (TestHost::new(), Vec::new(), Vec::new());
-        for (bytes, restarts) in all.iter().zip(restart_points.iter().cycle()) {
+        let (mut with_restarts, mut answers, mut batch) = (TestHost::new(), Vec::new(), Vec::new());
+        for (bytes, restarts) in all_entries.iter().zip(restart_points.iter().cycle()) {
             batch.push(bytes.clone());
             if *restarts {
-                answers.extend(parts.apply_batch(&std::mem::take(&mut batch)).answers);
-                parts.reload();
+                answers.extend(with_restarts.apply_batch(&std::mem::take(&mut batch)).answers);
+                with_restarts.reload();
             }
         }
-        answers.extend(parts.apply_batch(&batch).answers);
+        answers.extend(with_restarts.apply_batch(&batch).answers);
         prop_assert_eq!(answers, expected);
-        prop_assert_eq!(&parts.store, &whole.store);
+        prop_assert_eq!(&with_restarts.store, &single_batch.store);
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! Outbox and inbox: records arrive once, in order, and only under the newest epoch.
+//! Tests of the outbox and the inbox. Records between groups arrive once and in order. The epoch of
+//! a source rises when it is restored from a backup, and the target then rejects records of older
+//! epochs.
 
 use bytes::Bytes;
 use machine::{
@@ -54,7 +56,9 @@ fn outdated() -> Option<String> {
 
 #[test]
 fn target_applies_each_record_once_and_in_order() {
-    // Epoch, first sequence number, records; applied, refused, sum of the received records.
+    // Each case has the epoch, the first sequence number and the records of a delivery. Then follow
+    // the expected last applied number, the reason of a rejection, and the sum of all received
+    // records.
     type Case = (u64, u64, &'static [u64], u64, Option<String>, u64);
     let table: [Case; 9] = [
         (1, 1, &[10, 20], 2, None, 30),
@@ -113,13 +117,13 @@ fn delivery_is_limited_by_bytes_but_never_empty() {
 fn rejected_record_delays_only_its_own_stream() {
     let [first, second, third] = [1, 2, 3].map(OutboxStream);
     let mut host = TestHost::new();
-    let full = Some("record 13 is rejected".to_owned());
-    assert_eq!(deliver_on(&mut host, first, (1, 1), &[13]), (0, full.clone()));
+    let rejected = Some("record 13 is rejected".to_owned());
+    assert_eq!(deliver_on(&mut host, first, (1, 1), &[13]), (0, rejected.clone()));
     assert_eq!(deliver_on(&mut host, second, (1, 1), &[5, 6]), (2, None));
     host.reload();
     assert_eq!(
         deliver_on(&mut host, first, (1, 1), &[13]),
-        (0, full),
+        (0, rejected),
         "each stream has its own sequence numbers"
     );
     assert_eq!(
@@ -128,8 +132,12 @@ fn rejected_record_delays_only_its_own_stream() {
         "duplicates are detected per stream"
     );
     assert_eq!(host.received(), 11);
-    assert_eq!(deliver_on(&mut host, third, (2, 1), &[1]), (1, None), "a newer epoch");
-    assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (0, outdated()), "for all streams");
+    assert_eq!(deliver_on(&mut host, third, (2, 1), &[1]), (1, None), "a newer epoch is accepted");
+    assert_eq!(
+        deliver_on(&mut host, second, (1, 3), &[7]),
+        (0, outdated()),
+        "the old epoch is rejected on all streams"
+    );
     host.reload();
     assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (0, outdated()), "after a restart");
     assert_eq!(deliver_on(&mut host, second, (2, 1), &[9]), (1, None));

@@ -91,18 +91,18 @@ proptest! {
         prop_assert!(rows.changes().map(|(key, _)| key).is_sorted(), "changes are in key order");
         let changes = rows.changes().map(|(key, row)| (key.clone(), row.cloned()));
         let changes: RowsModel = changes.collect();
-        let mut after = store.clone();
+        let mut actual_store = store.clone();
         for change in rows.into_changes().0 {
             let key = change.key.key();
-            prop_assert_eq!(changes.get(key), Some(&change.value), "both lists are equal");
+            prop_assert_eq!(changes.get(key), Some(&change.value), "`changes` has the same value");
             let is_old = !change.is_new;
             prop_assert!(is_old || !store.contains_key(key), "new rows are not in the store");
             prop_assert!(is_old || change.value.is_some(), "a new row has a value");
-            after.insert(change.key.key().clone(), change.value);
+            actual_store.insert(change.key.key().clone(), change.value);
         }
         expected_store.retain(|_, row| row.is_some());
-        after.retain(|_, row| row.is_some());
-        prop_assert_eq!(after, expected_store);
+        actual_store.retain(|_, row| row.is_some());
+        prop_assert_eq!(actual_store, expected_store);
     }
 }
 

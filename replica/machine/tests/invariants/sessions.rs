@@ -1,4 +1,6 @@
-//! Sessions: repeated requests get their first reply, and the limits of the session table.
+//! Tests of client sessions: repeated requests get their first reply, and the session table stays
+//! within its limits. The window of a session is the range of requests for which it caches the
+//! replies.
 
 use bytes::Bytes;
 use machine::limits::{
@@ -11,6 +13,9 @@ use crate::counter::{CounterCommand, TestHost, command, entry, reply};
 
 /// The caller of most tests.
 const OWNER: u64 = 7;
+/// The first key bytes of the rows with sessions, and with cached replies.
+const SESSION_PREFIX: u8 = 0x01;
+const REPLIES_PREFIX: u8 = 0x02;
 
 fn open_session(id: u64, owner: u64) -> (RequestId, Command) {
     (RequestId::NONE, Command::System(SystemCommand::OpenSession { id, owner }))
@@ -42,7 +47,7 @@ fn repeated_request_gets_the_first_reply_and_is_not_applied() {
     host.reload();
     assert_eq!(add(&mut host, session, 1), first, "after a restart");
     assert_eq!(add(&mut host, session, 2), second);
-    assert_eq!(reply(&add(&mut host, session, 3)).0, 3, "three were applied");
+    assert_eq!(reply(&add(&mut host, session, 3)).sum, 3, "only three requests were applied");
 }
 
 #[test]
@@ -52,7 +57,7 @@ fn request_repeated_within_one_entry_gets_the_first_reply() {
     let twice = (id(session, 1), command(CounterCommand::Add(5)));
     let answers = host.apply_batch(&[entry(2, &[twice.clone(), twice])]).answers;
     assert_eq!(answers[0][0], answers[0][1]);
-    assert_eq!(reply(&answers[0][0]).0, 5);
+    assert_eq!(reply(&answers[0][0]).sum, 5);
 }
 
 #[test]
@@ -60,7 +65,7 @@ fn requests_can_arrive_out_of_order_within_the_window() {
     let mut host = TestHost::new();
     let session = open(&mut host, 1);
     for (sequence, sum) in [(3, 1), (1, 2), (2, 3)] {
-        assert_eq!(reply(&add(&mut host, session, sequence)).0, sum);
+        assert_eq!(reply(&add(&mut host, session, sequence)).sum, sum);
     }
 }
 
@@ -79,7 +84,7 @@ fn requests_older_than_the_window_are_refused() {
             "{sequence}"
         );
     }
-    assert_eq!(reply(&add(&mut host, session, 3)).0, 3, "the oldest in the window");
+    assert_eq!(reply(&add(&mut host, session, 3)).sum, 3, "the oldest reply is still cached");
     host.reload();
     assert_eq!(
         add(&mut host, session, 2),
@@ -96,13 +101,13 @@ fn additions(session: u64, sequences: std::ops::RangeInclusive<u64>) -> Bytes {
 }
 
 fn reply_rows(host: &TestHost) -> Vec<String> {
-    rows(host, 0x02)
+    rows(host, REPLIES_PREFIX)
 }
 
 /// The rows with this first byte, keys and values as hexadecimal digits.
-fn rows(host: &TestHost, kind: u8) -> Vec<String> {
+fn rows(host: &TestHost, first_byte: u8) -> Vec<String> {
     let mut rows = Vec::new();
-    let (from, to) = ([kind], machine::prefix_end(&[kind]));
+    let (from, to) = ([first_byte], machine::prefix_end(&[first_byte]));
     let mut visit = |key: &[u8], value: &[u8]| {
         rows.push(key.iter().chain(value).map(|byte| format!("{byte:02x}")).collect());
         true
@@ -129,10 +134,10 @@ fn replies_of_one_entry_share_a_row_until_the_last_leaves_the_window() {
         Answer::Refused(SessionRefusal::RequestTooOld),
         "request 1 is outside the window, although its row exists"
     );
-    assert_eq!(reply(&add(&mut host, session, 2)).0, 2);
+    assert_eq!(reply(&add(&mut host, session, 2)).sum, 2);
     host.apply_batch(&[additions(session, window + 2..=window + 2)]);
     assert_eq!(reply_rows(&host).len(), 3, "the row of 1 and 2 is deleted, the newest is added");
-    assert_eq!(reply(&add(&mut host, session, window)).0, window);
+    assert_eq!(reply(&add(&mut host, session, window)).sum, window);
 }
 
 #[test]
@@ -195,12 +200,16 @@ fn open_many(host: &mut TestHost, owner: u64, ids: std::ops::Range<u64>) -> Answ
 fn one_caller_gets_at_most_half_of_the_sessions() {
     let (mut host, max) = (TestHost::new(), MAX_SESSIONS as u64);
     let refused = Answer::Refused(SessionRefusal::TooManySessions);
-    assert_eq!(open_many(&mut host, 1, max..2 * max), refused, "half of the table");
-    assert_eq!(rows(&host, 0x01).len(), MAX_SESSIONS / 2);
-    assert_eq!(open_many(&mut host, 2, 2 * max..3 * max), refused, "half of the rest");
-    assert_eq!(rows(&host, 0x01).len(), MAX_SESSIONS / 4 * 3);
+    assert_eq!(open_many(&mut host, 1, max..2 * max), refused, "caller 1 gets half of the table");
+    assert_eq!(rows(&host, SESSION_PREFIX).len(), MAX_SESSIONS / 2);
+    assert_eq!(
+        open_many(&mut host, 2, 2 * max..3 * max),
+        refused,
+        "caller 2 gets half of the rest"
+    );
+    assert_eq!(rows(&host, SESSION_PREFIX).len(), MAX_SESSIONS / 4 * 3);
     let first = open(&mut host, 3);
-    assert_eq!(reply(&add(&mut host, first, 1)).0, 1, "another caller can open a session");
+    assert_eq!(reply(&add(&mut host, first, 1)).sum, 1, "another caller can open a session");
     host.reload();
     assert_eq!(
         host.apply(3, RequestId::NONE, &open_session(3 * max, 1).1),
@@ -214,14 +223,14 @@ fn full_table_replaces_only_a_session_that_was_idle_for_an_hour() {
     let mut host = TestHost::new();
     let first = open(&mut host, 1);
     open_many(&mut host, OWNER, 10..MAX_SESSIONS as u64);
-    let next =
+    let open_another =
         |host: &mut TestHost, now| host.apply(now, RequestId::NONE, &open_session(5, OWNER).1);
-    let refused = next(&mut host, SESSION_IDLE_MS);
+    let refused = open_another(&mut host, SESSION_IDLE_MS);
     assert_eq!(refused, Answer::Refused(SessionRefusal::TooManySessions));
-    let opened = next(&mut host, 1 + SESSION_IDLE_MS);
+    let opened = open_another(&mut host, 1 + SESSION_IDLE_MS);
     assert!(matches!(opened, Answer::Reply(_)), "the idle session is replaced: {opened:?}");
     assert_eq!(add(&mut host, first, 1), Answer::Refused(SessionRefusal::RequestTooOld));
-    assert_eq!(reply(&add(&mut host, 10, 1)).0, 1, "the next one still exists");
+    assert_eq!(reply(&add(&mut host, 10, 1)).sum, 1, "the second oldest session still exists");
 }
 
 #[test]
@@ -244,7 +253,7 @@ fn other_callers_cannot_use_a_session() {
     // Opening the session again does not change its owner.
     host.apply(1_000, RequestId::NONE, &open_session(session, OWNER + 1).1);
     assert_eq!(add(&mut host, session, 1), first);
-    assert_eq!(reply(&add(&mut host, session, 2)).0, 2);
+    assert_eq!(reply(&add(&mut host, session, 2)).sum, 2);
     host.reload();
     let foreign = RequestId { owner: OWNER + 1, ..id(session, 1) };
     assert_eq!(
@@ -269,7 +278,7 @@ fn reused_request_id_is_refused() {
     ];
     assert_eq!(host.apply_batch(&[entry(1_000, &both)]).answers[0][1], reused, "within one entry");
     assert_eq!(add(&mut host, session, 1), first, "the first request keeps its reply");
-    assert_eq!(reply(&add(&mut host, session, 3)).0, 3, "nothing else was applied");
+    assert_eq!(reply(&add(&mut host, session, 3)).sum, 3, "nothing else was applied");
 }
 
 #[test]
@@ -278,7 +287,8 @@ fn replies_of_one_caller_do_not_evict_sessions_of_other_callers() {
     let session = open(&mut host, 1);
     let first = add(&mut host, session, 1);
     // Each session has a full window. Together they exceed the limit of the group.
-    let bytes = SESSION_WINDOW * (SESSION_REPLY_OVERHEAD_BYTES + 44);
+    const ENCODED_REPLY_BYTES: usize = 44;
+    let bytes = SESSION_WINDOW * (SESSION_REPLY_OVERHEAD_BYTES + ENCODED_REPLY_BYTES);
     let sessions = 10..11 + (MAX_SESSION_REPLY_BYTES / bytes) as u64;
     open_many(&mut host, OWNER + 1, sessions.clone());
     for greedy in sessions {

@@ -1,4 +1,5 @@
-//! The records of all jobs that share an fsync.
+//! Encodes the changes that share one fsync as log records (see `record` for the format), and
+//! checks that the entries of each group stay consecutive.
 //!
 //! Large payloads are not copied: the bytes that were received from the network are written to the
 //! disk.
@@ -12,28 +13,38 @@ use machine::GroupId;
 use super::disk::damaged;
 use super::index::SegmentIndex;
 use super::record::{ALIGNMENT, LogChange, RECORD_HEADER_BYTES, RecordHeader};
+use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogOp, purged_id};
 
 /// Payloads up to this size are copied into one buffer, which is cheaper than another slice in the
 /// vectored write.
 const MAX_COPIED_BYTES: usize = 1024;
 
+/// The change that a record makes, and where the record is in its segment.
+pub(super) struct RecordedChange {
+    pub group: GroupId,
+    pub change: LogChange,
+    pub offset: u32,
+}
+
 /// Records that are written with one call and become durable together.
 pub(super) struct RecordBatch {
     salt: u64,
     /// Where the next record begins in the segment.
     offset: u64,
+    /// The slices of the vectored write.
     parts: Vec<Bytes>,
-    /// Headers and small payloads that follow `parts`, and are not added to it yet.
+    /// Collects headers and small payloads. It becomes one slice of `parts` before the next large
+    /// payload, or when the batch is finished.
     small_parts: BytesMut,
-    changes: Vec<(GroupId, LogChange, u32)>,
+    changes: Vec<RecordedChange>,
 }
 
 /// A finished batch.
 pub(super) struct EncodedBatch {
     pub parts: Vec<Bytes>,
-    /// The change and the offset of each record.
-    pub changes: Vec<(GroupId, LogChange, u32)>,
+    /// One item for each record.
+    pub changes: Vec<RecordedChange>,
     /// The end of the last record in the segment.
     pub end: u64,
 }
@@ -51,7 +62,7 @@ impl RecordBatch {
         let (change, kind, frame) = LogChange::encode(op);
         let offset = u32::try_from(self.offset).map_err(too_large)?;
         let frame_bytes = u32::try_from(frame.len()).map_err(too_large)?;
-        let checksum = frame.head.get(..4);
+        let checksum = frame.head.get(..CHECKSUM_BYTES);
         let checksum = checksum.ok_or_else(|| io::Error::other("a frame has no checksum"))?;
         let is_first = self.changes.is_empty();
         let header = RecordHeader { kind, is_first, group, frame_bytes };
@@ -66,7 +77,7 @@ impl RecordBatch {
         }
         self.small_parts.put_slice(&[0; ALIGNMENT][..padding]);
         self.offset += header.record_bytes() as u64;
-        self.changes.push((group, change, offset));
+        self.changes.push(RecordedChange { group, change, offset });
         Ok(())
     }
 
@@ -76,7 +87,8 @@ impl RecordBatch {
     }
 }
 
-/// The next index of each group, while a batch is collected.
+/// The index that the next entry of each group must have, after the operations of the batch so far.
+/// `None` allows any index, because the group's log is empty.
 #[derive(Default)]
 pub(super) struct NextIndexes(BTreeMap<GroupId, Option<u64>>);
 
@@ -85,17 +97,17 @@ impl NextIndexes {
     /// may be written.
     pub(super) fn apply(
         &mut self,
-        index: &SegmentIndex,
+        segment_index: &SegmentIndex,
         group: GroupId,
         op: &LogOp,
     ) -> io::Result<()> {
-        let next = self.0.entry(group).or_insert_with(|| index.next(group));
+        let next = self.0.entry(group).or_insert_with(|| segment_index.next_index(group));
         match op {
             LogOp::Append { index, .. } => {
                 if next.is_some_and(|next| next != *index) {
-                    let group = group.0;
                     return Err(damaged(format!(
-                        "group {group}: the log would have a gap before entry {index}"
+                        "group {}: the log would have a gap before entry {index}",
+                        group.0
                     )));
                 }
                 *next = Some(index + 1);

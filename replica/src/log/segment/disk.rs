@@ -1,11 +1,12 @@
-//! The files of the log: creates, seals and deletes segments, and does all fsyncs.
+//! The files of the log: creates, seals and deletes segments, and does all fsyncs. To seal a
+//! segment means to append its footer, after which the file is not written any more.
 //!
 //! ```text
 //!  segment-00000000000000000007   a sealed segment
 //!  segment-00000000000000000008   the newest one
 //!  new                            the next one, renamed when its first records are synced
 //!  spare-0                        the file of a deleted segment, for the next one to reuse
-//!  spare-copy                     entries that are copied to the end of the log (see `gc`)
+//!  spare-copy                     the unfinished output of garbage collection (see `gc`)
 //! ```
 //! Segments are deleted oldest first, and the directory is synced each time. So their numbers have
 //! no gap, and each has a valid header.
@@ -25,22 +26,23 @@ use super::footer::{self, GroupFooter, TAIL_BYTES};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::limits::MAX_SPARE_SEGMENTS;
 
-/// Slices in one system call.
+/// The most slices that one vectored write accepts (`IOV_MAX` on Linux).
 const MAX_SLICES: usize = 1024;
-const NEW_SEGMENT: &str = "new";
-const COPY: &str = "spare-copy";
+const NEW_SEGMENT_FILE: &str = "new";
+const GC_OUTPUT_FILE: &str = "spare-copy";
 
-/// Called before each fsync, which fails with its error. Tests copy the disk here, and make fsyncs
-/// fail.
+/// A function that is called before each fsync. If it returns an error, the fsync fails with that
+/// error. Tests use it to copy the disk and to inject failures.
 pub(super) type SyncHook = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
 
 /// A file of the log. It can still be read after the segment was deleted.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub header: SegmentHeader,
-    /// Bytes of the log before this segment.
+    /// The position of this segment in the whole log: the total bytes of the segments before it.
     pub base: u64,
-    /// The length of the file if it is a recycled one, else 0. These bytes need no pre-zeroing.
+    /// The length of the file if it was reused from a deleted segment, otherwise 0. These bytes
+    /// were written before, so the writer need not fill them with zeros.
     pub recycled_bytes: u64,
     path: PathBuf,
     file: File,
@@ -68,14 +70,14 @@ impl Segment {
         for chunk in parts.chunks(MAX_SLICES) {
             let mut slices: Vec<IoSlice<'_>> =
                 chunk.iter().map(|part| IoSlice::new(part)).collect();
-            let mut left = slices.as_mut_slice();
-            while !left.is_empty() {
-                let written = rustix::io::pwritev(&self.file, left, offset)?;
+            let mut unwritten = slices.as_mut_slice();
+            while !unwritten.is_empty() {
+                let written = rustix::io::pwritev(&self.file, unwritten, offset)?;
                 if written == 0 {
                     return Err(io::ErrorKind::WriteZero.into());
                 }
                 offset += written as u64;
-                IoSlice::advance_slices(&mut left, written);
+                IoSlice::advance_slices(&mut unwritten, written);
             }
         }
         Ok(())
@@ -86,13 +88,13 @@ impl Segment {
     pub(super) fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         const PAGE: [u8; 4096] = [0; 4096];
         for offset in range.clone().step_by(PAGE.len()) {
-            let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-            self.file.write_all_at(&PAGE[..left.min(PAGE.len())], offset)?;
+            let remaining_bytes = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
+            self.file.write_all_at(&PAGE[..remaining_bytes.min(PAGE.len())], offset)?;
         }
         Ok(())
     }
 
-    /// The footer, and the end of the records. `None`: the segment has no valid footer.
+    /// The footer, and the end of the records. Returns `None` if the segment has no valid footer.
     pub(super) fn footer(&self) -> io::Result<Option<(Vec<GroupFooter>, u64)>> {
         let file_bytes = self.file_bytes()?;
         let Some(tail) = file_bytes.checked_sub(TAIL_BYTES as u64) else { return Ok(None) };
@@ -111,8 +113,8 @@ impl Segment {
         SegmentHeader::read(&header).map_err(|error| self.damaged(error))
     }
 
-    /// Drops `bytes` from `offset` on (`None`: up to the end) from the page cache, so that the next
-    /// read comes from the disk. The system can ignore this.
+    /// Drops `bytes` from `offset` on from the page cache, so that the next read comes from the
+    /// disk. If `bytes` is `None`, the range ends with the file. The kernel can ignore this advice.
     pub(super) fn drop_cache(&self, offset: u64, bytes: Option<NonZeroU64>) {
         let _ = fadvise(&self.file, offset, bytes, Advice::DontNeed);
     }
@@ -184,7 +186,7 @@ impl LogDir {
             let name = name.to_string_lossy();
             match name.strip_prefix("segment-").map(str::parse) {
                 Some(Ok(number)) => numbers.push(number),
-                None if name == NEW_SEGMENT || name.starts_with("spare-") => {}
+                None if name == NEW_SEGMENT_FILE || name.starts_with("spare-") => {}
                 _ => return Err(damaged(format!("unknown file in the log's directory: {name}"))),
             }
         }
@@ -195,7 +197,7 @@ impl LogDir {
         }
     }
 
-    /// Opens a segment. `base`: the bytes of the log before it.
+    /// Opens a segment. For `base` see [`Segment::base`].
     pub(super) fn open_segment(&self, number: u64, base: u64) -> io::Result<Segment> {
         let path = self.segment_path(number);
         let file = File::options().read(true).write(!self.is_read_only).open(&path)?;
@@ -216,32 +218,32 @@ impl LogDir {
         base: u64,
         records: &[Bytes],
     ) -> io::Result<Segment> {
-        let new = self.path.join(NEW_SEGMENT);
+        let new_path = self.path.join(NEW_SEGMENT_FILE);
         let recycled_bytes = match self.spare_paths().find(|path| path.exists()) {
             Some(spare) => {
-                fs::rename(spare, &new)?;
-                fs::metadata(&new)?.len()
+                fs::rename(spare, &new_path)?;
+                fs::metadata(&new_path)?.len()
             }
             None => {
-                preallocate(&new, self.segment_bytes)?;
+                preallocate(&new_path, self.segment_bytes)?;
                 0
             }
         };
-        let file = File::options().read(true).write(true).open(&new)?;
+        let file = File::options().read(true).write(true).open(&new_path)?;
         let path = self.segment_path(header.number);
         let segment = Segment { header, base, recycled_bytes, path, file };
         segment.write(0, &[header.to_header_bytes()])?;
         segment.write(SEGMENT_HEADER_BYTES as u64, records)?;
         self.call_sync_hook()?;
         segment.file.sync_all()?;
-        fs::rename(&new, &segment.path)?;
+        fs::rename(&new_path, &segment.path)?;
         self.sync_dir()?;
         Ok(segment)
     }
 
-    /// Creates the empty output file of `gc`. [`Self::add_copy`] makes it a segment.
-    pub(super) fn create_copy(&self, salt: u64) -> io::Result<Segment> {
-        let path = self.path.join(COPY);
+    /// Creates the empty output file of `gc`. [`Self::add_gc_output`] makes it a segment.
+    pub(super) fn create_gc_output(&self, salt: u64) -> io::Result<Segment> {
+        let path = self.path.join(GC_OUTPUT_FILE);
         let file =
             File::options().create(true).truncate(true).read(true).write(true).open(&path)?;
         let header = SegmentHeader { number: 0, salt };
@@ -249,28 +251,29 @@ impl LogDir {
     }
 
     /// Deletes the output file of `gc`, if there is one.
-    pub(super) fn delete_copy(&self) -> io::Result<()> {
-        match fs::remove_file(self.path.join(COPY)) {
+    pub(super) fn delete_gc_output(&self) -> io::Result<()> {
+        match fs::remove_file(self.path.join(GC_OUTPUT_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Seals the output file of `gc`, with records up to `end`, and makes it the newest segment.
-    pub(super) fn add_copy(
+    /// Seals the output file of `gc`, in which the records reach up to offset `end`, and makes it
+    /// the newest segment.
+    pub(super) fn add_gc_output(
         &self,
-        copy: Segment,
+        output: Segment,
         number: u64,
         base: u64,
         end: u64,
         groups: &[GroupFooter],
     ) -> io::Result<Segment> {
-        let header = SegmentHeader { number, salt: copy.header.salt };
+        let header = SegmentHeader { number, salt: output.header.salt };
         let path = self.segment_path(number);
-        let segment = Segment { header, base, recycled_bytes: 0, path, file: copy.file };
+        let segment = Segment { header, base, recycled_bytes: 0, path, file: output.file };
         segment.write(0, &[header.to_header_bytes()])?;
         self.write_footer(&segment, end, groups)?;
-        fs::rename(&copy.path, &segment.path)?;
+        fs::rename(&output.path, &segment.path)?;
         self.sync_dir()?;
         Ok(segment)
     }
@@ -301,7 +304,8 @@ impl LogDir {
         segment.file.sync_data()
     }
 
-    /// Deletes the oldest segment. Its file becomes a spare, unless it is still read.
+    /// Deletes the oldest segment. Its file is kept as a spare for a later segment, unless a reader
+    /// still uses it or there are enough spares.
     pub(super) fn delete_segment(&self, segment: Arc<Segment>) -> io::Result<()> {
         let path = segment.path.clone();
         let spare = self.spare_paths().find(|path| !path.exists());

@@ -1,5 +1,8 @@
 //! The log in segment files: passes jobs to the writer, and reads entries by their positions in the
 //! index.
+//!
+//! Only the writer thread changes the files and the index. Reads run on the caller's thread, and
+//! return frames: encoded entries with their checksums.
 
 use std::io;
 use std::path::Path;
@@ -31,7 +34,7 @@ use crate::log::sync_marker::SyncMarker;
 /// The log of a process.
 pub(crate) struct SegmentLog {
     index: Arc<RwLock<SegmentIndex>>,
-    /// `None` if the log is read-only, and while it is dropped.
+    /// The writer's queue. `None` if the log is read-only, and during `drop`.
     jobs: Option<Sender<LogJob>>,
     writer: Option<thread::JoinHandle<()>>,
     tail_budget: Arc<TailBudget>,
@@ -96,20 +99,26 @@ impl SegmentLog {
         self.index.read().groups.values().all(is_blank)
     }
 
-    /// The oldest segment, as a reader has it.
+    /// The oldest segment. Holding the result has the same effect as a read in progress.
     #[cfg(test)]
     pub(super) fn oldest_segment(&self) -> Arc<super::disk::Segment> {
         let index = self.index.read();
         Arc::clone(index.segments.front().expect("a log has a segment"))
     }
 
-    /// The run with entry `index`. Fails if the log has only later entries.
+    /// Those of the entries `index..to` that are in the same segment as entry `index`. Returns
+    /// `None` if the log has none of `index..to`, and fails if it lacks `index` but has a later
+    /// one.
     fn find_run(&self, group: GroupId, index: u64, to: u64) -> io::Result<Option<EntryRun>> {
         let segments = self.index.read();
         let Some(entries) = segments.groups.get(&group) else { return Ok(None) };
         match entries.run(index) {
-            Some(run) => Ok(Some(run.part(index, to))),
-            None if entries.runs.iter().any(|run| run.first > index && run.first < to) => {
+            Some(run) => Ok(Some(run.slice(index, to))),
+            None if entries
+                .runs
+                .iter()
+                .any(|run| run.first_index > index && run.first_index < to) =>
+            {
                 Err(io::Error::other(format!("group {}: entry {index} is missing", group.0)))
             }
             None => Ok(None),
@@ -166,14 +175,16 @@ impl LogEngine for SegmentLog {
         let Some(EntryPosition { segment, offset, synced_end }) = position else {
             return Ok(None);
         };
-        let payload = u64::from(offset) + (RECORD_HEADER_BYTES + codec::FRAME_HEADER_BYTES) as u64;
-        let from = payload + u64::from(location.offset);
+        let payload_offset =
+            u64::from(offset) + (RECORD_HEADER_BYTES + codec::FRAME_HEADER_BYTES) as u64;
+        let body_offset = payload_offset + u64::from(location.offset);
         let body = BodyRange {
-            position: log_position(&segment, from),
+            position: log_position(&segment, body_offset),
             bytes: location.bytes as usize,
-            synced_bytes: usize::try_from(synced_end.saturating_sub(from)).unwrap_or(usize::MAX),
+            synced_bytes: usize::try_from(synced_end.saturating_sub(body_offset))
+                .unwrap_or(usize::MAX),
         };
-        buffer.read(body, |bytes| segment.read_into(from, bytes)).map(Some)
+        buffer.read(body, |bytes| segment.read_into(body_offset, bytes)).map(Some)
     }
 
     fn start(&self, group: GroupId) -> io::Result<GroupLogState> {
@@ -182,7 +193,11 @@ impl LogEngine for SegmentLog {
             let Some(entries) = index.groups.get(&group) else {
                 return Ok(GroupLogState::default());
             };
-            (entries.metadata, entries.runs.front().map(|run| run.first), entries.next())
+            (
+                entries.metadata,
+                entries.runs.front().map(|run| run.first_index),
+                entries.next_index(),
+            )
         };
         let purged = metadata.purged.as_ref().map(|id| id.index);
         if let (Some(first), Some(purged)) = (first, purged)

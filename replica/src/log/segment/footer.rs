@@ -1,5 +1,6 @@
-//! The footer of a sealed segment: its content for each group, so that a start reads no records of
-//! it.
+//! The footer of a log segment. It is appended when the segment is full, which seals the segment.
+//! It lists where the entries of each group are, so that a starting process need not read the
+//! records.
 //!
 //! ```text
 //!  list of `GroupFooter`
@@ -16,10 +17,10 @@ use crate::raft_types::{LogId, Vote};
 
 const FOOTER_MAGIC: u32 = u32::from_be_bytes(*b"SEAL");
 pub(super) const TAIL_BYTES: usize = 16;
-/// A [`GroupFooter::truncated_from`] of segments without truncations.
+/// The value of [`GroupFooter::truncated_from`] if the group's log was not truncated.
 pub(super) const NOT_TRUNCATED: u64 = u64::MAX;
 
-/// What is known of a group besides its entries.
+/// The vote of a group, and its last committed and last purged entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupMetadata {
     pub vote: Option<Vote>,
@@ -51,18 +52,18 @@ impl Layout for GroupMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, Layout)]
 pub(super) struct GroupFooter {
     pub group: GroupId,
-    /// The lowest index that was truncated while the segment was written. Entries of earlier
-    /// segments from there on are removed.
+    /// The lowest index from which the log was truncated while this segment was written. Entries
+    /// with this or a higher index in earlier segments no longer count.
     pub truncated_from: u64,
     /// Index of the first entry in this segment.
-    pub first: u64,
+    pub first_index: u64,
     /// The offsets of consecutive entries.
     pub offsets: Vec<u32>,
-    /// At the end of the segment.
+    /// The metadata after the last record of the segment.
     pub metadata: GroupMetadata,
 }
 
-/// The footer at `offset` of a segment.
+/// Encodes a footer that is to be written at `offset` of the segment with `header`.
 pub(super) fn encode(groups: &[GroupFooter], header: SegmentHeader, offset: u32) -> Bytes {
     let mut out = Writer::default();
     out.list(groups);
@@ -81,12 +82,12 @@ pub(super) fn with_tail(groups: &[u8], header: SegmentHeader, offset: u32) -> By
     out.finish()
 }
 
-/// Returns the offset of the footer if `tail`, the last bytes of a file with `file_bytes`, is
-/// valid.
+/// Reads the offset of the footer from `tail`, the last bytes of a file of length `file_bytes`.
+/// Returns `None` if they are not the tail of a footer.
 pub(super) fn offset_from_tail(tail: &Bytes, file_bytes: u64) -> Option<u32> {
     let mut input = Reader::new(tail.clone());
-    let (offset, bytes, magic) = (input.u32().ok()?, input.u32().ok()?, input.u32().ok()?);
-    let end = u64::from(offset) + u64::from(bytes) + TAIL_BYTES as u64;
+    let (offset, list_bytes, magic) = (input.u32().ok()?, input.u32().ok()?, input.u32().ok()?);
+    let end = u64::from(offset) + u64::from(list_bytes) + TAIL_BYTES as u64;
     (magic == FOOTER_MAGIC && end == file_bytes).then_some(offset)
 }
 
@@ -95,12 +96,12 @@ pub(super) fn decode(
     bytes: &Bytes,
     header: SegmentHeader,
 ) -> Result<Vec<GroupFooter>, DecodeError> {
-    let covered = bytes.len().checked_sub(4).ok_or(DecodeError::Short)?;
+    let covered = bytes.len().checked_sub(codec::CHECKSUM_BYTES).ok_or(DecodeError::Short)?;
     if Reader::new(bytes.slice(covered..)).u32()? != checksum(&bytes[..covered], header) {
         return Err(DecodeError::Invalid("checksum of a footer"));
     }
-    let groups = bytes.len().checked_sub(TAIL_BYTES).ok_or(DecodeError::Short)?;
-    Vec::from_bytes(&bytes.slice(..groups))
+    let list_bytes = bytes.len().checked_sub(TAIL_BYTES).ok_or(DecodeError::Short)?;
+    Vec::from_bytes(&bytes.slice(..list_bytes))
 }
 
 fn checksum(covered: &[u8], header: SegmentHeader) -> u32 {
@@ -128,14 +129,14 @@ mod tests {
         let idle = GroupFooter {
             group: GroupId(0),
             truncated_from: NOT_TRUNCATED,
-            first: 0,
+            first_index: 0,
             offsets: vec![],
             metadata: GroupMetadata::default(),
         };
         let busy = GroupFooter {
             group: GroupId(7),
             truncated_from: 5,
-            first: 5,
+            first_index: 5,
             offsets: vec![32, 104],
             metadata,
         };

@@ -5,12 +5,12 @@
 //!
 //! ```text
 //!  1 2 3 │ 4 5 … 19 │ 20 21 … 33      1 to 3 have entries of such a group, no group needs 4 to 19
-//!  └─┬─┘                        └───> 34 has copies of these entries, then 1 to 19 are deleted
-//!    └─ a little after each write ─> a file beside the log ─┘
+//!  └─┬─┘
+//!    └─ copied in small steps ─> output file ─> segment 34; then 1 to 19 are deleted
 //! ```
-//! The file gets a segment's name only when it is complete and synced. Its footer marks all earlier
-//! entries of the copied groups as truncated. So after a crash the log is correct whether or not
-//! the old segments still exist.
+//! The log's writer copies one step after each write. The output file gets a segment's name only
+//! when it is complete and synced. Its footer marks all earlier entries of the copied groups as
+//! truncated. So after a crash the log is correct whether or not the old segments still exist.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ use std::io;
 use bytes::Bytes;
 use machine::GroupId;
 
-use super::batch::{EncodedBatch, RecordBatch};
+use super::batch::{EncodedBatch, RecordBatch, RecordedChange};
 use super::disk::{LogDir, Segment};
 use super::footer::{GroupFooter, GroupMetadata};
 use super::index::{EntryPosition, SegmentIndex};
@@ -33,11 +33,11 @@ use crate::log::engine::LogOp;
 /// Each copied entry counts as at least this many bytes, because a disk reads whole blocks.
 const DISK_BLOCK_BYTES: usize = 4096;
 
-/// A copy of the entries of some groups.
+/// A garbage collection in progress, which copies all entries of some groups.
 pub(super) struct SegmentGc {
-    /// The file beside the log.
+    /// The output file. It is not part of the log until [`Self::finish`].
     pub file: Segment,
-    /// The end of its records.
+    /// The offset at which the records in the output file end.
     end: u64,
     /// The copied entries of each group.
     copies: BTreeMap<GroupId, GroupFooter>,
@@ -47,11 +47,11 @@ impl SegmentGc {
     /// Begins a copy in an empty file.
     pub(super) fn new(file: Segment, index: &SegmentIndex, groups: &[GroupId]) -> Self {
         let copy = |group: &GroupId| {
-            let first = index.groups.get(group)?.runs.front()?.first;
+            let first_index = index.groups.get(group)?.runs.front()?.first_index;
             let footer = GroupFooter {
                 group: *group,
                 truncated_from: 0,
-                first,
+                first_index,
                 offsets: Vec::new(),
                 metadata: GroupMetadata::default(),
             };
@@ -62,44 +62,48 @@ impl SegmentGc {
     }
 
     /// Copies the next entries, about [`GC_STEP_BYTES`]. Returns false if there are none.
-    pub(super) fn copy_some(&mut self, index: &SegmentIndex) -> io::Result<bool> {
+    pub(super) fn copy_step(&mut self, index: &SegmentIndex) -> io::Result<bool> {
         let mut batch = RecordBatch::new(self.file.header.salt, self.end);
-        let mut left = GC_STEP_BYTES;
+        let mut remaining_bytes = GC_STEP_BYTES;
         for (group, copy) in &self.copies {
-            let mut entry = next_entry(copy);
-            while left > 0
-                && let Some(EntryPosition { segment, offset, .. }) = index.find(*group, entry)
+            let mut entry_index = next_index_to_copy(copy);
+            while remaining_bytes > 0
+                && let Some(EntryPosition { segment, offset, .. }) = index.find(*group, entry_index)
             {
                 let frame = read_frame(&segment, offset, *group)?;
-                left = left.saturating_sub(frame.len().max(DISK_BLOCK_BYTES));
+                remaining_bytes = remaining_bytes.saturating_sub(frame.len().max(DISK_BLOCK_BYTES));
                 let frame = Frame {
                     head: frame.slice(..CHECKSUM_BYTES),
                     payload: frame.slice(CHECKSUM_BYTES..),
                 };
-                batch.add(*group, &LogOp::Append { index: entry, frame })?;
-                entry += 1;
+                batch.add(*group, &LogOp::Append { index: entry_index, frame })?;
+                entry_index += 1;
             }
         }
         let EncodedBatch { parts, changes, end } = batch.finish();
         u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
         self.file.write(self.end, &parts)?;
-        for (group, _, offset) in changes {
+        for RecordedChange { group, offset, .. } in changes {
             if let Some(copy) = self.copies.get_mut(&group) {
                 copy.offsets.push(offset);
             }
         }
-        Ok(std::mem::replace(&mut self.end, end) < end)
+        let has_copied = end > self.end;
+        self.end = end;
+        Ok(has_copied)
     }
 
-    /// Whether a change of the log removes copied entries.
-    pub(super) fn is_outdated_by(&self, (group, change, _): &(GroupId, LogChange, u32)) -> bool {
-        matches!(change, LogChange::Truncate { .. } | LogChange::Purge { .. })
-            && self.copies.contains_key(group)
+    /// Whether a record of the log may remove entries that were copied. The copy is useless then.
+    pub(super) fn is_outdated_by(&self, record: &RecordedChange) -> bool {
+        matches!(record.change, LogChange::Truncate { .. } | LogChange::Purge { .. })
+            && self.copies.contains_key(&record.group)
     }
 
     /// Whether all entries of the groups are copied.
     pub(super) fn is_complete(&self, index: &SegmentIndex) -> bool {
-        self.copies.iter().all(|(group, copy)| index.next(*group) == Some(next_entry(copy)))
+        self.copies
+            .iter()
+            .all(|(group, copy)| index.next_index(*group) == Some(next_index_to_copy(copy)))
     }
 
     /// Turns the copy into segment `number`. Returns it with its footer and the end of its records.
@@ -114,17 +118,17 @@ impl SegmentGc {
             Some(GroupFooter { metadata: entries.metadata, ..copies.remove(group)? })
         });
         let footer: Vec<GroupFooter> = footer.collect();
-        let segment = dir.add_copy(file, number, index.end, end, &footer)?;
+        let segment = dir.add_gc_output(file, number, index.end, end, &footer)?;
         Ok((segment, footer, end))
     }
 }
 
-fn next_entry(copy: &GroupFooter) -> u64 {
-    copy.first + copy.offsets.len() as u64
+fn next_index_to_copy(copy: &GroupFooter) -> u64 {
+    copy.first_index + copy.offsets.len() as u64
 }
 
-/// The frame of an entry as it is on the disk. A damaged one is copied with its damage, which
-/// readers notice.
+/// Reads the frame (checksum and encoded entry) in the record at `offset`. A frame with a wrong
+/// checksum is returned unchanged, so that readers of the copy still notice the damage.
 fn read_frame(segment: &Segment, offset: u32, group: GroupId) -> io::Result<Bytes> {
     let offset_u64 = u64::from(offset);
     let prefix = segment.read(offset_u64, RECORD_PREFIX_BYTES)?;
@@ -137,7 +141,7 @@ fn read_frame(segment: &Segment, offset: u32, group: GroupId) -> io::Result<Byte
     if codec::verify_checksum(&frame).is_ok() {
         return Ok(frame);
     }
-    // The page cache may be damaged, and the disk not.
+    // The damage may be only in the page cache, so the frame is read again from the disk.
     segment.drop_cache(0, None);
     read()
 }

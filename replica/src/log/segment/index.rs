@@ -1,10 +1,12 @@
-//! The positions of all entries, in memory: four bytes for each entry, by group and segment.
+//! The in-memory index of the log: where each entry is in the segment files. It takes four bytes
+//! for each entry. A run is the consecutive entries that one group has in one segment.
 //!
 //! ```text
 //!  group 7 ─ metadata (vote, committed, purged)
 //!          └ runs:  [segment 3: first entry 100, offsets …] [segment 4: first entry 180, …]
 //! ```
-//! The writer applies each synced record here, and a start applies the records that it finds.
+//! The writer applies each synced record to the index. When the process starts, the index is
+//! rebuilt from the files.
 //!
 //! Invariant: the entries of a group are consecutive.
 
@@ -23,23 +25,25 @@ use crate::log::engine::purged_id;
 #[derive(Clone, Debug)]
 pub(super) struct EntryRun {
     pub segment: Arc<Segment>,
-    pub first: u64,
+    pub first_index: u64,
+    /// The offset of each entry's record in the segment.
     pub offsets: Vec<u32>,
 }
 
 impl EntryRun {
     /// The index after the last entry.
     pub(super) fn end(&self) -> u64 {
-        self.first + self.offsets.len() as u64
+        self.first_index + self.offsets.len() as u64
     }
 
     /// The entries `from..to` of this run.
-    pub(super) fn part(&self, from: u64, to: u64) -> Self {
-        let at =
-            |index: u64| usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        let end = at(to).min(self.offsets.len());
-        let offsets = self.offsets.get(at(from)..end).unwrap_or_default().to_vec();
-        Self { segment: Arc::clone(&self.segment), first: from, offsets }
+    pub(super) fn slice(&self, from: u64, to: u64) -> Self {
+        let position_of = |index: u64| {
+            usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX)
+        };
+        let end = position_of(to).min(self.offsets.len());
+        let offsets = self.offsets.get(position_of(from)..end).unwrap_or_default().to_vec();
+        Self { segment: Arc::clone(&self.segment), first_index: from, offsets }
     }
 }
 
@@ -59,16 +63,17 @@ pub(super) struct GroupEntries {
 }
 
 impl GroupEntries {
-    /// The index of the next entry. `None`: any, because the group has no log.
-    pub(super) fn next(&self) -> Option<u64> {
+    /// The index that the next entry must have. `None` allows any index, because the group's log is
+    /// empty.
+    pub(super) fn next_index(&self) -> Option<u64> {
         let end = self.runs.back().map(EntryRun::end);
         end.or_else(|| self.metadata.purged.as_ref().map(|id| id.index.saturating_add(1)))
     }
 
     /// The run with entry `index`.
     pub(super) fn run(&self, index: u64) -> Option<&EntryRun> {
-        let at = self.runs.partition_point(|run| run.end() <= index);
-        self.runs.get(at).filter(|run| run.first <= index)
+        let position = self.runs.partition_point(|run| run.end() <= index);
+        self.runs.get(position).filter(|run| run.first_index <= index)
     }
 
     fn append(&mut self, segment: &Arc<Segment>, index: u64, offset: u32) {
@@ -76,18 +81,18 @@ impl GroupEntries {
             Some(run) if Arc::ptr_eq(&run.segment, segment) => run.offsets.push(offset),
             _ => self.runs.push_back(EntryRun {
                 segment: Arc::clone(segment),
-                first: index,
+                first_index: index,
                 offsets: vec![offset],
             }),
         }
     }
 
     fn truncate(&mut self, from: u64) {
-        while self.runs.back().is_some_and(|run| run.first >= from) {
+        while self.runs.back().is_some_and(|run| run.first_index >= from) {
             self.runs.pop_back();
         }
         if let Some(run) = self.runs.back_mut() {
-            let kept = usize::try_from(from - run.first).unwrap_or(usize::MAX);
+            let kept = usize::try_from(from - run.first_index).unwrap_or(usize::MAX);
             run.offsets.truncate(kept);
         }
     }
@@ -96,33 +101,34 @@ impl GroupEntries {
         while self.runs.front().is_some_and(|run| run.end() <= upto.saturating_add(1)) {
             self.runs.pop_front();
         }
-        if let Some(run) = self.runs.front_mut().filter(|run| run.first <= upto) {
-            let purged = usize::try_from(upto + 1 - run.first).unwrap_or(usize::MAX);
+        if let Some(run) = self.runs.front_mut().filter(|run| run.first_index <= upto) {
+            let purged = usize::try_from(upto + 1 - run.first_index).unwrap_or(usize::MAX);
             run.offsets.drain(..purged.min(run.offsets.len()));
-            run.first = upto + 1;
+            run.first_index = upto + 1;
         }
     }
 }
 
-/// Groups that pin old segments, see [`SegmentIndex::segment_holders`].
-pub(super) struct SegmentHolders {
+/// Groups with old entries that keep segments from being deleted. Segments are deleted oldest
+/// first, so one old entry pins all later segments too.
+pub(super) struct PinningGroups {
     pub groups: Vec<GroupId>,
     /// The size of all segments with entries of these groups.
     pub needed_bytes: u64,
     /// The bytes that they pin: the log up to the first segment that another group needs.
-    pub kept_bytes: u64,
+    pub pinned_bytes: u64,
 }
 
 /// All groups and segments.
 #[derive(Debug, Default)]
 pub(super) struct SegmentIndex {
     pub groups: BTreeMap<GroupId, GroupEntries>,
-    /// Oldest first. The last one is written to.
+    /// The segments, oldest first. New records go into the last one.
     pub segments: VecDeque<Arc<Segment>>,
     /// The end of the log in bytes, counted from the oldest segment that existed when the process
     /// started.
     pub end: u64,
-    /// The lowest truncated index of each group, since the newest segment was begun.
+    /// For each group, the lowest index from which its log was truncated in the newest segment.
     truncations: BTreeMap<GroupId, u64>,
 }
 
@@ -136,15 +142,17 @@ impl SegmentIndex {
         self.truncations.clear();
     }
 
-    /// As [`GroupEntries::next`].
-    pub(super) fn next(&self, group: GroupId) -> Option<u64> {
-        self.groups.get(&group).and_then(GroupEntries::next)
+    /// As [`GroupEntries::next_index`].
+    pub(super) fn next_index(&self, group: GroupId) -> Option<u64> {
+        self.groups.get(&group).and_then(GroupEntries::next_index)
     }
 
     /// Applies a record at `offset` of the newest segment. Fails if an entry does not follow the
-    /// last one. A gap between the purge index and the first entry is not checked here, but after
-    /// the whole log was read: the segments before that entry may be deleted because of a purge
-    /// that is recorded later.
+    /// last one.
+    ///
+    /// A gap between the last purged entry and the first entry is allowed here, because a later
+    /// record may hold the purge that deleted the entries in between. That gap is checked after the
+    /// whole log was read.
     pub(super) fn apply(
         &mut self,
         group: GroupId,
@@ -179,16 +187,17 @@ impl SegmentIndex {
     /// Where entry `index` of a group is.
     pub(super) fn find(&self, group: GroupId, index: u64) -> Option<EntryPosition> {
         let run = self.groups.get(&group)?.run(index)?;
-        let offset = *run.offsets.get(usize::try_from(index - run.first).ok()?)?;
-        let synced_end = self.synced_bytes(&run.segment);
+        let offset = *run.offsets.get(usize::try_from(index - run.first_index).ok()?)?;
+        let synced_end = self.synced_end_of(&run.segment);
         Some(EntryPosition { segment: Arc::clone(&run.segment), offset, synced_end })
     }
 
     /// The end of the synced records in a segment.
-    fn synced_bytes(&self, segment: &Segment) -> u64 {
+    fn synced_end_of(&self, segment: &Segment) -> u64 {
         let number = segment.header.number;
-        let next = self.segments.partition_point(|other| other.header.number <= number);
-        self.segments.get(next).map_or(self.end, |next| next.base) - segment.base
+        let next_segment = self.segments.partition_point(|other| other.header.number <= number);
+        self.segments.get(next_segment).map_or(self.end, |next_segment| next_segment.base)
+            - segment.base
     }
 
     /// The footer of the newest segment.
@@ -201,7 +210,7 @@ impl SegmentIndex {
             GroupFooter {
                 group: *group,
                 truncated_from: self.truncations.get(group).copied().unwrap_or(NOT_TRUNCATED),
-                first: run.map_or(0, |run| run.first),
+                first_index: run.map_or(0, |run| run.first_index),
                 offsets: run.map_or_else(Vec::new, |run| run.offsets.clone()),
                 metadata: entries.metadata,
             }
@@ -217,7 +226,7 @@ impl SegmentIndex {
     ) -> io::Result<()> {
         let segment = Arc::new(segment);
         self.begin_segment(Arc::clone(&segment));
-        for GroupFooter { group, truncated_from, first, offsets, metadata } in footer {
+        for GroupFooter { group, truncated_from, first_index, offsets, metadata } in footer {
             let entries = self.groups.entry(group).or_default();
             entries.metadata = metadata;
             entries.truncate(truncated_from);
@@ -227,10 +236,14 @@ impl SegmentIndex {
             if offsets.is_empty() {
                 continue;
             }
-            if entries.runs.back().is_some_and(|run| run.end() != first) {
-                return Err(gap(group, first));
+            if entries.runs.back().is_some_and(|run| run.end() != first_index) {
+                return Err(gap(group, first_index));
             }
-            entries.runs.push_back(EntryRun { segment: Arc::clone(&segment), first, offsets });
+            entries.runs.push_back(EntryRun {
+                segment: Arc::clone(&segment),
+                first_index,
+                offsets,
+            });
         }
         Ok(())
     }
@@ -248,27 +261,30 @@ impl SegmentIndex {
         }
     }
 
-    /// The groups with the oldest entries, if they pin at least `min_bytes` of the log, and at
-    /// least half of that is garbage.
-    pub(super) fn segment_holders(&self, min_bytes: u64) -> Option<SegmentHolders> {
+    /// Finds groups for garbage collection. It takes groups in the order of their oldest entries,
+    /// until they pin at least `min_bytes` of the log and need at most half of those bytes. Returns
+    /// `None` if that point is never reached.
+    pub(super) fn find_pinning_groups(&self, min_bytes: u64) -> Option<PinningGroups> {
         let first_base = |(group, entries): (&GroupId, &GroupEntries)| {
             Some((entries.runs.front()?.segment.base, *group))
         };
         let mut groups: Vec<(u64, GroupId)> = self.groups.iter().filter_map(first_base).collect();
         groups.sort_unstable();
-        let oldest = groups.first()?.0;
-        let (mut holders, mut segments) = (Vec::new(), BTreeMap::<u64, u64>::new());
-        let old = groups.iter().take_while(|(base, _)| self.end - base >= min_bytes);
-        for (at, (_, group)) in old.enumerate() {
-            holders.push(*group);
+        let oldest_base = groups.first()?.0;
+        // `needed_segments` maps the number of a segment to its size.
+        let (mut pinning_groups, mut needed_segments) = (Vec::new(), BTreeMap::<u64, u64>::new());
+        let old_groups = groups.iter().take_while(|(base, _)| self.end - base >= min_bytes);
+        for (position, (_, group)) in old_groups.enumerate() {
+            pinning_groups.push(*group);
             let runs = self.groups.get(group).into_iter().flat_map(|entries| &entries.runs);
-            segments.extend(
-                runs.map(|run| (run.segment.header.number, self.synced_bytes(&run.segment))),
+            needed_segments.extend(
+                runs.map(|run| (run.segment.header.number, self.synced_end_of(&run.segment))),
             );
-            let needed_bytes: u64 = segments.values().sum();
-            let kept_bytes = groups.get(at + 1).map_or(self.end, |(base, _)| *base) - oldest;
-            if kept_bytes >= min_bytes && needed_bytes <= kept_bytes / 2 {
-                return Some(SegmentHolders { groups: holders, needed_bytes, kept_bytes });
+            let needed_bytes: u64 = needed_segments.values().sum();
+            let pinned_bytes =
+                groups.get(position + 1).map_or(self.end, |(base, _)| *base) - oldest_base;
+            if pinned_bytes >= min_bytes && needed_bytes <= pinned_bytes / 2 {
+                return Some(PinningGroups { groups: pinning_groups, needed_bytes, pinned_bytes });
             }
         }
         None
@@ -278,13 +294,13 @@ impl SegmentIndex {
     pub(super) fn first_within(&self, group: GroupId, bytes: u64) -> Option<u64> {
         let from = self.end.saturating_sub(bytes);
         let runs = &self.groups.get(&group)?.runs;
-        let at = runs.partition_point(|run| {
+        let position = runs.partition_point(|run| {
             run.offsets.last().is_none_or(|last| run.segment.base + u64::from(*last) < from)
         });
-        let run = runs.get(at)?;
+        let run = runs.get(position)?;
         let skipped =
             run.offsets.partition_point(|offset| run.segment.base + u64::from(*offset) < from);
-        Some(run.first + skipped as u64)
+        Some(run.first_index + skipped as u64)
     }
 }
 

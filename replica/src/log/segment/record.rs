@@ -1,4 +1,5 @@
-//! The binary format of segments and their records. Golden tests fix the bytes.
+//! The binary format of the log's files (segments) and their records. A record holds one change to
+//! the log of one group. Golden tests fix the bytes.
 //!
 //! ```text
 //!  segment   header | record | record | … | footer, if the segment is sealed
@@ -18,7 +19,7 @@
 use bytes::Bytes;
 use machine::{DecodeError, GroupId, Layout, Reader, Writer};
 
-use crate::codec::{self, Frame};
+use crate::codec::{self, CHECKSUM_BYTES, Frame};
 use crate::log::engine::LogOp;
 use crate::raft_types::{LogId, Vote};
 
@@ -30,7 +31,7 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 32;
 /// Bytes of a record before its frame.
 pub(super) const RECORD_HEADER_BYTES: usize = 16;
 /// Bytes that are needed to validate a record's header: the header and the frame's checksum.
-pub(super) const RECORD_PREFIX_BYTES: usize = RECORD_HEADER_BYTES + 4;
+pub(super) const RECORD_PREFIX_BYTES: usize = RECORD_HEADER_BYTES + CHECKSUM_BYTES;
 /// Records begin at multiples of this.
 pub(super) const ALIGNMENT: usize = 8;
 
@@ -39,11 +40,13 @@ pub(super) const ALIGNMENT: usize = 8;
 pub(super) struct SegmentHeader {
     /// Segments are numbered consecutively.
     pub number: u64,
-    /// Random, to tell the records of this segment from older ones in the same file.
+    /// A random number that distinguishes the records of this segment from older ones in a reused
+    /// file.
     pub salt: u64,
 }
 
 impl SegmentHeader {
+    /// Encodes the header as it is stored in the file, with magic bytes, version and checksum.
     pub(super) fn to_header_bytes(self) -> Bytes {
         let mut out = Writer::with_capacity(SEGMENT_HEADER_BYTES);
         out.raw(&MAGIC);
@@ -60,7 +63,7 @@ impl SegmentHeader {
             return Err(DecodeError::Invalid("header of a segment"));
         }
         let header = Self::decode(&mut input)?;
-        if input.u32()? != crc32fast::hash(&bytes[..SEGMENT_HEADER_BYTES - 4]) {
+        if input.u32()? != crc32fast::hash(&bytes[..SEGMENT_HEADER_BYTES - CHECKSUM_BYTES]) {
             return Err(DecodeError::Invalid("checksum of a segment's header"));
         }
         Ok(header)
@@ -94,13 +97,12 @@ pub(super) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Encodes the header of a record at `offset` of a segment with `salt`. `checksum`: the first
-    /// bytes of the frame.
+    /// Encodes the header of a record at `offset` of a segment with `salt`.
     pub(super) fn to_bytes(
         self,
         salt: u64,
         offset: u32,
-        checksum: &[u8],
+        frame_checksum: &[u8],
     ) -> [u8; RECORD_HEADER_BYTES] {
         let mut header = [0; RECORD_HEADER_BYTES];
         header[..2].copy_from_slice(&RECORD_MAGIC);
@@ -108,30 +110,30 @@ impl RecordHeader {
         header[3] = u8::from(self.is_first);
         header[4..8].copy_from_slice(&self.group.0.to_be_bytes());
         header[8..12].copy_from_slice(&self.frame_bytes.to_be_bytes());
-        let checksum = header_checksum(&header[..12], salt, offset, checksum);
+        let checksum = header_checksum(&header[..12], salt, offset, frame_checksum);
         header[12..].copy_from_slice(&checksum.to_be_bytes());
         header
     }
 
-    /// Decodes the first [`RECORD_PREFIX_BYTES`] of a record. `None`: there is no record of this
-    /// segment at `offset`, or it is damaged.
+    /// Decodes the first [`RECORD_PREFIX_BYTES`] of a record. Returns `None` if there is no record
+    /// of this segment at `offset`, or it is damaged.
     pub(super) fn read(prefix: &[u8], salt: u64, offset: u32) -> Option<Self> {
         if prefix.len() < RECORD_PREFIX_BYTES || prefix[..2] != RECORD_MAGIC {
             return None;
         }
-        let number = |from: usize| {
+        let u32_at = |from: usize| {
             u32::from_be_bytes([prefix[from], prefix[from + 1], prefix[from + 2], prefix[from + 3]])
         };
-        if number(12) != header_checksum(&prefix[..12], salt, offset, &prefix[16..20]) {
+        if u32_at(12) != header_checksum(&prefix[..12], salt, offset, &prefix[16..20]) {
             return None;
         }
         let header = Self {
             kind: RecordKind::from_tag(prefix[2])?,
             is_first: prefix[3] == 1,
-            group: GroupId(number(4)),
-            frame_bytes: number(8),
+            group: GroupId(u32_at(4)),
+            frame_bytes: u32_at(8),
         };
-        (header.frame_bytes >= 4).then_some(header)
+        (header.frame_bytes as usize >= CHECKSUM_BYTES).then_some(header)
     }
 
     /// The size of the whole record with its padding.
@@ -149,7 +151,7 @@ fn header_checksum(header: &[u8], salt: u64, offset: u32, frame_checksum: &[u8])
     hash.finalize()
 }
 
-/// The change of a record to the log of its group.
+/// The change that a record makes to the log of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogChange {
     Entry { index: u64 },
@@ -160,7 +162,7 @@ pub(super) enum LogChange {
 }
 
 impl LogChange {
-    /// The record of an operation.
+    /// Returns the change that an operation makes, and the kind and the frame of its record.
     pub(super) fn encode(op: &LogOp) -> (Self, RecordKind, Frame) {
         let mut body = Writer::default();
         let (change, kind) = match op {

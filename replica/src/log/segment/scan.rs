@@ -1,4 +1,5 @@
-//! Reads the log at a start, and distinguishes damage from a torn last write.
+//! Reads the log when the process starts, and distinguishes damage from a torn last write. All
+//! segments but the newest are sealed, that is, they end with a footer that lists their entries.
 //!
 //! ```text
 //!  sealed segments    only the footer is read
@@ -7,7 +8,9 @@
 //!                       damage            if the sync marker points past it
 //!                       the end           otherwise: the rest of a torn write is cut off
 //! ```
-//! No byte is changed before the whole log is checked.
+//! Each write begins only after the previous one was synced, so a later write proves that the
+//! invalid record was once durable. The sync marker is a file that records how far the log was
+//! synced; the caller checks it. No byte is changed before the whole log is checked.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use super::record::{
     SEGMENT_HEADER_BYTES,
 };
 
-/// Bytes of one read.
+/// The least number of bytes that a [`BlockReader`] reads at a time.
 const BLOCK_BYTES: u64 = 1024 * 1024;
 
 /// Reads a segment in blocks.
@@ -55,7 +58,8 @@ impl<'a> BlockReader<'a> {
         Ok(self.block.slice(from..to))
     }
 
-    /// The record at `offset`. `None`: its header is invalid, or the file ends before it.
+    /// The header and the frame of the record at `offset`. Returns `None` if the header is invalid,
+    /// or if the file ends within the record.
     pub(super) fn record(&mut self, offset: u32) -> io::Result<Option<(RecordHeader, Bytes)>> {
         let offset_u64 = u64::from(offset);
         let prefix = self.read(offset_u64, RECORD_PREFIX_BYTES)?;
@@ -67,7 +71,7 @@ impl<'a> BlockReader<'a> {
     }
 }
 
-/// The log at a start.
+/// The result of [`scan_log`].
 pub(super) struct ScannedLog {
     pub index: SegmentIndex,
     /// The end of the records in the newest segment.
@@ -102,13 +106,14 @@ pub(super) fn scan_log(dir: &LogDir) -> io::Result<ScannedLog> {
     Ok(log)
 }
 
-/// Applies the records of a segment without a footer. Returns their end.
+/// Adds the records of a segment without a footer to the index. Returns the offset at which the
+/// valid records end.
 fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
     let segment = Arc::new(segment);
     index.begin_segment(Arc::clone(&segment));
     let mut blocks = BlockReader::new(&segment)?;
     let mut offset = to_offset(SEGMENT_HEADER_BYTES)?;
-    let flaw = loop {
+    let stop_reason = loop {
         let Some((header, frame)) = blocks.record(offset)? else {
             break "no valid record".to_owned();
         };
@@ -125,12 +130,15 @@ fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
         offset = to_offset(offset as usize + header.record_bytes())?;
     };
     if let Some(later) = find_later_write(&mut blocks, offset, segment.header.salt)? {
-        return Err(segment.damaged(format!("{flaw} at {offset}, but a later write at {later}")));
+        return Err(
+            segment.damaged(format!("{stop_reason} at {offset}, but a later write at {later}"))
+        );
     }
     Ok(u64::from(offset))
 }
 
-/// The offset of the first write after `offset`, if there is one.
+/// Searches after `offset` for a valid record that is the first one of a write, and returns its
+/// offset.
 fn find_later_write(
     blocks: &mut BlockReader<'_>,
     offset: u32,

@@ -1,5 +1,5 @@
-//! Scrubbing of the log: reads sealed segments in the background, to find damage while other
-//! members still have the entries.
+//! Scrubbing of the log: reads the sealed (no longer written) segments in the background, to find
+//! damage while other members still have the entries.
 //!
 //! A step checks the records of some entries. At the end of a segment its header and footer are
 //! checked, because the next start needs them. Purged and truncated entries are skipped, and so is
@@ -19,7 +19,7 @@ use super::scan::BlockReader;
 use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogScrubStep, ScrubPosition};
 
-/// Entries of one group in one step.
+/// The most entries of one group that a step checks.
 const MAX_ENTRIES_PER_STEP: usize = 4096;
 /// Bytes of an entry that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
@@ -27,20 +27,20 @@ const READ_BYTES: usize = 256 * 1024;
 /// Some entries of a segment, sorted by offset.
 struct EntriesToScrub {
     segment: Arc<Segment>,
-    /// Offset, group and index.
+    /// The offset of the record, the group and the log index of each entry.
     entries: Vec<(u32, GroupId, u64)>,
-    /// The segment has no more entries.
-    is_last: bool,
+    /// Whether the segment has no entries after these.
+    ends_segment: bool,
 }
 
-/// Checks about `max_bytes` bytes.
+/// Checks about `max_bytes` of the log, beginning at `from`.
 pub(super) fn scrub_step(
     index: &RwLock<SegmentIndex>,
     from: ScrubPosition,
     max_bytes: u64,
 ) -> LogScrubStep {
     let next = next_entries(&index.read(), from);
-    let Some(EntriesToScrub { segment, entries, is_last }) = next else {
+    let Some(EntriesToScrub { segment, entries, ends_segment }) = next else {
         return LogScrubStep::default();
     };
     let number = segment.header.number;
@@ -53,7 +53,7 @@ pub(super) fn scrub_step(
     let mut next_offset =
         entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
     let mut has_checked_all = true;
-    for (offset, group, entry) in &entries {
+    for (offset, group, entry_index) in &entries {
         if step.bytes >= max_bytes {
             (next_offset, has_checked_all) = (*offset, false);
             break;
@@ -65,58 +65,65 @@ pub(super) fn scrub_step(
         step.bytes += checked.as_ref().map_or(RECORD_PREFIX_BYTES as u64, |bytes| *bytes);
         if let Err(error) = checked {
             tracing::error!(
-                segment = number,
-                offset,
-                group = group.0,
-                entry,
-                %error,
-                "a log entry is damaged"
-            );
-            step.damaged.push((*group, *entry));
+                            segment = number,
+                            offset,
+                            group = group.0,
+                            entry = entry_index,
+            %error,
+                            "a log entry is damaged"
+                        );
+            step.damaged.push((*group, *entry_index));
         }
     }
     step.next = Some(ScrubPosition { segment: number, offset: next_offset });
-    if is_last && has_checked_all {
+    if ends_segment && has_checked_all {
         step.bytes += check_header_and_footer(&segment, &mut step.damaged, index);
         step.next = Some(ScrubPosition { segment: number + 1, offset: 0 });
     }
-    let first = entries.first().map_or(0, |(offset, _, _)| u64::from(*offset));
-    segment.drop_cache(first, NonZeroU64::new(step.bytes));
+    let first_offset = entries.first().map_or(0, |(offset, _, _)| u64::from(*offset));
+    segment.drop_cache(first_offset, NonZeroU64::new(step.bytes));
     // Entries that were removed meanwhile are not needed any more.
     let index = index.read();
-    step.damaged.retain(|(group, entry)| {
-        index.groups.get(group).is_some_and(|entries| entries.run(*entry).is_some())
+    step.damaged.retain(|(group, entry_index)| {
+        index.groups.get(group).is_some_and(|entries| entries.run(*entry_index).is_some())
     });
     step
 }
 
-/// The next entries of the first sealed segment from a position on. `None`: all were checked.
+/// The next entries to check at or after `from`, all from one segment. Returns `None` if all sealed
+/// segments were checked.
 fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToScrub> {
-    let sealed = index.segments.len().checked_sub(1)?;
-    let mut segments = index.segments.iter().take(sealed);
+    let sealed_count = index.segments.len().checked_sub(1)?;
+    let mut segments = index.segments.iter().take(sealed_count);
     let segment = segments.find(|segment| segment.header.number >= from.segment)?;
     let number = segment.header.number;
-    let first = if number == from.segment { from.offset } else { 0 };
-    // `limit`: the step ends at the lowest offset at which a group reaches `MAX_ENTRIES_PER_STEP`.
-    let (mut entries, mut limit) = (Vec::new(), None);
+    let first_offset = if number == from.segment { from.offset } else { 0 };
+    // The step ends at `last_offset`, the lowest offset at which a group reaches
+    // `MAX_ENTRIES_PER_STEP`. Otherwise the next step would skip entries of that group.
+    let (mut entries, mut last_offset) = (Vec::new(), None);
     for (group, group_entries) in &index.groups {
         let runs = &group_entries.runs;
-        let at = runs.partition_point(|run| run.segment.header.number < number);
-        let Some(run) = runs.get(at).filter(|run| Arc::ptr_eq(&run.segment, segment)) else {
+        let position = runs.partition_point(|run| run.segment.header.number < number);
+        let Some(run) = runs.get(position).filter(|run| Arc::ptr_eq(&run.segment, segment)) else {
             continue;
         };
-        let skipped = run.offsets.partition_point(|offset| *offset < first);
+        let skipped = run.offsets.partition_point(|offset| *offset < first_offset);
         let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES_PER_STEP);
-        let before = entries.len();
-        entries.extend(offsets.map(|(nth, offset)| (*offset, *group, run.first + nth as u64)));
-        if entries.len() - before == MAX_ENTRIES_PER_STEP {
+        let count_before = entries.len();
+        entries
+            .extend(offsets.map(|(nth, offset)| (*offset, *group, run.first_index + nth as u64)));
+        if entries.len() - count_before == MAX_ENTRIES_PER_STEP {
             let last = entries.last().map(|(offset, _, _)| *offset);
-            limit = limit.into_iter().chain(last).min();
+            last_offset = last_offset.into_iter().chain(last).min();
         }
     }
-    entries.retain(|(offset, _, _)| limit.is_none_or(|limit| *offset <= limit));
+    entries.retain(|(offset, _, _)| last_offset.is_none_or(|last_offset| *offset <= last_offset));
     entries.sort_unstable();
-    Some(EntriesToScrub { segment: Arc::clone(segment), entries, is_last: limit.is_none() })
+    Some(EntriesToScrub {
+        segment: Arc::clone(segment),
+        entries,
+        ends_segment: last_offset.is_none(),
+    })
 }
 
 /// Checks the record of an entry. Returns its size.
@@ -130,17 +137,17 @@ fn check_record(
     let header = RecordHeader::read(&prefix, segment.header.salt, offset)
         .filter(|header| (header.kind, header.group) == (RecordKind::Entry, group))
         .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
-    let mut at = u64::from(offset) + RECORD_PREFIX_BYTES as u64;
-    let mut left = header.frame_bytes as usize - CHECKSUM_BYTES;
+    let mut read_offset = u64::from(offset) + RECORD_PREFIX_BYTES as u64;
+    let mut remaining_bytes = header.frame_bytes as usize - CHECKSUM_BYTES;
     let mut hash = crc32fast::Hasher::new();
-    while left > 0 {
-        let bytes = blocks.read(at, left.min(READ_BYTES))?;
+    while remaining_bytes > 0 {
+        let bytes = blocks.read(read_offset, remaining_bytes.min(READ_BYTES))?;
         if bytes.is_empty() {
             return Err(segment.damaged("a record is truncated"));
         }
         hash.update(&bytes);
-        left -= bytes.len();
-        at += bytes.len() as u64;
+        remaining_bytes -= bytes.len();
+        read_offset += bytes.len() as u64;
     }
     if hash.finalize().to_be_bytes() != prefix[RECORD_HEADER_BYTES..] {
         return Err(segment.damaged("the checksum of a record is wrong"));
@@ -160,7 +167,7 @@ fn check_header_and_footer(
     let footer = segment.footer();
     let end = footer.as_ref().ok().and_then(|footer| footer.as_ref().map(|(_, end)| *end));
     let is_header_valid = header.as_ref().is_ok_and(|header| *header == segment.header);
-    if let (true, Some(end)) = (is_header_valid, end) {
+    if is_header_valid && let Some(end) = end {
         return segment.file_bytes().unwrap_or(end).saturating_sub(end);
     }
     let number = segment.header.number;

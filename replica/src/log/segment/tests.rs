@@ -30,7 +30,7 @@ use crate::codec;
 use crate::log::engine::{LogEngine as _, LogJob, LogOp, ScrubPosition, reset_id};
 use crate::raft_types::{Entry, LogId, Payload, Vote};
 
-/// Size of segments: a few records each.
+/// A segment of this size holds only a few records.
 const SMALL_SEGMENT_BYTES: u64 = 2048;
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
 
@@ -50,7 +50,7 @@ fn frame_of(op: &LogOp) -> Bytes {
 }
 
 /// The number of jobs in the random script of the crash test.
-const JOBS: usize = 50;
+const SCRIPT_JOBS: usize = 50;
 
 /// The expected log of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,16 +87,16 @@ fn apply_op(expected_logs: &mut ExpectedLogs, group: GroupId, op: &LogOp) {
 fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
     let mut expected_logs = ExpectedLogs::new();
     for group in GROUPS {
-        let start = log.start(group)?;
-        let from = start.purged.map_or(0, |id| id.index + 1);
-        let to = start.last.map_or(0, |id| id.index + 1);
+        let state = log.start(group)?;
+        let from = state.purged.map_or(0, |id| id.index + 1);
+        let to = state.last.map_or(0, |id| id.index + 1);
         let frames = log.read(group, from, to, usize::MAX)?;
         for frame in &frames {
             codec::read_entry(frame).map_err(io::Error::other)?;
         }
         let expected = ExpectedLog {
-            vote: start.vote,
-            purged: start.purged,
+            vote: state.vote,
+            purged: state.purged,
             entries: (from..).zip(frames).collect(),
         };
         if expected != ExpectedLog::default() {
@@ -119,7 +119,7 @@ fn submit(log: &SegmentLog, group: GroupId, ops: Vec<LogOp>) -> io::Result<()> {
 
 /// Waits until the writer has finished the housekeeping that follows the previous job, such as
 /// deleting segments. An empty job completes only after that work.
-fn wait_for_upkeep(log: &SegmentLog) {
+fn wait_for_housekeeping(log: &SegmentLog) {
     submit(log, GROUPS[0], Vec::new()).expect("nothing is written");
 }
 
@@ -128,7 +128,7 @@ fn temp_dir() -> TempDir {
 }
 
 /// The next job of a script: mostly appends, sometimes a vote, a truncation or a purge.
-fn job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (GroupId, Vec<LogOp>) {
+fn random_job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (GroupId, Vec<LogOp>) {
     let group = GROUPS[rng.random_range(0..GROUPS.len())];
     let expected = expected_logs.get(&group).cloned().unwrap_or_default();
     let first = expected.purged.map_or(0, |id| id.index + 1);
@@ -155,7 +155,7 @@ fn job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (GroupId, V
     (group, ops)
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_log_files(from: &Path, to: &Path) {
     fs::create_dir_all(to.join("log")).expect("a directory");
     for item in fs::read_dir(from.join("log")).expect("the log") {
         let path = item.expect("an item").path();
@@ -165,7 +165,7 @@ fn copy(from: &Path, to: &Path) {
     let _ = fs::copy(from.join("log.synced"), to.join("log.synced"));
 }
 
-fn files(image: &Path) -> BTreeMap<String, Vec<u8>> {
+fn read_log_files(image: &Path) -> BTreeMap<String, Vec<u8>> {
     let items =
         fs::read_dir(image.join("log")).expect("the log").map(|item| item.expect("an item").path());
     let name = |path: &PathBuf| path.file_name().expect("a name").to_string_lossy().into_owned();
@@ -180,37 +180,39 @@ fn torn_versions(rng: &mut StdRng, old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let to =
         (from..new.len()).rev().find(|at| old.get(*at) != Some(&new[*at])).expect("one differs")
             + 1;
-    let mut left = Vec::new();
+    let mut versions = Vec::new();
     for at in [from, rng.random_range(from..to), to - 1] {
-        let mut rest = new[..at].to_vec();
+        let mut version = new[..at].to_vec();
         match rng.random_range(0..3) {
-            0 => rest.extend_from_slice(old.get(at..).unwrap_or_default()),
-            1 => rest.resize(new.len(), 0),
+            0 => version.extend_from_slice(old.get(at..).unwrap_or_default()),
+            1 => version.resize(new.len(), 0),
             _ => {}
         }
-        left.push(rest);
+        versions.push(version);
     }
     // One sector was not written, but later ones were.
     let sector = rng.random_range(from..to);
-    let mut gap = new.to_vec();
-    for (at, byte) in gap.iter_mut().enumerate().take(to).skip(sector).take(64) {
+    let mut with_gap = new.to_vec();
+    for (at, byte) in with_gap.iter_mut().enumerate().take(to).skip(sector).take(64) {
         *byte = old.get(at).copied().unwrap_or(0);
     }
-    left.push(gap);
-    left
+    versions.push(with_gap);
+    versions
 }
 
 /// Disk contents that a crash between two fsyncs can leave: all changes arrived, one write is torn,
-/// or a deleted segment is still there. `before` and `at` are the copies of the disk that were made
-/// before the earlier and the later fsync.
-fn crash_images(rng: &mut StdRng, before: &Path, at: &Path) -> Vec<BTreeMap<String, Vec<u8>>> {
-    let (old, new) = (files(before), files(at));
+/// or a deleted segment is still there. `earlier` and `later` are the copies of the disk that were
+/// made before the earlier and the later fsync.
+fn crash_images(rng: &mut StdRng, earlier: &Path, later: &Path) -> Vec<BTreeMap<String, Vec<u8>>> {
+    let (old, new) = (read_log_files(earlier), read_log_files(later));
     let mut images = vec![new.clone()];
     for (name, bytes) in &new {
-        let Some(was) = old.get(name).filter(|was| *was != bytes) else { continue };
-        for rest in torn_versions(rng, was, bytes) {
+        let Some(old_bytes) = old.get(name).filter(|old_bytes| *old_bytes != bytes) else {
+            continue;
+        };
+        for torn in torn_versions(rng, old_bytes, bytes) {
             let mut image = new.clone();
-            image.insert(name.clone(), rest);
+            image.insert(name.clone(), torn);
             images.push(image);
         }
     }
@@ -225,7 +227,7 @@ fn crash_images(rng: &mut StdRng, before: &Path, at: &Path) -> Vec<BTreeMap<Stri
 }
 
 /// Summarizes logs as text, with checksums in place of frames, so that failures are readable.
-fn outline(expected_logs: &ExpectedLogs) -> String {
+fn summarize(expected_logs: &ExpectedLogs) -> String {
     let entry = |(index, frame): (&u64, &Bytes)| format!("{index}:{:08x}", crc32fast::hash(frame));
     let expected = |(group, expected): (&GroupId, &ExpectedLog)| {
         let entries: Vec<String> = expected.entries.iter().map(entry).collect();
@@ -249,17 +251,21 @@ fn run_script(
 ) -> (Vec<usize>, Vec<(GroupId, Vec<LogOp>)>) {
     let acknowledged = Arc::new(AtomicUsize::new(0));
     let images = Arc::new(Mutex::new(Vec::new()));
-    let (counter, taken, root) = (Arc::clone(&acknowledged), Arc::clone(&images), work.to_owned());
+    let (counter, acknowledged_at_copy, root) =
+        (Arc::clone(&acknowledged), Arc::clone(&images), work.to_owned());
     let hook: SyncHook = Box::new(move |_| {
-        let mut taken = taken.lock();
-        copy(&root.join("live"), &root.join(format!("image-{}", taken.len())));
-        taken.push(counter.load(Ordering::SeqCst));
+        let mut acknowledged_at_copy = acknowledged_at_copy.lock();
+        copy_log_files(
+            &root.join("live"),
+            &root.join(format!("image-{}", acknowledged_at_copy.len())),
+        );
+        acknowledged_at_copy.push(counter.load(Ordering::SeqCst));
         Ok(())
     });
     let log = open(&work.join("live"), Some(hook)).expect("a new log opens");
     let (mut expected_logs, mut script) = (ExpectedLogs::new(), Vec::new());
     for number in 0..jobs {
-        let (group, ops) = job(rng, &expected_logs, 1 + number as u64 / 7);
+        let (group, ops) = random_job(rng, &expected_logs, 1 + number as u64 / 7);
         submit(&log, group, ops.clone()).expect("written");
         acknowledged.fetch_add(1, Ordering::SeqCst);
         ops.iter().for_each(|op| apply_op(&mut expected_logs, group, op));
@@ -281,44 +287,47 @@ fn crash_at_any_fsync_keeps_acknowledged_jobs() {
     let seed: u64 = from_env.unwrap_or_else(rand::random);
     let mut rng = StdRng::seed_from_u64(seed);
     let work = temp_dir();
-    let (images, script) = run_script(&mut rng, work.path(), JOBS);
+    let (acknowledged_jobs, script) = run_script(&mut rng, work.path(), SCRIPT_JOBS);
     let mut opened = 0;
-    for at in 1..images.len() {
+    for copy_number in 1..acknowledged_jobs.len() {
         let mut acknowledged = ExpectedLogs::new();
-        for (group, ops) in &script[..images[at]] {
+        for (group, ops) in &script[..acknowledged_jobs[copy_number]] {
             ops.iter().for_each(|op| apply_op(&mut acknowledged, *group, op));
         }
         let mut allowed = vec![acknowledged.clone()];
-        if let Some((group, ops)) = script.get(images[at]) {
+        if let Some((group, ops)) = script.get(acknowledged_jobs[copy_number]) {
             for op in ops {
                 apply_op(&mut acknowledged, *group, op);
                 allowed.push(acknowledged.clone());
             }
         }
         let (before, image) = (
-            work.path().join(format!("image-{}", at - 1)),
-            work.path().join(format!("image-{at}")),
+            work.path().join(format!("image-{}", copy_number - 1)),
+            work.path().join(format!("image-{copy_number}")),
         );
-        for (which, crash) in crash_images(&mut rng, &before, &image).into_iter().enumerate() {
-            let boot = temp_dir();
-            copy(&image, boot.path());
-            fs::remove_dir_all(boot.path().join("log")).expect("removed");
-            fs::create_dir(boot.path().join("log")).expect("made");
+        for (crash_number, crash) in crash_images(&mut rng, &before, &image).into_iter().enumerate()
+        {
+            let crashed_dir = temp_dir();
+            copy_log_files(&image, crashed_dir.path());
+            fs::remove_dir_all(crashed_dir.path().join("log")).expect("removed");
+            fs::create_dir(crashed_dir.path().join("log")).expect("made");
             for (name, bytes) in crash {
-                fs::write(boot.path().join("log").join(name), bytes).expect("written");
+                fs::write(crashed_dir.path().join("log").join(name), bytes).expect("written");
             }
             for nth in ["first", "second"] {
-                let what = format!("seed {seed}, image {at}, crash {which}, {nth} start");
-                let log = open(boot.path(), None).unwrap_or_else(|error| panic!("{what}: {error}"));
+                let what =
+                    format!("seed {seed}, image {copy_number}, crash {crash_number}, {nth} start");
+                let log = open(crashed_dir.path(), None)
+                    .unwrap_or_else(|error| panic!("{what}: {error}"));
                 let found = read_all(&log).unwrap_or_else(|error| panic!("{what}: {error}"));
                 let (found, allowed) =
-                    (outline(&found), allowed.iter().map(outline).collect::<Vec<_>>());
+                    (summarize(&found), allowed.iter().map(summarize).collect::<Vec<_>>());
                 assert!(allowed.contains(&found), "{what}: {found:?} is none of {allowed:?}");
             }
             opened += 1;
         }
     }
-    assert!(opened > 200, "the script makes crashes: {opened}");
+    assert!(opened > 200, "only {opened} crash images were tested");
 }
 
 #[test]
@@ -352,7 +361,7 @@ fn zeros_are_written_ahead_of_small_writes_only() {
     let syncs_of = |index, bytes| {
         let before = syncs.load(Ordering::SeqCst);
         submit(&log, GROUPS[0], vec![append(1, index, bytes)]).expect("written");
-        wait_for_upkeep(&log);
+        wait_for_housekeeping(&log);
         syncs.load(Ordering::SeqCst) - before
     };
     let syncs_of_small =
@@ -366,10 +375,10 @@ fn zeros_are_written_ahead_of_small_writes_only() {
         );
     }
     assert_eq!(syncs_of(20, 200_000), 1, "no zeros after a large write");
-    assert_eq!([syncs_of_small(21..28), syncs_of_small(28..29)], [7, 2], "new zeros");
+    assert_eq!([syncs_of_small(21..28), syncs_of_small(28..29)], [7, 2], "zeros are written again");
     assert_eq!(syncs_of(29, 1 << 20), 4, "the segment is full: it is sealed and the next created");
     submit(&log, GROUPS[0], vec![LogOp::Purge { upto: id(1, 29) }]).expect("written");
-    wait_for_upkeep(&log);
+    wait_for_housekeeping(&log);
     assert_eq!(syncs_of(30, 1 << 20), 4, "the next one is full too");
     let total = syncs_of_small(31..60);
     assert_eq!(total, 29, "the third segment reuses the file of the first one");
@@ -406,7 +415,7 @@ fn failed_write_of_the_sync_marker_stops_the_log_after_the_reply() {
     symlink(path, work.path().join("log.synced")).expect("linked");
     let log = open(work.path(), None).expect("a new log opens");
     submit(&log, GROUPS[1], vec![append(1, 0, 10)]).expect("written");
-    wait_for_upkeep(&log);
+    wait_for_housekeeping(&log);
     fcntl_add_seals(&marker, SealFlags::WRITE).expect("sealed");
     submit(&log, GROUPS[1], vec![append(1, 1, 10)]).expect("the job itself is written");
     submit(&log, GROUPS[1], vec![append(1, 2, 10)]).expect_err("the marker cannot be written");
@@ -432,11 +441,11 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
     for (from, to) in [(0, 40), (3, 4), (5, 31), (39, 60)] {
         assert_eq!(read(from, to, usize::MAX), frames[from..to.min(40)], "{from}..{to}");
     }
-    assert_eq!(read(10, 40, 1000), frames[10..13], "at most 1000 bytes of 329 each");
+    assert_eq!(read(10, 40, 1000), frames[10..13], "three frames of 329 bytes fit into 1000");
     assert_eq!(read(10, 40, 1), frames[10..11], "at least one");
     assert_eq!(read(40, 50, usize::MAX), Vec::<Bytes>::new(), "nothing after the end");
     assert_eq!(log.first_within(GROUPS[1], u64::MAX), Some(0));
-    let within = log.first_within(GROUPS[1], 1000).expect("some lie within");
+    let within = log.first_within(GROUPS[1], 1000).expect("an entry is in the last 1000 bytes");
     assert!((36..40).contains(&within), "{within} is among the last 1000 bytes");
 }
 
@@ -444,48 +453,52 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
 fn segments_are_deleted_when_no_group_needs_them() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
-    let named =
-        |prefix: &str| files(work.path()).keys().filter(|name| name.starts_with(prefix)).count();
+    let count_files = |prefix: &str| {
+        read_log_files(work.path()).keys().filter(|name| name.starts_with(prefix)).count()
+    };
     submit(&log, GROUPS[0], vec![append(1, 0, 10)]).expect("written");
     for index in 0..60 {
         submit(&log, GROUPS[1], vec![append(1, index, 900)]).expect("written");
     }
     assert!(
-        named("segment-") > 15 && named("spare-") == 0,
+        count_files("segment-") > 15 && count_files("spare-") == 0,
         "nothing was purged, and nothing is copied"
     );
     submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, 57) }]).expect("written");
-    wait_for_upkeep(&log);
-    assert!(named("segment-") > 15, "another group has an entry in the oldest segment");
+    wait_for_housekeeping(&log);
+    assert!(count_files("segment-") > 15, "another group has an entry in the oldest segment");
     let pinned = log.oldest_segment();
     let content = pinned.read(0, 1024).expect("read");
     submit(&log, GROUPS[0], vec![LogOp::Purge { upto: id(1, 0) }]).expect("written");
-    wait_for_upkeep(&log);
-    assert!(named("segment-") <= 2, "{:?}", files(work.path()).keys());
+    wait_for_housekeeping(&log);
+    assert!(count_files("segment-") <= 2, "{:?}", read_log_files(work.path()).keys());
     for index in 60..70 {
         let purge = LogOp::Purge { upto: id(1, index - 1) };
         submit(&log, GROUPS[1], vec![append(1, index, 900), purge]).expect("written");
-        wait_for_upkeep(&log);
-        assert!(named("segment-") <= 3 && named("spare-") <= crate::limits::MAX_SPARE_SEGMENTS);
+        wait_for_housekeeping(&log);
+        assert!(
+            count_files("segment-") <= 3
+                && count_files("spare-") <= crate::limits::MAX_SPARE_SEGMENTS
+        );
         assert_eq!(
             pinned.read(0, 1024).expect("read"),
             content,
             "a file is not reused while it is read"
         );
     }
-    assert!(named("spare-") > 0, "other files are reused");
+    assert!(count_files("spare-") > 0, "other files are reused");
     drop(log);
     let log = open(work.path(), None).expect("opens");
     let start = log.start(GROUPS[1]).expect("intact");
     assert_eq!((start.purged, start.last), (Some(id(1, 68)), Some(id(1, 69))));
 }
 
-/// The number of entries that `write_kept` writes for group 0, which never purges its log.
-const KEPT_ENTRIES: u64 = 5;
+/// The number of entries of group 0, which never purges its log.
+const UNPURGED_ENTRIES: u64 = 5;
 
 /// Writes the entries of group 0. Returns their frames.
-fn write_kept(log: &SegmentLog) -> Vec<Bytes> {
-    let ops: Vec<_> = (0..KEPT_ENTRIES).map(|index| append(1, index, 900)).collect();
+fn write_unpurged_entries(log: &SegmentLog) -> Vec<Bytes> {
+    let ops: Vec<_> = (0..UNPURGED_ENTRIES).map(|index| append(1, index, 900)).collect();
     for op in &ops {
         submit(log, GROUPS[0], vec![op.clone()]).expect("written");
     }
@@ -505,15 +518,15 @@ fn write_and_purge(log: &SegmentLog, indexes: Range<u64>) {
 fn group_that_purges_nothing_keeps_only_its_own_entries() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
-    let mut kept = write_kept(&log);
+    let mut kept = write_unpurged_entries(&log);
     for round in 0..10 {
         write_and_purge(&log, round * 40..(round + 1) * 40);
-        wait_for_upkeep(&log);
+        wait_for_housekeeping(&log);
         let segments =
-            files(work.path()).keys().filter(|name| name.starts_with("segment-")).count();
+            read_log_files(work.path()).keys().filter(|name| name.starts_with("segment-")).count();
         assert!(segments < 24, "round {round}: {segments} segments");
         // A halted group still gets entries when its leader changes.
-        let entry = append(1, KEPT_ENTRIES + round, 10);
+        let entry = append(1, UNPURGED_ENTRIES + round, 10);
         kept.push(frame_of(&entry));
         submit(&log, GROUPS[0], vec![entry]).expect("written");
     }
@@ -529,11 +542,11 @@ fn group_that_purges_nothing_keeps_only_its_own_entries() {
 fn crash_during_garbage_collection_loses_no_entry() {
     let (work, images) = (temp_dir(), Arc::new(AtomicUsize::new(0)));
     let live = work.path().join("live");
-    let kept = write_kept(&open(&live, None).expect("a new log opens"));
+    let kept = write_unpurged_entries(&open(&live, None).expect("a new log opens"));
     let (root, count) = (work.path().to_owned(), Arc::clone(&images));
     let hook: SyncHook = Box::new(move |_| {
         let image = format!("image-{}", count.fetch_add(1, Ordering::SeqCst));
-        copy(&root.join("live"), &root.join(image));
+        copy_log_files(&root.join("live"), &root.join(image));
         Ok(())
     });
     let log = open(&live, Some(hook)).expect("opens");
@@ -558,14 +571,14 @@ fn crash_during_garbage_collection_loses_no_entry() {
 fn garbage_collection_copies_damaged_entries_unchanged() {
     let work = temp_dir();
     let log = open(work.path(), None).expect("a new log opens");
-    write_kept(&log);
+    write_unpurged_entries(&log);
     let first = work.path().join("log/segment-00000000000000000001");
-    flip(&first, 400);
+    flip_bit(&first, 400);
     write_and_purge(&log, 0..60);
     drop(log);
     assert!(!first.exists(), "the old segments are deleted");
     let log = open(work.path(), None).expect("opens");
-    let frames = log.read(GROUPS[0], 0, KEPT_ENTRIES, usize::MAX).expect("read");
+    let frames = log.read(GROUPS[0], 0, UNPURGED_ENTRIES, usize::MAX).expect("read");
     let is_intact: Vec<bool> =
         frames.iter().map(|frame| codec::read_entry(frame).is_ok()).collect();
     assert_eq!(is_intact, [false, true, true, true, true]);
@@ -581,7 +594,7 @@ fn sealed_log() -> TempDir {
     work
 }
 
-fn flip(path: &Path, at: u64) {
+fn flip_bit(path: &Path, at: u64) {
     let file = fs::File::options().read(true).write(true).open(path).expect("the file");
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).expect("a byte");
@@ -592,14 +605,14 @@ fn flip(path: &Path, at: u64) {
 fn damaged_sealed_segment_fails_at_start_or_when_it_is_read() {
     let second = |work: &TempDir| work.path().join("log/segment-00000000000000000002");
     let work = sealed_log();
-    flip(&second(&work), 800);
+    flip_bit(&second(&work), 800);
     let log = open(work.path(), None).expect("a start does not read the records");
     let read = read_all(&log);
     assert!(read.as_ref().is_err_and(|error| error.to_string().contains("checksum")), "{read:?}");
     for back in [1, 9, 14, 40] {
         let work = sealed_log();
         let length = fs::metadata(second(&work)).expect("the file").len();
-        flip(&second(&work), length - back);
+        flip_bit(&second(&work), length - back);
         let refused = open(work.path(), None).err().expect("refused");
         assert_eq!(refused.kind(), io::ErrorKind::InvalidData, "{back} from the end: {refused}");
     }
@@ -607,8 +620,9 @@ fn damaged_sealed_segment_fails_at_start_or_when_it_is_read() {
 
 #[test]
 fn missing_segment_prevents_the_start() {
-    let newest =
-        |work: &TempDir| files(work.path()).into_keys().rfind(|name| name.starts_with("segment-"));
+    let newest = |work: &TempDir| {
+        read_log_files(work.path()).into_keys().rfind(|name| name.starts_with("segment-"))
+    };
     for (name, what) in
         [(Some("segment-00000000000000000002".to_owned()), "missing"), (None, "synced up to")]
     {
@@ -630,7 +644,7 @@ fn damage_before_the_last_write_is_found_without_the_sync_marker() {
     drop(log);
     fs::remove_file(work.path().join("log.synced")).expect("removed");
     let path = work.path().join("log/segment-00000000000000000001");
-    flip(&path, 400);
+    flip_bit(&path, 400);
     let refused = open(work.path(), None).err().expect("refused");
     assert!(refused.to_string().contains("later write"), "{refused}");
 }
@@ -655,7 +669,7 @@ fn scrub_all(log: &SegmentLog) -> (Vec<(GroupId, u64)>, u64) {
 
 /// The segment with an entry of [`sealed_log`], and the offset of its payload.
 fn payload_position(work: &TempDir, index: u8) -> (PathBuf, u64) {
-    let found = files(work.path()).into_iter().find_map(|(name, bytes)| {
+    let found = read_log_files(work.path()).into_iter().find_map(|(name, bytes)| {
         let at = bytes.windows(300).position(|window| window == [index; 300])?;
         name.starts_with("segment-").then(|| (work.path().join("log").join(name), at as u64))
     });
@@ -666,27 +680,27 @@ fn payload_position(work: &TempDir, index: u8) -> (PathBuf, u64) {
 fn scrub_finds_all_damaged_entries_that_are_not_purged() {
     let work = sealed_log();
     let log = open(work.path(), None).expect("opens");
-    let (damaged, whole) = scrub_all(&log);
+    let (damaged, all_bytes) = scrub_all(&log);
     assert!(
-        damaged.is_empty() && whole > 20 * 300,
-        "nothing is damaged of {whole} bytes: {damaged:?}"
+        damaged.is_empty() && all_bytes > 20 * 300,
+        "read {all_bytes} bytes of an intact log, and found {damaged:?}"
     );
     for (entry, offset) in [(3_u8, 0), (7, 299), (12, 150)] {
         let (path, at) = payload_position(&work, entry);
-        flip(&path, at + offset);
+        flip_bit(&path, at + offset);
     }
     // The header of a record.
     let (path, at) = payload_position(&work, 9);
-    flip(&path, at - codec::FRAME_HEADER_BYTES as u64 - 10);
+    flip_bit(&path, at - codec::FRAME_HEADER_BYTES as u64 - 10);
     let mut damaged = scrub_all(&log).0;
     damaged.sort_unstable();
     assert_eq!(damaged, [3, 7, 9, 12].map(|entry| (GROUPS[1], entry)));
     submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, 7) }]).expect("written");
     submit(&log, GROUPS[1], vec![LogOp::TruncateFrom { index: 12 }]).expect("written");
-    wait_for_upkeep(&log);
-    let (damaged, less) = scrub_all(&log);
+    wait_for_housekeeping(&log);
+    let (damaged, bytes_after_purge) = scrub_all(&log);
     assert_eq!(damaged, [(GROUPS[1], 9)], "others are purged or truncated");
-    assert!(less < whole);
+    assert!(bytes_after_purge < all_bytes);
 }
 
 #[test]
@@ -696,13 +710,13 @@ fn scrub_finds_damaged_headers_and_footers() {
         let log = open(work.path(), None).expect("opens");
         let path = work.path().join("log/segment-00000000000000000002");
         let length = fs::metadata(&path).expect("the file").len();
-        flip(&path, from_end.map_or(at, |back| length - back));
+        flip_bit(&path, from_end.map_or(at, |back| length - back));
         let (damaged, _) = scrub_all(&log);
         let [(group, last)] = damaged[..] else {
             panic!("expected the last entry of one group: {damaged:?}")
         };
         submit(&log, group, vec![LogOp::Purge { upto: id(1, last) }]).expect("written");
-        wait_for_upkeep(&log);
+        wait_for_housekeeping(&log);
         assert_eq!(scrub_all(&log).0, []);
         drop(log);
         open(work.path(), None).expect("the log opens without the segment");
@@ -715,9 +729,9 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
     let log = open(work.path(), None).expect("a new log opens");
     submit(&log, GROUPS[1], vec![append(1, 0, 300)]).expect("written");
     let (path, at) = (work.path().join("log/segment-00000000000000000001"), 400);
-    flip(&path, at);
+    flip_bit(&path, at);
     assert_eq!(scrub_all(&log), (Vec::new(), 0), "the newest segment is not checked");
-    flip(&path, at);
+    flip_bit(&path, at);
     let mut index = 0;
     let mut write = |count: u64| {
         for _ in 0..count {
@@ -732,11 +746,14 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
         let before = log.scrub(from, 400);
         let last = write(12);
         submit(&log, GROUPS[1], vec![LogOp::Purge { upto: id(1, last - 3) }]).expect("written");
-        wait_for_upkeep(&log);
+        wait_for_housekeeping(&log);
         let after = log.scrub(before.next.expect("there are more sealed segments"), u64::MAX);
         assert_eq!((before.damaged, after.damaged), (Vec::new(), Vec::new()), "round {round}");
     }
-    assert!(files(work.path()).keys().any(|name| name.starts_with("spare-")), "files were reused");
+    assert!(
+        read_log_files(work.path()).keys().any(|name| name.starts_with("spare-")),
+        "files were reused"
+    );
 }
 
 #[test]

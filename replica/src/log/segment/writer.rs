@@ -1,11 +1,13 @@
-//! The log's writer: writes everything that waits, syncs once, and reports it.
+//! The log's writer thread. It writes all waiting jobs, syncs them with one fsync, and then calls
+//! their callbacks.
 //!
 //! ```text
-//!  jobs ─> RecordBatch ─> pwritev ─> fdatasync ─> index ─> done(job) … ─> upkeep ─> next jobs
+//!  jobs ─> RecordBatch ─> pwritev ─> fdatasync ─> index ─> done(job) … ─> housekeeping
 //!                            └ segment is full: footer, fsync, next segment
 //! ```
-//! The upkeep after the replies sets the sync marker, deletes unneeded segments, writes zeros
-//! ahead, and copies some entries for `gc`.
+//! After the callbacks comes the housekeeping. It records the synced position (see `sync_marker`),
+//! deletes unneeded segments, fills the space for the next writes with zeros, and does a step of
+//! garbage collection (see `gc`).
 //!
 //! After a failed write or fsync the writer stops. Only the next start can find out what the disk
 //! has.
@@ -21,10 +23,10 @@ use machine::GroupId;
 use parking_lot::RwLock;
 use rand::TryRngCore as _;
 
-use super::batch::{EncodedBatch, NextIndexes, RecordBatch};
+use super::batch::{EncodedBatch, NextIndexes, RecordBatch, RecordedChange};
 use super::disk::{LogDir, Segment};
 use super::gc::SegmentGc;
-use super::index::{SegmentHolders, SegmentIndex};
+use super::index::{PinningGroups, SegmentIndex};
 use super::record::{LogChange, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::scan::{ScannedLog, scan_log};
 use crate::limits::{MAX_FSYNC_BYTES, MIN_GC_SEGMENTS, PREZERO_BYTES, SMALL_WRITE_BYTES};
@@ -40,17 +42,16 @@ pub(super) struct LogWriter {
     dir: LogDir,
     marker: SyncMarker,
     /// The position that was last written to the sync marker.
-    marked: u64,
+    marked_position: u64,
     index: Arc<RwLock<SegmentIndex>>,
     segment: Arc<Segment>,
     /// Where the next record is written.
     end: u64,
     /// The file's blocks before this offset were written before, so they need no zeros.
-    written: u64,
-    /// Small writes since the last large one.
-    small_writes: u32,
-    /// Entries were purged or truncated since the last deletion of segments.
-    can_delete: bool,
+    initialized_end: u64,
+    consecutive_small_writes: u32,
+    /// Whether entries were purged or truncated since segments were last deleted.
+    may_have_unneeded_segments: bool,
     gc: Option<SegmentGc>,
     /// The length of the log at which a new `gc` can begin.
     next_gc_at: u64,
@@ -67,18 +68,18 @@ impl LogWriter {
             dir.write_footer(newest, end, &index.footer())?;
         }
         let number = newest.map_or(1, |newest| newest.header.number + 1);
-        dir.delete_copy()?;
+        dir.delete_gc_output()?;
         let (segment, end) = create_segment(&dir, &index, number)?;
         let mut writer = Self {
             dir,
             marker,
-            marked: 0,
+            marked_position: 0,
             index: Arc::new(RwLock::new(index)),
             segment,
             end,
-            written: 0,
-            small_writes: 0,
-            can_delete: false,
+            initialized_end: 0,
+            consecutive_small_writes: 0,
+            may_have_unneeded_segments: false,
             gc: None,
             next_gc_at: 0,
         };
@@ -112,46 +113,46 @@ impl LogWriter {
                 done(failure.as_ref().map_or(Ok(()), |text| Err(io::Error::other(text.clone()))));
             }
             if failure.is_none() {
-                failure = self.upkeep().err().map(stop);
+                failure = self.do_housekeeping().err().map(stop);
             }
         }
     }
 
-    /// Housekeeping after the replies, off the latency path.
-    fn upkeep(&mut self) -> io::Result<()> {
-        self.set_marker()?;
-        if std::mem::take(&mut self.can_delete) {
-            self.delete_unneeded()?;
+    /// Does the work that callers need not wait for. It runs after their callbacks.
+    fn do_housekeeping(&mut self) -> io::Result<()> {
+        self.update_marker()?;
+        if std::mem::take(&mut self.may_have_unneeded_segments) {
+            self.delete_unneeded_segments()?;
         }
         self.write_zeros_ahead()?;
-        self.copy_for_gc()
+        self.run_gc_step()
     }
 
     /// Writes zeros where the next small writes go. The first fsync of a block takes twice as long
     /// as later ones, because the file system also records that the block was written. Between
     /// large writes zeros would cost more than they save.
     fn write_zeros_ahead(&mut self) -> io::Result<()> {
-        // Segments of tests are small.
+        // The second limit matters only in tests, which use small segments.
         let bytes = PREZERO_BYTES.min(self.dir.segment_bytes() / 8);
-        let from = self.written.max(self.end);
-        let has_zeros = from >= self.end + bytes / 2;
-        if self.small_writes < PREZERO_AFTER_SMALL_WRITES
-            || has_zeros
+        let from = self.initialized_end.max(self.end);
+        let has_enough_zeros = from >= self.end + bytes / 2;
+        if self.consecutive_small_writes < PREZERO_AFTER_SMALL_WRITES
+            || has_enough_zeros
             || from + bytes > self.dir.segment_bytes()
         {
             return Ok(());
         }
         self.segment.write_zeros(from..from + bytes)?;
         self.dir.sync(&self.segment)?;
-        self.written = from + bytes;
+        self.initialized_end = from + bytes;
         Ok(())
     }
 
-    fn set_marker(&mut self) -> io::Result<()> {
+    fn update_marker(&mut self) -> io::Result<()> {
         let synced = log_position(&self.segment, self.end);
-        if self.marked != synced {
+        if self.marked_position != synced {
             self.marker.set(synced)?;
-            self.marked = synced;
+            self.marked_position = synced;
         }
         Ok(())
     }
@@ -159,7 +160,7 @@ impl LogWriter {
     /// Writes and syncs jobs.
     fn write(&mut self, jobs: &[LogJob], histogram: &FsyncHistogram) -> io::Result<()> {
         if self.end >= self.dir.segment_bytes() {
-            self.next_segment()?;
+            self.rotate_segment()?;
         }
         let EncodedBatch { parts, changes, end } = self.encode(jobs)?.finish();
         let bytes = end - self.end;
@@ -171,23 +172,25 @@ impl LogWriter {
         self.dir.sync(&self.segment)?;
         let fsync = Fsync { began, ended: Instant::now() };
         histogram.record(fsync.ended.saturating_duration_since(began));
-        let entries = changes.iter().filter_map(|(group, change, _)| match change {
-            LogChange::Entry { index } => Some((*group, *index)),
+        let entries = changes.iter().filter_map(|record| match record.change {
+            LogChange::Entry { index } => Some((record.group, index)),
             _ => None,
         });
         histogram.record_entries(fsync, entries);
-        let is_outdated = |gc: &mut SegmentGc| changes.iter().any(|it| gc.is_outdated_by(it));
+        let is_outdated =
+            |gc: &mut SegmentGc| changes.iter().any(|change| gc.is_outdated_by(change));
         if self.gc.take_if(is_outdated).is_some() {
-            self.dir.delete_copy()?;
+            self.dir.delete_gc_output()?;
         }
         let mut index = self.index.write();
-        for (group, change, offset) in changes {
+        for RecordedChange { group, change, offset } in changes {
             index.apply(group, change, offset)?;
         }
         index.end += bytes;
         self.end = end;
         let is_small = bytes <= SMALL_WRITE_BYTES;
-        self.small_writes = if is_small { self.small_writes.saturating_add(1) } else { 0 };
+        self.consecutive_small_writes =
+            if is_small { self.consecutive_small_writes.saturating_add(1) } else { 0 };
         Ok(())
     }
 
@@ -200,11 +203,12 @@ impl LogWriter {
         for job in jobs {
             for op in &job.ops {
                 next_indexes.apply(&index, job.group, op)?;
-                self.can_delete |= matches!(op, LogOp::Purge { .. } | LogOp::TruncateFrom { .. });
+                self.may_have_unneeded_segments |=
+                    matches!(op, LogOp::Purge { .. } | LogOp::TruncateFrom { .. });
                 if let LogOp::Committed(id) = op {
-                    let known = || index.groups.get(&job.group).map(|it| it.metadata.committed);
-                    let is_known = committed.insert(job.group, *id).or_else(known) == Some(*id);
-                    if is_known {
+                    let stored = || index.groups.get(&job.group).map(|log| log.metadata.committed);
+                    let previous = committed.insert(job.group, *id).or_else(stored);
+                    if previous == Some(*id) {
                         continue;
                     }
                 }
@@ -214,7 +218,8 @@ impl LogWriter {
         Ok(batch)
     }
 
-    fn next_segment(&mut self) -> io::Result<()> {
+    /// Seals the full segment, and continues in a new one.
+    fn rotate_segment(&mut self) -> io::Result<()> {
         self.dir.write_footer(&self.segment, self.end, &self.index.read().footer())?;
         let mut number = self.segment.header.number + 1;
         if self.finish_gc(number)? {
@@ -232,45 +237,46 @@ impl LogWriter {
         if self.gc.is_some() || index.end < self.next_gc_at {
             return Ok(());
         }
-        let min_kept = MIN_GC_SEGMENTS * self.dir.segment_bytes();
-        let Some(holders) = index.segment_holders(min_kept) else { return Ok(()) };
-        let SegmentHolders { groups, needed_bytes, kept_bytes } = holders;
-        // If this attempt fails, the next one waits until the log has grown by `kept_bytes`.
-        self.next_gc_at = index.end + kept_bytes;
-        if self.dir.free_bytes()? < needed_bytes + min_kept {
+        let min_pinned_bytes = MIN_GC_SEGMENTS * self.dir.segment_bytes();
+        let Some(pinning) = index.find_pinning_groups(min_pinned_bytes) else { return Ok(()) };
+        let PinningGroups { groups, needed_bytes, pinned_bytes } = pinning;
+        // If this attempt fails, the next one waits until the log has grown by `pinned_bytes`.
+        self.next_gc_at = index.end + pinned_bytes;
+        if self.dir.free_bytes()? < needed_bytes + min_pinned_bytes {
             tracing::error!(
                 ?groups,
-                kept_bytes,
+                kept_bytes = pinned_bytes,
                 "groups keep old log segments, and the disk has no room to copy their entries"
             );
             return Ok(());
         }
         tracing::info!(
             ?groups,
-            kept_bytes,
+            kept_bytes = pinned_bytes,
             "groups keep old segments of the log: their entries are copied to its end"
         );
-        self.gc = Some(SegmentGc::new(self.dir.create_copy(random_salt()?)?, &index, &groups));
+        self.gc = Some(SegmentGc::new(self.dir.create_gc_output(random_salt()?)?, &index, &groups));
         Ok(())
     }
 
-    /// Copies some entries. If one cannot be copied, the old segments stay.
-    fn copy_for_gc(&mut self) -> io::Result<()> {
+    /// Copies some entries for garbage collection. If an entry cannot be copied, the collection is
+    /// abandoned and the old segments stay.
+    fn run_gc_step(&mut self) -> io::Result<()> {
         let Some(gc) = &mut self.gc else { return Ok(()) };
-        let copied = gc.copy_some(&self.index.read());
-        match copied {
+        let has_copied = gc.copy_step(&self.index.read());
+        match has_copied {
             Ok(false) => Ok(()),
             Ok(true) => self.dir.sync(&gc.file),
             Err(error) => {
                 tracing::error!(%error, "entries in old segments of the log cannot be copied");
                 self.gc = None;
-                self.dir.delete_copy()
+                self.dir.delete_gc_output()
             }
         }
     }
 
-    /// Turns the copy into segment `number`, if it is complete. The copied groups then need no
-    /// earlier segment. Returns whether there is a new segment.
+    /// Turns the output of garbage collection into segment `number`, if it is complete. The copied
+    /// groups then need no earlier segment. Returns whether there is a new segment.
     fn finish_gc(&mut self, number: u64) -> io::Result<bool> {
         let is_complete = |gc: &mut SegmentGc| gc.is_complete(&self.index.read());
         let Some(gc) = self.gc.take_if(is_complete) else { return Ok(false) };
@@ -289,12 +295,12 @@ impl LogWriter {
             index.end += self.end;
             index.begin_segment(Arc::clone(&self.segment));
         }
-        self.written = self.segment.recycled_bytes;
-        self.set_marker()?;
-        self.delete_unneeded()
+        self.initialized_end = self.segment.recycled_bytes;
+        self.update_marker()?;
+        self.delete_unneeded_segments()
     }
 
-    fn delete_unneeded(&self) -> io::Result<()> {
+    fn delete_unneeded_segments(&self) -> io::Result<()> {
         loop {
             let Some(segment) = self.index.write().pop_unneeded() else { return Ok(()) };
             self.dir.delete_segment(segment)?;
