@@ -127,7 +127,7 @@ pub enum OpenListener {
     Tcp,
 }
 
-/// Addresses that are not public.
+/// A class of non-public addresses to which pushes can be allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum PushAllow {
     /// Addresses of this machine.
@@ -137,7 +137,7 @@ pub enum PushAllow {
 }
 
 impl Config {
-    /// Why this configuration is invalid: text for the operator. `None`: it is valid.
+    /// Returns an explanation for the operator if this configuration is invalid.
     #[must_use]
     pub fn validation_error(&self) -> Option<String> {
         let members = self.members();
@@ -159,13 +159,13 @@ impl Config {
         let flags = ListenerFlags {
             has_tls: self.tls.is_some(),
             is_plain: self.plain,
-            local_only: &self.local_only(),
+            local_only: &self.local_only_flags(),
         };
         check_listeners(&listeners, &flags).err()
     }
 
     /// The given flags that are for local clusters only.
-    fn local_only(&self) -> Vec<&'static str> {
+    fn local_only_flags(&self) -> Vec<&'static str> {
         let flags = [
             ("--keyless", self.keyless),
             ("--local-key", self.local_key),
@@ -174,7 +174,7 @@ impl Config {
         flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag).collect()
     }
 
-    /// The newest feature level of this process.
+    /// The highest feature level (the set of commands and formats) that this node may use.
     #[must_use]
     pub fn max_feature_level(&self) -> FeatureLevel {
         self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
@@ -193,8 +193,8 @@ impl Config {
         self.members.iter().cloned().collect()
     }
 
-    /// The members with which a group is created. The directory is on all nodes, because every
-    /// request reads it.
+    /// The members with which a group is created. The directory, which maps names to groups, is on
+    /// all nodes, because every request reads it.
     #[must_use]
     pub fn initial_members(&self, group: GroupId) -> BTreeSet<u64> {
         let nodes = self.members().into_keys().collect();
@@ -238,13 +238,13 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
         .filter(|id| *id > 0)
         .ok_or_else(|| format!("{id:?} is not a node id"))?;
     // Host names are resolved for each connection, so the IP address of a member may change.
-    let is_name = |host: &str| {
+    let is_host_name = |host: &str| {
         !host.is_empty() && host.bytes().all(|c| c.is_ascii_alphanumeric() || b".-".contains(&c))
     };
-    let named = address
+    let has_host_name = address
         .rsplit_once(':')
-        .is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok());
-    if !named && address.parse::<SocketAddr>().is_err() {
+        .is_some_and(|(host, port)| is_host_name(host) && port.parse::<u16>().is_ok());
+    if !has_host_name && address.parse::<SocketAddr>().is_err() {
         return Err(format!(
             "{address:?} is not an address such as 127.0.0.1:7101 or queue-1.example:7101"
         ));
@@ -256,8 +256,8 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
 mod tests {
     use super::*;
 
-    fn config(words: &[&str]) -> Config {
-        let always = [
+    fn config(args: &[&str]) -> Config {
+        let required_flags = [
             "queue-server",
             "--node",
             "1",
@@ -268,7 +268,7 @@ mod tests {
             "--tcp",
             "127.0.0.1:3",
         ];
-        Config::try_parse_from(always.iter().chain(words)).expect("the flags are valid")
+        Config::try_parse_from(required_flags.iter().chain(args)).expect("the flags are valid")
     }
 
     #[test]
@@ -295,12 +295,12 @@ mod tests {
                             .concat(),
                     );
                     (config.tls, config.plain) = (Some("d".into()), true);
-                    let at = match listener {
+                    let listener_address = match listener {
                         "--grpc" => &mut config.grpc,
                         "--http" => &mut config.http,
                         _ => &mut config.tcp,
                     };
-                    *at = address.parse().expect("an address");
+                    *listener_address = address.parse().expect("an address");
                     let problem = config.validation_error();
                     assert_eq!(problem.is_none(), address.starts_with("127"), "{flag} {listener}");
                     let text = problem.unwrap_or_else(|| format!("{flag} {listener}"));
@@ -318,8 +318,8 @@ mod tests {
             (&["--grpc", "10.0.0.1:1", "--tls", "d"], true),
             (&["--grpc", "10.0.0.1:1", "--tls", "d", "--plain"], true),
         ] {
-            let words = [flags, &["--member", "1=10.0.0.1:1"]].concat();
-            assert_eq!(config(&words).validation_error().is_none(), is_valid, "{flags:?}");
+            let args = [flags, &["--member", "1=10.0.0.1:1"]].concat();
+            assert_eq!(config(&args).validation_error().is_none(), is_valid, "{flags:?}");
         }
     }
 
@@ -332,8 +332,8 @@ mod tests {
             (&["1=127.0.0.1:1", "1=127.0.0.1:2"], false),
         ] {
             let members = members.iter().flat_map(|member| ["--member", *member]);
-            let words: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
-            assert_eq!(config(&words).validation_error().is_none(), is_valid, "{words:?}");
+            let args: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
+            assert_eq!(config(&args).validation_error().is_none(), is_valid, "{args:?}");
         }
     }
 

@@ -94,6 +94,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
     // Registered before the temporary directory exists, so that an early signal removes it too.
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("signal handler"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(io("signal handler"))?;
+    // With `--grpc-port 0`, a restart on the same data listens on its earlier port again.
     let stored = options.data.as_ref().and_then(|data| stored_address(data));
     let stored_port = stored.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
     let grpc_port = stored_port.filter(|_| options.grpc_port == 0).unwrap_or(options.grpc_port);
@@ -107,28 +108,28 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
     };
     let temporary;
     let data = if let Some(data) = &options.data {
-        keep_address(data, stored, &addresses.grpc)?;
+        store_or_check_address(data, stored, &addresses.grpc)?;
         data
     } else {
         temporary = TemporaryDir::create(&temporary_parent())?;
         &temporary.path
     };
-    let bound = |port| SocketAddr::new(options.host, port);
+    let listen_address = |port| SocketAddr::new(options.host, port);
     let flags = [
         "queue-server".to_owned(),
         "--node=1".to_owned(),
         format!("--data={}", data.display()),
         format!("--member=1={}", addresses.grpc),
-        format!("--grpc={}", bound(grpc_port)),
-        format!("--http={}", bound(http_port)),
-        format!("--tcp={}", bound(tcp_port)),
+        format!("--grpc={}", listen_address(grpc_port)),
+        format!("--http={}", listen_address(http_port)),
+        format!("--tcp={}", listen_address(tcp_port)),
         format!("--tcp-route={}", addresses.tcp),
         (if options.keys { "--local-key" } else { "--keyless" }).to_owned(),
     ];
     // With `--plain` any host name is accepted, such as that of a container.
-    let fixed = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
-                 --min-disk-free-bytes=134217728";
-    let flags = flags.iter().map(String::as_str).chain(fixed.split_whitespace());
+    let fixed_flags = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
+                       --min-disk-free-bytes=134217728";
+    let flags = flags.iter().map(String::as_str).chain(fixed_flags.split_whitespace());
     let config = Config::try_parse_from(flags);
     let config = config.map_err(|error| RunError::Config(error.to_string()))?;
     let banner = banner(&options, &addresses, data);
@@ -142,7 +143,7 @@ async fn run(options: DevOptions) -> Result<(), RunError> {
                 std::future::pending().await
             };
             tokio::select! {
-                failed = start => failed,
+                result = start => result,
                 _ = interrupt.recv() => Ok(()),
                 _ = terminate.recv() => Ok(()),
             }
@@ -192,7 +193,7 @@ fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
     format!("{purpose}\n{}\nReady. Press Ctrl-C to stop.", rows.collect::<Vec<_>>().join("\n"))
 }
 
-/// Waits until the node is ready, and creates those of the queues that do not exist.
+/// Waits until the node is ready, and creates each named queue that does not exist yet.
 async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), RunError> {
     while !service.node().not_ready_reasons().is_empty() {
         sleep(READY_POLL_INTERVAL).await;
@@ -213,9 +214,13 @@ fn stored_address(data: &Path) -> Option<String> {
     fs::read_to_string(data.join(ADDRESS_FILE)).ok().map(|text| text.trim().to_owned())
 }
 
-/// Stores the gRPC address at the first start, and refuses a different one later. The address is
-/// part of each group's stored membership, from which clients get it.
-fn keep_address(data: &Path, stored: Option<String>, address: &str) -> Result<(), RunError> {
+/// Stores the gRPC address at the first start, and refuses a different one later. Each Raft group
+/// stores this address in its membership and redirects clients to it, so it must not change.
+fn store_or_check_address(
+    data: &Path,
+    stored: Option<String>,
+    address: &str,
+) -> Result<(), RunError> {
     match stored {
         Some(stored) if stored == address => Ok(()),
         Some(stored) => Err(RunError::Config(format!(
@@ -231,8 +236,8 @@ fn keep_address(data: &Path, stored: Option<String>, address: &str) -> Result<()
 
 fn temporary_parent() -> PathBuf {
     let free_bytes = rustix::fs::statvfs(MEMORY_DIR).map(|stat| stat.f_bavail * stat.f_frsize);
-    let has_room = free_bytes.is_ok_and(|bytes| bytes >= MIN_MEMORY_FREE_BYTES);
-    if has_room { MEMORY_DIR.into() } else { std::env::temp_dir() }
+    let has_enough_space = free_bytes.is_ok_and(|bytes| bytes >= MIN_MEMORY_FREE_BYTES);
+    if has_enough_space { MEMORY_DIR.into() } else { std::env::temp_dir() }
 }
 
 /// A directory that is deleted when this value is dropped. It is locked while its process lives,
@@ -246,14 +251,14 @@ impl TemporaryDir {
     fn create(parent: &Path) -> Result<Self, RunError> {
         Self::delete_abandoned(parent);
         let name = format!("{TEMPORARY_PREFIX}{:016x}", rand::random::<u64>());
-        // It is created under a hidden name and renamed once locked; otherwise it would look
-        // abandoned.
-        let (new, path) = (parent.join(format!(".{name}")), parent.join(name));
+        // The directory is created under a hidden name and renamed once it is locked. Otherwise
+        // another server could delete it as abandoned.
+        let (hidden_path, path) = (parent.join(format!(".{name}")), parent.join(name));
         let create = || -> std::io::Result<File> {
-            fs::create_dir(&new)?;
-            let lock = File::open(&new)?;
+            fs::create_dir(&hidden_path)?;
+            let lock = File::open(&hidden_path)?;
             lock.lock()?;
-            fs::rename(&new, &path)?;
+            fs::rename(&hidden_path, &path)?;
             Ok(lock)
         };
         let lock = create().map_err(io(format!("cannot create {}", path.display())))?;
@@ -262,9 +267,11 @@ impl TemporaryDir {
 
     fn delete_abandoned(parent: &Path) {
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-            let is_ours = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
-                && entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_ours && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
+            let is_dev_directory =
+                entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
+                    && entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_dev_directory && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok())
+            {
                 // Another server may delete it at the same time.
                 let _ = fs::remove_dir_all(entry.path());
             }

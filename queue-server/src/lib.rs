@@ -9,7 +9,7 @@
 //!                    push ── POST ──> HTTP subscribers of topics
 //! ```
 //!
-//! The state machine in `queue-core` makes all decisions about messages.
+//! A group is a Raft group. The state machine in `queue-core` makes all decisions about messages.
 
 mod api;
 pub mod config;

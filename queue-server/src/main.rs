@@ -9,6 +9,9 @@ use queue_server::{DevOptions, Recover};
 use rustix::fs::Mode;
 use telemetry::LogFormat;
 
+/// The exit code with which `tercet` reports a failure.
+const DEV_FAILURE_EXIT_CODE: i32 = 3;
+
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -26,7 +29,7 @@ async fn main() -> ExitCode {
         // of `tercet`.
         let Err(error) = queue_server::run_dev(options).await else { std::process::exit(0) };
         let _ = writeln!(std::io::stderr(), "error: {error}");
-        std::process::exit(3)
+        std::process::exit(DEV_FAILURE_EXIT_CODE)
     }
     let config = Config::parse();
     if let Err(error) = config.telemetry.start("queue-server", config.node) {

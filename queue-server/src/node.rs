@@ -1,4 +1,7 @@
-//! A node: its groups, and whether it is ready.
+//! The state of one server process: its Raft groups, and whether it is ready to serve.
+//!
+//! Group 0 is the directory, which maps names to groups. The other groups hold queues and topics. A
+//! node has a handle for every group, even if it has no replica of it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -28,7 +31,7 @@ pub(crate) struct Node {
     disk: DiskGuard,
     tls_listeners: Arc<TlsListeners>,
     directory: OnceLock<Group<DirectoryMachine>>,
-    queues: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
+    queue_groups: RwLock<BTreeMap<GroupId, Group<QueueMachine>>>,
     /// See [`Self::replacement_status`].
     replacement_status: RwLock<String>,
 }
@@ -48,7 +51,7 @@ impl Node {
             disk: DiskGuard::new(config.min_disk_free_bytes),
             tls_listeners,
             directory: OnceLock::new(),
-            queues: RwLock::default(),
+            queue_groups: RwLock::default(),
             replacement_status: RwLock::default(),
         }
     }
@@ -63,7 +66,7 @@ impl Node {
                 .replica
                 .add_group_with_members::<QueueMachine>(id, config.initial_members(id))
                 .await?;
-            self.queues.write().insert(id, group);
+            self.queue_groups.write().insert(id, group);
         }
         self.replica.start_serving();
         self.replica.reclaim_leadership();
@@ -75,7 +78,7 @@ impl Node {
         while let Some(group) = self.group(id) {
             group.wait_removed().await;
             match self.replica.reopen_group(&group).await {
-                Ok(reopened) => drop(self.queues.write().insert(id, reopened)),
+                Ok(reopened) => drop(self.queue_groups.write().insert(id, reopened)),
                 Err(error) => {
                     tracing::warn!(group = id.0, %error, "cannot reopen the group; retrying");
                     sleep(REOPEN_PAUSE).await;
@@ -97,7 +100,7 @@ impl Node {
         &self.tls_listeners
     }
 
-    /// Errors: the disk is too full for new messages.
+    /// Fails if the disk is too full for new messages.
     pub(crate) fn check_disk_space(&self) -> Result<(), String> {
         self.disk.check(|| self.replica.disk().0)
     }
@@ -121,12 +124,12 @@ impl Node {
     }
 
     pub(crate) fn group(&self, id: GroupId) -> Option<Group<QueueMachine>> {
-        self.queues.read().get(&id).cloned()
+        self.queue_groups.read().get(&id).cloned()
     }
 
     /// Every group of queues.
     pub(crate) fn groups(&self) -> Vec<Group<QueueMachine>> {
-        self.queues.read().values().cloned().collect()
+        self.queue_groups.read().values().cloned().collect()
     }
 
     /// The groups in which a queue or topic may be created.
@@ -143,6 +146,7 @@ impl Node {
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         let groups = self.replica.status();
+        // `group_count` does not include the directory.
         if groups.len() <= self.group_count as usize {
             reasons.push(format!("{} of {} groups are open", groups.len(), self.group_count + 1));
         }
@@ -156,12 +160,14 @@ impl Node {
     }
 }
 
-/// Omits the reason: `/readyz` is public, and the message of a panic may contain any data.
+/// The line in `/readyz` for a halted group. It omits the reason, because `/readyz` is public, and
+/// the message of a panic may contain any data.
 fn halt_notice(group: &GroupStatus) -> Option<String> {
     let id = group.group.0;
     is_halted(group).then(|| format!("group {id} has halted; see: tercet cluster status"))
 }
 
+/// A group halts when applying a log entry panics. It then applies no further entries.
 fn is_halted(group: &GroupStatus) -> bool {
     group.halted.is_some() && group.role != Role::Stopped
 }
@@ -220,9 +226,10 @@ mod tests {
         for (group, expected) in table {
             assert_eq!(not_ready_reason(&group).as_deref(), expected, "{group:?}");
         }
-        let outside = GroupStatus { group: GroupId::DIRECTORY, is_non_member: true, ..serving() };
+        let removed_from_cluster =
+            GroupStatus { group: GroupId::DIRECTORY, is_non_member: true, ..serving() };
         assert_eq!(
-            not_ready_reason(&outside).as_deref(),
+            not_ready_reason(&removed_from_cluster).as_deref(),
             Some("this node is not a member of the cluster")
         );
     }

@@ -5,13 +5,13 @@
 //!      ─> plan of moves ─> one change per group and poll: add, promote, remove
 //! ```
 //!
-//! The next change depends only on the current members. The task can therefore stop at any time,
-//! and a deposed leader that still runs it does no harm. Standby nodes, which hold no queue group,
-//! are chosen first, because they have the lowest load. A replaced node that returns becomes a
-//! standby; no replica moves back.
+//! The directory is the Raft group that all nodes are members of. The next change depends only on
+//! the current members. The task can therefore stop at any time, and a deposed leader that still
+//! runs it does no harm. Standby nodes, which hold no queue group, are chosen first, because they
+//! have the lowest load. A replaced node that returns becomes a standby; no replica moves back.
 //!
-//! Invariant: nothing is replaced while half of the nodes are down, because then the cause is more
-//! likely a network partition.
+//! Invariant: nothing is replaced while half or more of the nodes are down, because then the cause
+//! is more likely a network partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,8 +33,8 @@ type Addresses = BTreeMap<u64, String>;
 /// The nodes that responded to a poll, with the groups that they lead.
 type PollResponses = BTreeMap<u64, Vec<LedGroup>>;
 
-/// Runs on every node, and acts while the node leads the directory. `replace_after`: how long a
-/// node may be down; `None`: without limit.
+/// Runs on every node, and acts while the node leads the directory. `replace_after` is how long a
+/// node may be down. With `None`, no node is ever replaced.
 pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) {
     let Some(replace_after) = replace_after else { return };
     let node = service.node();
@@ -54,17 +54,17 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
         last_response.retain(|id, _| nodes.contains_key(id));
         let mut downtimes = BTreeMap::new();
         for id in nodes.keys() {
-            let last = last_response.entry(*id).or_insert(now);
+            let last_response_at = last_response.entry(*id).or_insert(now);
             if responses.contains_key(id) {
-                *last = now;
+                *last_response_at = now;
             } else {
-                downtimes.insert(*id, now.duration_since(*last));
+                downtimes.insert(*id, now.duration_since(*last_response_at));
             }
         }
-        node.set_replacement_status(describe(&downtimes, replace_after));
+        node.set_replacement_status(describe_downtimes(&downtimes, replace_after));
         for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
             // One node at a time, because two plans could choose the same standby.
-            if replace(&service, failed, &nodes, &responses).await {
+            if advance_replacement(&service, failed, &nodes, &responses).await {
                 break;
             }
         }
@@ -84,9 +84,9 @@ fn nodes_to_replace(
         .collect()
 }
 
-/// The text for operators; empty if all nodes are up. `tercet` splits it at "; " and finds the node
-/// at the start of each part.
-fn describe(downtimes: &BTreeMap<u64, Duration>, replace_after: Duration) -> String {
+/// The status text for operators, which is empty if all nodes are up. `tercet` splits it at "; "
+/// and finds the node at the start of each part.
+fn describe_downtimes(downtimes: &BTreeMap<u64, Duration>, replace_after: Duration) -> String {
     let describe_node = |(node, downtime): (&u64, &Duration)| {
         let (downtime, limit) = (downtime.as_secs(), replace_after.as_secs());
         format!("node {node} has been down for {downtime} s and is replaced after {limit} s")
@@ -116,40 +116,43 @@ fn current_members(responses: &PollResponses) -> BTreeMap<u32, GroupMembers> {
 }
 
 /// Plans how to move the failed node's replicas to nodes that are up.
-fn plan(
+fn plan_moves(
     groups: &BTreeMap<u32, GroupMembers>,
     failed: &str,
-    up: &BTreeSet<String>,
+    live_nodes: &BTreeSet<String>,
 ) -> Vec<ReplicaMove> {
     let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
         groups.clone().into_iter().partition(|(group, _)| *group == GroupId::DIRECTORY.0);
     // The failed node stays a learner of the directory, so that it can return as a standby.
     directory.retain(|_, members| members.voters.contains(failed));
-    [directory, queues].into_iter().flat_map(|it| Placement(it).evacuate(failed, up)).collect()
+    [directory, queues]
+        .into_iter()
+        .flat_map(|groups| Placement(groups).evacuate(failed, live_nodes))
+        .collect()
 }
 
 /// Makes the next change in each group of the failed node. Returns false if none is possible.
-async fn replace(
+async fn advance_replacement(
     service: &QueueService,
     failed: u64,
     nodes: &Addresses,
     responses: &PollResponses,
 ) -> bool {
-    let name = failed.to_string();
-    let up = responses.keys().map(u64::to_string).collect();
+    let failed_name = failed.to_string();
+    let live_nodes = responses.keys().map(u64::to_string).collect();
     let groups = current_members(responses);
     let mut is_in_progress = false;
-    for step in plan(&groups, &name, &up) {
-        let group = step.group;
+    for replica_move in plan_moves(&groups, &failed_name, &live_nodes) {
+        let group = replica_move.group;
         let Some(members) = groups.get(&group) else { continue };
         // A group normally has an odd number of voters, so an even number means that the successor
         // was already promoted. The failed node is not removed from the voters until it has a
         // successor.
-        let has_successor = step.add.is_some() || members.voters.len().is_multiple_of(2);
-        if !has_successor && members.voters.contains(&name) {
+        let has_successor = replica_move.add.is_some() || members.voters.len().is_multiple_of(2);
+        if !has_successor && members.voters.contains(&failed_name) {
             continue;
         }
-        let change = step.next_change(members);
+        let change = replica_move.next_change(members);
         let Some(change) = change.and_then(|change| to_member_change(group, change, nodes)) else {
             continue;
         };

@@ -36,6 +36,8 @@ impl Recover {
 
 /// Exit code: the data could not be read, or the recovery failed.
 const EXIT_FAILED: u8 = 3;
+/// Exit code: there is nothing to recover, or this node cannot be recovered.
+const EXIT_NOT_RECOVERABLE: u8 = 1;
 
 /// Checks the data or recovers it, and prints the result. Returns an exit code, as `tercet` does: 0
 /// if recovery is possible or has succeeded; 1 if there is nothing to recover, or this node cannot
@@ -49,7 +51,7 @@ pub fn recover(command: &Recover) -> LocalBoxFuture<'_, u8> {
 
 async fn run_and_print(command: &Recover) -> u8 {
     let (code, text) = match check_or_recover(command).await {
-        Ok((is_possible, text)) => (u8::from(!is_possible), text),
+        Ok(code_and_text) => code_and_text,
         Err(error) => (EXIT_FAILED, error.to_string()),
     };
     // A failure to print cannot be reported.
@@ -61,9 +63,10 @@ async fn run_and_print(command: &Recover) -> u8 {
     code
 }
 
-async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartError> {
+/// Returns the exit code and the text to print.
+async fn check_or_recover(command: &Recover) -> Result<(u8, String), StartError> {
     let inspection = Inspection::read(&command.data, FeatureLevel::LATEST)?;
-    if !inspection.groups.iter().any(|it| it.group == GroupId::DIRECTORY) {
+    if !inspection.groups.iter().any(|inspected| inspected.group == GroupId::DIRECTORY) {
         return Err(StartError::Recover(format!(
             "{} is not the data folder of a queue node; check --data",
             command.data.display()
@@ -71,9 +74,11 @@ async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartErro
     }
     if !command.yes {
         return Ok(match inspection.refusal() {
-            Some(refusal) => (false, format!("{inspection}\nnothing to recover: {refusal}")),
+            Some(refusal) => {
+                (EXIT_NOT_RECOVERABLE, format!("{inspection}\nnothing to recover: {refusal}"))
+            }
             None => (
-                true,
+                0,
                 format!(
                     "{inspection}\nnothing was changed; --yes makes this node a cluster of its own"
                 ),
@@ -81,14 +86,15 @@ async fn check_or_recover(command: &Recover) -> Result<(bool, String), StartErro
         });
     }
     let mut recovery = Recovery::begin(&command.data, FeatureLevel::LATEST)?;
+    let is_read_only = false;
     for id in recovery.groups() {
         match id {
-            GroupId::DIRECTORY => recovery.recover::<DirectoryMachine>(id, false).await?,
-            id => recovery.recover::<QueueMachine>(id, false).await?,
+            GroupId::DIRECTORY => recovery.recover::<DirectoryMachine>(id, is_read_only).await?,
+            id => recovery.recover::<QueueMachine>(id, is_read_only).await?,
         }
     }
     let recovered = recovery.end()?;
-    Ok((true, format!("{inspection}\n{recovered}")))
+    Ok((0, format!("{inspection}\n{recovered}")))
 }
 
 #[cfg(test)]

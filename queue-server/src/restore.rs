@@ -12,8 +12,8 @@ use replica::{GroupBackup, RaftNode, RestoreHooks, StartError};
 
 use crate::config::Config;
 
-/// Restores groups from the backup in `folder`: the directory, and each queue group of which this
-/// node is an initial member. Does nothing on a node that has data.
+/// Restores Raft groups from the backup in `folder`. These are the directory group, and each queue
+/// group of which this node is an initial member. Does nothing on a node that has data.
 ///
 /// After an error the node must not start, because the backup may be only partly restored.
 pub(crate) async fn restore(
@@ -27,10 +27,11 @@ pub(crate) async fn restore(
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let expected: Vec<u32> = (GroupId::DIRECTORY.0..=config.groups).collect();
+    let expected_groups: Vec<u32> = (GroupId::DIRECTORY.0..=config.groups).collect();
     let groups =
-        backup.groups(ServerKind::Queue, &expected).map_err(invalid)?.iter().map(|group| {
-            let (id, backup, copy) = (GroupId(group.group), Arc::clone(&backup), group.clone());
+        backup.groups(ServerKind::Queue, &expected_groups).map_err(invalid)?.iter().map(|group| {
+            let (id, backup, group_files) =
+                (GroupId(group.group), Arc::clone(&backup), group.clone());
             GroupBackup {
                 group: id,
                 initial_members: Some(config.initial_members(id)),
@@ -40,7 +41,7 @@ pub(crate) async fn restore(
                     _ => RestoreHooks::of::<QueueMachine>(),
                 },
                 put: Box::new(move |target| {
-                    backup.restore_files(&copy, target).map_err(std::io::Error::other)
+                    backup.restore_files(&group_files, target).map_err(std::io::Error::other)
                 }),
             }
         });

@@ -1,4 +1,5 @@
-//! Starts a node: listens first, then opens its groups, and stops cleanly on a signal.
+//! Runs a node. It binds its listeners, connects the protocols to the service, opens its Raft
+//! groups, and stops cleanly on a signal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +71,7 @@ impl RunError {
     }
 }
 
+/// Returns a function for `map_err` that adds `what` was tried to an I/O error.
 pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunError {
     let what = what.into();
     move |error| RunError::Io { what, error }
@@ -77,7 +79,8 @@ pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunE
 
 /// Runs a node until SIGTERM or SIGINT.
 ///
-/// Boxed: otherwise the whole server is compiled again in the crate that awaits it.
+/// The future is boxed, because otherwise the whole server is compiled again in the crate that
+/// awaits it.
 pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
         if let Some(problem) = config.validation_error() {
@@ -102,14 +105,14 @@ pub(crate) struct Listeners {
 }
 
 /// Called when the groups are open. The node stops when the returned future ends.
-type Lifetime = Box<dyn FnOnce(QueueService) -> LocalBoxFuture<'static, Result<(), RunError>>>;
+type RunUntil = Box<dyn FnOnce(QueueService) -> LocalBoxFuture<'static, Result<(), RunError>>>;
 
 pub(crate) async fn serve(
     config: Config,
     listeners: Listeners,
-    lifetime: Lifetime,
+    run_until: RunUntil,
 ) -> Result<(), RunError> {
-    let operator = config
+    let operator_key_pair = config
         .operator_key
         .as_deref()
         .map(read_operator_key)
@@ -132,42 +135,46 @@ pub(crate) async fn serve(
     let node = Arc::new(Node::new(&config, Arc::clone(&replica), Arc::clone(&tls_listeners)));
     tokio::spawn(tls_listeners.identity.clone().watch());
     let (stop, stopped) = watch::channel(false);
-    let keys = KeyRing::new(Arc::clone(&node), operator, config.local_key, config.key_rate);
+    let keys =
+        KeyRing::new(Arc::clone(&node), operator_key_pair, config.local_key, config.key_rate);
     let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
     let service = QueueService::new(Arc::clone(&node));
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless);
-    let server = tokio::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
+    let grpc_server =
+        tokio::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
     tokio::spawn(serve_tcp(tcp, tls_listeners.tcp.clone(), cmq, keys));
-    let pages = http_router(service.clone(), metrics_access);
-    let mut pages = sqs.in_front_of(pages.merge(cmq_http).merge(console));
-    // With --plain a proxy forwards requests to other host names.
+    let http_routes = http_router(service.clone(), metrics_access);
+    let mut http_routes = sqs.in_front_of(http_routes.merge(cmq_http).merge(console));
+    // A loopback listener refuses requests for foreign host names. With --plain it must accept
+    // them, because a proxy may forward such requests.
     if config.http.ip().is_loopback() && !config.plain {
-        pages = refuse_cross_site(pages);
+        http_routes = refuse_cross_site(http_routes);
     }
-    tokio::spawn(serve_http(http, tls_listeners.http.clone(), pages));
+    tokio::spawn(serve_http(http, tls_listeners.http.clone(), http_routes));
     let serve = async {
         node.open_groups(&config).await?;
         (1..=config.groups).map(GroupId).for_each(|group| {
             let node = Arc::clone(&node);
             tokio::spawn(async move { node.reopen_after_removal(group).await });
         });
-        let after =
-            Some(Duration::from_secs(config.replace_after_s)).filter(|after| !after.is_zero());
-        tokio::spawn(node_replacement::run(service.clone(), after));
+        let replace_after = Some(Duration::from_secs(config.replace_after_s))
+            .filter(|replace_after| !replace_after.is_zero());
+        tokio::spawn(node_replacement::run(service.clone(), replace_after));
         tokio::spawn(push::run(
             Arc::clone(&node),
-            (push::AddressFilter::new(&config.push_allow), config.nodes()),
+            push::AddressFilter::new(&config.push_allow),
+            config.nodes(),
             push_tls,
             stopped,
         ));
         let Config { node, grpc, http, tcp, .. } = &config;
         tracing::info!(node, %grpc, %http, %tcp, "serving");
-        lifetime(service).await
+        run_until(service).await
     };
     tokio::select! {
         served = serve => served?,
@@ -176,7 +183,7 @@ pub(crate) async fn serve(
     tracing::info!("stopping: transferring the leadership of this node's groups");
     replica.stop().await;
     stop.send_replace(true);
-    match tokio::time::timeout(STOP_GRACE, server).await {
+    match tokio::time::timeout(STOP_GRACE, grpc_server).await {
         Ok(Ok(result)) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),

@@ -1,10 +1,10 @@
-//! The TLS identity of a node, and its listeners.
+//! The TLS settings of a node: its certificate, and an acceptor for each of its three listeners.
 
 use tls::{Acceptor, Protocol, TlsError, TlsIdentity};
 
 use crate::config::{Config, OpenListener};
 
-/// The listeners, with the node's identity.
+/// The node's identity, and the acceptors that perform the TLS handshake for each listener.
 pub(crate) struct TlsListeners {
     pub(crate) identity: TlsIdentity,
     pub(crate) grpc: Acceptor,
@@ -13,14 +13,15 @@ pub(crate) struct TlsListeners {
 }
 
 impl TlsListeners {
-    /// Without certificates the listeners have no TLS. Errors: the certificates are invalid.
+    /// Without certificates the listeners have no TLS. Fails if the certificates are invalid.
     pub(crate) fn new(config: &Config) -> Result<Self, TlsError> {
         let identity = TlsIdentity::open(config.tls.as_deref(), "queue", config.node)?;
         let with_tls = |name, protocol, listener| {
-            identity.acceptor(name, protocol, config.tls_open.contains(&listener))
+            let allows_anonymous = config.tls_open.contains(&listener);
+            identity.acceptor(name, protocol, allows_anonymous)
         };
-        // `--plain`: HTTP and TCP have no TLS, even where gRPC has certificates.
-        let unless_plain = |name, protocol, listener| {
+        // With `--plain`, HTTP and TCP have no TLS, even if gRPC has certificates.
+        let with_tls_unless_plain = |name, protocol, listener| {
             if config.plain {
                 Acceptor::new(name, None, protocol, false)
             } else {
@@ -29,8 +30,8 @@ impl TlsListeners {
         };
         Ok(Self {
             grpc: with_tls("grpc", Protocol::Grpc, OpenListener::Grpc),
-            http: unless_plain("http", Protocol::Http, OpenListener::Http),
-            tcp: unless_plain("tcp", Protocol::CmqTcp, OpenListener::Tcp),
+            http: with_tls_unless_plain("http", Protocol::Http, OpenListener::Http),
+            tcp: with_tls_unless_plain("tcp", Protocol::CmqTcp, OpenListener::Tcp),
             identity,
         })
     }

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 
 use crate::config::PushAllow;
 
-/// Addresses that endpoints may have.
+/// Decides to which addresses this node may push.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AddressFilter {
     /// Whether loopback addresses are allowed (127.0.0.0/8, ::1).
@@ -39,7 +39,7 @@ enum AddressClass {
 impl AddressFilter {
     /// Allows public addresses, and the given classes.
     pub(crate) fn new(allowed: &[PushAllow]) -> Self {
-        let allows = |what| allowed.contains(&what);
+        let allows = |class| allowed.contains(&class);
         let (loopback, private) = (allows(PushAllow::Loopback), allows(PushAllow::Private));
         Self { loopback, private, nodes: Arc::default() }
     }
@@ -88,8 +88,8 @@ fn classify_v4(address: Ipv4Addr) -> AddressClass {
         (100, 100, 100) if d == 200 => AddressClass::Special,
         (127, ..) => AddressClass::Loopback,
         (10, ..) | (172, 16..=31, _) | (192, 168, _) | (100, 64..=127, _) => AddressClass::Private,
-        // This network, link-local (the metadata services of most clouds), protocol assignments,
-        // documentation, benchmarks, multicast and reserved: RFC 6890.
+        // The special-purpose ranges of RFC 6890: "this network", link-local (the metadata services
+        // of most clouds), protocol assignments, documentation, benchmarks, multicast and reserved.
         (0 | 224.., ..)
         | (169, 254, _)
         | (192, 0, 0 | 2)
@@ -114,13 +114,14 @@ fn classify_v6(address: Ipv6Addr) -> AddressClass {
     }
 }
 
-/// The IPv4 address within an IPv6 address: mapped, translated (64:ff9b::/96) or 6to4.
+/// The IPv4 address that is embedded in an IPv4-mapped, NAT64 (64:ff9b::/96) or 6to4 address.
 fn embedded_v4(address: Ipv6Addr) -> Option<Ipv4Addr> {
-    let from = |high: u16, low: u16| Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
+    let from_halves =
+        |high: u16, low: u16| Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
     match address.segments() {
         [0, 0, 0, 0, 0, 0xffff, high, low]
         | [0x0064, 0xff9b, 0, 0, 0, 0, high, low]
-        | [0x2002, high, low, ..] => Some(from(high, low)),
+        | [0x2002, high, low, ..] => Some(from_halves(high, low)),
         _ => None,
     }
 }
@@ -170,9 +171,9 @@ mod tests {
         for (address, default, loopback, private) in rows {
             let address = SocketAddr::new(address.parse().expect("an address"), 80);
             let allows = |allowed: &[PushAllow]| AddressFilter::new(allowed).allows(address);
-            let found =
+            let actual =
                 (allows(&[]), allows(&[PushAllow::Loopback]), allows(&[PushAllow::Private]));
-            assert_eq!(found, (default, loopback, private), "{address}");
+            assert_eq!(actual, (default, loopback, private), "{address}");
         }
     }
 

@@ -1,9 +1,9 @@
-//! Pushes the messages of topics to HTTP subscribers (webhooks), on the leader of the topic's
+//! Pushes the messages of topics to HTTP subscribers (webhooks), on the leader of the topic's Raft
 //! group.
 //!
 //! ```text
 //!  hidden queue of a subscription ──receive──> worker ──POST──> endpoint
-//!          ^  ack on 2xx, release as failed with the policy's delay │
+//!          ^  ack after a 2xx; otherwise release with a retry delay │
 //!          └────────────────────────────────────────────────────────┘
 //! ```
 //!

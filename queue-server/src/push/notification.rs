@@ -17,7 +17,7 @@ pub(super) struct Notification {
     pub(super) topic: String,
     pub(super) subscription: String,
     /// The message id that was returned to the publisher.
-    pub(super) message: u64,
+    pub(super) message_id: u64,
     pub(super) tags: Vec<String>,
     /// Milliseconds since the Unix epoch.
     pub(super) published_ms: u64,
@@ -35,7 +35,7 @@ struct Envelope<'a> {
     #[serde(rename = "subscriptionName")]
     subscription: &'a str,
     #[serde(rename = "msgId")]
-    message: String,
+    message_id: String,
     #[serde(rename = "msgBody")]
     body: std::borrow::Cow<'a, str>,
     /// Seconds since the Unix epoch.
@@ -53,7 +53,7 @@ impl Notification {
             topic_owner: TOPIC_OWNER,
             topic: &self.topic,
             subscription: &self.subscription,
-            message: self.message.to_string(),
+            message_id: self.message_id.to_string(),
             body: String::from_utf8_lossy(&self.body),
             published_s: self.published_ms / 1_000,
         };
@@ -61,7 +61,8 @@ impl Notification {
         serde_json::to_vec(&envelope).map(Bytes::from).unwrap_or_default()
     }
 
-    /// The tags as one header value; `None`: there are none, or one is invalid in a header.
+    /// The tags as one header value. Returns `None` if there are no tags, or if a tag is not valid
+    /// in a header.
     pub(super) fn tag_header(&self) -> Option<http::HeaderValue> {
         if self.tags.is_empty() {
             return None;
@@ -79,7 +80,7 @@ mod tests {
         Notification {
             topic: "MyTopic".to_owned(),
             subscription: "mysubscription".to_owned(),
-            message: 6_942_316_962,
+            message_id: 6_942_316_962,
             tags: vec!["a".to_owned(), "b".to_owned()],
             published_ms: 11_203_432_999,
             body: Bytes::from_static(body),
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_json_notification_has_the_fields_of_the_contract() {
+    fn a_json_notification_has_the_fields_that_cmq_defines() {
         let expected = r#"{"TopicOwner":0,"topicName":"MyTopic","subscriptionName":"mysubscription","msgId":"6942316962","msgBody":"test \"message\"","publishTime":11203432}"#;
         assert_eq!(notification(b"test \"message\"").content(), expected);
     }
@@ -101,12 +102,12 @@ mod tests {
 
     #[test]
     fn tags_become_one_header_if_all_are_valid() {
-        let with = |tags: &[&str]| Notification {
+        let with_tags = |tags: &[&str]| Notification {
             tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
             ..notification(b"x")
         };
-        assert_eq!(with(&["a", "b"]).tag_header().expect("a header"), "a, b");
-        assert_eq!(with(&[]).tag_header(), None);
-        assert_eq!(with(&["a\r\nx-evil: 1"]).tag_header(), None);
+        assert_eq!(with_tags(&["a", "b"]).tag_header().expect("a header"), "a, b");
+        assert_eq!(with_tags(&[]).tag_header(), None);
+        assert_eq!(with_tags(&["a\r\nx-evil: 1"]).tag_header(), None);
     }
 }

@@ -1,5 +1,5 @@
-//! One POST to an endpoint: resolve, check the address, connect to it, over `https` check the
-//! certificate, send, and read only the status.
+//! Sends one POST to a subscriber. It resolves the host, connects to an address that the filter
+//! allows, verifies the certificate for `https`, and reads only the status of the response.
 //!
 //! Redirects are not followed, because they would bypass the address filter.
 
@@ -22,12 +22,12 @@ use super::notification::Notification;
 use super::signature::signatures;
 use super::tls_client::TlsClient;
 
-/// The timeout of a push (CMQ: about 15 s).
+/// The timeout of a push from name resolution to the response. CMQ uses about 15 s.
 pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(15);
 /// CMQ's user agent, which subscribers may check.
-const AGENT: &str = "Qcloud Notification Service Agent";
+const CMQ_USER_AGENT: &str = "Qcloud Notification Service Agent";
 
-/// Posts a notification, signed with `secrets`. `Ok`: the subscriber accepted it (2xx).
+/// Posts a notification, signed with `secrets`. Succeeds if the subscriber responds with 2xx.
 pub(super) async fn post(
     endpoint: &str,
     (notification, secrets): (&Notification, &[Secret]),
@@ -49,7 +49,7 @@ async fn connect_and_send(
     tls: &TlsClient,
 ) -> Result<(), PostError> {
     let uri: Uri = endpoint.parse().map_err(|_| PostError::InvalidUrl)?;
-    let request = request(&uri, signed)?;
+    let request = build_request(&uri, signed)?;
     let host =
         uri.host().ok_or(PostError::InvalidUrl)?.trim_start_matches('[').trim_end_matches(']');
     let is_secure = match uri.scheme_str() {
@@ -66,7 +66,7 @@ async fn connect_and_send(
     }
 }
 
-/// Sends a request over a connection; `Ok`: the answer is 2xx.
+/// Sends a request over a connection. Succeeds if the status of the response is 2xx.
 async fn send(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<Full<Bytes>>,
@@ -92,9 +92,10 @@ async fn send(
 /// Connects to the first of the endpoint's addresses that is allowed and reachable.
 async fn connect(host: &str, port: u16, filter: &AddressFilter) -> Result<TcpStream, PostError> {
     let unreachable = |error: std::io::Error| PostError::Unreachable(error.to_string());
-    let found: Vec<SocketAddr> = lookup_host((host, port)).await.map_err(unreachable)?.collect();
+    let addresses: Vec<SocketAddr> =
+        lookup_host((host, port)).await.map_err(unreachable)?.collect();
     let mut last_error = PostError::AddressNotAllowed;
-    for address in found.into_iter().filter(|address| filter.allows(*address)) {
+    for address in addresses.into_iter().filter(|address| filter.allows(*address)) {
         match TcpStream::connect(address).await {
             Ok(stream) => return Ok(stream),
             Err(error) => last_error = unreachable(error),
@@ -103,7 +104,7 @@ async fn connect(host: &str, port: u16, filter: &AddressFilter) -> Result<TcpStr
     Err(last_error)
 }
 
-fn request(
+fn build_request(
     uri: &Uri,
     (notification, secrets): (&Notification, &[Secret]),
 ) -> Result<Request<Full<Bytes>>, PostError> {
@@ -111,12 +112,12 @@ fn request(
     // The part before an @ is user information and does not belong in `Host`.
     let host = authority.as_str().rsplit('@').next().unwrap_or_default();
     let path = uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
-    let (id, content) = (notification.message.to_string(), notification.content());
+    let (id, content) = (notification.message_id.to_string(), notification.content());
     let sent_s = replica::system_wall_nanos() / 1_000_000_000;
     let mut request = Request::post(path)
         .header(HOST, host)
         .header(CONTENT_TYPE, "text/plain")
-        .header(USER_AGENT, AGENT)
+        .header(USER_AGENT, CMQ_USER_AGENT)
         .header("x-cmq-request-id", &id)
         .header("x-cmq-message-id", &id)
         .header("webhook-id", &id)

@@ -2,7 +2,7 @@
 //! verify them with its libraries.
 //!
 //! ```text
-//!  webhook-id         the message; the same when a push is repeated
+//!  webhook-id         the message id, which stays the same when a push is repeated
 //!  webhook-timestamp  the time of sending in seconds; subscribers reject old requests
 //!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)) per secret
 //! ```
@@ -15,15 +15,16 @@ use hmac::{Hmac, Mac as _};
 use queue_core::Secret;
 use sha2::Sha256;
 
-/// The prefix of a secret.
+/// By the specification, a secret is this prefix followed by the key in Base64.
 const PREFIX: &str = "whsec_";
 
-/// A new secret.
+/// A new secret with a random key of 256 bits.
 pub(crate) fn generate_secret() -> Secret {
     Secret::new(format!("{PREFIX}{}", STANDARD.encode(rand::random::<[u8; 32]>())))
 }
 
-/// The value of `webhook-signature`.
+/// The value of the header `webhook-signature`: one signature for each secret. A subscription has
+/// two secrets while its secret is being rotated.
 pub(super) fn signatures(secrets: &[Secret], id: &str, timestamp_s: u64, body: &[u8]) -> String {
     let signature = |secret: &Secret| {
         let key = STANDARD.decode(secret.expose().strip_prefix(PREFIX)?).ok()?;
@@ -46,9 +47,9 @@ mod tests {
         let signed = |secrets: &[Secret]| signatures(secrets, id, 1_614_265_330, body);
         let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
         assert_eq!(signed(std::slice::from_ref(&secret)), expected);
-        let (one, other) = (generate_secret(), generate_secret());
-        assert!(one != other && one.expose().len() == PREFIX.len() + 44);
-        let both = signed(&[one, secret]);
+        let (first_secret, second_secret) = (generate_secret(), generate_secret());
+        assert!(first_secret != second_secret && first_secret.expose().len() == PREFIX.len() + 44);
+        let both = signed(&[first_secret, secret]);
         assert!(both.ends_with(&format!(" {expected}")) && both.len() == 2 * expected.len() + 1);
     }
 }

@@ -25,20 +25,21 @@ const SYSTEM_ROOTS: [&str; 2] =
 pub(crate) struct TlsClient(TlsConnector);
 
 impl TlsClient {
-    /// Trusts the system's authorities and those in `files` (PEM). Errors: a file is unreadable or
+    /// Trusts the system's authorities and those in `files` (PEM). Fails if a file is unreadable or
     /// has no certificate.
     pub(crate) fn new(files: &[PathBuf]) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
         // Without a system file, pushes to public endpoints fail as untrusted.
-        let system = SYSTEM_ROOTS.iter().map(Path::new).find_map(|file| authorities(file).ok());
-        roots.add_parsable_certificates(system.unwrap_or_default());
+        let system_roots =
+            SYSTEM_ROOTS.iter().map(Path::new).find_map(|file| read_certificates(file).ok());
+        roots.add_parsable_certificates(system_roots.unwrap_or_default());
         for file in files {
             let failed = |reason: String| format!("--push-ca {}: {reason}", file.display());
-            let found = authorities(file).map_err(failed)?;
-            if found.is_empty() {
+            let certificates = read_certificates(file).map_err(failed)?;
+            if certificates.is_empty() {
                 return Err(failed("the file contains no PEM certificate".to_owned()));
             }
-            for authority in found {
+            for authority in certificates {
                 roots.add(authority).map_err(|error| failed(error.to_string()))?;
             }
         }
@@ -64,9 +65,9 @@ impl TlsClient {
     }
 }
 
-fn authorities(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(file).map_err(|error| error.to_string())?;
-    found.collect::<Result<_, _>>().map_err(|error| error.to_string())
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certificates = CertificateDer::pem_file_iter(file).map_err(|error| error.to_string())?;
+    certificates.collect::<Result<_, _>>().map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -86,22 +87,22 @@ mod tests {
 
     fn file(name: &str) -> PathBuf {
         // Read at run time, because the binary may have been built in another checkout.
-        let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
+        let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets this variable");
         Path::new(&folder).join("tests/tls").join(name)
     }
 
     /// A subscriber on this machine that accepts every request over TLS. Returns its port.
-    async fn subscriber() -> u16 {
-        let chain = authorities(&file("server.pem")).expect("there is a certificate");
+    async fn start_subscriber() -> u16 {
+        let chain = read_certificates(&file("server.pem")).expect("there is a certificate");
         let key = PrivateKeyDer::from_pem_file(file("server.key")).expect("there is a key");
         let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().expect("there are versions");
         let config = builder
             .with_no_client_auth()
             .with_single_cert(chain, key)
-            .expect("they belong together");
+            .expect("the key matches the certificate");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let port = listener.local_addr().expect("it has an address").port();
+        let port = listener.local_addr().expect("the listener has an address").port();
         let acceptor = TlsAcceptor::from(Arc::new(config));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -120,7 +121,7 @@ mod tests {
         Notification {
             topic: "t".to_owned(),
             subscription: "s".to_owned(),
-            message: 7,
+            message_id: 7,
             tags: Vec::new(),
             published_ms: 1,
             body: Bytes::from_static(b"hello"),
@@ -130,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_push_needs_a_trusted_certificate_for_the_host() {
-        let port = subscriber().await;
+        let port = start_subscriber().await;
         let trusting = TlsClient::new(&[file("authority.pem")]).expect("the authority is read");
         let distrusting = TlsClient::new(&[file("stranger.pem")]).expect("the authority is read");
         let loopback = AddressFilter::new(&[PushAllow::Loopback]);
@@ -150,13 +151,13 @@ mod tests {
             assert!(outcome.contains(expected), "{host}: {outcome}");
         }
         // The same server is not trusted under a host name that its certificate does not list.
-        let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
+        let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("the subscriber listens");
         let secured = trusting.handshake("example.com", stream).await;
         assert!(matches!(secured, Err(PostError::Untrusted(_))), "{:?}", secured.err());
-        let plain =
+        let not_http =
             post(&format!("ftp://127.0.0.1:{port}/"), (&notification(), &[]), &loopback, &trusting)
                 .await;
-        assert!(matches!(plain, Err(PostError::InvalidUrl)), "{plain:?}");
+        assert!(matches!(not_http, Err(PostError::InvalidUrl)), "{not_http:?}");
     }
 
     #[test]

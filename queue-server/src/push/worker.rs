@@ -1,4 +1,6 @@
-//! One dispatcher per group starts one worker per subscription with visible messages.
+//! Delivers the messages of HTTP subscriptions. Each subscription keeps its messages in an internal
+//! queue. Each Raft group has a dispatcher, which starts a worker for every subscription that has
+//! visible messages.
 //!
 //! ```text
 //!  dispatcher ──> worker ──> receive ──> concurrent POSTs ──> ack or release
@@ -51,19 +53,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the addresses of the cluster's nodes are resolved.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Pushes for every group this node leads, until `stopped` is true. `configured`: the addresses of
-/// queue nodes and app nodes from the command line.
+/// Pushes for every group this node leads, until `stopped` is true. `configured_nodes` has the
+/// addresses of queue nodes and app nodes from the command line.
 pub(crate) async fn run(
     node: Arc<Node>,
-    (filter, configured): (AddressFilter, Vec<String>),
+    filter: AddressFilter,
+    configured_nodes: Vec<String>,
     tls: TlsClient,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let posts = Arc::new(Semaphore::new(MAX_PERMITS));
+    let permit_pool = Arc::new(Semaphore::new(MAX_PERMITS));
     let pusher = |group| {
-        let (tls, posts, request_counters) =
-            (tls.clone(), Arc::clone(&posts), Arc::clone(node.request_counters()));
-        Pusher { group, filter: filter.clone(), tls, posts, request_counters }
+        let (tls, permit_pool, request_counters) =
+            (tls.clone(), Arc::clone(&permit_pool), Arc::clone(node.request_counters()));
+        Pusher { group, filter: filter.clone(), tls, permit_pool, request_counters }
     };
     let dispatchers = node.groups().into_iter().map(|group| {
         let (node, mut pusher) = (Arc::clone(&node), pusher(group));
@@ -79,36 +82,39 @@ pub(crate) async fn run(
         })
     });
     let dispatchers: Vec<_> = dispatchers.collect();
-    let nodes = tokio::spawn(resolve_nodes(Arc::clone(&node), filter.clone(), configured));
-    // A closed channel stops the pushers too: the node is gone.
+    let resolver = tokio::spawn(resolve_nodes(Arc::clone(&node), filter.clone(), configured_nodes));
+    // A closed channel means that the node is gone, so it stops the pushers too.
     let _ = stopped.wait_for(|stopped| *stopped).await;
     dispatchers.iter().for_each(tokio::task::JoinHandle::abort);
-    nodes.abort();
+    resolver.abort();
 }
 
 /// Keeps the node addresses in the filter up to date.
-async fn resolve_nodes(node: Arc<Node>, filter: AddressFilter, configured: Vec<String>) {
+async fn resolve_nodes(node: Arc<Node>, filter: AddressFilter, configured_nodes: Vec<String>) {
     loop {
         let groups = node.replica().status();
         let members = groups.into_iter().flat_map(|group| group.members);
-        let names: BTreeSet<String> =
-            members.map(|(_, address, _)| address).chain(configured.iter().cloned()).collect();
-        let mut found = BTreeSet::new();
+        let names: BTreeSet<String> = members
+            .map(|(_, address, _)| address)
+            .chain(configured_nodes.iter().cloned())
+            .collect();
+        let mut addresses = BTreeSet::new();
         for name in names {
             // A name that does not resolve cannot be pushed to either.
-            found.extend(lookup_host(&name).await.into_iter().flatten());
+            addresses.extend(lookup_host(&name).await.into_iter().flatten());
         }
-        filter.set_nodes(found);
+        filter.set_nodes(addresses);
         sleep(RESOLVE_INTERVAL).await;
     }
 }
 
+/// What the dispatcher and the workers of one Raft group share.
 #[derive(Clone)]
 struct Pusher {
     group: Group<QueueMachine>,
     filter: AddressFilter,
     tls: TlsClient,
-    posts: Arc<Semaphore>,
+    permit_pool: Arc<Semaphore>,
     request_counters: Arc<RequestCounters>,
 }
 
@@ -162,7 +168,7 @@ struct WorkerGuard {
 }
 
 impl WorkerGuard {
-    /// `None`: the subscription already has a worker.
+    /// Returns `None` if the subscription already has a worker.
     fn acquire(queue: QueueId, workers: &Arc<ActiveWorkers>) -> Option<Self> {
         workers.queues.lock().insert(queue).then(|| Self { queue, workers: Arc::clone(workers) })
     }
@@ -200,9 +206,9 @@ impl Subscriber {
         let permits_per_push = permits_per_push(topic.attributes.max_message_bytes);
         let (topic_id, topic, name) = (status.topic, topic.name, status.name);
         let (now, attributes) = (view.now, status.attributes);
-        let former = status.former_secret.filter(|(_, until)| now < *until);
-        let former = former.map(|(secret, _)| secret);
-        let secrets = std::iter::once(attributes.secret.clone()).chain(former).collect();
+        let previous_secret = status.former_secret.filter(|(_, until)| now < *until);
+        let previous_secret = previous_secret.map(|(secret, _)| secret);
+        let secrets = std::iter::once(attributes.secret.clone()).chain(previous_secret).collect();
         Some(Self { queue, topic_id, topic, permits_per_push, name, attributes, secrets })
     }
 }
@@ -215,16 +221,19 @@ struct Push {
 }
 
 impl Pusher {
-    /// Posts messages until none is visible. A message that cannot be read or settled is delivered
-    /// again when its lease expires.
+    /// Posts messages until none is visible. A message that cannot be read, acknowledged or
+    /// released is delivered again when its lease expires.
     async fn work(&self, queue: QueueId) {
         let mut in_flight = FuturesUnordered::new();
         let mut concurrency = MAX_CONCURRENCY;
         loop {
-            let free = concurrency.saturating_sub(in_flight.len());
-            let found = self.group.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
-            let pushes = match found {
-                Some(subscriber) if free > 0 => self.receive(&Arc::new(subscriber), free).await,
+            let free_slots = concurrency.saturating_sub(in_flight.len());
+            let subscriber =
+                self.group.read_stale(|view| Subscriber::find(view, queue)).ok().flatten();
+            let pushes = match subscriber {
+                Some(subscriber) if free_slots > 0 => {
+                    self.receive(&Arc::new(subscriber), free_slots).await
+                }
                 _ => Vec::new(),
             };
             in_flight.extend(
@@ -261,7 +270,8 @@ impl Pusher {
         }
         let mut permits = Vec::new();
         while permits.len() < count {
-            match Arc::clone(&self.posts).try_acquire_many_owned(subscriber.permits_per_push) {
+            match Arc::clone(&self.permit_pool).try_acquire_many_owned(subscriber.permits_per_push)
+            {
                 Ok(permit) => permits.push(permit),
                 Err(_) => break,
             }
@@ -276,7 +286,8 @@ impl Pusher {
             return Vec::new();
         };
         let Reply::Received { deliveries } = applied.reply else { return Vec::new() };
-        let notifications = self.group.read_stale(|view| read(view, subscriber, &deliveries));
+        let notifications =
+            self.group.read_stale(|view| read_notifications(view, subscriber, &deliveries));
         let notifications = match notifications {
             Ok(Ok(notifications)) => notifications,
             Ok(Err(failure)) => {
@@ -298,26 +309,27 @@ impl Pusher {
         let SubscriptionEndpoint::Http { url } = &subscriber.attributes.endpoint else {
             // The endpoint was changed to a queue. The state machine forwards released messages to
             // it.
-            self.settle(release(subscriber.queue, &push.delivery, 0, false)).await;
+            let (queue, receipts) = (subscriber.queue, vec![push.delivery.receipt]);
+            self.settle(Command::Release { queue, receipts, delay_ms: 0, failed: false }).await;
             return false;
         };
         let (group, topic) = (self.group.id(), subscriber.topic_id.0);
-        self.request_counters.count(group, topic, CountedRequest::Notify);
+        self.request_counters.count(group, topic, CountedRequest::Push);
         let signed = (&push.notification, &*subscriber.secrets);
         let posted = post(url, signed, &self.filter, &self.tls).await;
         if posted.is_ok() {
-            self.request_counters.count(group, topic, CountedRequest::NotifyDone);
+            self.request_counters.count(group, topic, CountedRequest::PushSucceeded);
         }
         let receipts = vec![push.delivery.receipt];
         let command = match &posted {
             Ok(()) => Command::Ack { queue: subscriber.queue, receipts },
             Err(error) => {
                 let (topic, name) = (&subscriber.topic, &subscriber.name);
-                let id = push.notification.message;
+                let id = push.notification.message_id;
                 tracing::debug!(%topic, subscription = %name, id, %error, "a push failed");
                 let delay_ms =
                     retry_delay_ms(subscriber.attributes.strategy, push.delivery.attempts.failed);
-                release(subscriber.queue, &push.delivery, delay_ms, true)
+                Command::Release { queue: subscriber.queue, receipts, delay_ms, failed: true }
             }
         };
         self.settle(command).await;
@@ -325,12 +337,13 @@ impl Pusher {
     }
 
     /// Proposes an ack or a release through the current leader, and retries while the lease lasts.
-    /// Both are idempotent. If it fails, the message is posted again when its lease expires.
+    /// Both are idempotent. If no attempt succeeds, the message is posted again when its lease
+    /// expires.
     async fn settle(&self, command: Command) {
         let deadline = Instant::now() + LEASE.saturating_sub(POST_TIMEOUT);
-        let left = || deadline.saturating_duration_since(Instant::now());
+        let time_left = || deadline.saturating_duration_since(Instant::now());
         while let Err(error) =
-            self.group.propose_via_leader(RequestId::NONE, &command, left()).await
+            self.group.propose_via_leader(RequestId::NONE, &command, time_left()).await
         {
             if Instant::now() >= deadline {
                 tracing::debug!(%error, "cannot settle a push; it will be repeated");
@@ -346,12 +359,8 @@ fn retry_delay_ms(strategy: RetryStrategy, failed_before: u32) -> u64 {
     next_retry(strategy, failed_before.saturating_add(1), rand::random()).unwrap_or(0)
 }
 
-fn release(queue: QueueId, delivery: &LeasedMessage, delay_ms: u64, failed: bool) -> Command {
-    Command::Release { queue, receipts: vec![delivery.receipt], delay_ms, failed }
-}
-
 /// The notifications for received messages. Messages that were deleted meanwhile are omitted.
-fn read(
+fn read_notifications(
     view: &View<'_, QueueMachine>,
     subscriber: &Subscriber,
     deliveries: &[LeasedMessage],
@@ -361,14 +370,14 @@ fn read(
     for (delivery, stored) in deliveries.iter().zip(stored) {
         let Some((stored, body)) = stored else { continue };
         let (body, _) = stored.split_body(body);
-        let (message, tags) = match stored.published {
+        let (message_id, tags) = match stored.published {
             Some(published) => (published.id.0, published.tags),
             None => (stored.id.0, Vec::new()),
         };
         let notification = Notification {
             topic: subscriber.topic.clone(),
             subscription: subscriber.name.clone(),
-            message,
+            message_id,
             tags,
             published_ms: stored.sent.0,
             body,
@@ -385,8 +394,10 @@ mod tests {
 
     #[test]
     fn large_messages_allow_fewer_concurrent_pushes() {
-        for (bytes, most) in [(1_024, 4_096), (65_536, 4_096), (65_537, 2_048), (1_048_576, 256)] {
-            assert_eq!(MAX_PERMITS / permits_per_push(bytes) as usize, most, "{bytes}");
+        for (bytes, max_pushes) in
+            [(1_024, 4_096), (65_536, 4_096), (65_537, 2_048), (1_048_576, 256)]
+        {
+            assert_eq!(MAX_PERMITS / permits_per_push(bytes) as usize, max_pushes, "{bytes}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Key pairs: created, listed, rotated, granted permissions, revoked.
+//! The calls that create, list, rotate and revoke key pairs, and set their permissions.
 //!
-//! A secret is shown once, in the reply to the call that made it.
-
-use std::time::Duration;
+//! A key pair is an id and a secret with which a client authenticates. Key pairs are stored in the
+//! directory, the Raft group that every node has a copy of.
+//!
+//! A secret is returned only once, in the reply to the call that generated it.
 
 use proto::admin::v1::*;
 use queue_core::{
@@ -13,17 +14,17 @@ use rand::distr::Alphanumeric;
 
 use super::QueueService;
 use super::error::{ServiceError, ServiceResult};
-use super::lists::page_limit;
-use super::router::unexpected;
+use super::lists::{page, page_limit};
+use super::router::{DIRECTORY_TIMEOUT, unexpected_reply};
 
-/// Characters of an id after `AKID`, and of a secret: as many as Tencent's have.
+/// The length of a secret, and of an id after its prefix `AKID`. Tencent Cloud uses the same
+/// length.
 const RANDOM_CHARS: usize = 32;
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl QueueService {
     pub(super) async fn create_key(&self, call: CreateKeyRequest) -> ServiceResult<CreateKeyReply> {
         let (id, secret) = (format!("AKID{}", random_text()), random_text());
-        let (grants, stored_secret) = (grants(call.grants), Secret::new(secret.clone()));
+        let (grants, stored_secret) = (from_wire_grants(call.grants), Secret::new(secret.clone()));
         self.change_key(KeyCommand::Create { id: id.clone(), secret: stored_secret, grants })
             .await?;
         Ok(CreateKeyReply { id, secret })
@@ -32,11 +33,12 @@ impl QueueService {
     pub(super) async fn list_keys(&self, call: ListKeysRequest) -> ServiceResult<ListKeysReply> {
         let limit = page_limit(call.limit)?;
         let directory = self.router().directory()?;
-        let read = |pairs: Vec<Key>| key_page(pairs, &call.after, limit);
-        let pairs = directory.read_via_leader(READ_TIMEOUT, |view| {
+        let keys = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
             view.machine.key_pairs().map(to_wire_key).collect()
         });
-        pairs.await.map(read).map_err(ServiceError::not_applied)
+        let keys: Vec<Key> = keys.await.map_err(ServiceError::not_applied)?;
+        let (keys, next) = page(keys, |key| &key.id, (&call.after, limit));
+        Ok(ListKeysReply { keys, next })
     }
 
     pub(super) async fn rotate_key(&self, call: RotateKeyRequest) -> ServiceResult<RotateKeyReply> {
@@ -48,7 +50,8 @@ impl QueueService {
     }
 
     pub(super) async fn grant_key(&self, call: GrantKeyRequest) -> ServiceResult<GrantKeyReply> {
-        self.change_key(KeyCommand::Grant { id: call.id, grants: grants(call.grants) }).await?;
+        self.change_key(KeyCommand::Grant { id: call.id, grants: from_wire_grants(call.grants) })
+            .await?;
         Ok(GrantKeyReply {})
     }
 
@@ -58,9 +61,9 @@ impl QueueService {
     }
 
     async fn change_key(&self, command: KeyCommand) -> ServiceResult<()> {
-        match self.router().change(DirectoryCommand::Key(command)).await? {
-            DirectoryReply::KeyDone(done) => Ok(done?),
-            other => Err(unexpected(&other)),
+        match self.router().propose(DirectoryCommand::Key(command)).await? {
+            DirectoryReply::KeyDone(result) => Ok(result?),
+            other => Err(unexpected_reply(&other)),
         }
     }
 }
@@ -69,21 +72,22 @@ fn random_text() -> String {
     rand::rng().sample_iter(Alphanumeric).take(RANDOM_CHARS).map(char::from).collect()
 }
 
-fn grants(list: Vec<KeyGrant>) -> Vec<Grant> {
-    let permissions = |grant: &KeyGrant| {
-        let given = [
+fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
+    let permission_bits = |grant: &KeyGrant| {
+        let flags = [
             (grant.send, Permission::Send),
             (grant.receive, Permission::Receive),
             (grant.manage, Permission::Manage),
         ];
-        given
+        flags
             .into_iter()
-            .filter(|(is_given, _)| *is_given)
+            .filter(|(is_set, _)| *is_set)
             .map(|(_, permission)| permission as u8)
             .sum()
     };
-    list.into_iter()
-        .map(|grant| Grant { permissions: permissions(&grant), pattern: grant.pattern })
+    grants
+        .into_iter()
+        .map(|grant| Grant { permissions: permission_bits(&grant), pattern: grant.pattern })
         .collect()
 }
 
@@ -99,31 +103,5 @@ fn to_wire_key(pair: &KeyPair) -> Key {
         grants: pair.grants.iter().map(grant).collect(),
         created_ms: pair.created.0,
         rotated_ms: pair.rotated.0,
-    }
-}
-
-/// The page of keys that follows the id `after`, sorted by id.
-fn key_page(keys: Vec<Key>, after: &str, limit: usize) -> ListKeysReply {
-    let mut rest = keys.into_iter().filter(|key| key.id.as_str() > after);
-    let keys: Vec<Key> = rest.by_ref().take(limit).collect();
-    let last = keys.last().filter(|_| rest.next().is_some());
-    let next = last.map(|key| key.id.clone()).unwrap_or_default();
-    ListKeysReply { keys, next }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pages_of_keys_hold_each_key_once() {
-        let key = |id: &str| Key { id: id.to_owned(), ..Key::default() };
-        let all = || ["a", "b", "c"].map(key).to_vec();
-        let pages = [("", 2, "ab", "b"), ("b", 2, "c", ""), ("", 3, "abc", ""), ("c", 1, "", "")];
-        for (after, limit, ids, next) in pages {
-            let page = key_page(all(), after, limit);
-            let found: String = page.keys.iter().map(|key| key.id.as_str()).collect();
-            assert_eq!((found.as_str(), page.next.as_str()), (ids, next), "after {after:?}");
-        }
     }
 }

@@ -3,9 +3,9 @@
 //!
 //! | field | holds |
 //! |---|---|
-//! | caller | id of the key pair; without one `certificate` and its name, or `loopback` |
+//! | caller | id of the key pair; or `certificate` and the certificate's name; or `loopback` |
 //! | operation | the rpc, or the action of SQS or CMQ |
-//! | subject | name of the queue, topic or key; group and node |
+//! | subject | name of the queue, topic or key, or the numbers of the Raft group and the node |
 //! | outcome | `done`, `refused`, `not-applied`, `unknown` |
 //! | error | text of the failure |
 //!
@@ -36,8 +36,8 @@ impl AuditEntry {
         }
     }
 
-    /// Writes the result of the call. `subject`, if given, replaces the subject of the entry: the
-    /// id of a new key, for example, is known only from the reply.
+    /// Logs the entry with the result of the call. `subject`, if given, replaces the subject of the
+    /// entry: the id of a new key, for example, is known only from the reply.
     pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>, subject: Option<String>) {
         self.subject = subject.unwrap_or(std::mem::take(&mut self.subject));
         let failure = result.as_ref().err();

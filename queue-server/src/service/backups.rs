@@ -1,5 +1,6 @@
-//! Backups: the files of a group as a stream, and the pause of writes in which all groups are
-//! copied.
+//! The calls that a backup tool makes. `Backup` streams the files of one Raft group. `PauseWrites`
+//! and `ResumeWrites` stop writes briefly, so that all groups can be copied at the same point in
+//! time.
 
 use std::time::Duration;
 
@@ -19,21 +20,25 @@ impl QueueService {
         call: BackupRequest,
     ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
         let BackupRequest { group, index, known, hash_only } = call;
-        let (id, at, replica) =
-            (GroupId(group), (index > 0).then_some(index), self.node().replica());
-        let parts =
-            if hash_only { replica.export_hash(id, at) } else { replica.export(id, at, known) };
+        let (id, replica) = (GroupId(group), self.node().replica());
+        // On the wire, index 0 means that any log index will do.
+        let at_index = (index > 0).then_some(index);
+        let parts = if hash_only {
+            replica.export_hash(id, at_index)
+        } else {
+            replica.export(id, at_index, known)
+        };
         let parts = ReceiverStream::new(parts.map_err(ServiceError::not_applied)?);
-        Ok(parts.map(|part| part.map(backup_part).map_err(ServiceError::not_applied)).boxed())
+        Ok(parts.map(|part| part.map(to_wire_part).map_err(ServiceError::not_applied)).boxed())
     }
 
     pub(super) async fn pause_writes(
         &self,
         call: PauseWritesRequest,
     ) -> ServiceResult<PauseWritesReply> {
-        let at_most = Duration::from_millis(call.timeout_ms);
-        let paused = self.node().replica().pause_writes(GroupId(call.group), at_most).await;
-        Ok(PauseWritesReply { index: paused.map_err(ServiceError::not_applied)? })
+        let max_pause = Duration::from_millis(call.timeout_ms);
+        let last_index = self.node().replica().pause_writes(GroupId(call.group), max_pause).await;
+        Ok(PauseWritesReply { index: last_index.map_err(ServiceError::not_applied)? })
     }
 
     pub(super) async fn resume_writes(
@@ -45,7 +50,7 @@ impl QueueService {
     }
 }
 
-fn backup_part(part: ExportPart) -> BackupPart {
+fn to_wire_part(part: ExportPart) -> BackupPart {
     let ExportPart { index, hash, file, offset, data, chunk } = part;
     let (chunk_bytes, chunk) = chunk.unwrap_or_default();
     BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }

@@ -1,4 +1,5 @@
-//! The identity of a client: a key pair or, in local clusters, none.
+//! The authenticated client of a call. A protocol creates a [`Caller`], and the service uses it to
+//! check permissions, to apply the rate limit and to write the audit log.
 
 use std::sync::Arc;
 
@@ -10,16 +11,16 @@ use super::key_ring::KeyRing;
 use super::permissions::RequiredPermission;
 use super::rate_limits::RateLimit;
 
-/// The sessions of all callers without a key pair have one owner.
+/// The session owner that all callers without a key pair share. See [`Caller::session_owner`].
 const KEYLESS_OWNER: u64 = 1;
 const DEFAULT_PROTOCOL: &str = "grpc";
 
-/// The caller of a service.
+/// A client of the service.
 #[derive(Clone)]
 pub(crate) struct Caller {
     name: Arc<str>,
     protocol: &'static str,
-    /// `None`: the caller may do everything.
+    /// A caller without a key may do everything.
     key: Option<Arc<AuthenticatedKey>>,
 }
 
@@ -32,12 +33,12 @@ struct AuthenticatedKey {
 }
 
 impl Caller {
-    /// A caller that needs no key pair. `name`: as the audit log writes it.
+    /// A caller that needs no key pair. `name` identifies it in the audit log.
     pub(crate) fn keyless(name: &str) -> Self {
         Self { name: name.into(), protocol: DEFAULT_PROTOCOL, key: None }
     }
 
-    /// Refuses: `KeyWrong`.
+    /// Authenticates a caller by its key pair. Refuses: `KeyWrong`.
     pub(crate) fn with_key(keys: &Arc<KeyRing>, credentials: Credentials) -> ServiceResult<Self> {
         if keys.accepts_any_key() {
             return Ok(Self::keyless("dev"));
@@ -58,7 +59,7 @@ impl Caller {
         self.protocol
     }
 
-    /// Its name in the audit log: the id of the key pair.
+    /// The caller's name in the audit log. For a caller with a key pair, this is the pair's id.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -79,7 +80,8 @@ impl Caller {
         key.keys.authorize(&key.credentials, needed)
     }
 
-    /// The id under which groups store the owner of a session.
+    /// The number that a Raft group stores as the owner of this caller's sessions. Only the owner
+    /// of a session can send requests in it.
     pub(super) fn session_owner(&self) -> u64 {
         self.key.as_ref().map_or(KEYLESS_OWNER, |key| key_hash(key.credentials.id().as_bytes()))
     }
@@ -97,12 +99,13 @@ mod tests {
         KeyRing::of(vec![pair(
             "AKIDx",
             "key",
-            vec![Grant { pattern: "or*".to_owned(), permissions: 1 }],
+            vec![Grant { pattern: "or*".to_owned(), permissions: Permission::Send as u8 }],
         )])
     }
 
     fn caller(keys: KeyRing) -> Caller {
-        Caller::with_key(&Arc::new(keys), Credentials::new("AKIDx", "key")).expect("it is known")
+        Caller::with_key(&Arc::new(keys), Credentials::new("AKIDx", "key"))
+            .expect("the key pair is valid")
     }
 
     #[test]
@@ -120,7 +123,7 @@ mod tests {
             let needed = RequiredPermission::one(permission, queue);
             assert_eq!(caller.authorize(&needed), expected, "{needed:?}");
         }
-        let key = caller.key.expect("it has one");
+        let key = caller.key.expect("the caller has a key");
         let keys = Arc::new(KeyRing::of(Vec::new()));
         let revoked = AuthenticatedKey {
             keys,

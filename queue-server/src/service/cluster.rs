@@ -1,4 +1,8 @@
-//! Nodes and groups, for operators: status, leaders and members.
+//! The operators' calls about nodes and Raft groups. They report status, transfer leadership and
+//! change the members of a group.
+//!
+//! A method with the suffix `_in` runs on the leader of one group (see `forwarding.rs`). An outbox
+//! backlog consists of the records that one group has yet to deliver to another.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,33 +68,34 @@ impl QueueService {
         }
     }
 
-    /// The groups that a node leads. `None`: it does not respond in time.
+    /// The groups that `node` leads, or `None` if that node does not respond in time.
     pub(crate) async fn groups_led_by(
         &self,
         node: &Leader,
         time_limit: Duration,
     ) -> Option<Vec<LedGroup>> {
         let status = self.status_of(node, time_limit).await.ok()?;
-        let led = status.groups.iter().filter(|status| status.role() == Role::Leader);
-        let nodes = |status: &GroupStatus, is_voter| {
-            let members = status.members.iter().filter(|member| member.is_voter == is_voter);
+        let led_groups = status.groups.iter().filter(|status| status.role() == Role::Leader);
+        let node_ids = |status: &GroupStatus, is_wanted: fn(&Member) -> bool| {
+            let members = status.members.iter().filter(|member| is_wanted(member));
             members.filter_map(|member| member.node.parse().ok()).collect()
         };
-        let led = led.map(|status| LedGroup {
+        let led_groups = led_groups.map(|status| LedGroup {
             group: status.group,
             term: status.term,
             leader: status.leader.parse().unwrap_or(0),
-            voters: nodes(status, true),
-            learners: nodes(status, false),
+            voters: node_ids(status, |member| member.is_voter),
+            learners: node_ids(status, |member| !member.is_voter),
         });
-        Some(led.collect())
+        Some(led_groups.collect())
     }
 
     pub(super) async fn transfer_leader(
         &self,
         call: TransferLeaderRequest,
     ) -> ServiceResult<TransferLeaderReply> {
-        let to = Some(call.to.as_str()).filter(|to| !to.is_empty()).map(node_id).transpose()?;
+        let to =
+            Some(call.to.as_str()).filter(|to| !to.is_empty()).map(parse_node_id).transpose()?;
         let (group, replica) = (GroupId(call.group), self.node().replica());
         replica
             .transfer_leader(group, to)
@@ -101,6 +106,7 @@ impl QueueService {
         Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
     }
 
+    /// The admin API is shared with the payment app, and only the app's nodes have a ledger.
     pub(super) async fn audit_money(&self, _: AuditRequest) -> ServiceResult<AuditReply> {
         Err(ServiceRefusal::NoLedger.into())
     }
@@ -108,9 +114,9 @@ impl QueueService {
     pub(super) async fn state_hash(&self, call: StateHashRequest) -> ServiceResult<StateHashReply> {
         let mut groups = call.groups;
         if groups.is_empty() {
-            let groups_here = self.node().replica().status().into_iter();
-            let groups_here = groups_here.filter(|status| !status.is_non_member);
-            groups = groups_here.map(|status| status.group.0).collect();
+            let local_groups = self.node().replica().status().into_iter();
+            let local_groups = local_groups.filter(|status| !status.is_non_member);
+            groups = local_groups.map(|status| status.group.0).collect();
         }
         let node = Arc::clone(self.node());
         // Hashing reads every row, which would delay other calls on this thread.
@@ -132,7 +138,7 @@ impl QueueService {
         _: OutboxStatusRequest,
     ) -> ServiceResult<OutboxStatusReply> {
         let groups = self.node().groups();
-        Ok(OutboxStatusReply { pairs: groups.iter().flat_map(outbox).collect() })
+        Ok(OutboxStatusReply { pairs: groups.iter().flat_map(outbox_backlogs).collect() })
     }
 
     pub(super) async fn outbox_status_in(
@@ -140,7 +146,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         _: OutboxStatusRequest,
     ) -> ServiceResult<OutboxStatusReply> {
-        Ok(OutboxStatusReply { pairs: outbox(group) })
+        Ok(OutboxStatusReply { pairs: outbox_backlogs(group) })
     }
 
     /// The queues, from this node's replicas.
@@ -169,17 +175,17 @@ impl QueueService {
             let queues = timeout(time_limit, self.at_leader_of(group, &QueuesRequest {})).await;
             let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
             let outbox_call = OutboxStatusRequest {};
-            let waiting = timeout(time_limit, self.at_leader_of(group, &outbox_call)).await;
-            let waiting = waiting.ok().and_then(Result::ok).map(|reply| reply.pairs);
+            let backlogs = timeout(time_limit, self.at_leader_of(group, &outbox_call)).await;
+            let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
             let queues = queues.unwrap_or_else(|| overview::queues(group));
-            (queues, waiting.unwrap_or_else(|| outbox(group)))
+            (queues, backlogs.unwrap_or_else(|| outbox_backlogs(group)))
         });
-        let (queues, waiting): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
-        (queues.concat(), waiting.concat())
+        let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
+        (queues.concat(), backlogs.concat())
     }
 
     pub(super) async fn add_member(&self, call: AddMemberRequest) -> ServiceResult<AddMemberReply> {
-        let change = MemberChange::Add { node: node_id(&call.node)?, address: call.grpc };
+        let change = MemberChange::Add { node: parse_node_id(&call.node)?, address: call.grpc };
         self.change_member_locally(call.group, change).await?;
         Ok(AddMemberReply {})
     }
@@ -196,7 +202,7 @@ impl QueueService {
         &self,
         call: PromoteMemberRequest,
     ) -> ServiceResult<PromoteMemberReply> {
-        let change = MemberChange::Promote { node: node_id(&call.node)? };
+        let change = MemberChange::Promote { node: parse_node_id(&call.node)? };
         self.change_member_locally(call.group, change).await?;
         Ok(PromoteMemberReply {})
     }
@@ -213,7 +219,7 @@ impl QueueService {
         &self,
         call: RemoveMemberRequest,
     ) -> ServiceResult<RemoveMemberReply> {
-        let change = MemberChange::Remove { node: node_id(&call.node)? };
+        let change = MemberChange::Remove { node: parse_node_id(&call.node)? };
         self.change_member_locally(call.group, change).await?;
         Ok(RemoveMemberReply {})
     }
@@ -226,15 +232,15 @@ impl QueueService {
         self.remove_member(call).await
     }
 
-    /// Changes a group that this node leads. Errors: `NotLeader`.
+    /// Changes the members of a group that this node leads. Errors: `NotLeader`.
     async fn change_member_locally(&self, group: u32, change: MemberChange) -> ServiceResult<()> {
         let (group, replica) = (GroupId(group), self.node().replica());
         let changed = replica.change_member(group, change).await;
         changed.map_err(|error| self.member_error(group, &error))
     }
 
-    /// Changes the members of a queue group at its leader, or those of the directory if this node
-    /// leads it.
+    /// Changes the members of a group. A change of a queue group is forwarded to its leader.
+    /// Demotions and changes of the directory are not forwarded, so this node must be the leader.
     pub(crate) async fn change_member(
         &self,
         group: GroupId,
@@ -292,7 +298,7 @@ impl QueueService {
     }
 }
 
-fn node_id(text: &str) -> ServiceResult<u64> {
+fn parse_node_id(text: &str) -> ServiceResult<u64> {
     let id = text.parse().ok().filter(|id| *id > 0);
     id.ok_or_else(|| {
         ServiceRefusal::MembershipChangeRefused
@@ -306,17 +312,17 @@ fn leader_address(status: &ReplicaStatus) -> Option<String> {
     members.find(|(node, _, _)| *node == leader).map(|(_, address, _)| address.clone())
 }
 
-fn outbox(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {
+fn outbox_backlogs(group: &Group<QueueMachine>) -> Vec<OutboxBacklog> {
     let source = group.id().0;
-    let waiting = group.outbox_backlog().into_iter().map(|waiting| OutboxBacklog {
+    let backlogs = group.outbox_backlog().into_iter().map(|backlog| OutboxBacklog {
         source,
-        target: waiting.status.target.group.0,
-        stream: waiting.status.target.stream.0.into(),
-        waiting: waiting.status.waiting,
-        first: waiting.status.first,
-        refused: waiting.refused.unwrap_or_default(),
+        target: backlog.status.target.group.0,
+        stream: backlog.status.target.stream.0.into(),
+        waiting: backlog.status.waiting,
+        first: backlog.status.first,
+        refused: backlog.refused.unwrap_or_default(),
     });
-    waiting.collect()
+    backlogs.collect()
 }
 
 fn group_status(status: ReplicaStatus) -> GroupStatus {

@@ -44,7 +44,8 @@ pub(crate) enum ServiceError {
     Unknown { text: String, hint: Hint },
 }
 
-/// Refusals that are not the state machine's. Numbers are never reused.
+/// Refusals that the service makes itself, outside the queue's state machine. Numbers are never
+/// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u16)]
 pub(crate) enum ServiceRefusal {
@@ -81,7 +82,7 @@ pub(crate) enum ServiceRefusal {
     KeyWrong = 27,
     #[error("the key pair lacks a permission that the call needs")]
     PermissionDenied = 31,
-    /// Too few replicas or no majority would be left, or an id is in use.
+    /// The change would leave too few replicas or no majority, or the node id is in use.
     #[error("the membership change was refused")]
     MembershipChangeRefused = 32,
     #[error(
@@ -102,6 +103,7 @@ pub(crate) enum ServiceRefusal {
     NameAmbiguous = 36,
 }
 
+// Clients take these numbers from the `proto` crate, so both definitions must agree.
 const _: () = assert!(Refusal::QueueMigrated.number() == QUEUE_MIGRATED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
 const _: () = assert!(Refusal::DeadLetterQueueMissing.number() == DEAD_LETTER_QUEUE_MISSING);
@@ -143,7 +145,7 @@ impl ServiceError {
         Self::NotApplied { text: "the request id belongs to another group".to_owned(), hint }
     }
 
-    /// Whether `refusal` is the reason.
+    /// Whether this error is the given refusal.
     pub(crate) fn is(&self, refusal: ServiceRefusal) -> bool {
         matches!(self, Self::Refused { number, .. } if *number == refusal.number())
     }
@@ -157,19 +159,20 @@ impl ServiceError {
         }
     }
 
-    /// What a caller can rely on, as written in gRPC trailers and in the audit log.
+    /// Whether the call was refused, was not applied, or may have been applied. The outcome is
+    /// written to the gRPC trailers and to the audit log.
     pub(crate) fn outcome(&self) -> Outcome {
-        let later = |retry_after| Hint { retry_after: Some(retry_after), ..Hint::default() };
+        let retry_hint = |retry_after| Hint { retry_after: Some(retry_after), ..Hint::default() };
         match self {
             Self::Refused { number, .. } => Outcome::Refused { number: *number },
             Self::NotLeader { leader: Some(leader) } => {
                 Outcome::NotApplied(Hint { leader: Some(leader.clone()), ..Hint::default() })
             }
             Self::NotLeader { leader: None } | Self::Migrated { .. } => {
-                Outcome::NotApplied(later(RETRY_AFTER))
+                Outcome::NotApplied(retry_hint(RETRY_AFTER))
             }
             Self::RateLimited { retry_after } => {
-                Outcome::NotApplied(later((*retry_after).max(RETRY_AFTER)))
+                Outcome::NotApplied(retry_hint((*retry_after).max(RETRY_AFTER)))
             }
             Self::NotApplied { hint, .. } => Outcome::NotApplied(hint.clone()),
             Self::Unknown { hint, .. } => Outcome::Unknown(hint.clone()),
@@ -213,7 +216,7 @@ impl From<DirectoryRefusal> for ServiceError {
     }
 }
 
-/// Converts an unexpected reply of the state machine: a refusal, or else a bug.
+/// Converts a reply that is not the command's success reply. Anything but a refusal is a bug.
 impl From<Reply> for ServiceError {
     fn from(reply: Reply) -> Self {
         if let Reply::Refused(refusal) = reply {
@@ -274,7 +277,7 @@ impl From<StoreFailure> for ServiceError {
 impl From<ServiceError> for Status {
     fn from(error: ServiceError) -> Self {
         let code = match &error {
-            ServiceError::Refused { number, .. } => code_of(*number),
+            ServiceError::Refused { number, .. } => grpc_code(*number),
             ServiceError::RateLimited { .. } => Code::ResourceExhausted,
             ServiceError::Unknown { .. } => Code::Unknown,
             _ => Code::Unavailable,
@@ -284,29 +287,33 @@ impl From<ServiceError> for Status {
 }
 
 /// The gRPC code of a refusal.
-fn code_of(number: u16) -> Code {
-    use ServiceRefusal as Own;
-    let is_one_of = |refusals: &[Own]| refusals.iter().any(|known| known.number() == number);
+fn grpc_code(number: u16) -> Code {
+    let is_one_of =
+        |refusals: &[ServiceRefusal]| refusals.iter().any(|known| known.number() == number);
     if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
-        code_of_machine(*refusal)
+        grpc_code_of_machine_refusal(*refusal)
     } else if number == REQUEST_TOO_OLD {
         Code::FailedPrecondition
-    } else if number == TOO_MANY_SESSIONS || is_one_of(&[Own::TooManyKeys]) {
+    } else if number == TOO_MANY_SESSIONS || is_one_of(&[ServiceRefusal::TooManyKeys]) {
         Code::ResourceExhausted
-    } else if is_one_of(&[Own::QueueNotFound, Own::KeyMissing]) {
+    } else if is_one_of(&[ServiceRefusal::QueueNotFound, ServiceRefusal::KeyMissing]) {
         Code::NotFound
-    } else if is_one_of(&[Own::KeyExists]) {
+    } else if is_one_of(&[ServiceRefusal::KeyExists]) {
         Code::AlreadyExists
-    } else if is_one_of(&[Own::KeyNeeded, Own::CredentialsMalformed, Own::KeyWrong]) {
+    } else if is_one_of(&[
+        ServiceRefusal::KeyNeeded,
+        ServiceRefusal::CredentialsMalformed,
+        ServiceRefusal::KeyWrong,
+    ]) {
         Code::Unauthenticated
-    } else if is_one_of(&[Own::PermissionDenied]) {
+    } else if is_one_of(&[ServiceRefusal::PermissionDenied]) {
         Code::PermissionDenied
     } else {
         Code::InvalidArgument
     }
 }
 
-const fn code_of_machine(refusal: Refusal) -> Code {
+const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
     match refusal {
         Refusal::QueueMissing
         | Refusal::DeadLetterQueueMissing

@@ -1,10 +1,10 @@
-//! Calls run at the leader of the group that they concern. A node that does not lead it forwards
-//! the request there.
+//! Runs each call at the leader of the Raft group that holds its queue or topic. Any other node
+//! forwards the request to that leader.
 //!
 //! ```text
-//!  at_leader(request) ──> route ──> does this node lead the group? ─ yes ─> run_at_leader
-//!                          ^                                        └ no ──> forward ──> reply, or refusal
-//!                          └── not the leader, or the queue has migrated: surely not applied
+//!  at_leader(request) ──> route ──> is this node the leader? ─┬─ yes ─> run_at_leader
+//!                           ^                                 └─ no ──> forward
+//!                           └── retry if the leader has changed or the queue has migrated
 //! ```
 //!
 //! Nodes authenticate each other by their certificates. The forwarding node has already authorized
@@ -44,7 +44,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A rewind takes several commands if the queue has very many lanes (its sub-queues by priority,
 /// tenant and message group).
 pub(super) const REWIND_TIMEOUT: Duration = Duration::from_secs(10);
-/// A change of a group's members takes two entries, and the new member must be reached.
+/// A membership change takes two log entries, and the leader must first contact the new member.
 const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A request that runs at the leader of a group.
@@ -74,6 +74,12 @@ pub(crate) trait NamedCall: LeaderCall {
     fn target(&self) -> (NameKind, &str);
 }
 
+/// Implements [`LeaderCall`]. A line reads `Request -> Reply: method`, where `method` runs on the
+/// leader. These parts may follow:
+///
+/// - `on Queue field` or `on Topic field` implements [`NamedCall`] with the name in that field.
+/// - `id field` names the field with the request id.
+/// - `wait closure` computes [`LeaderCall::wait`].
 macro_rules! leader_calls {
     ($(
         $request:ident -> $reply:ty: $method:ident
@@ -112,7 +118,7 @@ macro_rules! leader_calls {
         async fn run_forwarded(service: &QueueService, call: &ForwardedCall) -> ServiceResult<Vec<u8>> {
             match call.name.as_str() {
                 NODE_STATUS => Ok(service.status().encode_to_vec()),
-                $(stringify!($request) => run_as::<$request>(service, call).await,)*
+                $(stringify!($request) => decode_and_run::<$request>(service, call).await,)*
                 _ => Err(ServiceError::not_applied("this release does not support the call")),
             }
         }
@@ -180,11 +186,11 @@ leader_calls! {
 impl QueueService {
     /// Runs a call at the leader of the group that its queue or topic is in.
     pub(super) async fn at_leader<C: NamedCall>(&self, call: C) -> ServiceResult<C::Reply> {
-        let mut moved = None;
+        let mut migrated_to = None;
         let until = Instant::now() + LEADER_TIMEOUT;
         let mut pause = MIN_PAUSE;
         loop {
-            let group = match moved.take() {
+            let group = match migrated_to.take() {
                 Some(group) => self.router().group(GroupId(group))?,
                 None => self.group_of(&call).await?,
             };
@@ -193,9 +199,9 @@ impl QueueService {
                 answer => return answer,
             };
             if let ServiceError::Migrated { group } = error {
-                moved = group;
+                migrated_to = group;
             }
-            pause = wait_for_leader(&group, pause, until).await.ok_or(error)?;
+            pause = back_off(&group, pause, until).await.ok_or(error)?;
         }
     }
 
@@ -211,14 +217,15 @@ impl QueueService {
         loop {
             match self.at_leader_of(&group, call).await {
                 Err(error @ ServiceError::NotLeader { .. }) => {
-                    pause = wait_for_leader(&group, pause, until).await.ok_or(error)?;
+                    pause = back_off(&group, pause, until).await.ok_or(error)?;
                 }
                 answer => return answer,
             }
         }
     }
 
-    /// Runs a call once, at the last known leader of a group. Errors: also `NotLeader`.
+    /// Runs a call once, at the last known leader of a group. Unlike [`Self::in_group`], it does
+    /// not retry after `NotLeader`.
     pub(super) async fn at_leader_of<C: LeaderCall>(
         &self,
         group: &Group<QueueMachine>,
@@ -241,21 +248,22 @@ impl QueueService {
     /// request id, because only that group has the result of the earlier attempt.
     async fn group_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Group<QueueMachine>> {
         let (kind, name) = call.target();
-        let former = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
+        let request_group = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
             let group = self.node().group(GroupId(id.group))?;
-            // Without a local replica, the group's leader checks this.
+            // A node without a replica cannot check for a migration. The group's leader does.
             let has_migrated =
                 group.with_machine(|machine| machine.migrated_queue_id(name).is_some());
             has_migrated.unwrap_or(true).then_some(group)
         });
-        match former {
+        match request_group {
             Some(group) => Ok(group),
             None => Ok(self.router().resolve(kind, name).await?.group),
         }
     }
 
-    /// The group of a call, if this node leads it; for clients that connect to leaders directly.
-    /// `None`: the call is routed as usual and may be forwarded. Errors: `NotLeader`.
+    /// The fast path for clients that connect to leaders directly. Returns the call's group if this
+    /// node leads it, and fails with `NotLeader` otherwise. Returns `None` if the call needs the
+    /// usual routing, for example because its queue is partitioned.
     pub(super) fn locally_led_group<C: NamedCall>(
         &self,
         call: &C,
@@ -265,8 +273,8 @@ impl QueueService {
         if route.partitions > 1 {
             return Ok(None);
         }
-        let is_here = call.request_id().is_none_or(|id| id.group == route.group.id().0);
-        if !is_here {
+        let is_group_of_request = call.request_id().is_none_or(|id| id.group == route.group.id().0);
+        if !is_group_of_request {
             // The call is routed to the group of its request id.
             return Ok(None);
         }
@@ -297,7 +305,7 @@ impl QueueService {
         R::decode(reply.reply).map_err(ServiceError::unknown)
     }
 
-    /// The status of a node. Errors: it does not respond in time.
+    /// Fetches the status of another node. Fails if that node does not respond in time.
     pub(crate) async fn status_of(
         &self,
         node: &Leader,
@@ -308,8 +316,9 @@ impl QueueService {
     }
 }
 
-/// Whether a call was not applied and should be retried elsewhere. With a request id, a migration
-/// is reported to the caller, which needs a session in the new group.
+/// Whether a call was not applied and should be retried elsewhere. The state machine's refusal
+/// `QueueMigrated` is retried only for a call without a request id. A caller with a request id gets
+/// the refusal, because it needs a session in the new group.
 fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool {
     match error {
         ServiceError::NotLeader { .. } | ServiceError::Migrated { .. } => true,
@@ -320,8 +329,9 @@ fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool 
     }
 }
 
-/// Waits until a leader may be known. Returns the next pause; `None`: the deadline has passed.
-async fn wait_for_leader(
+/// Starts a new lookup of the group's leader and sleeps for `pause`. Returns the pause before the
+/// next attempt, or `None` without sleeping if the pause would reach the deadline.
+async fn back_off(
     group: &Group<QueueMachine>,
     pause: Duration,
     until: Instant,
@@ -334,7 +344,7 @@ async fn wait_for_leader(
     Some(MAX_PAUSE.min(pause * 2))
 }
 
-/// The request id in the state machine's form. Errors: it belongs to another group.
+/// Converts a request id to the state machine's form. Fails if the id belongs to another group.
 pub(super) fn request_id(
     request: Option<wire::RequestId>,
     group: GroupId,
@@ -348,7 +358,8 @@ pub(super) fn request_id(
     }
 }
 
-/// Proposes a command to a group that this node leads. Errors: also refusals of the state machine.
+/// Proposes a command to a group that this node leads. A refusal of the state machine becomes an
+/// error.
 pub(super) async fn propose(
     group: &Group<QueueMachine>,
     request: RequestId,
@@ -386,8 +397,9 @@ impl QueueService {
     ) -> ServiceResult<(QueueId, RequestId)> {
         let request = request_id(request, group.id())?;
         let find = |machine: &QueueMachine| {
-            let former = || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
-            machine.queue_id(name).or_else(former)
+            let migrated_id =
+                || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
+            machine.queue_id(name).or_else(migrated_id)
         };
         if let Some(queue) = group.with_machine(find)? {
             return Ok((queue, request));
@@ -395,12 +407,12 @@ impl QueueService {
         // A new leader may not have applied the creation of the queue yet.
         match group.read(|view| find(view.machine)).await? {
             Some(queue) => Ok((queue, request)),
-            None => Err(self.queue_missing(group, name, request).await),
+            None => Err(self.missing_queue_error(group, name, request).await),
         }
     }
 
     /// The error for a queue that is not in this group: it has moved or does not exist.
-    pub(super) async fn queue_missing(
+    pub(super) async fn missing_queue_error(
         &self,
         group: &Group<QueueMachine>,
         name: &str,
@@ -439,7 +451,7 @@ struct ForwardedCall {
     group: u32,
     #[prost(bytes = "bytes", tag = "3")]
     request: Bytes,
-    /// W3C trace context; empty: none.
+    /// The W3C trace context. It is empty if the call is not traced.
     #[prost(string, tag = "4")]
     traceparent: String,
 }
@@ -494,7 +506,7 @@ impl ForwardedReply {
     }
 }
 
-async fn run_as<C: LeaderCall>(
+async fn decode_and_run<C: LeaderCall>(
     service: &QueueService,
     call: &ForwardedCall,
 ) -> ServiceResult<Vec<u8>> {
@@ -506,7 +518,8 @@ async fn run_as<C: LeaderCall>(
     Ok(request.run_at_leader(service, &group).boxed().await?.encode_to_vec())
 }
 
-/// Runs the calls that other nodes forward to this one. Each ends when its caller is gone.
+/// Runs the calls that other nodes forward to this one. A call is cancelled when its caller is
+/// gone.
 pub(crate) struct ForwardedCalls(Weak<ServiceState>);
 
 impl ForwardedCalls {
@@ -553,7 +566,7 @@ mod tests {
             ServiceError::unknown("no answer"),
         ] {
             let bytes = ForwardedReply::from(Err(error.clone())).encode_to_vec();
-            let reply = ForwardedReply::decode(&bytes[..]).expect("it reads back");
+            let reply = ForwardedReply::decode(&bytes[..]).expect("the reply decodes");
             assert_eq!(reply.error(), Some(error));
         }
     }

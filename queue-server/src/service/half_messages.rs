@@ -18,7 +18,7 @@ use super::convert::peeked_message;
 use super::error::{ServiceRefusal, ServiceResult};
 use super::forwarding::propose;
 use super::partitions::merge_half_results;
-use super::receive::{ReplyBudget, after_change, messages_per_reply};
+use super::receive::{ReplyBudget, messages_per_reply, read_after_change};
 
 /// Checks become due by time alone, so a wait polls for them at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ impl QueueService {
         &self,
         call: ConfirmHalfRequest,
     ) -> ServiceResult<ConfirmHalfReply> {
-        Ok(merge_half_results(self.each_partition(&call).await?))
+        Ok(merge_half_results(self.call_each_partition(&call).await?))
     }
 
     pub(super) async fn confirm_half_in(
@@ -53,14 +53,14 @@ impl QueueService {
         Ok(ConfirmHalfReply { results: call.ids.iter().zip(results).map(result).collect() })
     }
 
-    /// Takes the due transaction checks, and waits for the first one.
+    /// Takes the transaction checks that are due. If none is due, waits up to `wait_ms` for one.
     ///
     /// Refuses: `WaitTooLong`.
     pub(super) async fn take_transaction_checks(
         &self,
         call: TakeTransactionChecksRequest,
     ) -> ServiceResult<TakeTransactionChecksReply> {
-        let partitions = self.partitions(&call.queue)?;
+        let partitions = self.partition_count(&call.queue)?;
         if partitions == 1 {
             return self.at_leader(call).await;
         }
@@ -114,12 +114,15 @@ impl QueueService {
             if request != RequestId::NONE
                 && let Some(Reply::TransactionChecks { checks }) = group.cached_reply(request)
             {
-                return read(group, queue, &checks);
+                return read_half_messages(group, queue, &checks);
             }
             if !group.is_new(request) || is_worth_proposing(group, queue)? {
                 match propose(group, request, &command).await?.reply {
-                    Reply::TransactionChecks { checks } => return read(group, queue, &checks),
-                    // A request id can be used only once, so such a call ends here.
+                    Reply::TransactionChecks { checks } => {
+                        return read_half_messages(group, queue, &checks);
+                    }
+                    // A call without a request id keeps waiting. A call with one ends here, because
+                    // any reply uses up the id.
                     Reply::Empty if request == RequestId::NONE => {}
                     Reply::Empty => return Ok(TakeTransactionChecksReply::default()),
                     other => return Err(other.into()),
@@ -136,20 +139,20 @@ impl QueueService {
     }
 }
 
-/// Whether a check is due, or the state machine would refuse the command.
+/// Whether a check is due, or the queue is missing or not transactional. In the last two cases the
+/// command is proposed so that the caller gets the state machine's refusal.
 fn is_worth_proposing(group: &Group<QueueMachine>, queue: QueueId) -> ServiceResult<bool> {
     let read = group.read_stale(|view| {
         let has_policy = view.machine.status(queue)?.attributes.transaction.is_some();
-        let is_due =
-            view.machine.next_transaction_check(queue).is_some_and(|next| next <= view.now);
+        let is_due = view.machine.next_transaction_check(queue).is_some_and(|due| due <= view.now);
         Some(is_due || !has_policy)
     });
     Ok(read?.unwrap_or(true))
 }
 
-/// Reads the half messages. Messages that were confirmed meanwhile are left out. A message that
-/// does not fit into the reply is returned when its next check is due.
-fn read(
+/// Reads the half messages of the given checks. Messages that were confirmed meanwhile are left
+/// out. A message that does not fit into the reply is returned when its next check is due.
+fn read_half_messages(
     group: &Group<QueueMachine>,
     queue: QueueId,
     checks: &[TransactionCheck],
@@ -164,5 +167,5 @@ fn read(
         }
         Ok(messages)
     };
-    Ok(TakeTransactionChecksReply { messages: after_change(group.read_stale(read))? })
+    Ok(TakeTransactionChecksReply { messages: read_after_change(group.read_stale(read))? })
 }

@@ -1,4 +1,11 @@
-//! Message history and recovery: search, explain, rewind and redrive.
+//! The calls that inspect and recover messages.
+//!
+//! - A search lists messages without receiving them.
+//! - An explain reports the state and the events of one message.
+//! - A rewind makes acknowledged messages visible again.
+//! - A redrive moves messages out of a dead-letter queue.
+//!
+//! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`).
 
 use bytes::Bytes;
 use machine::{RequestId, StoreFailure, TimestampMs};
@@ -16,10 +23,10 @@ use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::forwarding::{REWIND_TIMEOUT, propose, propose_change};
 use super::partitions::{QueueCall as _, merge_redrive};
 
-const MESSAGES_DEFAULT: u32 = 20;
-const MAX_MESSAGES: u32 = 128;
-const EVENTS_DEFAULT: u32 = 100;
-const MAX_EVENTS: u32 = 1_000;
+const DEFAULT_MESSAGES_PER_PAGE: u32 = 20;
+const MAX_MESSAGES_PER_PAGE: u32 = 128;
+const DEFAULT_EVENTS_PER_PAGE: u32 = 100;
+const MAX_EVENTS_PER_PAGE: u32 = 1_000;
 
 /// Each round of a rewind restores up to 1024 lanes (sub-queues by priority, tenant and message
 /// group). There must be enough rounds for all lane numbers, because a migrated queue may use every
@@ -36,18 +43,19 @@ fn checked_limit(limit: u32, default: u32, max_limit: u32) -> ServiceResult<usiz
 
 impl QueueService {
     pub(super) async fn search(&self, call: SearchRequest) -> ServiceResult<SearchReply> {
-        let limit = if call.limit == 0 { MESSAGES_DEFAULT } else { call.limit };
+        let limit = if call.limit == 0 { DEFAULT_MESSAGES_PER_PAGE } else { call.limit };
         let page_request = |call, after, limit| SearchRequest { after, limit, ..call };
         let read = |reply: SearchReply| (reply.messages, reply.next);
-        let (messages, next) = self.pages(&call, (&call.after, limit), page_request, read).await?;
+        let (messages, next) =
+            self.read_page(&call, (&call.after, limit), page_request, read).await?;
         Ok(SearchReply { messages, next })
     }
 
     /// A peek is a search without a filter.
     pub(super) async fn peek(&self, call: PeekRequest) -> ServiceResult<PeekReply> {
         let PeekRequest { queue, state, after, limit } = call;
-        let all = SearchRequest { queue, state, filter: None, after, limit };
-        let SearchReply { messages, next } = self.search(all).await?;
+        let unfiltered = SearchRequest { queue, state, filter: None, after, limit };
+        let SearchReply { messages, next } = self.search(unfiltered).await?;
         Ok(PeekReply { messages, next })
     }
 
@@ -57,39 +65,40 @@ impl QueueService {
         call: SearchRequest,
     ) -> ServiceResult<SearchReply> {
         let state = call.state();
-        let wanted = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
-        let limit = checked_limit(call.limit, MESSAGES_DEFAULT, MAX_MESSAGES)?;
+        let peek_state = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
+        let limit = checked_limit(call.limit, DEFAULT_MESSAGES_PER_PAGE, MAX_MESSAGES_PER_PAGE)?;
         let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
         let filter = convert::filter(&call.filter.unwrap_or_default());
         let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
         let mut candidates = SearchCandidates::default();
-        let mut step = |view: &View<'_, QueueMachine>| {
-            let selection = (wanted, &filter);
+        let mut scan_step = |view: &View<'_, QueueMachine>| {
+            let selection = (peek_state, &filter);
             view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut candidates)
         };
-        // Entries are applied between the steps, and while bodies are read.
-        let mut has_more = group.read(&mut step).await??;
+        // The scan runs in steps, so that it does not delay writes. Log entries can be applied
+        // between two steps, and while the bodies are read.
+        let mut has_more = group.read(&mut scan_step).await??;
         while has_more {
             tokio::task::yield_now().await;
-            has_more = group.read_stale(&mut step)??;
+            has_more = group.read_stale(&mut scan_step)??;
         }
         let rows = group.rows();
-        let read = |found: SearchPage| -> Result<SearchReply, StoreFailure> {
-            let mut messages = Vec::with_capacity(found.messages.len());
-            for peeked in found.messages {
+        let read_bodies = |page: SearchPage| -> Result<SearchReply, StoreFailure> {
+            let mut messages = Vec::with_capacity(page.messages.len());
+            for peeked in page.messages {
                 if let Some(body) = rows.body(peeked.message.id.body())? {
                     messages.push(convert::peeked_message(peeked, state, body));
                 }
             }
-            let next = found.next.map_or_else(Bytes::new, convert::write_cursor);
+            let next = page.next.map_or_else(Bytes::new, convert::write_cursor);
             Ok(SearchReply { messages, next })
         };
-        Ok(candidates.search(rows, &filter, limit).and_then(read)?)
+        Ok(candidates.search(rows, &filter, limit).and_then(read_bodies)?)
     }
 
     /// Returns the reply of the partition that has a record of the message.
     pub(super) async fn explain(&self, call: ExplainRequest) -> ServiceResult<ExplainReply> {
-        let mut replies = self.each_partition(&call).await?;
+        let mut replies = self.call_each_partition(&call).await?;
         let has_record = |reply: &ExplainReply| reply.message.is_some() || !reply.events.is_empty();
         let index = replies.iter().position(has_record).unwrap_or(0);
         Ok(replies.swap_remove(index))
@@ -127,10 +136,11 @@ impl QueueService {
         &self,
         call: ListEventsRequest,
     ) -> ServiceResult<ListEventsReply> {
-        let limit = if call.limit == 0 { EVENTS_DEFAULT } else { call.limit };
+        let limit = if call.limit == 0 { DEFAULT_EVENTS_PER_PAGE } else { call.limit };
         let page_request = |call, after, limit| ListEventsRequest { after, limit, ..call };
         let read = |reply: ListEventsReply| (reply.events, reply.next);
-        let (events, next) = self.pages(&call, (&call.after, limit), page_request, read).await?;
+        let (events, next) =
+            self.read_page(&call, (&call.after, limit), page_request, read).await?;
         Ok(ListEventsReply { events, next })
     }
 
@@ -139,7 +149,7 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: ListEventsRequest,
     ) -> ServiceResult<ListEventsReply> {
-        let limit = checked_limit(call.limit, EVENTS_DEFAULT, MAX_EVENTS)?;
+        let limit = checked_limit(call.limit, DEFAULT_EVENTS_PER_PAGE, MAX_EVENTS_PER_PAGE)?;
         let after = match call.after.as_ref() {
             [] => None,
             number => {
@@ -148,10 +158,10 @@ impl QueueService {
             }
         };
         let until = TimestampMs(if call.until_ms == 0 { u64::MAX } else { call.until_ms });
-        let times = (TimestampMs(call.from_ms), until);
+        let time_range = (TimestampMs(call.from_ms), until);
         let (queue, _) = self.resolve_ids(group, &call.queue, None).await?;
         let read = |view: &View<'_, QueueMachine>| -> Result<ListEventsReply, StoreFailure> {
-            let page = view.machine.events(view.rows, queue, times, after, limit)?;
+            let page = view.machine.events(view.rows, queue, time_range, after, limit)?;
             let events = page.events.iter().map(|event| convert::event(view.machine, event));
             let next = page.next.map_or_else(Bytes::new, |next| next.to_be_bytes().to_vec().into());
             Ok(ListEventsReply { events: events.collect(), next })
@@ -160,7 +170,7 @@ impl QueueService {
     }
 
     pub(super) async fn rewind(&self, call: RewindRequest) -> ServiceResult<RewindReply> {
-        let replies = self.each_partition(&call).await?;
+        let replies = self.call_each_partition(&call).await?;
         Ok(RewindReply { messages: replies.iter().map(|reply| reply.messages).sum() })
     }
 
@@ -173,6 +183,7 @@ impl QueueService {
         call: RewindRequest,
     ) -> ServiceResult<RewindReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        // A retry gets the reply of its first attempt.
         if request != RequestId::NONE
             && let Some(Reply::Rewound { messages }) = group.cached_reply(request)
         {
@@ -181,21 +192,21 @@ impl QueueService {
         let (to, until) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
         let (mut messages, mut after) = (0_u64, None);
         for round in 0..MAX_REWIND_ROUNDS {
-            let rewind_points = group
+            let positions = group
                 .read(|view| view.machine.rewind_positions(view.rows, queue, to, after))
                 .await??;
-            if rewind_points.is_empty() && round > 0 {
+            if positions.is_empty() && round > 0 {
                 break;
             }
             let (last, has_more) =
-                (rewind_points.last().copied(), rewind_points.len() == MAX_REWIND_POSITIONS);
+                (positions.last().copied(), positions.len() == MAX_REWIND_POSITIONS);
             // Only the first round uses the request id, so a retry gets that round's reply.
             let request = if round == 0 { request } else { RequestId::NONE };
-            let command = Command::Rewind { queue, to, positions: rewind_points };
+            let command = Command::Rewind { queue, to, positions };
             let rewound = timeout_at(until, propose(group, request, &command)).await;
             match rewound.map_err(|_| ServiceError::unknown("the rewind did not end in time"))? {
                 Ok(applied) => match applied.reply {
-                    Reply::Rewound { messages: more } => messages = messages.saturating_add(more),
+                    Reply::Rewound { messages: count } => messages = messages.saturating_add(count),
                     other => return Err(other.into()),
                 },
                 Err(error) if error == Refusal::RewindPositionChanged.into() => continue,
@@ -214,8 +225,8 @@ impl QueueService {
         &self,
         mut call: StartRedriveRequest,
     ) -> ServiceResult<StartRedriveReply> {
-        call.rate = call.rate.div_ceil(self.partitions(&call.queue)?);
-        self.each_partition(&call).await?;
+        call.rate = call.rate.div_ceil(self.partition_count(&call.queue)?);
+        self.call_each_partition(&call).await?;
         Ok(StartRedriveReply {})
     }
 
@@ -238,7 +249,7 @@ impl QueueService {
         &self,
         call: StopRedriveRequest,
     ) -> ServiceResult<StopRedriveReply> {
-        let partitions = self.partitions(&call.queue)?;
+        let partitions = self.partition_count(&call.queue)?;
         let mut stopped = Err(Refusal::RedriveMissing.into());
         for partition in 0..partitions {
             match self.at_leader(call.for_partition(partition)).await {
@@ -266,7 +277,7 @@ impl QueueService {
         &self,
         call: GetRedriveRequest,
     ) -> ServiceResult<GetRedriveReply> {
-        Ok(merge_redrive(self.each_partition(&call).await?))
+        Ok(merge_redrive(self.call_each_partition(&call).await?))
     }
 
     pub(super) async fn get_redrive_in(
@@ -279,7 +290,7 @@ impl QueueService {
             .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
         let mut jobs = jobs.await?.into_iter();
         Ok(match jobs.next() {
-            Some(last) => GetRedriveReply { earlier: jobs.collect(), ..last },
+            Some(newest) => GetRedriveReply { earlier: jobs.collect(), ..newest },
             None => GetRedriveReply { none: true, ..GetRedriveReply::default() },
         })
     }

@@ -1,5 +1,6 @@
-//! The key pairs that authenticate callers: the pairs stored in the directory, the operator's pair,
-//! and the fixed pair for local clusters.
+//! The key pairs that authenticate callers: the pairs stored in the directory (the Raft group that
+//! every node has a copy of), the operator's pair from a file, and the well-known pair for local
+//! clusters.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -15,14 +16,18 @@ use super::permissions::RequiredPermission;
 use super::rate_limits::{RateLimit, RateLimits};
 use crate::node::Node;
 
-/// The key pair that the examples of CMQ's SDKs use against a local server.
+/// The id and the secret that the examples of CMQ's SDKs use against a local server.
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 
 /// Minimum length of the operator's secret.
 const MIN_SECRET_CHARS: usize = 16;
+/// The bits of a file mode that give access to users other than the owner.
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
 pub(crate) struct KeyRing {
-    directory: Option<Arc<Node>>,
+    /// Gives access to the directory. It is `None` only in tests.
+    node: Option<Arc<Node>>,
+    /// The pairs from the node's configuration, which are not stored in the directory.
     fixed: Vec<KeyPair>,
     rate_limits: RateLimits,
     accepts_any_key: bool,
@@ -39,7 +44,7 @@ impl KeyRing {
         let local =
             accepts_local_key.then(|| pair(LOCAL_KEY.0, LOCAL_KEY.1, vec![Grant::everything()]));
         Self {
-            directory: Some(node),
+            node: Some(node),
             fixed: operator.into_iter().chain(local).collect(),
             rate_limits: RateLimits::new(calls_per_s),
             accepts_any_key: false,
@@ -60,8 +65,8 @@ impl KeyRing {
     }
 
     /// Looks up a key pair by its id, and passes it to `inspect` with the current time. The time
-    /// decides whether the previous secret of a rotated pair is still valid. `None`: there is no
-    /// such pair.
+    /// decides whether the previous secret of a rotated pair is still valid. Returns `None` if
+    /// there is no such pair.
     pub(crate) fn with_pair<T>(
         &self,
         id: &str,
@@ -70,23 +75,24 @@ impl KeyRing {
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
             return Some(inspect(pair, TimestampMs(0)));
         }
-        let directory = self.directory.as_ref()?.directory()?;
+        let directory = self.node.as_ref()?.directory()?;
         let read = directory
             .read_stale(|view| view.machine.key_pair(id).map(|pair| inspect(pair, view.now)));
         read.ok().flatten()
     }
 
-    /// Refuses: `KeyWrong`, `PermissionDenied`. The time that this takes does not depend on how
-    /// much of the secret is right.
+    /// Checks the secret, in constant time, and then the permission.
+    ///
+    /// Refuses: `KeyWrong`, `PermissionDenied`.
     pub(super) fn authorize(
         &self,
         credentials: &Credentials,
         needed: &RequiredPermission<'_>,
     ) -> ServiceResult<()> {
         let secret = credentials.secret().as_bytes();
-        let is_right = |known: &Secret| known.expose().as_bytes().ct_eq(secret).into();
+        let matches_secret = |known: &Secret| known.expose().as_bytes().ct_eq(secret).into();
         let checked = self.with_pair(credentials.id(), |pair, now| {
-            if !pair.secrets(now).any(is_right) {
+            if !pair.secrets(now).any(matches_secret) {
                 Err(ServiceRefusal::KeyWrong.into())
             } else if needed.is_granted_to(pair) {
                 Ok(())
@@ -100,7 +106,7 @@ impl KeyRing {
     /// A key ring with only these pairs.
     #[cfg(test)]
     pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
-        Self { directory: None, fixed, rate_limits: RateLimits::default(), accepts_any_key: false }
+        Self { node: None, fixed, rate_limits: RateLimits::default(), accepts_any_key: false }
     }
 
     #[cfg(test)]
@@ -116,7 +122,7 @@ pub(crate) fn read_operator_key(file: &Path) -> Result<KeyPair, String> {
     let failed = |what: String| format!("the operator's key {}: {what}", file.display());
     let mode =
         std::fs::metadata(file).map_err(|error| failed(error.to_string()))?.permissions().mode();
-    if mode & 0o077 != 0 {
+    if mode & GROUP_AND_OTHER_BITS != 0 {
         return Err(failed(format!(
             "other users have access to it (mode {:o}); run chmod 600 on it",
             mode & 0o777
@@ -159,7 +165,7 @@ mod tests {
             ..pair("AKIDx", "new", Vec::new())
         };
         let keys = KeyRing::of(vec![rotated, pair("AKIDy", "other", Vec::new())]);
-        for (id, secret, is_good) in [
+        for (id, secret, is_accepted) in [
             ("AKIDx", "new", true),
             ("AKIDx", "old", true),
             ("AKIDx", "nev", false),
@@ -170,7 +176,7 @@ mod tests {
         ] {
             let checked =
                 keys.authorize(&Credentials::new(id, secret), &RequiredPermission::AnyKey);
-            assert_eq!(checked.is_ok(), is_good, "{id} {secret}");
+            assert_eq!(checked.is_ok(), is_accepted, "{id} {secret}");
         }
     }
 
@@ -189,13 +195,13 @@ mod tests {
             ("AKIDop", 0o600, false),
             ("", 0o600, false),
         ];
-        for (text, mode, is_good) in table {
+        for (text, mode, is_accepted) in table {
             let _ = fs::remove_file(&file);
             fs::write(&file, text).expect("the file can be written");
             fs::set_permissions(&file, fs::Permissions::from_mode(mode))
                 .expect("its mode can be set");
             let read = read_operator_key(&file);
-            assert_eq!(read.is_ok(), is_good, "{text:?} {mode:o}");
+            assert_eq!(read.is_ok(), is_accepted, "{text:?} {mode:o}");
             assert!(
                 read.is_err()
                     || read.is_ok_and(|pair| pair.id == "AKIDop"

@@ -1,4 +1,5 @@
-//! Lists over all groups: queues, topics, and the sources of dead letters.
+//! The lists that span all Raft groups: queues, topics, and the queues that send their dead letters
+//! to a given queue.
 //!
 //! The cursor is the last name of the previous page, so creations and deletions between two pages
 //! skip no other name. Each group's leader returns one page, and these are merged.
@@ -18,7 +19,7 @@ use super::pages::read_all_pages;
 const DEFAULT_PAGE_SIZE: usize = 20;
 const MAX_PAGE_SIZE: u32 = 1_000;
 
-/// Refuses: `BadPage`.
+/// Validates a page size. A size of 0 selects the default. Refuses: `BadPage`.
 pub(super) fn page_limit(limit: u32) -> ServiceResult<usize> {
     match limit {
         0 => Ok(DEFAULT_PAGE_SIZE),
@@ -35,7 +36,7 @@ pub(super) fn page<T>(
     (after, limit): (&str, usize),
 ) -> (Vec<T>, String) {
     items.retain(|item| name(item) > after);
-    items.sort_by(|one, other| name(one).cmp(name(other)));
+    items.sort_by(|a, b| name(a).cmp(name(b)));
     let has_more = items.len() > limit;
     items.truncate(limit);
     let next = items.last().filter(|_| has_more).map(|last| name(last).to_owned());
@@ -51,13 +52,14 @@ fn merge<T>(
     let has_more = pages.iter().any(|(_, next)| !next.is_empty());
     let items = pages.into_iter().flat_map(|(items, _)| items).collect();
     let (items, next) = page(items, &name, ("", limit));
+    // Even if all items fit into this page, a group may have more.
     let last =
         items.last().filter(|_| has_more && next.is_empty()).map(|last| name(last).to_owned());
     (items, last.unwrap_or(next))
 }
 
 impl QueueService {
-    /// Calls the leader of every group of queues. Errors: one of them cannot be reached.
+    /// Calls the leader of every group of queues. Fails if any of these calls fails.
     pub(super) async fn in_all_groups<C: LeaderCall>(
         &self,
         call: &C,
@@ -76,7 +78,7 @@ impl QueueService {
         let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
         let (mut queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
         for queue in &mut queues {
-            queue.partitions = self.partitions(&queue.queue)?;
+            queue.partitions = self.partition_count(&queue.queue)?;
         }
         Ok(ListQueuesReply { total, queues, next })
     }
@@ -87,13 +89,13 @@ impl QueueService {
         call: ListQueuesRequest,
     ) -> ServiceResult<ListQueuesReply> {
         let limit = page_limit(call.limit)?;
-        let found = group.read(|view| {
+        let matching = group.read(|view| {
             let queues = view.machine.queue_names().filter(|(_, name)| {
                 name.starts_with(&call.prefix) && matches_search(name, &call.search)
             });
             queues.map(|(queue, name)| (queue, name.to_owned())).collect()
         });
-        let names = queue_names(group.id(), found.await?);
+        let names = queue_names(group.id(), matching.await?);
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
         let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
         Ok(ListQueuesReply { total, queues, next })
@@ -117,12 +119,12 @@ impl QueueService {
     ) -> ServiceResult<ListDeadLetterSourcesReply> {
         let limit = page_limit(call.limit)?;
         let target = self.router().resolve(NameKind::Queue, &call.queue).await?.group.id();
-        let found = group.read(|view| {
+        let read_sources = group.read(|view| {
             let sources = view.machine.dead_letter_sources(group.id(), target, &call.queue);
-            let named = |queue| Some((queue, view.machine.status(queue)?.name));
-            sources.into_iter().filter_map(named).collect()
+            let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
+            sources.into_iter().filter_map(with_name).collect()
         });
-        let names = queue_names(group.id(), found.await?);
+        let names = queue_names(group.id(), read_sources.await?);
         let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
         Ok(ListDeadLetterSourcesReply { queues, next })
     }
@@ -145,7 +147,7 @@ impl QueueService {
         call: ListTopicsRequest,
     ) -> ServiceResult<ListTopicsReply> {
         let limit = page_limit(call.limit)?;
-        let found = group.read(|view| {
+        let statuses = group.read(|view| {
             let topics: Vec<(TopicId, String)> = read_all_pages(|offset| {
                 let page = view.machine.topics(&call.search, offset, usize::MAX);
                 (page.total, page.topics)
@@ -154,7 +156,7 @@ impl QueueService {
             topics.into_iter().filter_map(status).collect::<Vec<_>>()
         });
         let topics: Vec<TopicName> =
-            found.await?.into_iter().map(|topic| topic_summary(topic, group.id())).collect();
+            statuses.await?.into_iter().map(|topic| topic_summary(topic, group.id())).collect();
         let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
         let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
         Ok(ListTopicsReply { total, topics, next })
@@ -163,14 +165,14 @@ impl QueueService {
 
 /// A partitioned queue is listed once, by its first partition.
 fn queue_names(group: GroupId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {
-    let is_queue = |(_, name): &(QueueId, String)| split_partition_name(name).1.is_none();
+    let is_first_partition = |(_, name): &(QueueId, String)| split_partition_name(name).1.is_none();
     let name = |(queue, name): (QueueId, String)| QueueName {
         queue: name,
         queue_id: queue.0,
         group: group.0,
         partitions: 0,
     };
-    queues.into_iter().filter(is_queue).map(name).collect()
+    queues.into_iter().filter(is_first_partition).map(name).collect()
 }
 
 #[cfg(test)]
@@ -183,11 +185,11 @@ mod tests {
 
     #[test]
     fn a_list_that_changes_between_two_pages_skips_no_name() {
-        let (mut left, mut after, mut listed) = (names(0..30), String::new(), Vec::new());
+        let (mut current, mut after, mut listed) = (names(0..30), String::new(), Vec::new());
         loop {
-            let (shown, next) = page(left.clone(), |name| name, (&after, 10));
-            left.retain(|name| !shown.contains(name));
-            left.insert(0, format!("A-new-one-{}", listed.len()));
+            let (shown, next) = page(current.clone(), |name| name, (&after, 10));
+            current.retain(|name| !shown.contains(name));
+            current.insert(0, format!("A-new-one-{}", listed.len()));
             listed.extend(shown);
             if next.is_empty() {
                 break;
@@ -195,7 +197,7 @@ mod tests {
             after = next;
         }
         assert_eq!(listed, names(0..30));
-        assert_eq!(page(left, |name| name, ("zzz", 10)), (Vec::new(), String::new()));
+        assert_eq!(page(current, |name| name, ("zzz", 10)), (Vec::new(), String::new()));
     }
 
     #[test]
@@ -204,8 +206,9 @@ mod tests {
         for limit in [1, 5, 20, 21, 50] {
             let (mut after, mut listed) = (String::new(), Vec::new());
             loop {
-                let of = |group: &Vec<String>| page(group.clone(), |name| name, (&after, limit));
-                let (shown, next) = merge(groups.iter().map(of).collect(), |name| name, limit);
+                let page_of =
+                    |group: &Vec<String>| page(group.clone(), |name| name, (&after, limit));
+                let (shown, next) = merge(groups.iter().map(page_of).collect(), |name| name, limit);
                 assert!(shown.len() <= limit);
                 listed.extend(shown);
                 if next.is_empty() {

@@ -1,5 +1,5 @@
-//! Spans for messages. A message carries its trace in the header `traceparent`, and its send and
-//! its receives join that trace.
+//! Tracing spans for messages. A message carries its trace in the header `traceparent`, and its
+//! send and its receives join that trace.
 //!
 //! ```text
 //!  traceparent of the message, or of the call ─> "queue.send" ────> "propose" ─> "fsync"
@@ -23,7 +23,8 @@ use tracing::Span;
 /// Only the first messages of a call get spans.
 const MAX_TRACED_MESSAGES: usize = 16;
 
-/// The spans of the messages of one send. `None`: the node exports no traces.
+/// The start time of one send and the spans of its messages, or `None` if the node exports no
+/// traces.
 pub(super) struct SendSpans(Option<(Instant, Vec<Span>)>);
 
 impl SendSpans {
@@ -62,7 +63,8 @@ impl SendSpans {
         Self(Some((Instant::now(), spans)))
     }
 
-    /// Ends the spans. `receipt`: `None` if the proposal failed.
+    /// Ends the spans. `receipt` identifies the committed log entry, and is `None` if the proposal
+    /// failed.
     pub(super) fn end(self, replica: &RaftNode, group: GroupId, receipt: Option<Receipt>) {
         let Some((began, spans)) = self.0 else { return };
         let index = receipt.map(|receipt| receipt.index);
@@ -76,8 +78,8 @@ impl SendSpans {
     }
 }
 
-/// Records a span for each received message of a sampled trace. `began`: when the receive was
-/// proposed.
+/// Records a span for each received message of a sampled trace. `began` is the time at which the
+/// receive was proposed.
 pub(super) fn record_receives(
     replica: &RaftNode,
     queue: &str,

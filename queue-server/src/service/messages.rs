@@ -1,4 +1,9 @@
-//! Sends, and the calls that end or change leases: acknowledge, extend, release, settle.
+//! Sends, and the calls that settle received messages.
+//!
+//! A received message is leased to its consumer, and a receipt identifies the lease. To settle a
+//! message is to end or change its lease, with `Ack`, `Extend` or `Release`. The call `Settle` has
+//! a separate action for each message. A method with the suffix `_in` runs on the leader of one
+//! Raft group (see `forwarding.rs`).
 
 use machine::RequestId;
 use proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
@@ -24,6 +29,7 @@ trait SettleCall: NamedCall {
     fn results(reply: Self::Reply) -> Vec<ReceiptResult>;
 }
 
+/// Implements [`SettleCall`]. The braces list the fields that are copied to each partition's call.
 macro_rules! settle_calls {
     ($($request:ident { $($field:ident)* } -> $reply:ident;)*) => {$(
         impl SettleCall for $request {
@@ -69,7 +75,7 @@ fn pick<T: Copy>(items: &[T], indexes: &[usize]) -> Vec<T> {
 
 impl QueueService {
     pub(super) async fn send(&self, call: SendRequest) -> ServiceResult<SendReply> {
-        let partitions = self.partitions(&call.queue)?;
+        let partitions = self.partition_count(&call.queue)?;
         if partitions == 1 {
             return self.at_leader(call).await;
         }
@@ -85,12 +91,12 @@ impl QueueService {
     /// Refuses: `SeveralPartitions`.
     async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {
         if let Some(request) = call.request.filter(|request| request.session != 0) {
-            let is_of_request = |group: &Group<QueueMachine>| group.id().0 == request.group;
-            return Ok(self.partition_where(&call.queue, 0, is_of_request).await.unwrap_or(0));
+            let is_group_of_request = |group: &Group<QueueMachine>| group.id().0 == request.group;
+            return Ok(self.find_partition(&call.queue, 0, is_group_of_request).await.unwrap_or(0));
         }
         let has_leader = |group: &Group<QueueMachine>| group.leader().is_some();
         let fallback = match call.idempotency_key.as_str() {
-            "" => self.partition_where(&call.queue, self.next_partition(), has_leader).await,
+            "" => self.find_partition(&call.queue, self.next_partition(), has_leader).await,
             key => partition_of_key(key, partitions),
         };
         let mut targets =
@@ -120,12 +126,17 @@ impl QueueService {
             key if key.is_empty() => Command::Send { queue, messages },
             key => Command::SendWithKey { queue, key, messages },
         };
-        // In a busy group, a receive for each send would cost more than the saved commit.
+        // A waiting receive that is woken now can share the log entry of this send, which saves a
+        // commit. In a busy group, the additional receives would cost more than that saves.
         if group.is_idle() {
             self.waiters().announce_send(group.id(), queue);
         }
         let applied = propose(group, request, &command).await;
-        spans.end(self.node().replica(), group.id(), applied.as_ref().ok().map(|it| it.receipt));
+        spans.end(
+            self.node().replica(),
+            group.id(),
+            applied.as_ref().ok().map(|applied| applied.receipt),
+        );
         let applied = applied?;
         match applied.reply {
             Reply::Sent { ids, duplicates, sequences, .. } => Ok(SendReply {
@@ -160,20 +171,20 @@ impl QueueService {
         call: C,
     ) -> ServiceResult<Vec<ReceiptResult>> {
         let queue = call.target().1;
-        let partitions = self.partitions(queue)?;
+        let partitions = self.partition_count(queue)?;
         if partitions == 1 {
             return Ok(C::results(self.at_leader(call).await?));
         }
         let receipts = call.receipts();
         let mut results = vec![ReceiptResult::default(); receipts.len()];
-        let mut is_first = true;
+        let mut is_first_partition = true;
         for (partition, positions) in receipts_by_partition(&receipts, partitions) {
             let partition_call =
                 call.for_partition(partition_address(queue, partition), &positions);
             let settled = self.at_leader(partition_call).await;
-            let settled =
-                settled.map_err(|error| if is_first { error } else { error.after_change() })?;
-            is_first = false;
+            let settled = settled
+                .map_err(|error| if is_first_partition { error } else { error.after_change() })?;
+            is_first_partition = false;
             for (position, result) in positions.into_iter().zip(C::results(settled)) {
                 if let Some(slot) = results.get_mut(position) {
                     *slot = result;
@@ -190,7 +201,7 @@ impl QueueService {
     ) -> ServiceResult<AckReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
-        let command = Command::Ack { queue, receipts: numbers(&call.receipts) };
+        let command = Command::Ack { queue, receipts: delivery_numbers(&call.receipts) };
         Ok(AckReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
@@ -209,7 +220,8 @@ impl QueueService {
             }
             lease_ms => lease_ms,
         };
-        let command = Command::Extend { queue, receipts: numbers(&call.receipts), lease_ms };
+        let command =
+            Command::Extend { queue, receipts: delivery_numbers(&call.receipts), lease_ms };
         Ok(ExtendReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
@@ -220,12 +232,16 @@ impl QueueService {
     ) -> ServiceResult<ReleaseReply> {
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
         let (delay_ms, failed) = (call.delay_ms, call.failed);
-        let command =
-            Command::Release { queue, receipts: numbers(&call.receipts), delay_ms, failed };
+        let command = Command::Release {
+            queue,
+            receipts: delivery_numbers(&call.receipts),
+            delay_ms,
+            failed,
+        };
         Ok(ReleaseReply { results: propose_settle(group, request, command, &call.receipts).await? })
     }
 
-    /// Refuses: `ValueMissing`, a settlement has no action.
+    /// Refuses: `ValueMissing` if a settlement has no action.
     pub(super) async fn settle_in(
         &self,
         group: &Group<QueueMachine>,
@@ -234,7 +250,7 @@ impl QueueService {
         let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
         let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
         let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        if call.settlements.iter().any(|it| it.action() != SettleAction::SetLease) {
+        if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
             self.node().request_counters().count(group.id(), queue.0, CountedRequest::Delete);
         }
         let command = Command::Settle { queue, settlements };
@@ -244,11 +260,11 @@ impl QueueService {
     }
 }
 
-fn numbers(receipts: &[u64]) -> Vec<DeliveryNumber> {
+fn delivery_numbers(receipts: &[u64]) -> Vec<DeliveryNumber> {
     receipts.iter().copied().map(DeliveryNumber).collect()
 }
 
-/// Returns a result for each receipt.
+/// Proposes a command that settles messages, and returns a result for each receipt.
 async fn propose_settle(
     group: &Group<QueueMachine>,
     request: RequestId,

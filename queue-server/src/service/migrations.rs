@@ -1,4 +1,6 @@
-//! Migrations of queues between groups. The state machines of the groups transfer the messages.
+//! The calls that start, cancel and report the migration of a queue to another Raft group. The
+//! state machines of the two groups transfer the messages themselves. A method with the suffix
+//! `_in` runs on the leader of one group (see `forwarding.rs`).
 
 use machine::GroupId;
 use proto::queue::v1::*;
@@ -10,7 +12,7 @@ use super::error::ServiceResult;
 use super::forwarding::{propose_change, request_id};
 
 impl QueueService {
-    /// Refuses: `GroupNotFound`.
+    /// Refuses: `GroupNotFound` if the target group does not exist.
     pub(super) async fn migrate_queue(
         &self,
         call: MigrateQueueRequest,
@@ -47,7 +49,7 @@ impl QueueService {
         call: GetMigrationRequest,
     ) -> ServiceResult<GetMigrationReply> {
         let migrations = self.in_all_groups(&call).await?;
-        Ok(migrations.into_iter().max_by_key(|one| one.started_ms).unwrap_or_default())
+        Ok(migrations.into_iter().max_by_key(|migration| migration.started_ms).unwrap_or_default())
     }
 
     /// The last migration out of this group.
@@ -57,15 +59,19 @@ impl QueueService {
         GetMigrationRequest { queue }: GetMigrationRequest,
     ) -> ServiceResult<GetMigrationReply> {
         let from = group.id();
-        let found = group.read(|view| {
+        let progress = group.read(|view| {
             let migration = view.machine.outgoing_migration(&queue)?;
             Some(progress_reply(from, migration, view.machine.messages_left_to_migrate(&queue)))
         });
-        Ok(found.await?.unwrap_or_default())
+        Ok(progress.await?.unwrap_or_default())
     }
 }
 
-fn progress_reply(from: GroupId, migration: &OutgoingMigration, left: u64) -> GetMigrationReply {
+fn progress_reply(
+    from: GroupId,
+    migration: &OutgoingMigration,
+    messages_left: u64,
+) -> GetMigrationReply {
     let (phase, declined) = match migration.phase {
         queue_core::MigrationPhase::Requested => (MigrationPhase::Requested, String::new()),
         queue_core::MigrationPhase::DedupIds => (MigrationPhase::Windows, String::new()),
@@ -82,7 +88,7 @@ fn progress_reply(from: GroupId, migration: &OutgoingMigration, left: u64) -> Ge
         from: from.0,
         to: migration.to.0,
         shipped: migration.sent_messages,
-        left,
+        left: messages_left,
         started_ms: migration.started.0,
         changed_ms: migration.changed.0,
         declined,

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Requests and replies are the messages of `proto::queue::v1` and `proto::admin::v1`. A request
-//! for a queue or a topic runs at the leader of its group. The leader's reply or refusal reaches
-//! the caller unchanged.
+//! for a queue or a topic runs at the leader of the Raft group that holds it. The leader's reply or
+//! refusal reaches the caller unchanged.
 //!
 //! A method with the suffix `_in` runs *in* one group, on that group's leader: `send` runs on any
 //! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
@@ -23,7 +23,8 @@
 //! - batches: sends, receives and acknowledgements take many messages and have a result for each
 //! - long polls: a receive waits for `wait_ms`; dropping its future cancels it, and messages that
 //!   were received meanwhile return to the queue
-//! - repeats: a call with a request id of a session, or with an idempotency key, is applied once
+//! - safe retries: a call with a request id of a session, or with an idempotency key, is applied
+//!   once
 
 mod api_keys;
 mod audit_log;
@@ -138,17 +139,18 @@ impl QueueService {
         let subject = operation.audit_subject();
         let audit = subject.map(|subject| AuditEntry::new(caller.name(), O::NAME, subject));
         let result = match Self::admit(caller, &mut operation) {
-            // Boxed: otherwise each caller's future holds the largest operation.
+            // Without the box, each caller's future would be as large as the largest operation.
             Ok(()) => operation.run(self).boxed().await,
             Err(error) => Err(error),
         };
         if let Some(audit) = audit {
-            audit.finish(&result, result.as_ref().ok().and_then(O::audit_reply));
+            audit.finish(&result, result.as_ref().ok().and_then(O::audit_subject_from_reply));
         }
         self.request_durations().record(caller, O::NAME, began, &result);
         result
     }
 
+    /// Binds the request id to the caller, and checks the caller's permission.
     fn admit<O: ServiceOperation>(caller: &Caller, operation: &mut O) -> ServiceResult<()> {
         operation.set_request_owner(caller.session_owner());
         caller.authorize(&operation.permission())

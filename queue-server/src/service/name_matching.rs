@@ -19,20 +19,21 @@ impl QueueService {
         }
         let directory = self.router().directory()?;
         let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
-        let known = directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
-        if known == [name] || self.exists_locally(kind, name)? {
+        let local_spellings =
+            directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
+        if local_spellings == [name] || self.exists_locally(kind, name)? {
             return Ok(name.to_owned());
         }
-        let known =
+        let current_spellings =
             directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
         // The directory keeps the names of deleted queues and topics.
         let mut existing = Vec::new();
-        for spelling in known.map_err(ServiceError::not_applied)? {
-            let found = match kind {
+        for spelling in current_spellings.map_err(ServiceError::not_applied)? {
+            let exists = match kind {
                 NameKind::Queue => self.check_queue_exists(&spelling).await,
                 NameKind::Topic => self.check_topic_exists(&spelling).await,
             };
-            match found {
+            match exists {
                 Ok(()) => existing.push(spelling),
                 Err(error) if error.is(ServiceRefusal::QueueNotFound) => {}
                 Err(error) => return Err(error),
@@ -60,6 +61,6 @@ pub(crate) fn choose_spelling(name: &str, mut existing: Vec<String>) -> ServiceR
     if existing.is_empty() || existing.iter().any(|other| other == name) {
         return Ok(name.to_owned());
     }
-    let only = existing.pop().filter(|_| existing.is_empty());
-    Ok(only.ok_or(ServiceRefusal::NameAmbiguous)?)
+    let only_match = existing.pop().filter(|_| existing.is_empty());
+    Ok(only_match.ok_or(ServiceRefusal::NameAmbiguous)?)
 }

@@ -22,12 +22,14 @@ pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
     -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
 
     /// The subject of the audit entry, for calls where only the reply names it.
-    fn audit_reply(reply: &Self::Reply) -> Option<String> {
+    fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
         let _ = reply;
         None
     }
 }
 
+/// Implements [`ServiceOperation`]. A line reads `Request -> Reply: method of the service`. The
+/// method `at_leader` passes the request unchanged to the leader of its Raft group.
 macro_rules! operations {
     ($($request:ident -> $reply:ty: $method:ident;)*) => {$(
         impl ServiceOperation for $request {
@@ -117,7 +119,7 @@ impl ServiceOperation for CreateKeyRequest {
         service.create_key(self).await
     }
 
-    fn audit_reply(reply: &CreateKeyReply) -> Option<String> {
+    fn audit_subject_from_reply(reply: &CreateKeyReply) -> Option<String> {
         Some(format!("key {}", reply.id))
     }
 }
@@ -145,7 +147,7 @@ impl QueueService {
         result
     }
 
-    /// Checks no permission. Refuses: `QueueNotFound`.
+    /// Fails with `QueueNotFound` unless the queue exists. Checks no permission.
     pub(crate) async fn check_queue_exists(&self, queue: &str) -> ServiceResult<()> {
         self.queue_attributes(queue).await.map(drop)
     }
@@ -159,11 +161,12 @@ impl QueueService {
     /// passes, because calls about it are forwarded.
     pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
         let route = self.router().resolve(NameKind::Queue, queue).await?;
-        let is_led = route.partitions > 1 || route.group.is_leader();
-        if is_led { Ok(()) } else { Err(route.group.leader().into()) }
+        let is_served_here = route.partitions > 1 || route.group.is_leader();
+        if is_served_here { Ok(()) } else { Err(route.group.leader().into()) }
     }
 
-    /// Opens a session for the caller with a group. Errors: `NotLeader`.
+    /// Opens a session for the caller in a Raft group. The group uses the session to recognise
+    /// retried requests. Errors: `NotLeader`.
     pub(crate) async fn open_session(
         &self,
         caller: &Caller,

@@ -1,5 +1,6 @@
 //! The status of a group's queues and their blocked messages, for operators and metrics. It is read
-//! from this node's replica.
+//! from this node's replica. Messages are blocked if they cannot move to their target queue, for
+//! example because their dead-letter queue is full.
 
 use proto::admin::v1::QueueOverview;
 use queue_core::{BlockedMessages, QueueId, QueueMachine};
@@ -11,21 +12,28 @@ use crate::node::Node;
 /// The limit of lines in one reply.
 const MAX_BLOCKED_LINES: usize = 100;
 
-/// The blocked messages in the groups that this node leads, one line per blockage.
+/// The blocked messages in the groups that this node leads, with one line for each queue or
+/// subscription. The longest blocked comes first.
 pub(crate) fn blocked(node: &Node) -> Vec<String> {
-    let led = node.groups().into_iter().filter(Group::is_leader);
+    let led_groups = node.groups().into_iter().filter(Group::is_leader);
     let read = |group: Group<QueueMachine>| {
         group.read_stale(|view| (view.now, view.machine.blocked())).ok()
     };
-    let mut found: Vec<(u64, BlockedMessages)> = led
+    let mut by_age: Vec<(u64, BlockedMessages)> = led_groups
         .filter_map(read)
-        .flat_map(|(now, found)| found.into_iter().map(move |it| (now.since(it.since), it)))
+        .flat_map(|(now, entries)| {
+            entries.into_iter().map(move |entry| (now.since(entry.since), entry))
+        })
         .collect();
-    found.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));
-    found.iter().take(MAX_BLOCKED_LINES).map(|(age_ms, blocked)| line(*age_ms, blocked)).collect()
+    by_age.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));
+    by_age
+        .iter()
+        .take(MAX_BLOCKED_LINES)
+        .map(|(age_ms, blocked)| describe_blocked(*age_ms, blocked))
+        .collect()
 }
 
-fn line(age_ms: u64, blocked: &BlockedMessages) -> String {
+fn describe_blocked(age_ms: u64, blocked: &BlockedMessages) -> String {
     let BlockedMessages { topic, name, target, reason, waiting, .. } = blocked;
     let source = match topic {
         Some(topic) => format!("subscription {name} of topic {topic}"),
@@ -35,7 +43,8 @@ fn line(age_ms: u64, blocked: &BlockedMessages) -> String {
     format!("{source}: {waiting} messages wait for queue {target} ({minutes} min so far): {reason}")
 }
 
-/// The queues of a group, from this node's replica; none if it cannot be read.
+/// The queues of a group, from this node's replica. The list is empty if the replica cannot be
+/// read.
 pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
     let id = group.id().0;
     let read = group.read_stale(|view| {
@@ -43,7 +52,7 @@ pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
             let page = view.machine.queues("", offset, usize::MAX);
             (page.total, page.queues)
         });
-        let line = |(queue, name): (QueueId, String)| {
+        let overview_of = |(queue, name): (QueueId, String)| {
             let status = view.machine.status(queue)?;
             let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
             Some(QueueOverview {
@@ -60,7 +69,7 @@ pub(crate) fn queues(group: &Group<QueueMachine>) -> Vec<QueueOverview> {
                 partitions: 0,
             })
         };
-        queues.into_iter().filter_map(line).collect()
+        queues.into_iter().filter_map(overview_of).collect()
     });
     read.unwrap_or_default()
 }

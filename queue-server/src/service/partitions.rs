@@ -1,4 +1,5 @@
-//! Partitioned queues: one queue in several groups, each of which holds a partition.
+//! Partitioned queues: one queue that is spread over several Raft groups. Each partition is an
+//! ordinary queue, and the first partition has the name of the whole queue.
 //!
 //! ```text
 //!  call about "orders" ──> orders     under the call's own request id ─┐
@@ -6,9 +7,9 @@
 //!                     └──> orders.2 ───────────────────────────────────┘
 //! ```
 //!
-//! The partitions are called in order, so nothing has changed if the first one refuses. The
-//! directory registers a partition after it is created, and the queue itself is deleted last. A
-//! retry therefore completes an interrupted change.
+//! The partitions are called in order, so nothing has changed if the first one refuses. A partition
+//! is counted in the directory (the Raft group that maps names to groups) only after it is created,
+//! and the first partition is deleted last. A retry therefore completes an interrupted change.
 
 use std::time::Duration;
 
@@ -43,8 +44,10 @@ pub(super) trait QueueCall: NamedCall {
     fn for_partition(&self, partition: u32) -> Self;
 }
 
+/// Implements [`QueueCall`]. `writes with field` marks a call that changes the queue, and names the
+/// field with its request id.
 macro_rules! queue_calls {
-    ($($request:ident $(changes under $id:ident)?;)*) => {$(
+    ($($request:ident $(writes with $id:ident)?;)*) => {$(
         impl QueueCall for $request {
             const IS_WRITE: bool = false $(| !stringify!($id).is_empty())?;
 
@@ -60,15 +63,15 @@ macro_rules! queue_calls {
 
 queue_calls! {
     GetQueueRequest;
-    SetQueueAttributesRequest changes under request;
-    PurgeQueueRequest changes under request;
-    ConfirmHalfRequest changes under request;
+    SetQueueAttributesRequest writes with request;
+    PurgeQueueRequest writes with request;
+    ConfirmHalfRequest writes with request;
     SearchRequest;
     ExplainRequest;
     ListEventsRequest;
-    RewindRequest changes under request;
-    StartRedriveRequest changes under request;
-    StopRedriveRequest changes under request;
+    RewindRequest writes with request;
+    StartRedriveRequest writes with request;
+    StopRedriveRequest writes with request;
     GetRedriveRequest;
 }
 
@@ -91,13 +94,13 @@ impl LocalPartition {
 
 impl QueueService {
     /// The number of partitions of a queue, from this node's replica of the directory.
-    pub(super) fn partitions(&self, queue: &str) -> ServiceResult<u32> {
+    pub(super) fn partition_count(&self, queue: &str) -> ServiceResult<u32> {
         let route = self.router().resolve_locally(NameKind::Queue, queue)?;
         Ok(route.map_or(1, |route| route.partitions))
     }
 
-    /// Calls every partition of a queue. Errors: the first failure.
-    pub(super) async fn each_partition<C: QueueCall>(
+    /// Calls every partition of a queue in order, and stops at the first failure.
+    pub(super) async fn call_each_partition<C: QueueCall>(
         &self,
         call: &C,
     ) -> ServiceResult<Vec<C::Reply>> {
@@ -123,7 +126,7 @@ impl QueueService {
     /// and the limit of a call; `read` extracts the items and the next cursor from a reply.
     ///
     /// Refuses: `BadPage`.
-    pub(super) async fn pages<C: QueueCall, T>(
+    pub(super) async fn read_page<C: QueueCall, T>(
         &self,
         call: &C,
         (after, limit): (&Bytes, u32),
@@ -162,13 +165,13 @@ impl QueueService {
         Ok((items, Bytes::new()))
     }
 
-    /// Refuses: `PartitionsOutOfRange`, and the refusals of [`Self::partition`].
+    /// Refuses: `PartitionsOutOfRange`, and the refusals of [`Self::grow_partitions`].
     pub(super) async fn scale_queue(
         &self,
         call: ScaleQueueRequest,
     ) -> ServiceResult<ScaleQueueReply> {
         check_partitions(call.partitions)?;
-        Ok(ScaleQueueReply { groups: self.partition(&call.queue, call.partitions).await? })
+        Ok(ScaleQueueReply { groups: self.grow_partitions(&call.queue, call.partitions).await? })
     }
 
     /// Grows a queue to the given number of partitions; it never shrinks. Returns the Raft group of
@@ -176,28 +179,33 @@ impl QueueService {
     ///
     /// Refuses: `NameInvalid`, `QueueNotFound`, `PartitionsUnusable`, and the refusals of
     /// `CreateQueue`.
-    pub(super) async fn partition(&self, queue: &str, partitions: u32) -> ServiceResult<Vec<u32>> {
+    pub(super) async fn grow_partitions(
+        &self,
+        queue: &str,
+        partitions: u32,
+    ) -> ServiceResult<Vec<u32>> {
         if split_partition_name(queue).1.is_some() {
             return Err(Refusal::NameInvalid.into());
         }
         let existing = self.router().resolve_fresh(NameKind::Queue, queue).await?.partitions;
         let partitions = partitions.max(existing);
-        let get = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
-        let first = get().await?;
-        if partitions > 1 && first.queue_id > MAX_QUEUE_ID / 2 {
+        let get_first_partition = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
+        let first_partition = get_first_partition().await?;
+        // The upper half of the id range is reserved for the receipts of partitions.
+        if partitions > 1 && first_partition.queue_id > MAX_QUEUE_ID / 2 {
             return Err(ServiceRefusal::PartitionsUnusable.into());
         }
-        let attributes = with_explicit_defaults(first.attributes);
-        let mut groups = vec![GroupId(first.group)];
+        let attributes = with_explicit_defaults(first_partition.attributes);
+        let mut groups = vec![GroupId(first_partition.group)];
         for partition in 1..partitions {
             groups.push(self.create_partition(queue, partition, &groups, &attributes).await?);
         }
         self.router().set_partitions(queue, partitions).await?;
         // The attributes may have changed while partitions were created.
-        let changed = with_explicit_defaults(get().await?.attributes);
-        if changed != attributes {
+        let latest_attributes = with_explicit_defaults(get_first_partition().await?.attributes);
+        if latest_attributes != attributes {
             for partition in 1..partitions {
-                self.set_partition_attributes(queue, partition, &changed).await?;
+                self.set_partition_attributes(queue, partition, &latest_attributes).await?;
             }
         }
         Ok(groups.into_iter().map(|group| group.0).collect())
@@ -208,10 +216,10 @@ impl QueueService {
         &self,
         queue: &str,
         partition: u32,
-        others: &[GroupId],
+        other_groups: &[GroupId],
         attributes: &QueueAttributes,
     ) -> ServiceResult<GroupId> {
-        let group = self.router().place_partition(queue, partition, others).await?.group.id();
+        let group = self.router().place_partition(queue, partition, other_groups).await?.group.id();
         let create = CreateQueueRequest {
             queue: partition_name(queue, partition),
             attributes: Some(attributes.clone()),
@@ -238,7 +246,7 @@ impl QueueService {
         self.at_leader(call).await.map(drop)
     }
 
-    /// Deletes all partitions but the first. Missing ones are ignored.
+    /// Deletes all partitions but the first. Partitions that do not exist are skipped.
     pub(super) async fn delete_partitions(
         &self,
         queue: &str,
@@ -259,7 +267,7 @@ impl QueueService {
     /// Resets the partition count in the directory if it is left over from an interrupted deletion
     /// of a queue with this name.
     pub(super) async fn reset_stale_partition_count(&self, queue: &str) -> ServiceResult<()> {
-        if self.partitions(queue)? == 1 {
+        if self.partition_count(queue)? == 1 {
             return Ok(());
         }
         match self.at_leader(GetQueueRequest { queue: partition_name(queue, 1) }).await {
@@ -276,14 +284,15 @@ impl QueueService {
         }
         let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         Ok(FindReadyReply {
-            partition: self.ready_partition(&call.queue, call.first, until).await?,
+            partition: self.wait_for_ready_partition(&call.queue, call.first, until).await?,
         })
     }
 
     /// Waits for a partition that may have messages, judging by the local replicas. The search
-    /// starts at `first`. If they show none within [`POLL_INTERVAL`], returns a partition that has
-    /// no local replica, if there is one. Otherwise returns `None` at the deadline.
-    pub(super) async fn ready_partition(
+    /// starts at `first`. If the replicas show no message within [`POLL_INTERVAL`], returns a
+    /// partition that has no local replica, if there is one. Otherwise returns `None` at the
+    /// deadline.
+    pub(super) async fn wait_for_ready_partition(
         &self,
         queue: &str,
         first: u32,
@@ -307,7 +316,7 @@ impl QueueService {
         queue: &str,
         first: u32,
     ) -> ServiceResult<(Vec<LocalPartition>, Option<u32>)> {
-        let partitions = self.partitions(queue)?;
+        let partitions = self.partition_count(queue)?;
         let (mut local, mut remote) = (Vec::new(), None);
         for partition in round_robin(partitions, first) {
             let address = if partitions == 1 {
@@ -316,7 +325,8 @@ impl QueueService {
                 partition_address(queue, partition)
             };
             let group = self.router().resolve(NameKind::Queue, &address).await?.group;
-            if group.with_machine(|_| ()).is_ok() {
+            let has_local_replica = group.with_machine(|_| ()).is_ok();
+            if has_local_replica {
                 let applied = group.applied_index();
                 local.push(LocalPartition { partition, address, group, applied });
             } else {
@@ -384,12 +394,12 @@ pub(super) fn merge_queue(mut partitions: Vec<GetQueueReply>) -> GetQueueReply {
     if partitions.len() < 2 {
         return partitions.pop().unwrap_or_default();
     }
-    let listed = partitions
+    let summaries = partitions
         .iter()
         .map(|partition| QueuePartition { group: partition.group, counters: partition.counters });
-    let listed = listed.collect();
-    let oldest = |of: fn(&GetQueueReply) -> u64| {
-        partitions.iter().map(of).filter(|oldest| *oldest > 0).min().unwrap_or(0)
+    let summaries = summaries.collect();
+    let oldest = |time_of: fn(&GetQueueReply) -> u64| {
+        partitions.iter().map(time_of).filter(|oldest| *oldest > 0).min().unwrap_or(0)
     };
     let oldest_visible_ms = oldest(|partition| partition.oldest_visible_ms);
     let oldest_unconsumed_ms = oldest(|partition| partition.oldest_unconsumed_ms);
@@ -407,76 +417,80 @@ pub(super) fn merge_queue(mut partitions: Vec<GetQueueReply>) -> GetQueueReply {
         dead_letter_blocked,
         dead_letters_waiting,
         dead_letter_blocked_since_ms,
-        partitions: listed,
+        partitions: summaries,
         ..partitions.swap_remove(0)
     }
 }
 
-fn add_counters(one: QueueCounters, other: QueueCounters) -> QueueCounters {
+fn add_counters(left: QueueCounters, right: QueueCounters) -> QueueCounters {
     QueueCounters {
-        visible: one.visible + other.visible,
-        leased: one.leased + other.leased,
-        delayed: one.delayed + other.delayed,
-        sent: one.sent + other.sent,
-        received: one.received + other.received,
-        acked: one.acked + other.acked,
-        redelivered: one.redelivered + other.redelivered,
-        expired: one.expired + other.expired,
-        purged: one.purged + other.purged,
-        dead_lettered: one.dead_lettered + other.dead_lettered,
-        sent_bytes: one.sent_bytes + other.sent_bytes,
-        arrived: one.arrived + other.arrived,
-        half: one.half + other.half,
-        rolled_back: one.rolled_back + other.rolled_back,
-        half_expired: one.half_expired + other.half_expired,
-        rewindable: one.rewindable + other.rewindable,
-        rewound: one.rewound + other.rewound,
-        redriven: one.redriven + other.redriven,
-        arriving: one.arriving + other.arriving,
+        visible: left.visible + right.visible,
+        leased: left.leased + right.leased,
+        delayed: left.delayed + right.delayed,
+        sent: left.sent + right.sent,
+        received: left.received + right.received,
+        acked: left.acked + right.acked,
+        redelivered: left.redelivered + right.redelivered,
+        expired: left.expired + right.expired,
+        purged: left.purged + right.purged,
+        dead_lettered: left.dead_lettered + right.dead_lettered,
+        sent_bytes: left.sent_bytes + right.sent_bytes,
+        arrived: left.arrived + right.arrived,
+        half: left.half + right.half,
+        rolled_back: left.rolled_back + right.rolled_back,
+        half_expired: left.half_expired + right.half_expired,
+        rewindable: left.rewindable + right.rewindable,
+        rewound: left.rewound + right.rewound,
+        redriven: left.redriven + right.redriven,
+        arriving: left.arriving + right.arriving,
     }
 }
 
-/// Merges the redrives of the partitions into one for the queue.
+/// Merges the partitions' reports on redrives (jobs that move messages out of a dead-letter queue).
 pub(super) fn merge_redrive(partitions: Vec<GetRedriveReply>) -> GetRedriveReply {
     partitions.into_iter().reduce(add_redrives).unwrap_or_default()
 }
 
-fn add_redrives(one: GetRedriveReply, other: GetRedriveReply) -> GetRedriveReply {
-    if one.none || other.none {
-        return if one.none { other } else { one };
+fn add_redrives(left: GetRedriveReply, right: GetRedriveReply) -> GetRedriveReply {
+    // `none` means that the partition has no redrive.
+    if left.none || right.none {
+        return if left.none { right } else { left };
     }
     // A partition that was added later has no record of the oldest redrives.
-    let mut others = other.earlier.into_iter();
-    let earlier =
-        one.earlier.into_iter().map(|job| others.next().into_iter().fold(job, add_redrives));
-    let ended = one.ended && other.ended;
+    let mut right_earlier = right.earlier.into_iter();
+    let earlier = left
+        .earlier
+        .into_iter()
+        .map(|job| right_earlier.next().into_iter().fold(job, add_redrives));
+    let ended = left.ended && right.ended;
     GetRedriveReply {
         ended,
-        scanned: one.scanned + other.scanned,
-        matched: one.matched + other.matched,
-        moved: one.moved + other.moved,
-        blocked: if one.blocked.is_empty() { other.blocked } else { one.blocked },
-        started_ms: one.started_ms.min(other.started_ms),
-        stalled: one.stalled + other.stalled,
-        rate: one.rate + other.rate,
-        visible_at_start: one.visible_at_start + other.visible_at_start,
-        stopped: one.stopped || other.stopped,
-        failed: one.failed || other.failed,
+        scanned: left.scanned + right.scanned,
+        matched: left.matched + right.matched,
+        moved: left.moved + right.moved,
+        blocked: if left.blocked.is_empty() { right.blocked } else { left.blocked },
+        started_ms: left.started_ms.min(right.started_ms),
+        stalled: left.stalled + right.stalled,
+        rate: left.rate + right.rate,
+        visible_at_start: left.visible_at_start + right.visible_at_start,
+        stopped: left.stopped || right.stopped,
+        failed: left.failed || right.failed,
         earlier: earlier.collect(),
-        ..one
+        ..left
     }
 }
 
-/// Merges the results for half messages, taking each from the partition that holds it.
+/// Merges the results of committing or rolling back half (transactional) messages. Each result is
+/// taken from the partition that holds the message.
 pub(super) fn merge_half_results(partitions: Vec<ConfirmHalfReply>) -> ConfirmHalfReply {
     let unknown = u32::from(Refusal::HalfUnknown.number());
-    let merge = |mut known: ConfirmHalfReply, other: ConfirmHalfReply| {
-        for (known, other) in known.results.iter_mut().zip(other.results) {
-            if known.refusal == unknown {
-                *known = other;
+    let merge = |mut merged: ConfirmHalfReply, other: ConfirmHalfReply| {
+        for (merged, other) in merged.results.iter_mut().zip(other.results) {
+            if merged.refusal == unknown {
+                *merged = other;
             }
         }
-        known
+        merged
     };
     partitions.into_iter().reduce(merge).unwrap_or_default()
 }
@@ -518,7 +532,11 @@ mod tests {
         let groups: Vec<u32> = queue.partitions.iter().map(|partition| partition.group).collect();
         assert_eq!(groups, [1, 2, 3]);
         let single = partition(1, 2, 5);
-        assert_eq!(merge_queue(vec![single.clone()]), single, "it lists no partitions");
+        assert_eq!(
+            merge_queue(vec![single.clone()]),
+            single,
+            "an ordinary queue lists no partitions"
+        );
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! | permission | requests |
 //! |---|---|
-//! | send | send, publish, commit and roll back half messages |
-//! | receive | receive, and settle what was received |
+//! | send | send, publish; commit and roll back half (transactional) messages |
+//! | receive | receive; acknowledge, extend and release received messages |
 //! | manage | everything else; requests about all queues, keys or nodes need it on the name "" |
 //!
 //! A request that routes messages to another queue (dead letters, a subscription, a redrive) needs
@@ -36,7 +36,7 @@ pub(crate) enum RequiredPermission<'a> {
     AnyKey,
     /// Any permission on a name.
     AnyOn(&'a str),
-    /// Each of these.
+    /// Each of these permissions, on the queue or topic that is named with it.
     All(Vec<(Permission, &'a str)>),
 }
 
@@ -99,7 +99,7 @@ pub(crate) trait ServiceRequest {
 
     fn permission(&self) -> RequiredPermission<'_>;
 
-    /// The subject of the audit entry. `None`: it is not recorded.
+    /// The subject of the audit entry, or `None` if the request is not audited.
     fn audit_subject(&self) -> Option<String> {
         None
     }
@@ -110,6 +110,14 @@ pub(crate) trait ServiceRequest {
     }
 }
 
+/// Implements [`ServiceRequest`]. A line reads `Request: Permission on field`, where the field has
+/// the name of the queue or topic. Without a field, the permission is needed on [`ALL`]. These
+/// parts may follow:
+///
+/// - `and Send to function of field` also requires the send permission on the queues that the
+///   function extracts from that field.
+/// - `audit`, optionally with a format string and its fields, records the request in the audit log.
+/// - `id all`, `id all_but_wait` or `id messages` selects what the digest covers.
 macro_rules! requests {
     ($(
         $request:ident: $permission:ident on $($name:ident)?
@@ -319,11 +327,11 @@ mod tests {
             }),
             ..CreateQueueRequest::default()
         };
-        let subscribe = |endpoint, dead: &str| SubscribeRequest {
+        let subscribe = |endpoint, dead_letters: &str| SubscribeRequest {
             topic: "a".to_owned(),
             subscription: Some(Subscription {
                 endpoint,
-                dead_letter_queue: dead.to_owned(),
+                dead_letter_queue: dead_letters.to_owned(),
                 ..Subscription::default()
             }),
             ..SubscribeRequest::default()
@@ -344,12 +352,15 @@ mod tests {
         assert_eq!(subscribe(Some(queue), "").permission(), both);
         assert_eq!(redrive("").permission(), manage);
         assert_eq!(redrive("b").permission(), both);
-        let grant = |pattern: &str, permissions| Grant { pattern: pattern.to_owned(), permissions };
+        let grant = |pattern: &str, permission: Permission| Grant {
+            pattern: pattern.to_owned(),
+            permissions: permission as u8,
+        };
         for (grants, expected) in [
-            (vec![grant("a", 4)], false),
-            (vec![grant("b", 1)], false),
-            (vec![grant("a", 4), grant("b", 2)], false),
-            (vec![grant("a", 4), grant("b", 1)], true),
+            (vec![grant("a", Manage)], false),
+            (vec![grant("b", Send)], false),
+            (vec![grant("a", Manage), grant("b", Receive)], false),
+            (vec![grant("a", Manage), grant("b", Send)], true),
         ] {
             let key = pair("AKIDx", "s", grants.clone());
             assert_eq!(both.is_granted_to(&key), expected, "{grants:?}");
@@ -390,7 +401,7 @@ mod tests {
 
     #[test]
     fn any_permission_on_a_name_is_enough_to_locate_it() {
-        for permissions in [1, 2, 4] {
+        for permissions in [Send as u8, Receive as u8, Manage as u8] {
             let key = pair("AKIDx", "s", vec![Grant { pattern: "a".to_owned(), permissions }]);
             assert!(RequiredPermission::AnyOn("a").is_granted_to(&key), "{permissions}");
             assert!(!RequiredPermission::AnyOn("b").is_granted_to(&key), "{permissions}");

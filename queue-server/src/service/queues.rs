@@ -1,4 +1,7 @@
 //! Queue management: create, locate, get, update, purge and delete.
+//!
+//! A method with the suffix `_in` runs on the leader of one Raft group (see `forwarding.rs`). The
+//! method without the suffix runs on any node, and calls the leaders of the queue's partitions.
 
 use machine::{GroupId, RequestId};
 use proto::queue::v1::*;
@@ -39,8 +42,8 @@ impl QueueService {
         })
     }
 
-    /// Assigns a group to the name first. If the creation then fails, the directory keeps a name
-    /// without a queue, which is harmless.
+    /// First assigns the name to a group in the directory, and then creates the queue in that
+    /// group. If the creation fails, the directory keeps a name without a queue, which is harmless.
     pub(super) async fn create_queue(
         &self,
         call: CreateQueueRequest,
@@ -50,13 +53,15 @@ impl QueueService {
             return Err(Refusal::NameInvalid.into());
         }
         let (queue, partitions) = (call.queue.clone(), call.partitions);
-        let policy = call.attributes.as_ref().and_then(|wanted| wanted.dead_letter.as_ref());
+        let policy =
+            call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
         let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
         let group = self.router().place(NameKind::Queue, &queue, colocate_with).await?.group.id();
+        // Fails early if the request id belongs to another group.
         request_id(call.request, group)?;
         let created = self.in_group(group, &call).await?;
         if partitions > 1 {
-            self.partition(&queue, partitions).await.map_err(ServiceError::after_change)?;
+            self.grow_partitions(&queue, partitions).await.map_err(ServiceError::after_change)?;
         } else {
             self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
         }
@@ -96,7 +101,7 @@ impl QueueService {
     /// important reason to report than the missing queue.
     async fn find_group(&self, queue: &str) -> ServiceResult<Option<GroupId>> {
         match self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await {
-            Ok(found) => Ok(Some(GroupId(found.group))),
+            Ok(reply) => Ok(Some(GroupId(reply.group))),
             Err(error) if error.is(ServiceRefusal::QueueNotFound) => Ok(None),
             Err(error) => Err(error),
         }
@@ -117,7 +122,7 @@ impl QueueService {
     }
 
     pub(super) async fn get_queue(&self, call: GetQueueRequest) -> ServiceResult<GetQueueReply> {
-        Ok(merge_queue(self.each_partition(&call).await?))
+        Ok(merge_queue(self.call_each_partition(&call).await?))
     }
 
     pub(super) async fn get_queue_in(
@@ -125,16 +130,16 @@ impl QueueService {
         group: &Group<QueueMachine>,
         GetQueueRequest { queue: name }: GetQueueRequest,
     ) -> ServiceResult<GetQueueReply> {
-        let found = group.read(|view| {
+        let lookup = group.read(|view| {
             let status = view.machine.status(view.machine.queue_id(&name)?)?;
             let oldest = view.machine.oldest_visible(view.rows, status.queue);
             let unconsumed = view.machine.oldest_unconsumed(view.rows, status.queue);
             Some((status, oldest.and_then(|oldest| Ok((oldest, unconsumed?)))))
         });
-        let Some((status, oldest)) = found.await? else {
-            return Err(self.queue_missing(group, &name, RequestId::NONE).await);
+        let Some((status, oldest_times)) = lookup.await? else {
+            return Err(self.missing_queue_error(group, &name, RequestId::NONE).await);
         };
-        let (visible, unconsumed) = oldest?;
+        let (visible, unconsumed) = oldest_times?;
         Ok(GetQueueReply {
             queue: status.name.clone(),
             queue_id: status.queue.0,
@@ -170,7 +175,7 @@ impl QueueService {
         let (queue, request) = self.resolve_ids(group, &name, None).await?;
         match group.with_machine(|machine| machine.attributes(queue).cloned())? {
             Some(attributes) => Ok(wire_attributes(&attributes)),
-            None => Err(self.queue_missing(group, &name, request).await),
+            None => Err(self.missing_queue_error(group, &name, request).await),
         }
     }
 
@@ -179,7 +184,7 @@ impl QueueService {
         &self,
         call: SetQueueAttributesRequest,
     ) -> ServiceResult<SetQueueAttributesReply> {
-        Ok(self.each_partition(&call).await?.swap_remove(0))
+        Ok(self.call_each_partition(&call).await?.swap_remove(0))
     }
 
     pub(super) async fn set_queue_in(
@@ -206,7 +211,7 @@ impl QueueService {
         &self,
         call: PurgeQueueRequest,
     ) -> ServiceResult<PurgeQueueReply> {
-        let purged = self.each_partition(&call).await?;
+        let purged = self.call_each_partition(&call).await?;
         Ok(PurgeQueueReply { purged: purged.iter().map(|reply| reply.purged).sum() })
     }
 
@@ -222,7 +227,8 @@ impl QueueService {
         }
     }
 
-    /// Deletes the first partition last: until then the call can be repeated.
+    /// Deletes the first partition last, so that a retry still finds the queue and completes an
+    /// interrupted deletion.
     pub(super) async fn delete_queue(
         &self,
         call: DeleteQueueRequest,
@@ -235,14 +241,15 @@ impl QueueService {
         if route.partitions == 1 {
             return self.at_leader(call).await;
         }
+        // A request id of another group must fail before any partition is deleted.
         request_id(call.request, route.group.id())?;
-        let deleted = async {
+        let deletion = async {
             self.delete_partitions(&queue, route.partitions).await?;
             let deleted = self.at_leader(call).await?;
             self.router().set_partitions(&queue, 0).await?;
             Ok::<_, ServiceError>(deleted)
         };
-        deleted.await.map_err(ServiceError::after_change)
+        deletion.await.map_err(ServiceError::after_change)
     }
 
     pub(super) async fn delete_queue_in(

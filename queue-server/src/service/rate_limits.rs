@@ -20,11 +20,11 @@ const BURST_WINDOW_NS: u64 = 1_000_000_000;
 #[derive(Debug, Default)]
 pub(super) struct RateLimits {
     /// 0 = unlimited.
-    per_s: u32,
+    calls_per_s: u32,
     arrival_times: Mutex<BTreeMap<String, Arc<ArrivalTime>>>,
 }
 
-/// The limit of one key pair; the default is none.
+/// The limit of one key pair. The default value is unlimited.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RateLimit(Option<Arc<ArrivalTime>>);
 
@@ -32,19 +32,20 @@ pub(super) struct RateLimit(Option<Arc<ArrivalTime>>);
 #[derive(Debug)]
 struct ArrivalTime {
     began: Instant,
+    /// The time by which each call advances `at_ns`.
     step_ns: u64,
     at_ns: AtomicU64,
 }
 
 impl RateLimits {
     /// 0 = unlimited.
-    pub(super) fn new(per_s: u32) -> Self {
-        Self { per_s, arrival_times: Mutex::default() }
+    pub(super) fn new(calls_per_s: u32) -> Self {
+        Self { calls_per_s, arrival_times: Mutex::default() }
     }
 
     /// The limit of an existing key pair.
     pub(super) fn of(&self, id: &str) -> RateLimit {
-        if self.per_s == 0 {
+        if self.calls_per_s == 0 {
             return RateLimit::default();
         }
         let mut arrival_times = self.arrival_times.lock();
@@ -57,7 +58,7 @@ impl RateLimits {
             arrival_times
                 .retain(|_, arrival| Arc::strong_count(arrival) > 1 || arrival.is_ahead(now));
         }
-        let arrival = Arc::new(ArrivalTime::new(self.per_s, now));
+        let arrival = Arc::new(ArrivalTime::new(self.calls_per_s, now));
         arrival_times.insert(id.to_owned(), Arc::clone(&arrival));
         RateLimit(Some(arrival))
     }
@@ -72,29 +73,29 @@ impl RateLimit {
 }
 
 impl ArrivalTime {
-    fn new(per_s: u32, now: Instant) -> Self {
-        let step_ns = BURST_WINDOW_NS.checked_div(per_s.into()).unwrap_or_default();
+    fn new(calls_per_s: u32, now: Instant) -> Self {
+        let step_ns = BURST_WINDOW_NS.checked_div(calls_per_s.into()).unwrap_or_default();
         Self { began: now, step_ns, at_ns: AtomicU64::new(0) }
     }
 
-    fn ns(&self, now: Instant) -> u64 {
+    fn elapsed_ns(&self, now: Instant) -> u64 {
         u64::try_from(now.saturating_duration_since(self.began).as_nanos()).unwrap_or(u64::MAX)
     }
 
     fn take(&self, now: Instant) -> Result<(), Duration> {
-        let now = self.ns(now);
+        let now = self.elapsed_ns(now);
         let latest_allowed = now.saturating_add(BURST_WINDOW_NS);
-        let moved = |at: u64| {
+        let advance = |at: u64| {
             Some(at.max(now).saturating_add(self.step_ns)).filter(|at| *at <= latest_allowed)
         };
-        let taken = self.at_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
-        taken.map(|_| ()).map_err(|at| {
+        let updated = self.at_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
+        updated.map(|_| ()).map_err(|at| {
             Duration::from_nanos(at.saturating_add(self.step_ns).saturating_sub(latest_allowed))
         })
     }
 
     fn is_ahead(&self, now: Instant) -> bool {
-        self.at_ns.load(Ordering::Relaxed) > self.ns(now)
+        self.at_ns.load(Ordering::Relaxed) > self.elapsed_ns(now)
     }
 }
 
@@ -114,7 +115,7 @@ mod tests {
         assert_eq!(
             (0..100).filter(|_| arrival.take(ms(600_000)).is_ok()).count(),
             10,
-            "a longer pause allows no more"
+            "a longer pause does not allow a larger burst"
         );
     }
 
@@ -126,13 +127,13 @@ mod tests {
         assert!((0..1_000).any(|_| stream.take().is_err()));
         let (again, other) = (rates.of("AKIDx"), rates.of("AKIDy"));
         assert!(matches!((&stream.0, &again.0), (Some(one), Some(same)) if Arc::ptr_eq(one, same)));
-        assert!(other.take().is_ok(), "each has its own");
+        assert!(other.take().is_ok(), "each key pair has its own limit");
         for number in 0..3 * MAX_KEY_PAIRS {
             drop(rates.of(&number.to_string()));
         }
         assert!(rates.arrival_times.lock().len() <= MAX_KEY_PAIRS);
-        assert!(rates.arrival_times.lock().contains_key("AKIDx"), "its stream is open");
-        let open = RateLimits::new(0).of("AKIDx");
-        assert!((0..1_000).all(|_| open.take().is_ok()), "no limit");
+        assert!(rates.arrival_times.lock().contains_key("AKIDx"), "a limit in use is kept");
+        let unlimited = RateLimits::new(0).of("AKIDx");
+        assert!((0..1_000).all(|_| unlimited.take().is_ok()), "no limit");
     }
 }

@@ -1,7 +1,8 @@
-//! Receive: messages under leases, with a long poll.
+//! Receives. A receive leases messages to a consumer, and may wait for them in a long poll.
 //!
-//! A long poll waits at the leader of the queue's group, because the leader sees new messages
-//! first. A receive that would find nothing is not proposed.
+//! A long poll waits at the leader of the queue's Raft group, because the leader sees new messages
+//! first. A receive is a write, so one that would find nothing is not proposed to the log. A method
+//! with the suffix `_in` runs on the leader (see `forwarding.rs`).
 
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -29,8 +30,8 @@ use super::partitions::round_robin;
 use super::request_counters::CountedRequest;
 use super::waiters::{MessageSource, ReadyMessages};
 
-/// Messages that are read in one batch. Adjacent messages share rows, and reading stops early when
-/// the reply is full.
+/// The number of messages that are read from the store at once. Adjacent messages share rows, and
+/// reading stops early when the reply is full.
 const READ_BATCH_SIZE: usize = 32;
 /// Pause before retrying a partition that turned out to be empty because the local replica lags.
 const REPLICA_LAG_PAUSE: Duration = Duration::from_millis(2);
@@ -41,9 +42,8 @@ pub(super) struct ReplyBudget(usize);
 
 impl Default for ReplyBudget {
     fn default() -> Self {
-        // Reserved for the other fields of the reply.
-        const FRAME_BYTES: usize = 1_024;
-        Self(MAX_WIRE_BYTES - FRAME_BYTES)
+        const OTHER_FIELDS_BYTES: usize = 1_024;
+        Self(MAX_WIRE_BYTES - OTHER_FIELDS_BYTES)
     }
 }
 
@@ -52,8 +52,8 @@ impl ReplyBudget {
     /// fits.
     pub(super) fn try_reserve(&mut self, message: &impl proto::Message) -> bool {
         // The protobuf tag and length prefix.
-        const HEAD_BYTES: usize = 8;
-        let left = self.0.checked_sub(message.encoded_len() + HEAD_BYTES);
+        const PREFIX_BYTES: usize = 8;
+        let left = self.0.checked_sub(message.encoded_len() + PREFIX_BYTES);
         self.0 = left.unwrap_or(0);
         left.is_some()
     }
@@ -63,8 +63,8 @@ impl ReplyBudget {
 /// to the queue.
 pub(crate) struct Undelivered {
     service: QueueService,
-    /// The queue to return the messages to. `None`: they stay leased, so that a retry with the same
-    /// request id or idempotency key gets them.
+    /// The queue to return the messages to. If it is `None`, the messages stay leased, so that a
+    /// retry with the same request id or idempotency key gets them.
     queue: Option<String>,
     messages: Vec<Message>,
 }
@@ -83,14 +83,16 @@ impl Undelivered {
 impl Drop for Undelivered {
     fn drop(&mut self) {
         let receipts: Vec<u64> = self.messages.iter().map(|message| message.receipt).collect();
-        let (Some(first), Some(queue)) = (receipts.first(), self.queue.take()) else { return };
+        let (Some(first_receipt), Some(queue)) = (receipts.first(), self.queue.take()) else {
+            return;
+        };
         // Without a runtime the process is ending, and the leases end soon.
         let Ok(runtime) = Handle::try_current() else { return };
         let service = self.service.clone();
         // One receive takes messages from one partition.
-        let queue = match service.partitions(&queue) {
+        let queue = match service.partition_count(&queue) {
             Ok(partitions @ 2..) => {
-                partition_address(&queue, partition_of_receipt(*first, partitions))
+                partition_address(&queue, partition_of_receipt(*first_receipt, partitions))
             }
             _ => queue,
         };
@@ -156,13 +158,13 @@ impl MessageSource for QueueSource<'_> {
 
 impl QueueService {
     pub(super) async fn receive(&self, call: ReceiveRequest) -> ServiceResult<ReceiveReply> {
-        let partitions = self.partitions(&call.queue)?;
+        let partitions = self.partition_count(&call.queue)?;
         if partitions > 1 {
             return self.receive_from_any(call, partitions).await;
         }
         let began = Instant::now();
         match self.at_leader(call).await {
-            // The leader has changed during a long poll.
+            // The leader has changed during a long poll. The poll ends empty instead of failing.
             Err(ServiceError::NotLeader { .. }) if began.elapsed() > LEADER_TIMEOUT => {
                 Ok(ReceiveReply::default())
             }
@@ -181,7 +183,7 @@ impl QueueService {
             ..call.clone()
         };
         if let Some(request) = call.request.filter(|request| request.session != 0) {
-            let partition = self.partition_of(&call.queue, request, partitions).await;
+            let partition = self.partition_for_request_id(&call.queue, request, partitions).await;
             return self.at_leader(request_for(partition)).await;
         }
         if !(1..=MAX_MESSAGES_PER_CALL).contains(&(call.max_messages as usize)) {
@@ -198,11 +200,12 @@ impl QueueService {
         let until = Instant::now() + Duration::from_millis(wait_ms.into());
         let without_wait =
             |partition| ReceiveRequest { wait_ms: Some(0), ..request_for(partition) };
-        if let Some(partition) = self.partition_of_repeat(&call, partitions).await? {
+        if let Some(partition) = self.partition_for_repeated_key(&call, partitions).await? {
             return self.at_leader(without_wait(partition)).await;
         }
         let mut start = self.next_partition();
-        while let Some(partition) = self.ready_partition(&call.queue, start, until).await? {
+        while let Some(partition) = self.wait_for_ready_partition(&call.queue, start, until).await?
+        {
             let reply = self.at_leader(without_wait(partition)).await?;
             if !reply.messages.is_empty() {
                 return Ok(reply);
@@ -213,7 +216,8 @@ impl QueueService {
             start = partition + 1;
             sleep(REPLICA_LAG_PAUSE).await;
         }
-        // The local replicas may lack messages that were committed before this call.
+        // The local replicas may lack messages that were committed before this call, so each
+        // partition's leader is tried once before the call returns empty.
         for partition in round_robin(partitions, start) {
             let reply = self.at_leader(without_wait(partition)).await?;
             if !reply.messages.is_empty() {
@@ -224,7 +228,7 @@ impl QueueService {
     }
 
     /// The partition that granted leases to an earlier receive with the same idempotency key.
-    async fn partition_of_repeat(
+    async fn partition_for_repeated_key(
         &self,
         call: &ReceiveRequest,
         partitions: u32,
@@ -253,7 +257,12 @@ impl QueueService {
 
     /// The partition for a request id. A retry goes to the partition that granted the leases. For a
     /// new id, the partitions in the id's Raft group take turns.
-    async fn partition_of(&self, queue: &str, request: wire::RequestId, partitions: u32) -> u32 {
+    async fn partition_for_request_id(
+        &self,
+        queue: &str,
+        request: wire::RequestId,
+        partitions: u32,
+    ) -> u32 {
         let group = GroupId(request.group);
         let cached = request_id(Some(request), group)
             .ok()
@@ -264,17 +273,17 @@ impl QueueService {
             return partition_of_receipt(first.receipt.0, partitions);
         }
         let start = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
-        self.partition_where(queue, start, |group| group.id().0 == request.group).await.unwrap_or(0)
+        self.find_partition(queue, start, |group| group.id().0 == request.group).await.unwrap_or(0)
     }
 
     /// The first partition, starting at `first`, in a group that satisfies the predicate.
-    pub(super) async fn partition_where(
+    pub(super) async fn find_partition(
         &self,
         queue: &str,
         first: u32,
         predicate: impl Fn(&Group<QueueMachine>) -> bool + Send + Sync,
     ) -> Option<u32> {
-        for partition in round_robin(self.partitions(queue).ok()?, first) {
+        for partition in round_robin(self.partition_count(queue).ok()?, first) {
             let address = partition_address(queue, partition);
             let route = self.router().resolve(NameKind::Queue, &address).await.ok();
             if route.is_some_and(|route| predicate(&route.group)) {
@@ -296,19 +305,25 @@ impl QueueService {
         tokio::spawn(async move {
             let is_repeatable = call.request.is_some_and(|request| request.session != 0)
                 || !call.idempotency_key.is_empty();
-            let queue = (!is_repeatable).then(|| call.queue.clone());
+            let return_to = (!is_repeatable).then(|| call.queue.clone());
             let received = {
                 let cancelled = pin!(reply.closed());
                 service.take_messages(&group, call, cancelled).await
             };
             // If the caller is gone, dropping the messages returns them to the queue.
-            let _ = reply.send(received.map(|messages| Undelivered { service, queue, messages }));
+            let _ = reply.send(received.map(|messages| Undelivered {
+                service,
+                queue: return_to,
+                messages,
+            }));
         });
         let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
         let received = replied.await.unwrap_or_else(|_| lost())?;
         Ok(ReceiveReply { messages: received.deliver() })
     }
 
+    /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
+    /// completes.
     async fn take_messages(
         &self,
         group: &Group<QueueMachine>,
@@ -370,8 +385,8 @@ impl QueueService {
                     record_receives(replica, &call.queue, &messages, received.receipt, began);
                     return Ok(messages);
                 }
-                // Another receive took the messages first. A call with a request id ends here,
-                // because any reply uses up the id.
+                // Another receive took the messages first. A call without a request id waits again.
+                // A call with one ends here, because any reply uses up the id.
                 Reply::Empty if request == RequestId::NONE => {}
                 Reply::Empty => break,
                 other => return Err(other.into()),
@@ -442,17 +457,18 @@ async fn read_messages(
     deliveries: &[LeasedMessage],
 ) -> ServiceResult<Vec<Message>> {
     let read = group.read_stale(|view| read_rows(view, queue, deliveries));
-    let (messages, read) = after_change(read)?;
-    let rest = deliveries.get(read..).unwrap_or_default();
-    if !rest.is_empty() {
+    let (messages, read_count) = read_after_change(read)?;
+    let excess = deliveries.get(read_count..).unwrap_or_default();
+    if !excess.is_empty() {
         // If this fails they are received again when their leases end.
-        let _ = return_messages(group, queue, rest.iter().map(|delivery| delivery.receipt)).await;
+        let _ = return_messages(group, queue, excess.iter().map(|delivery| delivery.receipt)).await;
     }
     Ok(messages)
 }
 
-/// The result of a read that follows an applied command. Errors: any failure becomes `Unknown`.
-pub(super) fn after_change<T>(
+/// The result of a read that follows an applied command. Any failure becomes `Unknown`, because the
+/// command has already taken effect.
+pub(super) fn read_after_change<T>(
     read: Result<Result<T, StoreFailure>, ReadError>,
 ) -> ServiceResult<T> {
     let read = read.map_err(|error| ServiceError::from(error).after_change())?;
@@ -467,21 +483,21 @@ fn read_rows(
     deliveries: &[LeasedMessage],
 ) -> Result<(Vec<Message>, usize), StoreFailure> {
     let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
-    let mut read: usize = 0;
+    let mut read_count: usize = 0;
     for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
         let stored = view.machine.delivered(view.rows, queue, deliveries)?;
         for (delivery, stored) in deliveries.iter().zip(stored) {
             if let Some((stored, body)) = stored {
                 let message = delivered_message(delivery, stored, body);
                 if !budget.try_reserve(&message) {
-                    return Ok((messages, read));
+                    return Ok((messages, read_count));
                 }
                 messages.push(message);
             }
-            read += 1;
+            read_count += 1;
         }
     }
-    Ok((messages, read))
+    Ok((messages, read_count))
 }
 
 #[cfg(test)]
@@ -494,7 +510,7 @@ mod tests {
     use crate::service::test_node::TestNode;
 
     #[test]
-    fn a_reply_takes_as_many_messages_as_the_wire_carries() {
+    fn a_reply_holds_as_many_messages_as_fit_into_the_wire_limit() {
         for (body_bytes, fits) in [(1024 * 1024, 19), (160 * 1024, 127), (100 * 1024, 128)] {
             let message = Message { body: vec![7; body_bytes].into(), ..Message::default() };
             let mut budget = ReplyBudget::default();
@@ -549,13 +565,13 @@ mod tests {
     fn messages_that_were_leased_and_cannot_be_read_have_an_unknown_outcome() {
         let leader = Some(Leader { node: 2, address: "b:1".to_owned() });
         let elsewhere = Hint { leader: Some("b:1".to_owned()), ..Hint::default() };
-        let read = after_change::<()>(Err(ReadError::NotLeader { leader }));
+        let read = read_after_change::<()>(Err(ReadError::NotLeader { leader }));
         assert_eq!(read.map_err(|error| error.outcome()), Err(Outcome::Unknown(elsewhere)));
         for read in [
             Err(ReadError::Stopped("halted".to_owned())),
             Ok(Err(StoreFailure("a damaged row".to_owned()))),
         ] {
-            let outcome = after_change::<()>(read).map_err(|error| error.outcome());
+            let outcome = read_after_change::<()>(read).map_err(|error| error.outcome());
             assert!(matches!(outcome, Err(Outcome::Unknown(_))), "{outcome:?}");
         }
     }

@@ -1,13 +1,13 @@
-//! Counters of the requests to this node by queue and topic, since its start. They are not in the
-//! state machine, because a receive that would find nothing is not proposed. `docs/metrics.md` has
-//! their names in CMQ's monitoring.
+//! Counters of the requests for each queue and topic since this node started. They are not in the
+//! state machine, because a receive that would find nothing is not proposed. `docs/metrics.md` maps
+//! the counters to the metrics of CMQ.
 
 use std::collections::BTreeMap;
 
 use machine::GroupId;
 use parking_lot::Mutex;
 
-/// A kind of request.
+/// What a counter counts. Each kind has its own metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub(crate) enum CountedRequest {
@@ -21,8 +21,8 @@ pub(crate) enum CountedRequest {
     Publish,
     PublishBatch,
     PublishBytes,
-    Notify,
-    NotifyDone,
+    Push,
+    PushSucceeded,
 }
 
 impl CountedRequest {
@@ -38,8 +38,8 @@ impl CountedRequest {
         (Self::Publish, "topic_publish_requests", "Publishes of one message"),
         (Self::PublishBatch, "topic_publish_batch_requests", "Publishes of several messages"),
         (Self::PublishBytes, "topic_publish_bytes", "Size of the bodies published"),
-        (Self::Notify, "topic_pushes", "Attempts to push to an HTTP subscriber"),
-        (Self::NotifyDone, "topic_pushes_succeeded", "Successful pushes"),
+        (Self::Push, "topic_pushes", "Attempts to push to an HTTP subscriber"),
+        (Self::PushSucceeded, "topic_pushes_succeeded", "Successful pushes"),
     ];
 
     /// The kind of a send with this number of messages.
@@ -78,13 +78,13 @@ const MAX_ENTRIES: usize = 65_536;
 pub(crate) struct RequestCounters(Mutex<BTreeMap<CounterKey, RequestCounts>>);
 
 impl RequestCounters {
-    /// Adds 1.
+    /// Counts one request for the queue or topic with this `id`.
     pub(crate) fn count(&self, group: GroupId, id: u32, request: CountedRequest) {
         self.add(group, id, request, 1);
     }
 
-    /// Adds `more`.
-    pub(crate) fn add(&self, group: GroupId, id: u32, request: CountedRequest, more: u64) {
+    /// Adds `amount` to a counter of the queue or topic with this `id`.
+    pub(crate) fn add(&self, group: GroupId, id: u32, request: CountedRequest, amount: u64) {
         let mut counts = self.0.lock();
         if counts.len() >= MAX_ENTRIES && !counts.contains_key(&(group, id)) {
             // The lowest ids are the oldest queues.
@@ -92,7 +92,7 @@ impl RequestCounters {
         }
         let counts = counts.entry((group, id)).or_default();
         if let Some(count) = counts.get_mut(request as usize) {
-            *count = count.saturating_add(more);
+            *count = count.saturating_add(amount);
         }
     }
 

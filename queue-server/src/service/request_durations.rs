@@ -15,7 +15,7 @@ use super::error::ServiceResult;
 const BUCKETS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0];
 
-/// Constant strings only, so that clients cannot create series without bound.
+/// Labels are constant strings, so that clients cannot create series without bound.
 type RequestLabels = [(&'static str, &'static str); 3];
 
 /// One histogram for each set of labels that has occurred.
@@ -28,7 +28,8 @@ impl Default for RequestDurations {
 }
 
 impl RequestDurations {
-    /// Records a request that has just ended. `request`: the name of its type.
+    /// Records a request that has just ended. `request` is the name of its type, such as
+    /// `SendRequest`.
     pub(super) fn record<T>(
         &self,
         caller: &Caller,

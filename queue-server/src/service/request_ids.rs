@@ -1,9 +1,10 @@
-//! Request ids: the server adds the caller and a digest of the request to each of them.
+//! A client identifies a request by a session and a sequence number, so that a retry is applied
+//! only once. The server adds an owner (the caller) and a digest of the request to this request id.
 //!
-//! The Raft group checks both. The caller ensures that only the owner of a session can use it. The
-//! digest ensures that a retry under the same id equals the first attempt. The digest leaves out
-//! what may differ between two attempts of one call: the request id itself, how long the call
-//! waits, and its trace.
+//! The Raft group checks both. The owner ensures that only the caller that opened a session can use
+//! it. The digest ensures that a retry under the same id equals the first attempt. The digest
+//! leaves out what may differ between two attempts of one call: the request id itself, how long the
+//! call waits, and its trace.
 
 /// Adds the owner and the digest to the request id, if the request has one.
 macro_rules! set_owner {
@@ -17,7 +18,8 @@ macro_rules! set_owner {
     };
 }
 
-/// The bytes that the digest of a request is made of.
+/// The bytes that are hashed for the digest. The second argument selects them, and comes from the
+/// table in `permissions.rs`.
 macro_rules! contents {
     ($request:ident all) => {
         $request.encode_to_vec()
@@ -54,14 +56,14 @@ mod tests {
 
     const ID: RequestId = RequestId { session: 5, sequence: 6, group: 1, owner: 1, digest: 1 };
 
-    /// The digest of a request, which replaces any that the caller sent.
+    /// Returns the digest that the server computes, and checks that it changes only the request id.
     macro_rules! digest {
         ($request:expr) => {{
             let mut request = $request;
             request.request = Some(ID);
             let before = request.clone();
             request.set_request_owner(9);
-            let id = request.request.expect("it keeps its id");
+            let id = request.request.expect("the request keeps its id");
             assert_eq!(id, RequestId { owner: 9, digest: id.digest, ..ID });
             request.request = Some(ID);
             assert_eq!(request, before, "nothing else changes");
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn repeats_have_the_same_digest_and_other_requests_have_others() {
+    fn retries_have_the_same_digest_and_different_requests_do_not() {
         let queue = || "q".to_owned();
         let message = |body: &'static [u8], trace: &str| NewMessage {
             body: body.into(),
@@ -107,6 +109,6 @@ mod tests {
             digest!(DeleteQueueRequest { queue: queue(), request: None }),
         ];
         digests.sort_unstable();
-        assert!(digests.windows(2).all(|two| two[0] != two[1]), "{digests:?}");
+        assert!(digests.windows(2).all(|pair| pair[0] != pair[1]), "{digests:?}");
     }
 }

@@ -19,7 +19,7 @@ use crate::node::Node;
 
 /// Timeout of a linearizable read of the directory, or of a write to it.
 pub(super) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Redirects that one lookup follows.
+/// The most redirects that one lookup follows.
 const MAX_REDIRECTS: usize = 8;
 
 /// Where the calls about a queue or topic go.
@@ -28,7 +28,7 @@ pub(super) struct Route {
     pub(super) group: Group<QueueMachine>,
     /// Grows with each migration of the queue.
     pub(super) epoch: u64,
-    /// 1: the queue is not partitioned, or this is one of its partitions.
+    /// The number of partitions. It is 1 for an ordinary queue, a single partition or a topic.
     pub(super) partitions: u32,
 }
 
@@ -43,7 +43,8 @@ impl Router {
         &self.0
     }
 
-    /// Refuses: `QueueNotFound`, after a linearizable read.
+    /// Looks up a name in the local directory. A name that is missing there is looked up again with
+    /// a linearizable read. Refuses: `QueueNotFound`.
     pub(super) async fn resolve(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         match self.resolve_locally(kind, name)? {
             Some(route) => Ok(route),
@@ -51,30 +52,31 @@ impl Router {
         }
     }
 
-    /// From this node's replica of the directory, which may be stale.
+    /// Looks up a name in this node's replica of the directory, which may be stale.
     pub(super) fn resolve_locally(
         &self,
         kind: NameKind,
         name: &str,
     ) -> ServiceResult<Option<Route>> {
-        let found = self.directory()?.with_machine(|directory| find(directory, kind, name));
-        let found = found.map_err(ServiceError::not_applied)?;
-        found.map(|found| self.route(kind, name, found)).transpose()
+        let entry = self.directory()?.with_machine(|directory| find(directory, kind, name));
+        let entry = entry.map_err(ServiceError::not_applied)?;
+        entry.map(|entry| self.route(kind, name, entry)).transpose()
     }
 
     /// As [`Self::resolve`], with a linearizable read.
     pub(super) async fn resolve_fresh(&self, kind: NameKind, name: &str) -> ServiceResult<Route> {
         let directory = self.directory()?;
-        let found = directory
+        let entry = directory
             .read_via_leader(DIRECTORY_TIMEOUT, |view| find(view.machine, kind, name))
             .await;
-        match found.map_err(ServiceError::not_applied)? {
-            Some(found) => self.route(kind, name, found),
+        match entry.map_err(ServiceError::not_applied)? {
+            Some(entry) => self.route(kind, name, entry),
             None if kind == NameKind::Topic => Err(ServiceError::topic_not_found()),
             None => Err(ServiceRefusal::QueueNotFound.into()),
         }
     }
 
+    /// Turns a directory entry into a route, following the redirects of migrated queues.
     fn route(
         &self,
         kind: NameKind,
@@ -83,8 +85,9 @@ impl Router {
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
             let group = self.group(location.group)?;
-            let moved = group.with_machine(|machine| machine.migrated_to(name)).ok().flatten();
-            match moved.filter(|_| kind == NameKind::Queue) {
+            let migrated_to =
+                group.with_machine(|machine| machine.migrated_to(name)).ok().flatten();
+            match migrated_to.filter(|_| kind == NameKind::Queue) {
                 Some(to) => {
                     location = QueueLocation { group: to, epoch: location.epoch.saturating_add(1) };
                 }
@@ -111,7 +114,7 @@ impl Router {
     }
 
     /// Assigns a group to a new queue or topic, or returns the group that the name already has.
-    /// `colocate_with`: prefers the group of this queue.
+    /// If `colocate_with` names a queue, the group of that queue is preferred.
     pub(super) async fn place(
         &self,
         kind: NameKind,
@@ -122,8 +125,8 @@ impl Router {
         self.assign(AssignLocation { kind, name, groups: self.0.group_ids(), colocate_with }).await
     }
 
-    /// Assigns a partition to a group with the fewest other partitions. `others`: the groups of the
-    /// other partitions.
+    /// Assigns a partition to a group with the fewest other partitions. `others` has the group of
+    /// each other partition.
     pub(super) async fn place_partition(
         &self,
         queue: &str,
@@ -139,39 +142,40 @@ impl Router {
         self.assign(AssignLocation { kind: NameKind::Queue, name, groups, colocate_with }).await
     }
 
-    async fn assign(&self, place: AssignLocation) -> ServiceResult<Route> {
-        let (kind, name) = (place.kind, place.name.clone());
-        match self.change(DirectoryCommand::AssignLocation(place)).await? {
+    async fn assign(&self, assignment: AssignLocation) -> ServiceResult<Route> {
+        let (kind, name) = (assignment.kind, assignment.name.clone());
+        match self.propose(DirectoryCommand::AssignLocation(assignment)).await? {
             DirectoryReply::Location(location) => self.route(kind, &name, (location?, 1)),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
-    /// Sets the number of partitions of a queue; 0: the queue was deleted.
+    /// Sets the number of partitions of a queue. Pass 0 when the queue was deleted.
     pub(super) async fn set_partitions(&self, queue: &str, partitions: u32) -> ServiceResult<()> {
         let change = SetPartitions { name: queue.to_owned(), partitions };
-        match self.change(DirectoryCommand::SetPartitions(change)).await? {
+        match self.propose(DirectoryCommand::SetPartitions(change)).await? {
             DirectoryReply::Partitions(_) => Ok(()),
             DirectoryReply::Location(Err(refusal)) => Err(refusal.into()),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
     /// Proposes a change to the directory. It needs no request id: a repeat does nothing, or is
     /// refused.
-    pub(super) async fn change(&self, command: DirectoryCommand) -> ServiceResult<DirectoryReply> {
+    pub(super) async fn propose(&self, command: DirectoryCommand) -> ServiceResult<DirectoryReply> {
         let directory = self.directory()?;
         Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?.reply)
     }
 }
 
+/// The location of a name, and its number of partitions.
 fn find(directory: &DirectoryMachine, kind: NameKind, name: &str) -> Option<(QueueLocation, u32)> {
     let partitions = if kind == NameKind::Queue { directory.partitions(name) } else { 1 };
     directory.location_of(kind, name).map(|location| (location, partitions))
 }
 
 /// The error for a directory reply that does not match its command, which is a bug.
-pub(super) fn unexpected(reply: &DirectoryReply) -> ServiceError {
+pub(super) fn unexpected_reply(reply: &DirectoryReply) -> ServiceError {
     tracing::error!(?reply, "the directory returned an unexpected reply");
     ServiceError::unknown("the directory returned an unexpected reply")
 }

@@ -1,4 +1,4 @@
-//! A node of one member with the real service, for tests of the protocols.
+//! A single-node cluster with the real service, for tests of the protocols.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ impl TestNode {
         let flags = ["--node", "1", "--member", "1=127.0.0.1:1", "--data", &folder];
         let addresses = [("--grpc", 1), ("--http", 2), ("--tcp", 3)]
             .map(|(flag, port)| format!("{flag}=127.0.0.1:{port}"));
-        let words = flags.into_iter().chain(addresses.iter().map(String::as_str));
-        let config = Config::try_parse_from(std::iter::once("queue-server").chain(words));
+        let args = flags.into_iter().chain(addresses.iter().map(String::as_str));
+        let config = Config::try_parse_from(std::iter::once("queue-server").chain(args));
         let config = config.expect("the flags are valid");
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
         let replica =
@@ -39,14 +39,14 @@ impl TestNode {
 
     /// Starts a node and waits until it serves. It needs a runtime with several threads.
     pub(crate) async fn start() -> Self {
-        let (started, config) = Self::starting();
-        let node = started.service.node();
+        let (test_node, config) = Self::starting();
+        let node = test_node.service.node();
         node.open_groups(&config).await.expect("the groups open");
         let until = Instant::now() + Duration::from_secs(20);
         while !node.not_ready_reasons().is_empty() {
             assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());
             sleep(Duration::from_millis(10)).await;
         }
-        started
+        test_node
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that combine several features, on a real node.
+//! Tests of requests that combine several features of the service, on a single-node cluster.
 
 use std::time::Duration;
 
@@ -56,7 +56,11 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
         let settlements: Vec<_> = received.iter().map(settlement).collect();
         let repeat = node.run(receive).await.messages;
         assert_eq!(repeat.iter().map(settlement).collect::<Vec<_>>(), settlements, "{name}");
-        assert_eq!(received.iter().map(|it| it.id).collect::<Vec<_>>(), sent.ids, "{name}");
+        assert_eq!(
+            received.iter().map(|message| message.id).collect::<Vec<_>>(),
+            sent.ids,
+            "{name}"
+        );
         assert_eq!(
             (&received[1].body, &received[1].attributes),
             (&message.body, &message.attributes)
@@ -66,10 +70,17 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
         let settle = SettleRequest { request: None, queue: queue(), settlements };
         for expected in [0, u32::from(Refusal::MessageMissing.number())] {
             let results = node.run(settle.clone()).await.results;
-            assert_eq!(results.iter().map(|it| it.refusal).collect::<Vec<_>>(), [expected; 2]);
+            assert_eq!(
+                results.iter().map(|result| result.refusal).collect::<Vec<_>>(),
+                [expected; 2]
+            );
         }
         let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
-        assert_eq!(counters.map(|it| (it.sent, it.received, it.acked)), Some((2, 2, 2)), "{name}");
+        assert_eq!(
+            counters.map(|total| (total.sent, total.received, total.acked)),
+            Some((2, 2, 2)),
+            "{name}"
+        );
     }
 }
 
@@ -80,9 +91,9 @@ async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
         [("a", None, (0, false)), ("a.fifo", None, (300, true)), ("b.fifo", Some(60), (60, true))]
     {
         node.create(name, QueueAttributes { dedup_window_s, ..Default::default() }, 1).await;
-        let found = node.service.queue_attributes(name).await;
+        let attributes = node.service.queue_attributes(name).await;
         assert_eq!(
-            found.map(|it| (it.dedup_window_s(), it.group_batches())),
+            attributes.map(|attributes| (attributes.dedup_window_s(), attributes.group_batches())),
             Ok(expected),
             "{name}"
         );
@@ -93,21 +104,22 @@ async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
 async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
     let node = TestNode::start().await;
     let entry = |key: &str| (key.to_owned(), "v".to_owned());
-    let with = |key| QueueAttributes { metadata: [entry(key)].into(), ..Default::default() };
-    node.create("q", with("old"), 2).await;
+    let with_metadata =
+        |key| QueueAttributes { metadata: [entry(key)].into(), ..Default::default() };
+    node.create("q", with_metadata("old"), 2).await;
     let queue = || "q".to_owned();
     let set = SetQueueAttributesRequest {
         request: None,
         queue: queue(),
-        attributes: Some(with("new")),
+        attributes: Some(with_metadata("new")),
         remove_metadata: vec!["old".to_owned()],
         expected_metadata: [entry("old")].into(),
     };
     node.run(set.clone()).await;
     let repeat = node.service.call(&Caller::keyless("test"), set).await;
     assert_eq!(repeat, Err(Refusal::MetadataChanged.into()));
-    let metadata = node.service.queue_attributes("q").await.map(|it| it.metadata);
-    assert_eq!(metadata, Ok(with("new").metadata));
+    let metadata = node.service.queue_attributes("q").await.map(|attributes| attributes.metadata);
+    assert_eq!(metadata, Ok(with_metadata("new").metadata));
 
     for id in ["first", "second"] {
         let id = id.to_owned();
@@ -117,7 +129,9 @@ async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(std::time::Duration::from_secs(30), ended).await.expect("it ends");
+        tokio::time::timeout(std::time::Duration::from_secs(30), ended)
+            .await
+            .expect("the redrive ends");
     }
     let last = node.run(GetRedriveRequest { queue: queue() }).await;
     let jobs = [&last].into_iter().chain(&last.earlier).map(|job| (job.id.as_str(), job.rate));
@@ -139,11 +153,14 @@ async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
         ("MAILS", Ok("Mails")),
         ("Missing", Ok("Missing")),
     ] {
-        let found = node.service.match_name(NameKind::Queue, name).await;
-        assert_eq!(found, expected.map(str::to_owned), "{name}");
+        let matched = node.service.match_name(NameKind::Queue, name).await;
+        assert_eq!(matched, expected.map(str::to_owned), "{name}");
     }
     let listed = node.run(ListQueuesRequest { prefix: "o".to_owned(), ..Default::default() }).await;
-    assert_eq!(listed.queues.iter().map(|it| &it.queue).collect::<Vec<_>>(), ["orders", "other"]);
+    assert_eq!(
+        listed.queues.iter().map(|entry| &entry.queue).collect::<Vec<_>>(),
+        ["orders", "other"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -170,7 +187,8 @@ async fn a_waiting_receive_shares_the_log_entry_of_a_send_to_an_idle_group() {
         indexes
     };
     let indexes = tokio::spawn(exchange).await.expect("every message is received");
-    // Background commands take some entries too.
+    // Two sends have adjacent indexes only if the receive between them needed no entry of its own.
+    // Background commands take entries too, so not all sends are adjacent.
     let shared = indexes.windows(2).filter(|pair| pair[1] == pair[0] + 1).count();
     assert!(shared > 0, "each receive had an entry of its own; the sends were at {indexes:?}");
 }

@@ -1,4 +1,6 @@
-//! Topics and their subscriptions, and publishing.
+//! The calls that manage topics and subscriptions, and publish messages. A topic and its
+//! subscriptions are in one Raft group, and a method with the suffix `_in` runs on that group's
+//! leader (see `forwarding.rs`). Each subscription is stored as an internal queue.
 
 use proto::queue::v1::*;
 use queue_core::{
@@ -23,6 +25,7 @@ impl QueueService {
         call: CreateTopicRequest,
     ) -> ServiceResult<CreateTopicReply> {
         let group = self.router().place(NameKind::Topic, &call.topic, "").await?.group.id();
+        // Fails early if the request id belongs to another group.
         request_id(call.request, group)?;
         self.in_group(group, &call).await
     }
@@ -50,9 +53,9 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: GetTopicRequest,
     ) -> ServiceResult<GetTopicReply> {
-        let found =
+        let lookup =
             group.read(|view| view.machine.topic_status(view.machine.topic_id(&call.topic)?));
-        let status = found.await?.ok_or_else(ServiceError::topic_not_found)?;
+        let status = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
         Ok(convert::topic(status, group.id()))
     }
 
@@ -83,15 +86,15 @@ impl QueueService {
         call: SubscribeRequest,
     ) -> ServiceResult<SubscribeReply> {
         let request = request_id(call.request, group.id())?;
-        let wanted = call.subscription.unwrap_or_default();
-        let [endpoint, dead_letters] = convert::target_queues(&wanted);
+        let requested = call.subscription.unwrap_or_default();
+        let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
-        let attributes = convert::subscription_attributes(wanted, queues, generate_secret())?;
+        let attributes = convert::subscription_attributes(requested, queues, generate_secret())?;
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes });
         match propose(group, request, &command).await.map_err(unify_topic_not_found)?.reply {
             Reply::Subscribed { queue } => {
-                let secret = secret(group, &call.topic, &call.name)?;
+                let secret = stored_secret(group, &call.topic, &call.name)?;
                 Ok(SubscribeReply { subscription_id: queue.0, secret })
             }
             other => Err(other.into()),
@@ -103,20 +106,23 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: SetSubscriptionRequest,
     ) -> ServiceResult<SetSubscriptionReply> {
-        let wanted = call.subscription.unwrap_or_default();
-        let [endpoint, dead_letters] = convert::target_queues(&wanted);
+        let requested = call.subscription.unwrap_or_default();
+        let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
         let set = SetFields {
             filters: call.set_filters,
             dead_letter: call.set_dead_letter_queue,
             secret: call.renew_secret.then(generate_secret),
         };
-        let changes = convert::subscription_changes(wanted, queues, set);
+        let changes = convert::subscription_changes(requested, queues, set);
         let (topic, name) = (call.topic.clone(), call.name.clone());
         let command = TopicCommand::SetSubscription { topic, name, changes };
         change_topic(group, call.request, command).await?;
-        let secret =
-            if call.renew_secret { secret(group, &call.topic, &call.name)? } else { String::new() };
+        let secret = if call.renew_secret {
+            stored_secret(group, &call.topic, &call.name)?
+        } else {
+            String::new()
+        };
         Ok(SetSubscriptionReply { secret })
     }
 
@@ -136,7 +142,7 @@ impl QueueService {
         call: ListSubscriptionsRequest,
     ) -> ServiceResult<ListSubscriptionsReply> {
         let limit = page_limit(call.limit)?;
-        let found = group.read(|view| {
+        let lookup = group.read(|view| {
             let topic = view.machine.topic_id(&call.topic)?;
             let names: Vec<(QueueId, String)> = read_all_pages(|offset| {
                 let page = view.machine.subscriptions(topic, &call.search, offset, usize::MAX);
@@ -152,9 +158,9 @@ impl QueueService {
             };
             Some(names.into_iter().map(name).collect::<Vec<_>>())
         });
-        let names = found.await?.ok_or_else(ServiceError::topic_not_found)?;
+        let names = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
-        let (subscriptions, next) = page(names, |name| &name.name, (&call.after, limit));
+        let (subscriptions, next) = page(names, |entry| &entry.name, (&call.after, limit));
         Ok(ListSubscriptionsReply { total, subscriptions, next })
     }
 
@@ -163,15 +169,15 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: GetSubscriptionRequest,
     ) -> ServiceResult<GetSubscriptionReply> {
-        let found = group.read(|view| {
+        let lookup = group.read(|view| {
             let topic = view.machine.topic_id(&call.topic);
-            topic.map(|_| subscription(view.machine, &call.topic, &call.name))
+            topic.map(|_| find_subscription(view.machine, &call.topic, &call.name))
         });
-        let found = found.await?.ok_or_else(ServiceError::topic_not_found)?;
-        Ok(convert::subscription(found.ok_or(Refusal::SubscriptionMissing)?))
+        let lookup = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
+        Ok(convert::subscription(lookup.ok_or(Refusal::SubscriptionMissing)?))
     }
 
-    /// Copies messages to every subscription with a matching filter, all or none.
+    /// Copies messages to every subscription with a matching filter, atomically.
     pub(super) async fn publish_in(
         &self,
         group: &Group<QueueMachine>,
@@ -222,7 +228,11 @@ async fn change_topic(
     propose_change(group, request, &Command::Topic(command)).await.map_err(unify_topic_not_found)
 }
 
-fn subscription(machine: &QueueMachine, topic: &str, name: &str) -> Option<SubscriptionStatus> {
+fn find_subscription(
+    machine: &QueueMachine,
+    topic: &str,
+    name: &str,
+) -> Option<SubscriptionStatus> {
     let queue = machine.subscription_queue(machine.topic_id(topic)?, name)?;
     machine.subscription_status(queue)
 }
@@ -230,8 +240,8 @@ fn subscription(machine: &QueueMachine, topic: &str, name: &str) -> Option<Subsc
 /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
 /// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
 /// from the state machine. It is empty if the subscription was removed meanwhile.
-fn secret(group: &Group<QueueMachine>, topic: &str, name: &str) -> ServiceResult<String> {
-    let found = group.with_machine(|machine| subscription(machine, topic, name));
-    let status = found.map_err(|error| ServiceError::from(error).after_change())?;
+fn stored_secret(group: &Group<QueueMachine>, topic: &str, name: &str) -> ServiceResult<String> {
+    let lookup = group.with_machine(|machine| find_subscription(machine, topic, name));
+    let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status.map_or_else(String::new, |status| status.attributes.secret.expose().to_owned()))
 }

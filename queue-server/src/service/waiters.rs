@@ -1,13 +1,15 @@
-//! Long polls: the leader of a group keeps a FIFO list of waiting receives for each queue.
+//! Long polls: the leader of a Raft group keeps a FIFO list of waiting receives for each queue.
 //!
 //! Only the first waiter checks for messages, after each applied entry. When it finds unreserved
 //! messages, it reserves them and proposes its command, and the next waiter becomes the first. So a
 //! message costs one command, however many receives wait for it, and they are served in order.
 //!
-//! In an idle group the first waiter does not wait until a send is applied. It proposes its command
-//! right behind the send, so that both share a log entry and the message arrives one commit earlier.
+//! In a group with no write in flight, the first waiter does not wait until a send is applied. It
+//! proposes its command right behind the send, so that both share a log entry and the message
+//! arrives one commit earlier.
 //!
-//! Invariant: a waiter is polled while it waits, because it may be the first.
+//! Invariant: the future of every waiter is polled promptly. A first waiter that is not polled
+//! would block all waiters behind it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,19 +31,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadyMessages {
     Count(u64),
-    /// The command must be proposed in any case: it will be refused, or is a repeat.
+    /// The receive must be proposed whether or not messages are ready. Either the state machine
+    /// will refuse it, or it is a retry that gets its earlier reply.
     Propose,
 }
 
 /// The queue that a receive waits for.
 pub(super) trait MessageSource {
-    /// Errors: there is nothing to wait for.
+    /// An error ends the wait, for example when this node is no longer the leader.
     fn ready(&self) -> ServiceResult<ReadyMessages>;
 
     /// Whether the receive can be proposed again if it finds no message.
     fn can_retry(&self) -> bool;
 
-    /// Changes when there may be more messages.
+    /// The index of the last applied log entry. When it changes, there may be new messages.
     fn applied(&self) -> watch::Receiver<u64>;
 }
 
@@ -54,14 +57,14 @@ pub(super) struct Waiters(Mutex<BTreeMap<Key, Entry>>);
 #[derive(Default)]
 struct Entry {
     queue: Arc<QueueWaiters>,
-    users: usize,
+    waiter_count: usize,
 }
 
 #[derive(Default)]
 struct QueueWaiters {
     /// Held by the first waiter. The others get it in the order of their arrival.
     first: tokio::sync::Mutex<()>,
-    /// Messages that are reserved for proposed receives.
+    /// The number of messages that are reserved for proposed receives.
     reserved: AtomicU64,
     /// Notified when a proposed receive has ended.
     released: Notify,
@@ -76,7 +79,7 @@ pub(super) struct Waiter<'a> {
     queue: Arc<QueueWaiters>,
 }
 
-/// Messages that a receive may take. Dropped once its command was applied.
+/// Messages that a receive may take. The receive drops this value once its command is applied.
 pub(super) struct Reservation<'a> {
     queue: &'a QueueWaiters,
     count: u64,
@@ -87,7 +90,7 @@ impl Waiters {
         let key = (group, queue);
         let mut entries = self.0.lock();
         let entry = entries.entry(key).or_default();
-        entry.users += 1;
+        entry.waiter_count += 1;
         Waiter { waiters: self, key, queue: Arc::clone(&entry.queue) }
     }
 
@@ -101,8 +104,8 @@ impl Waiters {
 }
 
 impl Waiter<'_> {
-    /// Waits until there are messages, and reserves up to `count` of them. `None`: the wait has
-    /// ended.
+    /// Waits until there are messages, and reserves up to `count` of them. Returns `None` if there
+    /// are none by `until`.
     pub(super) async fn reserve(
         &self,
         source: &(impl MessageSource + Sync),
@@ -112,21 +115,23 @@ impl Waiter<'_> {
         let mut applied = source.applied();
         // A receive without a wait checks once and bypasses the waiters.
         let is_waiting = Instant::now() < until;
-        let first = self.first(source, until).await?;
+        let first_waiter_guard = self.wait_until_first(source, until).await?;
         loop {
             // Any entry that is applied from now on ends the wait below.
             applied.mark_unchanged();
-            if let Some(reservation) = self.take(source.ready()?, count, is_waiting) {
+            if let Some(reservation) = self.try_reserve(source.ready()?, count, is_waiting) {
                 return Ok(Some(reservation));
             }
-            if first.is_none() || Instant::now() >= until {
+            if first_waiter_guard.is_none() || Instant::now() >= until {
                 return Ok(None);
             }
             tokio::select! {
                 Ok(()) = applied.changed() => {}
                 () = self.queue.released.notified() => {}
                 () = self.queue.send_announced.notified(), if source.can_retry() => {
-                    if let Some(reservation) = self.take(ReadyMessages::Count(1), count, true) {
+                    // The announced send is not applied yet, so assume that it adds one message.
+                    let announced = ReadyMessages::Count(1);
+                    if let Some(reservation) = self.try_reserve(announced, count, is_waiting) {
                         return Ok(Some(reservation));
                     }
                 }
@@ -135,18 +140,18 @@ impl Waiter<'_> {
         }
     }
 
-    /// Waits until this is the first waiter. `None`: the wait has timed out, or the command has to
-    /// be proposed anyway.
-    async fn first(
+    /// Waits until this is the first waiter. Returns `None` if the wait times out, or if the
+    /// receive must be proposed at once.
+    async fn wait_until_first(
         &self,
         source: &(impl MessageSource + Sync),
         until: Instant,
     ) -> ServiceResult<Option<MutexGuard<'_, ()>>> {
-        let mut first = std::pin::pin!(self.queue.first.lock());
+        let mut lock = std::pin::pin!(self.queue.first.lock());
         while Instant::now() < until {
             let next_check = until.min(Instant::now() + POLL_INTERVAL);
-            if let Ok(first) = timeout_at(next_check, first.as_mut()).await {
-                return Ok(Some(first));
+            if let Ok(guard) = timeout_at(next_check, lock.as_mut()).await {
+                return Ok(Some(guard));
             }
             if source.ready()? == ReadyMessages::Propose {
                 return Ok(None);
@@ -157,12 +162,17 @@ impl Waiter<'_> {
 
     /// A waiting receive takes only unreserved messages. A receive without a wait is proposed
     /// regardless, and the order in the log decides.
-    fn take(&self, ready: ReadyMessages, count: u32, is_waiting: bool) -> Option<Reservation<'_>> {
+    fn try_reserve(
+        &self,
+        ready: ReadyMessages,
+        count: u32,
+        is_waiting: bool,
+    ) -> Option<Reservation<'_>> {
         let reserved = &self.queue.reserved;
         let count = match ready {
             ReadyMessages::Count(ready) => {
-                let taken = if is_waiting { reserved.load(Ordering::Relaxed) } else { 0 };
-                (ready > taken).then_some(count)?
+                let unavailable = if is_waiting { reserved.load(Ordering::Relaxed) } else { 0 };
+                (ready > unavailable).then_some(count)?
             }
             ReadyMessages::Propose => 0,
         };
@@ -175,8 +185,8 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut entries = self.waiters.0.lock();
         if let Some(entry) = entries.get_mut(&self.key) {
-            entry.users -= 1;
-            if entry.users == 0 {
+            entry.waiter_count -= 1;
+            if entry.waiter_count == 0 {
                 entries.remove(&self.key);
             }
         }

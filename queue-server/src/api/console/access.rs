@@ -5,7 +5,7 @@
 //! | `tercet dev` without `--keys` | none |
 //! | loopback, keyless | `Host` is a name of this machine, against DNS rebinding |
 //! | loopback, with keys | a key pair that may manage everything |
-//! | any other | the same, over TLS of the node or of a proxy |
+//! | not loopback | such a key pair, sent over TLS that the node or a proxy terminates |
 //!
 //! Against CSRF, a POST must also come from the page's origin and have a JSON body, which a
 //! cross-site form cannot send.
@@ -23,7 +23,8 @@ use crate::service::{Caller, KeyRing, RequiredPermission, ServiceRefusal};
 
 /// Authenticates callers.
 pub(super) struct AccessControl {
-    is_local: bool,
+    /// Whether the listener is on loopback and needs no key pair.
+    is_keyless_loopback: bool,
     /// Whether the listener uses TLS or has a loopback address.
     is_encrypted: bool,
     keys: Arc<KeyRing>,
@@ -47,11 +48,15 @@ pub(super) enum Denied {
 }
 
 impl AccessControl {
-    pub(super) const fn new(is_local: bool, is_encrypted: bool, keys: Arc<KeyRing>) -> Self {
-        Self { is_local, is_encrypted, keys }
+    pub(super) const fn new(
+        is_keyless_loopback: bool,
+        is_encrypted: bool,
+        keys: Arc<KeyRing>,
+    ) -> Self {
+        Self { is_keyless_loopback, is_encrypted, keys }
     }
 
-    /// Returns the credentials of the caller; `None`: none are needed.
+    /// Checks a request. Returns the caller's credentials, or `None` if this listener needs none.
     pub(super) fn check(
         &self,
         method: &Method,
@@ -59,7 +64,7 @@ impl AccessControl {
     ) -> Result<Option<Credentials>, Denied> {
         let credentials = if self.keys.accepts_any_key() {
             Ok(None)
-        } else if self.is_local {
+        } else if self.is_keyless_loopback {
             check_loopback_host(headers).map(|()| None)
         } else {
             self.check_key(headers).map(Some)
@@ -72,10 +77,11 @@ impl AccessControl {
 
     fn check_key(&self, headers: &HeaderMap) -> Result<Credentials, Denied> {
         // The header can be forged, but a caller that does so only exposes its own secret.
-        if !self.is_encrypted && text(headers, "x-forwarded-proto") != "https" {
+        if !self.is_encrypted && header_text(headers, "x-forwarded-proto") != "https" {
             return Err(Denied::Unencrypted);
         }
-        let credentials = Credentials::from_header(text(headers, header::AUTHORIZATION.as_str()));
+        let credentials =
+            Credentials::from_header(header_text(headers, header::AUTHORIZATION.as_str()));
         let credentials = credentials.ok_or(Denied::Key)?;
         let caller = Caller::with_key(&self.keys, credentials.clone()).map_err(|_| Denied::Key)?;
         let authorized = caller.authorize(&RequiredPermission::one(Permission::Manage, ""));
@@ -86,12 +92,12 @@ impl AccessControl {
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 fn check_loopback_host(headers: &HeaderMap) -> Result<(), Denied> {
-    let authority = text(headers, "host")
+    let authority = header_text(headers, "host")
         .parse::<axum::http::uri::Authority>()
         .map_err(|_| Denied::ForeignHost)?;
     let host = authority.host().trim_matches(['[', ']']);
@@ -103,15 +109,16 @@ fn check_loopback_host(headers: &HeaderMap) -> Result<(), Denied> {
 /// Browsers send the origin of every POST. A request without an origin, or with a foreign one, does
 /// not come from the console's page.
 fn check_origin(headers: &HeaderMap) -> Result<(), Denied> {
-    let site = text(headers, "sec-fetch-site");
-    let origin = text(headers, "origin").parse::<Uri>().map_err(|_| Denied::Origin)?;
+    let site = header_text(headers, "sec-fetch-site");
+    let origin = header_text(headers, "origin").parse::<Uri>().map_err(|_| Denied::Origin)?;
     let is_same_origin =
-        origin.authority().is_some_and(|origin| origin.as_str() == text(headers, "host"));
+        origin.authority().is_some_and(|origin| origin.as_str() == header_text(headers, "host"));
     if !is_same_origin || !matches!(site, "" | "same-origin") {
         return Err(Denied::Origin);
     }
-    let content = text(headers, "content-type").split(';').next().unwrap_or_default().trim();
-    if content == "application/json" { Ok(()) } else { Err(Denied::ContentType) }
+    let content_type =
+        header_text(headers, "content-type").split(';').next().unwrap_or_default().trim();
+    if content_type == "application/json" { Ok(()) } else { Err(Denied::ContentType) }
 }
 
 impl IntoResponse for Denied {
@@ -147,33 +154,38 @@ mod tests {
     use queue_core::Grant;
 
     fn keys() -> Arc<KeyRing> {
-        let some = vec![Grant { pattern: "or*".to_owned(), permissions: Permission::Manage as u8 }];
+        let partial_grants =
+            vec![Grant { pattern: "or*".to_owned(), permissions: Permission::Manage as u8 }];
         Arc::new(KeyRing::of(vec![
             pair("AKIDall", "s1", vec![Grant::everything()]),
-            pair("AKIDsome", "s2", some),
+            pair("AKIDsome", "s2", partial_grants),
         ]))
     }
 
     fn check(
-        is_local: bool,
+        is_keyless_loopback: bool,
         method: &Method,
-        lines: &[(&'static str, &str)],
+        header_lines: &[(&'static str, &str)],
         expected: Result<(), Denied>,
     ) {
         let mut headers = HeaderMap::new();
-        for (name, value) in lines {
+        for (name, value) in header_lines {
             headers.insert(*name, HeaderValue::from_str(value).expect("the sample is a header"));
         }
-        let admitted = AccessControl::new(is_local, false, keys()).check(method, &headers);
+        let admitted =
+            AccessControl::new(is_keyless_loopback, false, keys()).check(method, &headers);
         // All samples with a key pair have the same one.
-        let expected = expected.map(|()| (!is_local).then(|| Credentials::new("AKIDall", "s1")));
-        assert_eq!(admitted, expected, "{lines:?}");
+        let expected =
+            expected.map(|()| (!is_keyless_loopback).then(|| Credentials::new("AKIDall", "s1")));
+        assert_eq!(admitted, expected, "{header_lines:?}");
     }
 
     #[test]
     fn on_loopback_only_local_host_names_are_accepted() {
-        for own in ["127.0.0.1:7201", "localhost:7201", "LOCALHOST", "[::1]:7201", "127.8.0.1"] {
-            check(true, &Method::GET, &[("host", own)], Ok(()));
+        for local_host in
+            ["127.0.0.1:7201", "localhost:7201", "LOCALHOST", "[::1]:7201", "127.8.0.1"]
+        {
+            check(true, &Method::GET, &[("host", local_host)], Ok(()));
         }
         for foreign in ["example.org", "127.0.0.1.example.org:7201", "10.0.0.1", "", "local host"] {
             check(true, &Method::GET, &[("host", foreign)], Err(Denied::ForeignHost));
@@ -198,12 +210,12 @@ mod tests {
             ("https", basic("AKIDall:s1"), Ok(())),
         ];
         for (scheme, given, expected) in table {
-            let lines = [
+            let header_lines = [
                 ("host", "queue.example.org"),
                 ("x-forwarded-proto", scheme),
                 ("authorization", &given),
             ];
-            check(false, &Method::GET, &lines, expected);
+            check(false, &Method::GET, &header_lines, expected);
         }
     }
 
@@ -225,13 +237,16 @@ mod tests {
                 Err(Denied::ContentType),
             ),
         ];
-        for (origin, site, content, expected) in table {
-            let mut lines =
-                vec![("host", "127.0.0.1:7201"), ("origin", origin), ("content-type", content)];
+        for (origin, site, content_type, expected) in table {
+            let mut header_lines = vec![
+                ("host", "127.0.0.1:7201"),
+                ("origin", origin),
+                ("content-type", content_type),
+            ];
             if !site.is_empty() {
-                lines.push(("sec-fetch-site", site));
+                header_lines.push(("sec-fetch-site", site));
             }
-            check(true, &Method::POST, &lines, expected);
+            check(true, &Method::POST, &header_lines, expected);
         }
     }
 }

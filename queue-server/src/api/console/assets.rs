@@ -1,4 +1,5 @@
-//! The files of `queue-server/web`, which are part of the binary.
+//! Serves the console's static files. They are in `queue-server/web` and are compiled into the
+//! binary.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -12,15 +13,15 @@ const PAGE: &str = include_str!("../../../web/console.html");
 
 const PREACT: &str = include_str!("../../../../vendor/preact.js");
 
-macro_rules! web {
-    ($($kind:ident $name:literal),* $(,)?) => {
+macro_rules! embed_files {
+    ($($content_type:ident $name:literal),* $(,)?) => {
         /// The name, the content type and the content of each file.
         const FILES: &[(&str, &str, &str)] =
-            &[$(($name, $kind, include_str!(concat!("../../../web/", $name)))),*];
+            &[$(($name, $content_type, include_str!(concat!("../../../web/", $name)))),*];
     };
 }
 
-web! {
+embed_files! {
     CSS "console.css", CSS "components.css", SVG "icon.svg",
     SCRIPT "main.js", SCRIPT "api.js", SCRIPT "format.js", SCRIPT "components.js",
     SCRIPT "forms.js", SCRIPT "rates.js", SCRIPT "cluster.js", SCRIPT "diagram.js",
@@ -37,8 +38,10 @@ pub(super) fn preact() -> Response {
 }
 
 pub(super) fn file(name: &str) -> Response {
-    match FILES.iter().find(|(known, _, _)| *known == name) {
-        Some((_, kind, text)) => ([(header::CONTENT_TYPE, *kind)], *text).into_response(),
+    match FILES.iter().find(|(file_name, _, _)| *file_name == name) {
+        Some((_, content_type, text)) => {
+            ([(header::CONTENT_TYPE, *content_type)], *text).into_response()
+        }
         None => StatusCode::NOT_FOUND.into_response(),
     }
 }
@@ -58,15 +61,18 @@ mod tests {
 
     #[test]
     fn every_referenced_file_exists_and_every_file_is_referenced() {
-        let mut named: Vec<&str> = between(PAGE, "\"/console/", "\"");
+        let mut referenced: Vec<&str> = between(PAGE, "\"/console/", "\"");
         for (_, _, text) in FILES {
-            named.extend(between(text, "from \"./", "\""));
+            referenced.extend(between(text, "from \"./", "\""));
         }
-        for name in &named {
-            assert!(FILES.iter().any(|(known, _, _)| known == name), "{name} is not in the binary");
+        for name in &referenced {
+            assert!(
+                FILES.iter().any(|(file_name, _, _)| file_name == name),
+                "{name} is not in the binary"
+            );
         }
-        for (known, _, _) in FILES {
-            assert!(named.contains(known), "{known} is not referenced");
+        for (file_name, _, _) in FILES {
+            assert!(referenced.contains(file_name), "{file_name} is not referenced");
         }
     }
 

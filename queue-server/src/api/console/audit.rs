@@ -1,5 +1,5 @@
-//! The audit: whether the replicas of every group have the same content, and whether the payment
-//! app's ledger balances.
+//! The console's audit page. It checks whether the replicas of every group have the same content,
+//! and whether the payment app's ledger balances.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use super::error::ConsoleError;
 use super::limits::AUDIT_TIMEOUT;
 use super::request::{Authenticated, ConsoleRequest, JsonResult};
 
-/// The result of the comparison.
+/// Summarizes the comparison of one group. It is incomplete if a replica is missing, or if there
+/// are fewer than two.
 fn comparison_result(hashes: &GroupHashes) -> &'static str {
     if hashes.difference().is_some() {
         "different"
@@ -32,23 +33,24 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
         .audit
         .try_lock()
         .map_err(|_| ConsoleError::unavailable("an audit is running; try again later"))?;
-    let (groups, money) = join(replicas(&console), money(&console)).await;
+    let (groups, money) = join(compare_replicas(&console), audit_ledger(&console)).await;
     Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "groups": groups, "money": money})))
 }
 
-/// Compares the replicas of every group; empty if this node may not read them.
-async fn replicas(console: &ConsoleRequest) -> Vec<Value> {
+/// Compares the replicas of every Raft group by their hashes. The result is empty if the comparison
+/// fails.
+async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
     let members = console.connections.members(console.service.node()).into_iter();
     // A node with an invalid address is left out of the comparison.
     let nodes = members.filter_map(|(node, address)| {
         Some((node.to_string(), console.peers.connect(&address).ok()?))
     });
     let nodes: replica_check::Nodes = nodes.collect();
-    let found = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
+    let groups = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
         tracing::warn!(error, "cannot compare the replicas");
         BTreeMap::new()
     });
-    found.iter().map(|(group, hashes)| group_json(*group, hashes)).collect()
+    groups.iter().map(|(group, hashes)| group_json(*group, hashes)).collect()
 }
 
 fn group_json(group: u32, hashes: &GroupHashes) -> Value {
@@ -62,23 +64,24 @@ fn group_json(group: u32, hashes: &GroupHashes) -> Value {
     json!({"group": group, "result": comparison_result(hashes), "replicas": replicas})
 }
 
-/// The ledger audit from the first app node that responds; null if no app node is configured.
-async fn money(console: &ConsoleRequest) -> Value {
-    let mut last = Value::Null;
+/// The ledger audit from the first app node that responds, or the last error if none does. It is
+/// null if no app node is configured.
+async fn audit_ledger(console: &ConsoleRequest) -> Value {
+    let mut last_error = Value::Null;
     for address in &console.apps {
         let call = async {
             AdminClient::new(console.peers.connect(address)?).audit(AuditRequest {}).await
         };
         match timeout(AUDIT_TIMEOUT, call).await {
             Ok(Ok(reply)) => return money_json(&reply.into_inner()),
-            Ok(Err(status)) => last = json!({"error": status.message()}),
+            Ok(Err(status)) => last_error = json!({"error": status.message()}),
             Err(_) => {
-                last =
+                last_error =
                     json!({"error": format!("no response within {} s", AUDIT_TIMEOUT.as_secs())});
             }
         }
     }
-    last
+    last_error
 }
 
 fn money_json(reply: &AuditReply) -> Value {
@@ -104,12 +107,12 @@ mod tests {
     #[test]
     fn replicas_agree_only_if_all_were_compared() {
         let hash = |byte: u8| ReplicaHash::Hash(vec![byte].into());
-        let silent = || ReplicaHash::Unreachable("down".to_owned());
+        let unreachable_node = || ReplicaHash::Unreachable("down".to_owned());
         let table = [
             (vec![hash(1), hash(1), hash(1)], "equal"),
             (vec![hash(1), hash(1), hash(2)], "different"),
-            (vec![hash(1), hash(1), silent()], "incomplete"),
-            (vec![hash(1), silent(), hash(2)], "different"),
+            (vec![hash(1), hash(1), unreachable_node()], "incomplete"),
+            (vec![hash(1), unreachable_node(), hash(2)], "different"),
             (vec![hash(1)], "incomplete"),
             (vec![], "incomplete"),
         ];

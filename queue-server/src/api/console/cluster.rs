@@ -1,4 +1,5 @@
-//! The state of the cluster, which the page shows several times a second.
+//! The state of the cluster, which the console's page polls several times a second: the nodes, the
+//! Raft groups, and the outbox backlogs (records that one group has yet to deliver to another).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,41 +22,43 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
 
 /// A recent snapshot, or a new one. Concurrent requests wait for the same new snapshot.
 async fn snapshot(console: &ConsoleRequest) -> Arc<Value> {
-    let mut last = console.snapshot.lock().await;
-    if let Some((at, snapshot)) = &*last
-        && at.elapsed() < SNAPSHOT_TTL
+    let mut cached = console.snapshot.lock().await;
+    if let Some((taken_at, snapshot)) = &*cached
+        && taken_at.elapsed() < SNAPSHOT_TTL
     {
         return Arc::clone(snapshot);
     }
-    let views = views(console).await;
+    let views = poll_nodes(console).await;
     let health = node_view::health_report(&views);
     let groups = node_view::groups(&views);
     let (_, outbox) = console.service.overview(PEER_TIMEOUT).await;
+    let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
+    let backlogs: Vec<Value> = backlogs.collect();
     let snapshot = Arc::new(json!({
         "served_by": console.service.node().name(),
         "now_ms": now_ms(console),
         "health": health.summary(),
         "reasons": health.reasons,
-        "nodes": views.iter().map(node).collect::<Vec<_>>(),
-        "groups": groups.into_iter().map(|id| group(&views, id)).collect::<Vec<_>>(),
-        "outbox": outbox.iter().filter(|pair| pair.waiting > 0).map(backlog).collect::<Vec<_>>(),
+        "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
+        "groups": groups.into_iter().map(|id| group_json(&views, id)).collect::<Vec<_>>(),
+        "outbox": backlogs,
     }));
-    *last = Some((Instant::now(), Arc::clone(&snapshot)));
+    *cached = Some((Instant::now(), Arc::clone(&snapshot)));
     snapshot
 }
 
-/// The time of the state machine; 0 until the directory is open.
+/// The cluster's time, as the directory group has it. It is 0 until that group is open.
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     directory.and_then(|directory| directory.read_stale(|view| view.now.0).ok()).unwrap_or_default()
 }
 
 /// The status of every node.
-async fn views(console: &ConsoleRequest) -> Vec<NodeView> {
+async fn poll_nodes(console: &ConsoleRequest) -> Vec<NodeView> {
     let members = console.connections.members(console.service.node());
     join_all(members.into_iter().map(|(node, address)| async move {
-        let leader = Leader { node, address: address.clone() };
-        let status = console.service.status_of(&leader, PEER_TIMEOUT).await.map_err(|error| {
+        let target = Leader { node, address: address.clone() };
+        let status = console.service.status_of(&target, PEER_TIMEOUT).await.map_err(|error| {
             tracing::debug!(node, %error, "a node does not respond to the console");
             "cannot be reached".to_owned()
         });
@@ -64,7 +67,7 @@ async fn views(console: &ConsoleRequest) -> Vec<NodeView> {
     .await
 }
 
-fn node(view: &NodeView) -> Value {
+fn node_json(view: &NodeView) -> Value {
     let mut node =
         json!({"node": view.node.to_string(), "grpc": view.grpc, "is_up": view.status.is_ok()});
     let details = match &view.status {
@@ -87,7 +90,7 @@ fn node(view: &NodeView) -> Value {
     node
 }
 
-fn group(views: &[NodeView], id: u32) -> Value {
+fn group_json(views: &[NodeView], id: u32) -> Value {
     let leader = node_view::leader(views, id);
     let committed = leader.map_or(0, |(_, replica)| replica.committed_index);
     let any_replica = views.iter().find_map(|view| view.replica(id));
@@ -115,7 +118,7 @@ fn group(views: &[NodeView], id: u32) -> Value {
     })
 }
 
-fn backlog(pair: &OutboxBacklog) -> Value {
+fn backlog_json(pair: &OutboxBacklog) -> Value {
     json!({
         "source": pair.source,
         "target": pair.target,
@@ -124,7 +127,7 @@ fn backlog(pair: &OutboxBacklog) -> Value {
     })
 }
 
-/// All queues, with the sum over their partitions.
+/// All queues. The counters of a partitioned queue are summed over its partitions.
 pub(super) async fn queues(console: &ConsoleRequest) -> Vec<QueueOverview> {
     let (mut queues, _) = console.service.overview(PEER_TIMEOUT).await;
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());

@@ -1,7 +1,7 @@
 //! Conversion between the messages of the service and the page's JSON.
 //!
-//! Ids are strings, because a browser's numbers have 53 bits. Receipts are omitted, because a
-//! receipt is enough to acknowledge a message.
+//! Ids are strings, because JavaScript's numbers are exact only up to 53 bits. Receipts are
+//! omitted, because a receipt is enough to acknowledge a message.
 
 use std::fmt::Write as _;
 
@@ -72,12 +72,12 @@ pub(super) fn from_hex(text: &str) -> Option<Bytes> {
 /// The beginning of a body as text, or as hex if it is not printable.
 fn body(body: &[u8], max_bytes: usize) -> Value {
     let text = std::str::from_utf8(body).ok();
-    let is_plain = |text: &&str| {
+    let is_printable = |text: &&str| {
         !text
             .chars()
             .any(|character| character.is_control() && !matches!(character, '\n' | '\r' | '\t'))
     };
-    match text.filter(is_plain) {
+    match text.filter(is_printable) {
         Some(text) => {
             let end = text.floor_char_boundary(max_bytes);
             json!({"text": text.get(..end), "bytes": body.len(), "is_truncated": end < body.len()})
@@ -90,6 +90,7 @@ fn body(body: &[u8], max_bytes: usize) -> Value {
     }
 }
 
+/// Where a dead-lettered or redriven message came from, and why it was moved.
 fn origin(origin: &Origin) -> Value {
     let reason = match origin.reason() {
         _ if origin.redriven => "redriven",
@@ -109,16 +110,17 @@ fn origin(origin: &Origin) -> Value {
 }
 
 /// A message with the first bytes of its body.
-pub(super) fn message(peeked: &PeekedMessage, body_bytes: usize) -> Value {
+pub(super) fn message(peeked: &PeekedMessage, max_body_bytes: usize) -> Value {
     let message = peeked.message.clone().unwrap_or_default();
-    let attributes = message.attributes.iter().map(
-        |attribute| json!({"name": attribute.name, "value": body(&attribute.value, body_bytes)}),
-    );
+    let attributes = message.attributes.iter().map(|attribute| {
+        let value = body(&attribute.value, max_body_bytes);
+        json!({"name": attribute.name, "value": value})
+    });
     json!({
         "id": message.id.to_string(),
         "state": state_name(peeked.state()),
         "due_ms": peeked.due_ms,
-        "body": body(&message.body, body_bytes),
+        "body": body(&message.body, max_body_bytes),
         "headers": message.headers,
         "attributes": attributes.collect::<Vec<_>>(),
         "enqueued_ms": message.enqueued_ms,
@@ -139,18 +141,18 @@ pub(super) fn message(peeked: &PeekedMessage, body_bytes: usize) -> Value {
 /// to find it in a consumer's log, and not enough to acknowledge with it.
 pub(super) fn event(event: &MessageEvent) -> Value {
     let detail = event.detail.to_string();
-    let shown = if event.kind == "received" { masked(&detail) } else { detail };
+    let displayed = if event.kind == "received" { mask_digits(&detail) } else { detail };
     json!({
         "at_ms": event.at_ms,
         "kind": event.kind,
-        "detail": shown,
+        "detail": displayed,
         "queue": event.queue,
         "other_queue": event.other_queue,
     })
 }
 
-/// The last four digits.
-fn masked(digits: &str) -> String {
+/// Hides all but the last four digits.
+fn mask_digits(digits: &str) -> String {
     format!("…{}", digits.get(digits.len().saturating_sub(4)..).unwrap_or_default())
 }
 
@@ -228,23 +230,24 @@ fn counters(counters: &QueueCounters) -> Value {
     })
 }
 
-pub(super) fn queue(found: &GetQueueReply) -> Value {
+pub(super) fn queue(reply: &GetQueueReply) -> Value {
     json!({
-        "queue": found.queue,
-        "group": found.group,
-        "attributes": found.attributes.as_ref().map(attributes),
-        "counters": found.counters.as_ref().map(counters),
-        "created_ms": found.created_ms,
-        "modified_ms": found.modified_ms,
-        "oldest_visible_ms": found.oldest_visible_ms,
-        "dead_letter_blocked": found.dead_letter_blocked,
-        "dead_letters_waiting": found.dead_letters_waiting,
-        "partitions": found.partitions.iter().map(|part| json!({
-            "group": part.group, "counters": part.counters.as_ref().map(counters),
+        "queue": reply.queue,
+        "group": reply.group,
+        "attributes": reply.attributes.as_ref().map(attributes),
+        "counters": reply.counters.as_ref().map(counters),
+        "created_ms": reply.created_ms,
+        "modified_ms": reply.modified_ms,
+        "oldest_visible_ms": reply.oldest_visible_ms,
+        "dead_letter_blocked": reply.dead_letter_blocked,
+        "dead_letters_waiting": reply.dead_letters_waiting,
+        "partitions": reply.partitions.iter().map(|partition| json!({
+            "group": partition.group, "counters": partition.counters.as_ref().map(counters),
         })).collect::<Vec<_>>(),
     })
 }
 
+/// The progress of a redrive (a job that moves dead letters), or null if the queue has had none.
 pub(super) fn redrive(job: &GetRedriveReply) -> Value {
     if job.none {
         return Value::Null;
@@ -260,8 +263,8 @@ pub(super) fn redrive(job: &GetRedriveReply) -> Value {
     })
 }
 
-pub(super) fn subscription(name: &str, found: &GetSubscriptionReply) -> Value {
-    let subscription = found.subscription.clone().unwrap_or_default();
+pub(super) fn subscription(name: &str, reply: &GetSubscriptionReply) -> Value {
+    let subscription = reply.subscription.clone().unwrap_or_default();
     let (kind, endpoint) = match subscription.endpoint {
         Some(Endpoint::Queue(queue)) => ("queue", queue),
         Some(Endpoint::Url(url)) => ("url", url),
@@ -273,9 +276,9 @@ pub(super) fn subscription(name: &str, found: &GetSubscriptionReply) -> Value {
         "endpoint": endpoint,
         "filters": subscription.filters,
         "dead_letter_queue": subscription.dead_letter_queue,
-        "waiting": found.waiting,
-        "given_up": found.given_up,
-        "blocked": found.blocked,
+        "waiting": reply.waiting,
+        "given_up": reply.given_up,
+        "blocked": reply.blocked,
     })
 }
 
@@ -310,10 +313,10 @@ mod tests {
     #[test]
     fn a_message_is_shown_without_its_receipt_and_with_its_whole_id() {
         let inner = Message { id: u64::MAX, receipt: 77, ..Message::default() };
-        let shown =
+        let displayed =
             message(&PeekedMessage { message: Some(inner), ..PeekedMessage::default() }, 10);
-        assert_eq!(shown["id"], "18446744073709551615");
-        assert!(shown.get("receipt").is_none());
+        assert_eq!(displayed["id"], "18446744073709551615");
+        assert!(displayed.get("receipt").is_none());
         let received = MessageEvent {
             kind: "received".to_owned(),
             detail: 1_234_567,

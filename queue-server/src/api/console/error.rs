@@ -1,4 +1,5 @@
-//! Errors of the console's API: refused, not applied, or unknown, as over gRPC.
+//! The errors of the console's API. As over gRPC, each has an outcome: the call was refused, it was
+//! not applied and can be retried, or it is unknown whether it was applied.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -14,6 +15,7 @@ use crate::service::ServiceError;
 pub(super) struct ConsoleError {
     status: StatusCode,
     outcome: &'static str,
+    /// The service's number for a refusal, or 0 for any other error.
     number: u16,
     text: String,
 }

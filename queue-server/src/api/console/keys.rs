@@ -1,4 +1,5 @@
-//! Key pairs and their permissions. Only the response that creates a secret contains it.
+//! The console's handlers for key pairs and their permissions. A secret is returned only once, by
+//! the call that creates or rotates it.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -35,14 +36,14 @@ impl From<KeyGrant> for GrantForm {
 }
 
 #[derive(Deserialize)]
-pub(super) struct KeyPage {
+pub(super) struct KeyPageQuery {
     #[serde(default)]
     after: String,
 }
 
 pub(super) async fn list(
     Extension(console): Authenticated,
-    Query(KeyPage { after }): Query<KeyPage>,
+    Query(KeyPageQuery { after }): Query<KeyPageQuery>,
 ) -> JsonResult {
     let page = console.call(ListKeysRequest { after, limit: MAX_ROWS }).await?;
     let keys = page.keys.into_iter().map(|Key { id, grants, created_ms, rotated_ms }| {

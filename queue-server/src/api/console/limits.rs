@@ -10,13 +10,13 @@ pub(super) const SNAPSHOT_TTL: Duration = Duration::from_millis(200);
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(11);
 /// Timeout of the ledger audit, and of the comparison of replicas. Both read all rows.
 pub(super) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Rows of a list of queues, topics, subscriptions or keys.
+/// The most rows in a list of queues, topics, subscriptions or keys.
 pub(super) const MAX_ROWS: u32 = 200;
-/// Bytes of a body in a list of messages.
+/// A list of messages shows at most this many bytes of each body.
 pub(super) const MAX_EXCERPT_BYTES: usize = 1024;
-/// Bytes of a body that is shown alone.
+/// The page of a single message shows at most this many bytes of its body.
 pub(super) const MAX_BODY_BYTES: usize = 64 * 1024;
-/// Bytes of a request, including the body of a test message.
+/// The maximum size of a request, including the body of a test message.
 pub(super) const MAX_REQUEST_BYTES: usize = 128 * 1024;
 
 /// How often the page requests the state of the cluster. Source: `web/main.js`.

@@ -1,4 +1,5 @@
-//! Messages: searches and timelines, which lease nothing, and test messages.
+//! The console's handlers for messages. Searching and showing messages does not receive them. An
+//! operator can also send, receive, acknowledge and release a message as a test.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -20,7 +21,7 @@ use super::request::{Authenticated, JsonResult};
 /// A receive waits briefly, so that it finds a message in any partition.
 const RECEIVE_WAIT_MS: u32 = 1000;
 
-/// Conditions that messages must meet, all of them.
+/// The conditions of a search. A message must meet all of them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
 pub(super) struct FilterForm {
@@ -54,9 +55,9 @@ impl FilterForm {
 }
 
 #[derive(Deserialize)]
-pub(super) struct MessagePage {
+pub(super) struct MessagePageQuery {
     queue: String,
-    #[serde(default = "visible")]
+    #[serde(default = "default_state")]
     state: String,
     #[serde(default)]
     after: String,
@@ -64,13 +65,13 @@ pub(super) struct MessagePage {
     limit: u32,
 }
 
-fn visible() -> String {
+fn default_state() -> String {
     "visible".to_owned()
 }
 
 pub(super) async fn search(
     Extension(console): Authenticated,
-    Query(page): Query<MessagePage>,
+    Query(page): Query<MessagePageQuery>,
     Query(filter): Query<FilterForm>,
 ) -> JsonResult {
     let state = convert::state(&page.state)
@@ -84,12 +85,12 @@ pub(super) async fn search(
         after,
         limit: page.limit,
     };
-    let found = console.call(call).await?;
-    let messages = found.messages.iter().map(|found| convert::message(found, MAX_EXCERPT_BYTES));
+    let reply = console.call(call).await?;
+    let messages = reply.messages.iter().map(|peeked| convert::message(peeked, MAX_EXCERPT_BYTES));
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "messages": messages.collect::<Vec<_>>(),
-        "next": convert::hex(&found.next),
+        "next": convert::hex(&reply.next),
     })))
 }
 
@@ -104,7 +105,7 @@ pub(super) async fn show(
     Query(MessageQuery { queue, id }): Query<MessageQuery>,
 ) -> JsonResult {
     let history = console.call(ExplainRequest { queue: queue.clone(), id }).await?;
-    let message = history.message.as_ref().map(|found| convert::message(found, MAX_BODY_BYTES));
+    let message = history.message.as_ref().map(|peeked| convert::message(peeked, MAX_BODY_BYTES));
     Ok(Json(json!({
         "queue": queue,
         "id": id.to_string(),
@@ -119,7 +120,7 @@ pub(super) async fn show(
 pub(super) struct SendForm {
     queue: String,
     body: String,
-    /// Absent: the queue's default.
+    /// If absent, the queue's default delay applies.
     delay_s: Option<u32>,
     #[serde(default)]
     group: String,

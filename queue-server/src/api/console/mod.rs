@@ -77,9 +77,9 @@ impl Console {
 }
 
 /// The content security policy: the page may load resources from its own origin only.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self'; base-uri 'none'; form-action 'none'; \
-                      frame-ancestors 'none'";
+const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+                               img-src 'self'; connect-src 'self'; base-uri 'none'; \
+                               form-action 'none'; frame-ancestors 'none'";
 
 /// Authenticates a request, and sets the security headers of its response.
 async fn authenticate(
@@ -99,7 +99,7 @@ async fn authenticate(
         Err(denied) => denied.into_response(),
     };
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     // Nothing is cacheable: the data changes constantly, and the page changes with each release.
@@ -113,7 +113,7 @@ async fn read_body_and_run(console: &Console, request: Request, next: Next) -> R
     let (parts, body) = request.into_parts();
     match console.buffers.read(peer_ip(&parts), body).await {
         Ok(body) => {
-            let (bytes, _held) = body.into_checked();
+            let (bytes, _memory_reservation) = body.into_checked();
             next.run(Request::from_parts(parts, bytes.into())).await
         }
         Err(error) => error::ConsoleError::invalid(&error.to_string()).into_response(),

@@ -1,4 +1,5 @@
-//! The status of all nodes, and the cluster's health by the rules of `tercet cluster status`.
+//! Combines the status replies of all nodes for the console: the leader and the members of each
+//! Raft group, and the cluster's health by the rules of `tercet cluster status`.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ impl NodeView {
     }
 }
 
-/// The groups that any node has.
+/// The groups of which at least one node has a replica.
 pub(super) fn groups(views: &[NodeView]) -> BTreeSet<u32> {
     let statuses = views.iter().filter_map(|view| view.status.as_ref().ok());
     statuses.flat_map(|status| &status.groups).map(|replica| replica.group).collect()
@@ -33,8 +34,8 @@ pub(super) fn leader(views: &[NodeView], group: u32) -> Option<(u64, &GroupStatu
 /// The best source for a group's status: its leader, or else any node with a replica.
 fn authoritative_node(views: &[NodeView], group: u32) -> Option<&NodeView> {
     let leader = leader(views, group).map(|(node, _)| node);
-    let any = || views.iter().find(|view| view.replica(group).is_some());
-    views.iter().find(|view| Some(view.node) == leader).or_else(any)
+    let any_node = || views.iter().find(|view| view.replica(group).is_some());
+    views.iter().find(|view| Some(view.node) == leader).or_else(any_node)
 }
 
 /// The members of a group, whether they respond or not.
@@ -79,9 +80,9 @@ mod tests {
         NodeView { node, grpc: String::new(), status: status.map(reply).map_err(str::to_owned) }
     }
 
-    fn check(views: &[NodeView], word: &str, reasons: &[&str]) {
+    fn check(views: &[NodeView], summary: &str, reasons: &[&str]) {
         let report = health_report(views);
-        assert_eq!((report.summary(), &report.reasons[..]), (word, &owned(reasons)[..]));
+        assert_eq!((report.summary(), &report.reasons[..]), (summary, &owned(reasons)[..]));
     }
 
     fn owned(texts: &[&str]) -> Vec<String> {
@@ -90,46 +91,46 @@ mod tests {
 
     #[test]
     fn every_problem_of_a_cluster_is_reported() {
-        let lead = || view(1, Ok(replica(Role::Leader, 3, "1", 1000)));
-        let follow = |node| view(node, Ok(replica(Role::Follower, 3, "1", 1000)));
-        check(&[lead(), follow(2), follow(3)], "healthy", &[]);
+        let leader_view = || view(1, Ok(replica(Role::Leader, 3, "1", 1000)));
+        let follower_view = |node| view(node, Ok(replica(Role::Follower, 3, "1", 1000)));
+        check(&[leader_view(), follower_view(2), follower_view(3)], "healthy", &[]);
         check(
-            &[lead(), follow(2), view(3, Err("refused"))],
+            &[leader_view(), follower_view(2), view(3, Err("refused"))],
             "degraded",
             &["node 3 is down: refused"],
         );
         check(
-            &[lead(), follow(2), view(3, Ok(replica(Role::Follower, 3, "1", 743)))],
+            &[leader_view(), follower_view(2), view(3, Ok(replica(Role::Follower, 3, "1", 743)))],
             "degraded",
             &["group 1: node 3 is 257 entries behind"],
         );
         check(
-            &[lead(), view(2, Ok(replica(Role::Candidate, 4, "", 1000)))],
+            &[leader_view(), view(2, Ok(replica(Role::Candidate, 4, "", 1000)))],
             "degraded",
             &["group 1: node 2 does not follow the leader"],
         );
         check(
-            &[lead(), view(2, Ok(replica(Role::Leader, 3, "1", 1000)))],
+            &[leader_view(), view(2, Ok(replica(Role::Leader, 3, "1", 1000)))],
             "degraded",
             &["group 1: two leaders in term 3: nodes 1, 2"],
         );
         let halted =
             GroupStatus { halted: "entry 7".to_owned(), ..replica(Role::Stopped, 3, "1", 1000) };
         check(
-            &[lead(), view(2, Ok(halted))],
+            &[leader_view(), view(2, Ok(halted))],
             "degraded",
             &["group 1: node 2 has halted: entry 7", "group 1: node 2 has stopped"],
         );
-        let mut quarantined = follow(2);
+        let mut quarantined = follower_view(2);
         quarantined.status = quarantined.status.map(|mut status| {
             status.quarantined = "lost its log".to_owned();
             status
         });
-        check(&[lead(), quarantined], "degraded", &["node 2 is quarantined: lost its log"]);
+        check(&[leader_view(), quarantined], "degraded", &["node 2 is quarantined: lost its log"]);
         let empty = NodeView { node: 2, grpc: String::new(), status: Ok(StatusReply::default()) };
-        check(&[lead(), empty], "degraded", &["group 1: node 2 has no replica"]);
+        check(&[leader_view(), empty], "degraded", &["group 1: node 2 has no replica"]);
         let spare = NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
-        check(&[lead(), follow(2), spare], "healthy", &[]);
+        check(&[leader_view(), follower_view(2), spare], "healthy", &[]);
     }
 
     #[test]
@@ -148,22 +149,17 @@ mod tests {
 
     #[test]
     fn the_members_of_a_group_come_from_its_leader_or_any_replica() {
-        let lead = || view(1, Ok(replica(Role::Leader, 3, "1", 10)));
-        let elsewhere =
+        let leader_view = || view(1, Ok(replica(Role::Leader, 3, "1", 10)));
+        let non_member =
             || NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
-        let silent = |node| view(node, Err("refused"));
+        let down = |node| view(node, Err("refused"));
         for views in [
-            vec![lead(), silent(2), silent(3), elsewhere()],
-            vec![
-                silent(1),
-                view(2, Ok(replica(Role::Follower, 3, "", 10))),
-                silent(3),
-                elsewhere(),
-            ],
+            vec![leader_view(), down(2), down(3), non_member()],
+            vec![down(1), view(2, Ok(replica(Role::Follower, 3, "", 10))), down(3), non_member()],
         ] {
             assert_eq!(members(&views, 1), BTreeSet::from([1, 2, 3]));
         }
-        assert_eq!(members(&[elsewhere()], 1), BTreeSet::new());
+        assert_eq!(members(&[non_member()], 1), BTreeSet::new());
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl NodeConnections {
         Self { initial_members, connector, channels: Mutex::default() }
     }
 
-    /// Errors: the address is invalid.
+    /// The cached connection to `address`, opened on first use. Fails if the address is invalid.
     fn channel(&self, address: &str) -> Result<Channel, Status> {
         let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
@@ -67,7 +67,7 @@ impl NodeClients {
         Self { connections, credentials }
     }
 
-    /// Errors: the address is invalid.
+    /// A channel to `address` that sends the caller's credentials. Fails if the address is invalid.
     pub(super) fn connect(&self, address: &str) -> Result<Authorized, Status> {
         let is_encrypted = !self.connections.connector.is_plain();
         let credentials = CallCredentials::new(self.credentials.as_ref(), address, is_encrypted);

@@ -1,4 +1,4 @@
-//! Queues: list, show, create, purge, delete.
+//! The console's handlers that list, show, create, purge and delete queues.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -42,7 +42,7 @@ pub(super) async fn show(
     Extension(console): Authenticated,
     Query(QueueForm { queue }): Query<QueueForm>,
 ) -> JsonResult {
-    let found = console.call(GetQueueRequest { queue: queue.clone() }).await?;
+    let reply = console.call(GetQueueRequest { queue: queue.clone() }).await?;
     let call = ListDeadLetterSourcesRequest {
         queue: queue.clone(),
         after: String::new(),
@@ -50,7 +50,7 @@ pub(super) async fn show(
     };
     let sources = console.call(call).await?.queues;
     let redrive = console.call(GetRedriveRequest { queue }).await?;
-    let mut details = convert::queue(&found);
+    let mut details = convert::queue(&reply);
     if let Value::Object(fields) = &mut details {
         let sources: Vec<String> = sources.into_iter().map(|source| source.queue).collect();
         fields.insert("now_ms".to_owned(), json!(now_ms(&console)));
@@ -66,7 +66,7 @@ pub(super) struct NewQueueForm {
     lease_s: Option<u32>,
     trace: Option<bool>,
     dead_letter_queue: Option<String>,
-    /// Receives after which a message moves to the dead-letter queue.
+    /// The number of receives after which a message moves to the dead-letter queue.
     #[serde(default)]
     max_receives: u32,
 }
@@ -88,7 +88,7 @@ pub(super) async fn create(
     Ok(Json(json!({})))
 }
 
-/// A change that destroys messages.
+/// The form of a purge or a deletion. Both destroy messages, so the operator must confirm them.
 #[derive(Deserialize)]
 pub(super) struct ConfirmedForm {
     queue: String,

@@ -1,4 +1,5 @@
-//! Redrives, which move dead letters back to their queues, or messages to another queue.
+//! The console's handlers that start and stop a redrive. A redrive is a job that moves dead letters
+//! back to their source queues, or messages to a given queue.
 
 use axum::{Extension, Json};
 use proto::queue::v1::{StartRedriveRequest, StopRedriveRequest};
@@ -12,15 +13,16 @@ use super::request::{Authenticated, JsonResult};
 #[derive(Deserialize)]
 pub(super) struct RedriveForm {
     queue: String,
-    /// Empty: each message returns to the queue it came from.
+    /// The queue to move the messages to. If it is empty, each message returns to the queue it came
+    /// from.
     #[serde(default)]
     target: String,
     #[serde(default)]
     filter: FilterForm,
-    /// 0: all that match.
+    /// The most messages to move. 0 moves all that match the filter.
     #[serde(default)]
     max_messages: u64,
-    /// Messages per second; 0: unlimited.
+    /// The most messages per second. 0 means no limit.
     #[serde(default)]
     rate: u32,
     is_dry_run: bool,

@@ -1,4 +1,5 @@
-//! A request to the console, with its caller.
+//! The context of the console's handlers. [`Console`] is the state that all requests share, and
+//! [`ConsoleRequest`] adds the authenticated caller of one request.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -32,9 +33,9 @@ pub(crate) struct Console {
     pub(super) connections: Arc<NodeConnections>,
     /// Addresses of the payment app's nodes, for the ledger audit.
     pub(super) apps: Vec<String>,
-    /// The last snapshot of the cluster.
+    /// The cached response of `/console/api/cluster`, and when it was computed.
     pub(super) snapshot: Mutex<Option<(Instant, Arc<Value>)>>,
-    /// One audit at a time: it reads every row.
+    /// Held while an audit runs. Only one may run at a time, because it reads every row.
     pub(super) audit: Mutex<()>,
 }
 
@@ -56,12 +57,12 @@ impl Deref for ConsoleRequest {
 impl Console {
     pub(crate) fn new(service: QueueService, keys: Arc<KeyRing>, config: &Config) -> Self {
         let is_loopback = config.http.ip().is_loopback();
-        let is_local = is_loopback && config.keyless && config.operator_key.is_none();
+        let is_keyless_loopback = is_loopback && config.keyless && config.operator_key.is_none();
         let listeners = service.node().tls_listeners();
         let is_encrypted = is_loopback || config.is_dev || !listeners.http.is_plain();
         let connections = NodeConnections::new(config.members(), listeners.identity.connector());
         Self {
-            access: AccessControl::new(is_local, is_encrypted, Arc::clone(&keys)),
+            access: AccessControl::new(is_keyless_loopback, is_encrypted, Arc::clone(&keys)),
             service,
             keys,
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
@@ -74,7 +75,7 @@ impl Console {
 }
 
 impl ConsoleRequest {
-    /// Errors: the key pair was revoked after the access check.
+    /// Fails if the key pair was revoked after the access check.
     pub(super) fn new(
         console: Arc<Console>,
         credentials: Option<Credentials>,

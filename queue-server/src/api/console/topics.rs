@@ -1,4 +1,4 @@
-//! Topics and their subscriptions.
+//! The console's handlers for topics and their subscriptions.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -36,7 +36,7 @@ pub(super) async fn show(
     Extension(console): Authenticated,
     Query(TopicForm { topic }): Query<TopicForm>,
 ) -> JsonResult {
-    let found = console.call(GetTopicRequest { topic: topic.clone() }).await?;
+    let status = console.call(GetTopicRequest { topic: topic.clone() }).await?;
     let call = ListSubscriptionsRequest {
         topic: topic.clone(),
         limit: MAX_ROWS,
@@ -53,9 +53,9 @@ pub(super) async fn show(
         Some(convert::subscription(&subscription.name, &reply.ok()?))
     });
     Ok(Json(json!({
-        "group": found.group,
-        "published": found.published,
-        "waiting": found.waiting,
+        "group": status.group,
+        "published": status.published,
+        "waiting": status.waiting,
         "subscriptions_total": page.total,
         "subscriptions": subscriptions.collect::<Vec<_>>(),
     })))

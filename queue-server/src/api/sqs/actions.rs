@@ -1,4 +1,6 @@
-//! The 23 actions of SQS, the permission that each needs, and what they share.
+//! Dispatches the 23 actions of SQS, and checks the permission that each needs. The actions are
+//! methods of [`SqsCall`] in the other files of this folder. This file has the helpers that they
+//! share.
 
 use std::time::Duration;
 
@@ -46,13 +48,15 @@ pub(super) struct SqsCall<'a> {
     pub(super) region: &'a str,
     /// The queue in the path of the request.
     pub(super) path_queue: Option<&'a str>,
-    /// `X-Amzn-Trace-Id`, or empty.
+    /// The value of the header `X-Amzn-Trace-Id`, or empty.
     pub(super) trace_header: &'a str,
-    /// The same for all attempts of the call, or empty.
+    /// A key that is the same for all retries of this call. It is empty if the client sent no
+    /// invocation id.
     pub(super) idempotency_key: &'a str,
 }
 
-/// Defines the dispatch for actions on a queue URL. `None`: any permission on the queue suffices.
+/// Defines the dispatch for actions on a queue URL. A line reads `action: permission, method`. With
+/// the permission `None`, any permission on the queue suffices.
 macro_rules! queue_actions {
     ($($action:literal: $permission:expr, $method:ident;)*) => {
         impl SqsCall<'_> {
@@ -108,8 +112,8 @@ impl SqsCall<'_> {
                 let result = self.run_on_queue(action, queue).await;
                 // A missing queue takes precedence over invalid parameters. It is looked up only
                 // after a failure, which saves valid calls a round trip.
-                if result.as_ref().is_err_and(is_about_parameters) {
-                    self.attributes(queue).await?;
+                if result.as_ref().is_err_and(is_parameter_error) {
+                    self.read_attributes(queue).await?;
                 }
                 result
             }
@@ -137,7 +141,7 @@ impl SqsCall<'_> {
     /// Checks that the caller has `permission` on the queue or topic `name`. With `None`, any
     /// permission on it is enough.
     pub(super) fn authorize(&self, permission: Option<Permission>, name: &str) -> SqsResult<()> {
-        let (needed, text) = match permission {
+        let (needed, permission_text) = match permission {
             Some(permission) => {
                 (RequiredPermission::one(permission, name), format!("the {permission:?}"))
             }
@@ -154,7 +158,7 @@ impl SqsCall<'_> {
                 "Access to the resource {name} is denied. The key pair {} needs {} permission on \
                  it; see: tercet key grant",
                 self.caller.name(),
-                text.to_lowercase(),
+                permission_text.to_lowercase(),
             )),
             other => other,
         })
@@ -165,15 +169,18 @@ impl SqsCall<'_> {
         with_timeout(CALL_TIMEOUT, self.service.call(self.caller, request)).await
     }
 
-    /// Reads without checking permissions, because SQS requires weaker permissions for reads than
-    /// the service does. The action has already made its own check.
-    pub(super) async fn read<O: ServiceOperation>(&self, request: O) -> ServiceResult<O::Reply> {
+    /// Calls the service for a read without checking permissions, because SQS requires weaker
+    /// permissions for reads than the service does. The action has already made its own check.
+    pub(super) async fn call_unchecked<O: ServiceOperation>(
+        &self,
+        request: O,
+    ) -> ServiceResult<O::Reply> {
         let reader = Caller::keyless(self.caller.name()).with_protocol("sqs");
         with_timeout(CALL_TIMEOUT, self.service.call(&reader, request)).await
     }
 
-    /// Reads the attributes of a queue. Like [`Self::read`], it checks no permission.
-    pub(super) async fn attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
+    /// Reads the attributes of a queue. Like [`Self::call_unchecked`], it checks no permission.
+    pub(super) async fn read_attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
         Ok(with_timeout(CALL_TIMEOUT, self.service.queue_attributes(queue).boxed()).await?)
     }
 }
@@ -182,12 +189,13 @@ pub(super) async fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = ServiceResult<T>>,
 ) -> ServiceResult<T> {
-    let late = |_| Err(ServiceError::unknown("the leader of the queue did not respond in time"));
-    timeout(limit, call).await.unwrap_or_else(late)
+    let timed_out =
+        |_| Err(ServiceError::unknown("the leader of the queue did not respond in time"));
+    timeout(limit, call).await.unwrap_or_else(timed_out)
 }
 
-fn is_about_parameters(error: &SqsError) -> bool {
-    error.kind.wire().2 == axum::http::StatusCode::BAD_REQUEST
+fn is_parameter_error(error: &SqsError) -> bool {
+    error.kind.status() == axum::http::StatusCode::BAD_REQUEST
         && error.kind != SqsErrorKind::QueueDoesNotExist
 }
 

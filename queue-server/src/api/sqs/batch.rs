@@ -1,4 +1,5 @@
-//! Batches: errors that refuse the whole batch, and the result for each entry.
+//! What the batch actions of SQS and SNS share. An invalid list of entries fails the whole call.
+//! Otherwise each entry succeeds or fails separately.
 
 use serde_json::{Value, json};
 
@@ -46,7 +47,7 @@ impl<'a> SqsBatch<'a> {
         Ok(batch)
     }
 
-    /// The result of the batch, from the result of each entry in their order.
+    /// The result of the batch, given one result for each entry, in the order of the entries.
     pub(super) fn result(&self, results: Vec<SqsResult<Value>>) -> Value {
         let (mut successful, mut failed) = (Vec::new(), Vec::new());
         for (id, result) in self.ids.iter().zip(results) {
@@ -58,7 +59,7 @@ impl<'a> SqsBatch<'a> {
                 Err(error) => failed.push(json!({
                     "Id": id,
                     "SenderFault": error.kind.is_sender_fault(),
-                    "Code": error.kind.wire().1,
+                    "Code": error.kind.query_code(),
                     "Message": error.message,
                 })),
             }

@@ -1,4 +1,4 @@
-//! The errors of SQS and SNS, and the errors of the service in their terms.
+//! The errors of SQS and SNS, and the mapping of the service's errors to them.
 //!
 //! Codes, statuses and most texts are those of AWS, because clients compare them.
 
@@ -11,7 +11,7 @@ use crate::service::{ServiceError, ServiceRefusal};
 
 pub(super) type SqsResult<T> = Result<T, SqsError>;
 
-/// Characters of a caller's value that an error text repeats.
+/// An error text quotes at most this many characters of a value from the request.
 const MAX_ECHO_CHARS: usize = 1_024;
 
 macro_rules! error_kinds {
@@ -23,10 +23,23 @@ macro_rules! error_kinds {
         }
 
         impl SqsErrorKind {
-            /// The `__type` of the JSON protocol, the code of the query protocol, and the status.
-            pub(super) const fn wire(self) -> (&'static str, &'static str, StatusCode) {
+            /// The `__type` of the error in the JSON protocol.
+            pub(super) const fn json_type(self) -> &'static str {
                 match self {
-                    $(Self::$kind => ($json_type, $code, StatusCode::$status),)*
+                    $(Self::$kind => $json_type,)*
+                }
+            }
+
+            /// The code of the error in the query protocol.
+            pub(super) const fn query_code(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $code,)*
+                }
+            }
+
+            pub(super) const fn status(self) -> StatusCode {
+                match self {
+                    $(Self::$kind => StatusCode::$status,)*
                 }
             }
         }
@@ -82,13 +95,13 @@ impl SqsErrorKind {
             }
             Self::ResourceNotFound => "NotFound",
             Self::AccessDenied => "AuthorizationError",
-            _ => self.wire().1.trim_start_matches("AWS.SimpleQueueService."),
+            _ => self.query_code().trim_start_matches("AWS.SimpleQueueService."),
         }
     }
 
     /// Whether the request is at fault, not the server.
     pub(super) fn is_sender_fault(self) -> bool {
-        !self.wire().2.is_server_error()
+        !self.status().is_server_error()
     }
 }
 
@@ -100,7 +113,7 @@ pub(super) struct SqsError {
 }
 
 impl SqsError {
-    /// `InvalidParameterValue` with a text of its own.
+    /// `InvalidParameterValue` with the given text.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
         SqsErrorKind::InvalidParameterValue.because(message)
     }
@@ -149,8 +162,8 @@ pub(super) fn refusal_of(number: u32) -> Option<Refusal> {
     Refusal::ALL.iter().copied().find(|refusal| u32::from(refusal.number()) == number)
 }
 
-/// SDKs repeat a call after 500 and 503. 500 means that it may have been applied, 503 that it was
-/// not.
+/// SDKs retry a call after the statuses 500 and 503. Here, 500 means that the call may have been
+/// applied, and 503 that it was not.
 impl From<ServiceError> for SqsError {
     fn from(error: ServiceError) -> Self {
         use SqsErrorKind as Kind;

@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 
-/// The account of the whole cluster. Requests may name any other.
+/// The AWS account id in the ARNs and URLs that the cluster returns. The account in a request is
+/// ignored.
 pub(super) const ACCOUNT: &str = "000000000000";
 
-/// The form of a random UUID (version 4), which some clients check.
+/// Formats 128 bits as a UUID. The version and variant bits are set to those of a random UUID
+/// (version 4), because some clients check them.
 fn uuid(bits: u128) -> String {
     let bits = bits & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62;
     let hex = format!("{bits:032x}");
@@ -32,10 +34,10 @@ pub(super) fn uuid_of(text: &str) -> String {
 /// The UUID of a message. Its second and last fields together are the message's numeric id in
 /// hexadecimal.
 pub(super) fn message_uuid(id: u64) -> String {
-    const LOW: u128 = (1 << 48) - 1;
+    const LOW_48_BITS: u128 = (1 << 48) - 1;
     let hash = u128::from_be_bytes(Md5::digest(id.to_be_bytes()).into());
     let id = u128::from(id);
-    uuid(hash & !(0xffff << 80 | LOW) | (id >> 48) << 80 | id & LOW)
+    uuid(hash & !(0xffff << 80 | LOW_48_BITS) | (id >> 48) << 80 | id & LOW_48_BITS)
 }
 
 /// Formats a sequence number with exactly 20 digits and no leading zero, so that sequence numbers
@@ -51,7 +53,7 @@ pub(super) fn arn(service: &str, region: &str, resource: &str) -> String {
 /// The resource in an ARN of `service`, with any partition, region and account.
 pub(super) fn arn_resource<'a>(service: &str, arn: &'a str) -> Option<&'a str> {
     match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
-        ["arn", _, found, _, _, resource] if found == service => Some(resource),
+        ["arn", _, arn_service, _, _, resource] if arn_service == service => Some(resource),
         _ => None,
     }
 }
@@ -65,7 +67,8 @@ pub(super) fn page_token(last: &str) -> String {
     BASE64_STANDARD.encode(json!({"last": last}).to_string())
 }
 
-/// The name after which a page begins; empty without a token.
+/// Decodes a `NextToken` into the name after which the page begins. Without a token, the name is
+/// empty.
 pub(super) fn page_start(token: Option<&str>) -> SqsResult<String> {
     let Some(token) = token else { return Ok(String::new()) };
     let last = decode_json(token).and_then(|token| token["last"].as_str().map(str::to_owned));
@@ -79,7 +82,8 @@ pub(super) fn decode_json(text: &str) -> Option<Value> {
     serde_json::from_slice(&bytes).ok()
 }
 
-/// One delivery of one message.
+/// Identifies one delivery of a message. A consumer needs it to delete the message or to change its
+/// visibility.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReceiptHandle {
     pub(super) receipt: u64,
@@ -87,7 +91,8 @@ pub(super) struct ReceiptHandle {
 }
 
 impl ReceiptHandle {
-    /// Receipt, message id, a hash of the queue's name, and a checksum.
+    /// Encodes four `u64` in Base64: the receipt, the message id, a hash of the queue's name, and a
+    /// checksum of the first three.
     pub(super) fn encode(self, queue: &str) -> String {
         let fields = [self.receipt, self.message_id, key_hash(queue.as_bytes())];
         let mut bytes = fields.map(u64::to_be_bytes).concat();
@@ -138,7 +143,7 @@ mod tests {
             (&text.replacen('A', "B", 1), "a", "is not a valid receipt handle."),
             (&text[4..], "a", "is not a valid receipt handle."),
         ] {
-            let error = ReceiptHandle::decode(text, queue).expect_err("it is refused");
+            let error = ReceiptHandle::decode(text, queue).expect_err("the handle is refused");
             assert!(error.message.ends_with(expected), "{error:?}");
         }
     }

@@ -1,4 +1,5 @@
-//! Message attributes: their rules, their MD5, and their selection by a receive.
+//! Validates the attributes of SQS messages, computes their MD5 checksum, and selects the
+//! attributes that a receive returns.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -16,8 +17,11 @@ const MAX_ATTRIBUTES: usize = 10;
 /// Maximum length of an attribute's name, and of its data type.
 const MAX_NAME_CHARS: usize = 256;
 const MAX_NUMBER_DIGITS: usize = 38;
+// AWS's codes for the type of a value in the checksum.
+const STRING_TRANSPORT: u8 = 1;
+const BINARY_TRANSPORT: u8 = 2;
 
-/// `MessageAttributes`, in the order of their names.
+/// Parses the parameter `MessageAttributes`. The result is sorted by name.
 pub(super) fn parse_attributes(params: SqsParams<'_>) -> SqsResult<Vec<MessageAttribute>> {
     let attributes = params.map("MessageAttributes")?;
     if attributes.len() > MAX_ATTRIBUTES {
@@ -30,9 +34,9 @@ pub(super) fn parse_attributes(params: SqsParams<'_>) -> SqsResult<Vec<MessageAt
     attributes.into_iter().map(parse).collect()
 }
 
-/// `MessageSystemAttributes`.
+/// Parses the parameter `MessageSystemAttributes`, which may contain only [`TRACE_HEADER`].
 pub(super) fn parse_trace_header(params: SqsParams<'_>) -> SqsResult<Option<MessageAttribute>> {
-    let mut found = None;
+    let mut trace_header = None;
     for (name, value) in params.map("MessageSystemAttributes")? {
         let attribute = parse_attribute(name, value)?;
         if name != TRACE_HEADER || attribute.data_type != "String" {
@@ -42,9 +46,9 @@ pub(super) fn parse_trace_header(params: SqsParams<'_>) -> SqsResult<Option<Mess
                 echo(name)
             )));
         }
-        found = Some(attribute);
+        trace_header = Some(attribute);
     }
-    Ok(found)
+    Ok(trace_header)
 }
 
 fn check_name(name: &str) -> SqsResult<()> {
@@ -114,7 +118,9 @@ fn is_binary(attribute: &MessageAttribute) -> bool {
 
 /// The size that counts against a queue's `MaximumMessageSize`.
 pub(super) fn message_bytes(body: &[u8], attributes: &[MessageAttribute]) -> usize {
-    let bytes = |it: &MessageAttribute| it.name.len() + it.data_type.len() + it.value.len();
+    let bytes = |attribute: &MessageAttribute| {
+        attribute.name.len() + attribute.data_type.len() + attribute.value.len()
+    };
     body.len() + attributes.iter().map(bytes).sum::<usize>()
 }
 
@@ -126,15 +132,15 @@ pub(super) fn body_md5(body: &[u8]) -> String {
 /// name.
 pub(super) fn attributes_md5(attributes: &[MessageAttribute]) -> Option<String> {
     let mut md5 = Md5::new();
-    let add = |md5: &mut Md5, bytes: &[u8]| {
+    let add_with_length = |md5: &mut Md5, bytes: &[u8]| {
         md5.update(u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
         md5.update(bytes);
     };
     for attribute in attributes {
-        add(&mut md5, attribute.name.as_bytes());
-        add(&mut md5, attribute.data_type.as_bytes());
-        md5.update([if is_binary(attribute) { 2 } else { 1 }]);
-        add(&mut md5, &attribute.value);
+        add_with_length(&mut md5, attribute.name.as_bytes());
+        add_with_length(&mut md5, attribute.data_type.as_bytes());
+        md5.update([if is_binary(attribute) { BINARY_TRANSPORT } else { STRING_TRANSPORT }]);
+        add_with_length(&mut md5, &attribute.value);
     }
     (!attributes.is_empty()).then(|| format!("{:x}", md5.finalize()))
 }
@@ -164,7 +170,7 @@ pub(super) fn message_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(|character| !is_xml_char(character), "\u{fffd}")
 }
 
-/// The value as a text: Base64 if it is binary.
+/// The value of an attribute as text. A binary value is encoded in Base64.
 pub(super) fn value_text(attribute: &MessageAttribute) -> String {
     if is_binary(attribute) {
         BASE64_STANDARD.encode(&attribute.value)
@@ -173,6 +179,7 @@ pub(super) fn value_text(attribute: &MessageAttribute) -> String {
     }
 }
 
+/// The attributes as the JSON object `MessageAttributes` of a response.
 pub(super) fn attributes_tree(attributes: &[MessageAttribute]) -> Value {
     let entry = |attribute: &MessageAttribute| {
         let field = if is_binary(attribute) { "BinaryValue" } else { "StringValue" };
@@ -210,7 +217,7 @@ mod tests {
                 Some("5ae4d5d7636402d80f4eb6d213245a88"),
             ),
         ] {
-            let parsed = parse(&attributes).expect("they are valid");
+            let parsed = parse(&attributes).expect("the attributes are valid");
             assert_eq!(attributes_md5(&parsed).as_deref(), expected);
             assert_eq!(attributes_tree(&parsed), attributes);
         }

@@ -1,4 +1,5 @@
-//! Message move tasks: redrives from a dead-letter queue.
+//! SQS's message move tasks, which move messages out of a dead-letter queue. The service calls such
+//! a task a redrive.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -56,8 +57,8 @@ impl SqsCall<'_> {
         let source = self.source_queue(self.params.required("SourceArn")?).await?;
         let reason = "Must be between 1 and 10, if provided.";
         let limit = self.params.number("MaxResults", 1..=10, reason)?.unwrap_or(1);
-        let tasks = self.tasks(source).await?;
-        let tasks = tasks.iter().take(limit as usize).map(|task| self.task_tree(source, task));
+        let tasks = self.read_tasks(source).await?;
+        let tasks = tasks.iter().take(limit as usize).map(|task| self.task_json(source, task));
         Ok(json!({"Results": tasks.collect::<Value>()}))
     }
 
@@ -69,11 +70,12 @@ impl SqsCall<'_> {
         };
         let source = self.source_queue(arn).await?;
         let request = StopRedriveRequest { request: None, queue: source.into(), id: id.into() };
+        // A task that is not running is no error yet. Its status below decides the response.
         match self.call(request).await {
             Err(error) if error != Refusal::RedriveMissing.into() => return Err(error.into()),
             _ => {}
         }
-        match self.tasks(source).await?.iter().find(|task| task.id == id) {
+        match self.read_tasks(source).await?.iter().find(|task| task.id == id) {
             Some(task) if task.stopped => {
                 Ok(json!({"ApproximateNumberOfMessagesMoved": task.moved}))
             }
@@ -86,6 +88,8 @@ impl SqsCall<'_> {
         self.existing_queue("SourceArn", arn, Permission::Manage).await
     }
 
+    /// Returns the queue in `arn`, after checking the caller's permission and that the queue
+    /// exists.
     async fn existing_queue<'a>(
         &self,
         parameter: &str,
@@ -100,15 +104,15 @@ impl SqsCall<'_> {
                 "The resource that you specified for the {parameter} parameter doesn't exist."
             ))
         };
-        self.attributes(queue).await.map_err(|error| error.or_if_no_queue(missing))?;
+        self.read_attributes(queue).await.map_err(|error| error.or_if_no_queue(missing))?;
         Ok(queue)
     }
 
-    /// Newest first.
-    async fn tasks(&self, source: &str) -> SqsResult<Vec<GetRedriveReply>> {
-        let mut last = self.call(GetRedriveRequest { queue: source.to_owned() }).await?;
-        let earlier = std::mem::take(&mut last.earlier);
-        Ok([last].into_iter().chain(earlier).filter(|task| !task.none && !task.dry_run).collect())
+    /// The tasks of a source queue, newest first. Dry runs are omitted.
+    async fn read_tasks(&self, source: &str) -> SqsResult<Vec<GetRedriveReply>> {
+        let mut newest = self.call(GetRedriveRequest { queue: source.to_owned() }).await?;
+        let earlier = std::mem::take(&mut newest.earlier);
+        Ok([newest].into_iter().chain(earlier).filter(|task| !task.none && !task.dry_run).collect())
     }
 
     /// Uses AWS's format, because tools parse and construct task handles.
@@ -117,7 +121,7 @@ impl SqsCall<'_> {
         BASE64_STANDARD.encode(format!(r#"{{"taskId":{id},"sourceArn":{arn}}}"#))
     }
 
-    fn task_tree(&self, source: &str, task: &GetRedriveReply) -> Value {
+    fn task_json(&self, source: &str, task: &GetRedriveReply) -> Value {
         let status = match task {
             GetRedriveReply { ended: false, .. } => "RUNNING",
             GetRedriveReply { stopped: true, .. } => "CANCELLED",
@@ -132,7 +136,7 @@ impl SqsCall<'_> {
             "MaxNumberOfMessagesPerSecond": (task.rate > 0).then_some(task.rate),
             "ApproximateNumberOfMessagesMoved": task.moved,
             "ApproximateNumberOfMessagesToMove": task.visible_at_start,
-            "FailureReason": task.failed.then_some(SqsErrorKind::QueueDoesNotExist.wire().1),
+            "FailureReason": task.failed.then_some(SqsErrorKind::QueueDoesNotExist.query_code()),
             "StartedTimestamp": task.started_ms,
         })
     }

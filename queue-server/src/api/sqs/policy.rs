@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::actions::{SqsCall, is_label};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::queue_attributes::{metadata_key, stored};
+use super::queue_attributes::{metadata_key, stored_attribute};
 use super::request::json_tree;
 
 const MAX_ACTIONS: usize = 7;
-/// Attempts to update a policy that is being changed concurrently.
+/// A policy is updated by compare-and-set, which is tried this often if other calls change it too.
 const MAX_ATTEMPTS: usize = 16;
 /// Actions that AWS does not grant to other accounts.
 const OWNER_ACTIONS: [&str; 9] = [
@@ -65,14 +65,16 @@ impl SqsCall<'_> {
     ) -> SqsResult<Value> {
         let key = metadata_key("Policy");
         for _ in 0..MAX_ATTEMPTS {
-            let before = stored(&self.attributes(queue).await?, "Policy").to_owned();
-            let after = edit_policy(&before, &self.queue_arn(queue), label, statement.clone())?;
+            let old_policy =
+                stored_attribute(&self.read_attributes(queue).await?, "Policy").to_owned();
+            let new_policy =
+                edit_policy(&old_policy, &self.queue_arn(queue), label, statement.clone())?;
             let mut request = SetQueueAttributesRequest {
                 queue: queue.to_owned(),
-                expected_metadata: [(key.clone(), before)].into(),
+                expected_metadata: [(key.clone(), old_policy)].into(),
                 ..Default::default()
             };
-            match after {
+            match new_policy {
                 Some(policy) => {
                     let metadata = [(key.clone(), policy)].into();
                     request.attributes = Some(QueueAttributes { metadata, ..Default::default() });
@@ -89,7 +91,8 @@ impl SqsCall<'_> {
     }
 }
 
-/// Returns the new policy. `None`: no statement is left.
+/// Adds `statement` or, with `None`, removes the statement that has this label. Returns the new
+/// policy, or `None` if no statement is left.
 fn edit_policy(
     policy: &str,
     arn: &str,

@@ -1,5 +1,6 @@
-//! The attributes of a queue in SQS's terms. Those that the state machine does not act on are kept
-//! in the queue's metadata, under `sqs:NAME`.
+//! GetQueueAttributes and SetQueueAttributes: the mapping between the queue attributes of SQS and
+//! those of the service. An SQS attribute without a counterpart in the service is kept in the
+//! queue's metadata, under `sqs:NAME`.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -27,20 +28,20 @@ const KMS_PERIOD: &str = "KmsDataKeyReusePeriodSeconds";
 const KMS_PERIOD_DEFAULT: &str = "300";
 const MANAGED_SSE: &str = "SqsManagedSseEnabled";
 
-/// Attributes by name, as the caller gave them.
-type GivenAttributes<'a> = BTreeMap<&'a str, String>;
+/// SQS attributes by name, with their values as text.
+type AttributeTexts<'a> = BTreeMap<&'a str, String>;
 
 pub(super) fn metadata_key(attribute: &str) -> String {
     format!("sqs:{attribute}")
 }
 
 /// An attribute from the metadata; empty if it is not set.
-pub(super) fn stored<'a>(attributes: &'a QueueAttributes, name: &str) -> &'a str {
+pub(super) fn stored_attribute<'a>(attributes: &'a QueueAttributes, name: &str) -> &'a str {
     attributes.metadata.get(&metadata_key(name)).map_or("", String::as_str)
 }
 
 pub(super) fn has_content_deduplication(attributes: &QueueAttributes) -> bool {
-    stored(attributes, CONTENT_DEDUPLICATION) == "true"
+    stored_attribute(attributes, CONTENT_DEDUPLICATION) == "true"
 }
 
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
@@ -55,7 +56,7 @@ pub(super) struct SqsAttributeChange {
 }
 
 impl SqsAttributeChange {
-    /// An empty value removes the attribute.
+    /// Keeps an attribute in the queue's metadata. An empty value removes it.
     fn store(&mut self, name: &str, value: &str) {
         if value.is_empty() {
             self.remove_metadata.push(metadata_key(name));
@@ -80,6 +81,7 @@ impl SqsAttributeChange {
         }
     }
 
+    /// Validates one attribute and adds it to this change.
     fn add(&mut self, queue: &str, name: &str, value: &str) -> SqsResult<()> {
         let invalid = || invalid_attribute(name, "");
         let number = |range: RangeInclusive<u32>| {
@@ -132,8 +134,8 @@ impl SqsAttributeChange {
     /// A queue has either a KMS key or SQS-managed encryption, so setting one of them clears the
     /// other.
     fn choose_encryption(&mut self) -> SqsResult<()> {
-        let has_key = !stored(&self.set, KMS_KEY).is_empty();
-        match (has_key, stored(&self.set, MANAGED_SSE) == "true") {
+        let has_key = !stored_attribute(&self.set, KMS_KEY).is_empty();
+        match (has_key, stored_attribute(&self.set, MANAGED_SSE) == "true") {
             (true, true) => {
                 return Err(SqsErrorKind::InvalidAttributeName.because(
                     "You can use one type of server-side encryption (SSE) at one time. You can \
@@ -151,13 +153,14 @@ impl SqsAttributeChange {
 impl SqsCall<'_> {
     pub(super) async fn get_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
         let names = self.params.texts("AttributeNames")?;
-        let reply = self.read(GetQueueRequest { queue: queue.to_owned() }).await?;
-        let mut all = self.settings(queue, &reply.attributes.unwrap_or_default());
-        if all[KMS_KEY].is_empty() && all[KMS_PERIOD] == KMS_PERIOD_DEFAULT {
-            all.insert(KMS_PERIOD, String::new());
+        let reply = self.call_unchecked(GetQueueRequest { queue: queue.to_owned() }).await?;
+        let mut attributes = self.settings(queue, &reply.attributes.unwrap_or_default());
+        // Without a KMS key, the default reuse period is not reported.
+        if attributes[KMS_KEY].is_empty() && attributes[KMS_PERIOD] == KMS_PERIOD_DEFAULT {
+            attributes.insert(KMS_PERIOD, String::new());
         }
         let counters = reply.counters.unwrap_or_default();
-        all.extend([
+        attributes.extend([
             ("QueueArn", self.queue_arn(queue)),
             ("CreatedTimestamp", (reply.created_ms / 1_000).to_string()),
             ("LastModifiedTimestamp", (reply.modified_ms / 1_000).to_string()),
@@ -165,12 +168,14 @@ impl SqsCall<'_> {
             ("ApproximateNumberOfMessagesNotVisible", counters.leased.to_string()),
             ("ApproximateNumberOfMessagesDelayed", counters.delayed.to_string()),
         ]);
-        if let Some(name) = names.iter().find(|name| **name != "All" && !all.contains_key(**name)) {
+        if let Some(name) =
+            names.iter().find(|name| **name != "All" && !attributes.contains_key(**name))
+        {
             return Err(unknown_attribute(name));
         }
         let wants_all = names.contains(&"All");
-        all.retain(|name, value| !value.is_empty() && (wants_all || names.contains(name)));
-        Ok(json!({"Attributes": all}))
+        attributes.retain(|name, value| !value.is_empty() && (wants_all || names.contains(name)));
+        Ok(json!({"Attributes": attributes}))
     }
 
     pub(super) async fn set_queue_attributes(&self, queue: &str) -> SqsResult<Value> {
@@ -178,7 +183,7 @@ impl SqsCall<'_> {
         if given.is_empty() {
             return Err(SqsError::missing("Attribute.Name"));
         }
-        let current = self.attributes(queue).await?;
+        let current = self.read_attributes(queue).await?;
         let SqsAttributeChange { set, remove_metadata } =
             self.parse_change(queue, &given, &current).await?;
         let (queue, attributes) = (queue.to_owned(), Some(set));
@@ -190,10 +195,10 @@ impl SqsCall<'_> {
 
     /// The current values of all attributes that can be set on this queue. An attribute that has
     /// neither a value nor a default is an empty text.
-    fn settings(&self, queue: &str, attributes: &QueueAttributes) -> GivenAttributes<'static> {
-        let stored_or = |name: &'static str, default: &str| match stored(attributes, name) {
-            "" => (name, default.to_owned()),
-            value => (name, value.to_owned()),
+    fn settings(&self, queue: &str, attributes: &QueueAttributes) -> AttributeTexts<'static> {
+        let stored_or = |name: &'static str, default: &str| {
+            let value = stored_attribute(attributes, name);
+            (name, if value.is_empty() { default.to_owned() } else { value.to_owned() })
         };
         let policy = attributes.dead_letter.as_ref();
         let policy = policy.filter(|policy| policy.count() == DeadLetterCount::Received);
@@ -230,12 +235,14 @@ impl SqsCall<'_> {
     pub(super) fn check_same_attributes(
         &self,
         queue: &str,
-        given: &GivenAttributes<'_>,
-        versions: [&QueueAttributes; 2],
+        given: &AttributeTexts<'_>,
+        current: &QueueAttributes,
+        wanted: &QueueAttributes,
     ) -> SqsResult<()> {
-        let [current, wanted] = versions.map(|attributes| self.settings(queue, attributes));
+        let [current, wanted] =
+            [current, wanted].map(|attributes| self.settings(queue, attributes));
         // Policies are equal regardless of white space and the order of members.
-        let parsed = |settings: &GivenAttributes<'_>, name: &str| {
+        let parsed = |settings: &AttributeTexts<'_>, name: &str| {
             let text = settings.get(name).map_or("", String::as_str);
             serde_json::from_str::<Value>(text).unwrap_or_else(|_| text.into())
         };
@@ -251,7 +258,7 @@ impl SqsCall<'_> {
     pub(super) async fn parse_change(
         &self,
         queue: &str,
-        given: &GivenAttributes<'_>,
+        given: &AttributeTexts<'_>,
         current: &QueueAttributes,
     ) -> SqsResult<SqsAttributeChange> {
         let mut change = SqsAttributeChange::default();
@@ -259,8 +266,10 @@ impl SqsCall<'_> {
             change.add(queue, name, value)?;
         }
         change.choose_encryption()?;
-        let after = change.applied_to(current.clone());
-        if stored(&after, THROUGHPUT_LIMIT) == "perMessageGroupId" && !after.dedup_per_group() {
+        let changed_attributes = change.applied_to(current.clone());
+        if stored_attribute(&changed_attributes, THROUGHPUT_LIMIT) == "perMessageGroupId"
+            && !changed_attributes.dedup_per_group()
+        {
             let reason = "perMessageGroupId requires the DeduplicationScope messageGroup.";
             return Err(invalid_attribute(THROUGHPUT_LIMIT, reason));
         }
@@ -281,11 +290,12 @@ impl SqsCall<'_> {
         let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", policy, reason);
         self.authorize(Some(Permission::Send), target)?;
         let missing = || invalid("Dead letter target does not exist.");
-        let attributes = self.attributes(target).await.map_err(|it| it.or_if_no_queue(missing))?;
+        let attributes =
+            self.read_attributes(target).await.map_err(|error| error.or_if_no_queue(missing))?;
         if is_fifo(source) != is_fifo(target) {
             return Err(invalid("Dead-letter queue must be same type of queue as the source."));
         }
-        match parse_allowed_sources(stored(&attributes, ALLOW_POLICY))? {
+        match parse_allowed_sources(stored_attribute(&attributes, ALLOW_POLICY))? {
             Some(allowed) if !allowed.iter().any(|name| name == source) => Err(invalid(
                 "The RedriveAllowPolicy of the dead letter target does not allow this queue.",
             )),
@@ -321,7 +331,7 @@ fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
     Ok(DeadLetterPolicy { queue: queue.into(), count: DeadLetterCount::Received.into(), max_times })
 }
 
-/// The queues that a `RedriveAllowPolicy` admits as sources. `None`: all.
+/// The queues that a `RedriveAllowPolicy` admits as sources, or `None` if it admits all queues.
 fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
     if text.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Queues: create, find, list, purge and delete.
+//! The SQS actions that create, look up, list, purge and delete queues.
 
 use proto::queue::v1::*;
 use queue_core::{Permission, is_fifo, is_queue_name};
@@ -12,7 +12,7 @@ use super::tags::add_tags;
 
 const MAX_PAGE_SIZE: u32 = 1_000;
 
-/// Creates a queue with the defaults of SQS, where they differ from the service's.
+/// The request that creates a queue with the defaults of SQS, where they differ from the service's.
 pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
     let attributes = QueueAttributes {
         max_message_bytes: Some(MAX_MESSAGE_BYTES),
@@ -46,9 +46,9 @@ impl SqsCall<'_> {
         request.attributes = Some(attributes);
         match self.call(request).await.map_err(SqsError::from) {
             Err(SqsError { kind: SqsErrorKind::QueueNameExists, .. }) => {
-                let current = self.attributes(queue).await?;
+                let current = self.read_attributes(queue).await?;
                 let wanted = change.applied_to(current.clone());
-                self.check_same_attributes(queue, &given, [&current, &wanted])?;
+                self.check_same_attributes(queue, &given, &current, &wanted)?;
             }
             created => drop(created?),
         }
@@ -61,35 +61,35 @@ impl SqsCall<'_> {
             return Err(SqsError::no_queue());
         }
         self.authorize(None, queue)?;
-        self.attributes(queue).await?;
+        self.read_attributes(queue).await?;
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }
 
     pub(super) async fn list_queues(&self) -> SqsResult<Value> {
         let prefix = self.params.text("QueueNamePrefix")?.unwrap_or_default();
         let mut page = self.begin_page()?;
-        while let Some(after) = page.after.take() {
+        while let Some(cursor) = page.cursor.take() {
             let (prefix, limit) = (prefix.to_owned(), MAX_PAGE_SIZE);
-            let request = ListQueuesRequest { prefix, after, limit, ..Default::default() };
-            let reply = self.read(request).await?;
+            let request = ListQueuesRequest { prefix, after: cursor, limit, ..Default::default() };
+            let reply = self.call_unchecked(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
-        Ok(self.page_tree("QueueUrls", page))
+        Ok(self.page_json("QueueUrls", page))
     }
 
     pub(super) async fn list_dead_letter_sources(&self, queue: &str) -> SqsResult<Value> {
-        self.attributes(queue).await?;
+        self.read_attributes(queue).await?;
         let mut page = self.begin_page()?;
-        while let Some(after) = page.after.take() {
+        while let Some(cursor) = page.cursor.take() {
             let request = ListDeadLetterSourcesRequest {
                 queue: queue.to_owned(),
-                after,
+                after: cursor,
                 limit: MAX_PAGE_SIZE,
             };
-            let reply = self.read(request).await?;
+            let reply = self.call_unchecked(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
-        Ok(self.page_tree("queueUrls", page))
+        Ok(self.page_json("queueUrls", page))
     }
 
     fn begin_page(&self) -> SqsResult<QueueUrlPage> {
@@ -99,7 +99,7 @@ impl SqsCall<'_> {
             names: Vec::new(),
             limit: limit.unwrap_or(MAX_PAGE_SIZE) as usize,
             wants_token: limit.is_some(),
-            after: Some(page_start(self.params.non_empty("NextToken")?)?),
+            cursor: Some(page_start(self.params.non_empty("NextToken")?)?),
         })
     }
 
@@ -107,10 +107,10 @@ impl SqsCall<'_> {
     fn extend_page(&self, page: &mut QueueUrlPage, queues: Vec<QueueName>, next: String) {
         let names = queues.into_iter().map(|name| name.queue);
         page.names.extend(names.filter(|name| self.authorize(None, name).is_ok()));
-        page.after = Some(next).filter(|next| !next.is_empty() && page.names.len() <= page.limit);
+        page.cursor = Some(next).filter(|next| !next.is_empty() && page.names.len() <= page.limit);
     }
 
-    fn page_tree(&self, list_name: &str, mut page: QueueUrlPage) -> Value {
+    fn page_json(&self, list_name: &str, mut page: QueueUrlPage) -> Value {
         let has_token = page.wants_token && page.names.len() > page.limit;
         page.names.truncate(page.limit);
         let token = page.names.last().filter(|_| has_token).map(|last| page_token(last));
@@ -135,6 +135,6 @@ struct QueueUrlPage {
     limit: usize,
     /// AWS returns a token only if `MaxResults` was given.
     wants_token: bool,
-    /// Where the service's list continues. `None`: the page is complete.
-    after: Option<String>,
+    /// The cursor at which the service's list continues, or `None` once this page is complete.
+    cursor: Option<String>,
 }

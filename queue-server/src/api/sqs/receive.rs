@@ -1,4 +1,4 @@
-//! ReceiveMessage.
+//! SQS's ReceiveMessage. Its visibility timeout is the duration of a lease in the service.
 
 use std::time::Duration;
 
@@ -31,11 +31,11 @@ impl SqsCall<'_> {
         let lease_ms = parse_visibility_ms(params)?;
         let reason = "Must be >= 0 and <= 20, if provided.";
         let wait_ms = params.number("WaitTimeSeconds", 0..=MAX_WAIT_S, reason)?.map(|s| s * 1_000);
-        let system_names =
+        let system_attribute_names =
             [params.texts("MessageSystemAttributeNames")?, params.texts("AttributeNames")?]
                 .concat();
-        let names = params.texts("MessageAttributeNames")?;
-        let attempt =
+        let attribute_names = params.texts("MessageAttributeNames")?;
+        let attempt_id =
             if is_fifo(queue) { parse_token(params, "ReceiveRequestAttemptId")? } else { None };
         let request = ReceiveRequest {
             request: None,
@@ -43,14 +43,16 @@ impl SqsCall<'_> {
             max_messages,
             wait_ms,
             lease_ms,
-            idempotency_key: attempt.unwrap_or_default().to_owned(),
+            idempotency_key: attempt_id.unwrap_or_default().to_owned(),
         };
         let messages = match self.receive_with_retries(request).await {
+            // At the limit of messages in flight, a FIFO queue returns none instead of an error.
             Err(error) if is_fifo(queue) && error == Refusal::TooManyLeased.into() => Vec::new(),
             received => received?,
         };
-        let tree = |message| self.message_tree(queue, message, &system_names, &names);
-        Ok(json!({"Messages": messages.into_iter().map(tree).collect::<Value>()}))
+        let to_json =
+            |message| self.message_json(queue, message, &system_attribute_names, &attribute_names);
+        Ok(json!({"Messages": messages.into_iter().map(to_json).collect::<Value>()}))
     }
 
     /// Retries a receive that fails, for example during a change of leader. An AWS SDK would retry
@@ -79,14 +81,16 @@ impl SqsCall<'_> {
         }
     }
 
-    fn message_tree(
+    fn message_json(
         &self,
         queue: &str,
         message: Message,
-        system_names: &[&str],
-        names: &[&str],
+        system_attribute_names: &[&str],
+        attribute_names: &[&str],
     ) -> Value {
-        let is_selected = |name: &str| system_names.iter().any(|it| ["All", name].contains(it));
+        let is_selected = |name: &str| {
+            system_attribute_names.iter().any(|selected| ["All", name].contains(selected))
+        };
         let system_attributes: Value = self
             .system_attributes(queue, &message)
             .into_iter()
@@ -94,7 +98,10 @@ impl SqsCall<'_> {
             .collect();
         let (body, attributes) = match self.notification(&message) {
             Some(notification) => (notification, Vec::new()),
-            None => (message_text(&message.body), select_attributes(message.attributes, names)),
+            None => (
+                message_text(&message.body),
+                select_attributes(message.attributes, attribute_names),
+            ),
         };
         let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
         json!({
@@ -110,10 +117,12 @@ impl SqsCall<'_> {
 
     /// The system attributes of a message. Absent ones have an empty value.
     fn system_attributes(&self, queue: &str, message: &Message) -> Vec<(&'static str, String)> {
+        // Only a dead letter has an origin here. Its receive count includes its source queue's.
         let origin = message.origin.as_ref().filter(|origin| !origin.redriven);
         let earlier_receives = origin.map_or(0, |origin| origin.times_received);
         let receives = message.times_received.saturating_add(earlier_receives);
         let source = origin.map(|origin| self.queue_arn(split_partition_name(&origin.queue).0));
+        // A standard queue stores `MessageGroupId` as the tenant.
         let group = if message.group.is_empty() { &message.tenant } else { &message.group };
         let mut attributes = vec![
             ("SenderId", ACCOUNT.to_owned()),

@@ -1,5 +1,6 @@
-//! The parameters of a request, as one tree for both protocols. The tree has the names of the JSON
-//! protocol.
+//! Decodes the parameters of a request. SQS has a JSON protocol and an older query protocol. Both
+//! are decoded into one JSON tree, with the names of the JSON protocol, so each action is written
+//! once.
 //!
 //! The query protocol flattens lists and maps into names such as `Attribute.1.Name`; SNS writes
 //! `Attributes.entry.1.key`.
@@ -12,10 +13,10 @@ use serde_json::{Map, Value};
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 
-/// Values in one request. A full batch with all attributes has less than 500.
+/// The most values in one request. A full batch with all attributes has fewer than 500.
 const MAX_VALUES: usize = 4_096;
-/// Levels of the tree of a query. The value of a message attribute in a batch is at the fourth
-/// level.
+/// The maximum depth of the tree of a query. The value of a message attribute in a batch is at the
+/// fourth level.
 const MAX_DEPTH: usize = 6;
 
 /// Names and values of a query string or a form, decoded.
@@ -24,9 +25,9 @@ pub(super) type FormPairs = Vec<(String, String)>;
 /// Decodes a query string or a form.
 pub(super) fn parse_form(form: &[u8]) -> SqsResult<FormPairs> {
     let decode = |bytes: &[u8]| {
-        let spaced: Vec<u8> =
+        let with_spaces: Vec<u8> =
             bytes.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-        String::from_utf8(percent_decode(&spaced).collect())
+        String::from_utf8(percent_decode(&with_spaces).collect())
             .map_err(|_| SqsError::invalid("The parameters of the request are not UTF-8."))
     };
     let mut pairs = Vec::new();
@@ -88,32 +89,42 @@ fn count_json_values(body: &[u8]) -> usize {
 /// The tree of the parameters of a query.
 pub(super) fn query_tree(pairs: FormPairs) -> SqsResult<Map<String, Value>> {
     let (names, values): (Vec<String>, Vec<String>) = pairs.into_iter().unzip();
-    object(names.iter().map(String::as_str).zip(values).collect(), 1)
+    build_object(names.iter().map(String::as_str).zip(values).collect(), 1)
 }
 
-/// The rest of a flattened name, and its value.
+/// Parameters below one node of the tree. Each is the rest of its flattened name, and its value.
 type FlatValues<'a> = Vec<(&'a str, String)>;
 
-/// The JSON name of a flattened list or map, and whether it is a map.
-fn collection(name: &str) -> Option<(&'static str, bool)> {
+/// A list or a map, with its name in the JSON protocol.
+enum Collection {
+    List(&'static str),
+    Map(&'static str),
+}
+
+/// The collection that a flattened name starts, or `None` for any other name.
+fn collection(name: &str) -> Option<Collection> {
     Some(match name {
-        "AttributeName" | "AttributeNames" => ("AttributeNames", false),
-        "MessageAttributeName" | "MessageAttributeNames" => ("MessageAttributeNames", false),
-        "MessageSystemAttributeName" | "MessageSystemAttributeNames" => {
-            ("MessageSystemAttributeNames", false)
+        "AttributeName" | "AttributeNames" => Collection::List("AttributeNames"),
+        "MessageAttributeName" | "MessageAttributeNames" => {
+            Collection::List("MessageAttributeNames")
         }
-        "TagKey" | "TagKeys" => ("TagKeys", false),
-        "AWSAccountId" | "AWSAccountIds" => ("AWSAccountIds", false),
-        "ActionName" | "Actions" => ("Actions", false),
+        "MessageSystemAttributeName" | "MessageSystemAttributeNames" => {
+            Collection::List("MessageSystemAttributeNames")
+        }
+        "TagKey" | "TagKeys" => Collection::List("TagKeys"),
+        "AWSAccountId" | "AWSAccountIds" => Collection::List("AWSAccountIds"),
+        "ActionName" | "Actions" => Collection::List("Actions"),
         "Entries"
         | "SendMessageBatchRequestEntry"
         | "DeleteMessageBatchRequestEntry"
         | "ChangeMessageVisibilityBatchRequestEntry"
-        | "PublishBatchRequestEntries" => ("Entries", false),
-        "Attribute" | "Attributes" => ("Attributes", true),
-        "MessageAttribute" | "MessageAttributes" => ("MessageAttributes", true),
-        "MessageSystemAttribute" | "MessageSystemAttributes" => ("MessageSystemAttributes", true),
-        "Tag" | "Tags" | "tags" => ("Tags", true),
+        | "PublishBatchRequestEntries" => Collection::List("Entries"),
+        "Attribute" | "Attributes" => Collection::Map("Attributes"),
+        "MessageAttribute" | "MessageAttributes" => Collection::Map("MessageAttributes"),
+        "MessageSystemAttribute" | "MessageSystemAttributes" => {
+            Collection::Map("MessageSystemAttributes")
+        }
+        "Tag" | "Tags" | "tags" => Collection::Map("Tags"),
         _ => return None,
     })
 }
@@ -122,7 +133,7 @@ fn split_name(name: &str) -> (&str, &str) {
     name.split_once('.').unwrap_or((name, ""))
 }
 
-fn object(values: FlatValues<'_>, depth: usize) -> SqsResult<Map<String, Value>> {
+fn build_object(values: FlatValues<'_>, depth: usize) -> SqsResult<Map<String, Value>> {
     let mut members: BTreeMap<&str, FlatValues<'_>> = BTreeMap::new();
     for (name, value) in values {
         let (member, rest) = split_name(name);
@@ -131,20 +142,21 @@ fn object(values: FlatValues<'_>, depth: usize) -> SqsResult<Map<String, Value>>
     let mut tree = Map::new();
     for (member, values) in members {
         let (name, value) = match collection(member) {
-            Some((name, true)) => (name, map(list(values, depth)?)?),
-            Some((name, false)) => (name, list(values, depth)?.into()),
-            None => (member, node(values, depth)?),
+            Some(Collection::Map(name)) => (name, build_map(build_list(values, depth)?)?),
+            Some(Collection::List(name)) => (name, build_list(values, depth)?.into()),
+            None => (member, build_value(values, depth)?),
         };
         tree.insert(name.to_owned(), value);
     }
     Ok(tree)
 }
 
-fn node(mut values: FlatValues<'_>, depth: usize) -> SqsResult<Value> {
+/// Builds a text if the names have no further parts, and otherwise an object.
+fn build_value(mut values: FlatValues<'_>, depth: usize) -> SqsResult<Value> {
     if values.iter().all(|(rest, _)| rest.is_empty()) {
         Ok(values.pop().map(|(_, value)| value).into())
     } else if depth < MAX_DEPTH {
-        object(values, depth + 1).map(Value::Object)
+        build_object(values, depth + 1).map(Value::Object)
     } else {
         Ok(Value::Null)
     }
@@ -152,7 +164,7 @@ fn node(mut values: FlatValues<'_>, depth: usize) -> SqsResult<Value> {
 
 /// Builds a list from its flattened elements, ignoring gaps between their indexes. A single element
 /// may come without an index, and an empty list comes as its name without a value.
-fn list(values: FlatValues<'_>, depth: usize) -> SqsResult<Vec<Value>> {
+fn build_list(values: FlatValues<'_>, depth: usize) -> SqsResult<Vec<Value>> {
     let mut elements: BTreeMap<u64, FlatValues<'_>> = BTreeMap::new();
     for (name, value) in values {
         let name = name.strip_prefix("member.").or(name.strip_prefix("entry.")).unwrap_or(name);
@@ -163,10 +175,11 @@ fn list(values: FlatValues<'_>, depth: usize) -> SqsResult<Vec<Value>> {
             Err(_) => elements.entry(0).or_default().push((name, value)),
         }
     }
-    elements.into_values().map(|values| node(values, depth)).collect()
+    elements.into_values().map(|values| build_value(values, depth)).collect()
 }
 
-fn map(entries: Vec<Value>) -> SqsResult<Value> {
+/// Builds a map from a list of entries that each have a key and a value.
+fn build_map(entries: Vec<Value>) -> SqsResult<Value> {
     let mut map = Map::new();
     for mut entry in entries {
         let mut take =

@@ -1,7 +1,7 @@
 //! Encodes the result of an action, or its error, for the protocol of the request.
 //!
-//! Actions return a tree with the names of the JSON protocol. Members that are `null` or empty
-//! collections are left out, as AWS does.
+//! Actions return a JSON value with the names of the JSON protocol. Members that are `null` or
+//! empty collections are left out, as AWS does.
 
 use std::fmt::Write as _;
 
@@ -35,7 +35,8 @@ pub(super) struct EncodedResponse {
 }
 
 impl SqsProtocol {
-    /// `Value::Null` is the result of an action that has none.
+    /// Encodes the result of an action. An action that returns nothing has the result
+    /// `Value::Null`.
     pub(super) fn encode(
         self,
         action: &str,
@@ -68,15 +69,14 @@ impl SqsProtocol {
 
     pub(super) fn encode_error(self, error: SqsError, request_id: &str) -> EncodedResponse {
         let SqsError { kind, mut message } = error;
-        let (json_type, code, status) = kind.wire();
-        let code = if self == Self::Sns { kind.sns_code() } else { code };
+        let code = if self == Self::Sns { kind.sns_code() } else { kind.query_code() };
         let fault = if kind.is_sender_fault() { "Sender" } else { "Receiver" };
         if self != Self::Json && kind == SqsErrorKind::QueueDoesNotExist {
             message = "The specified queue does not exist for this wsdl version.".to_owned();
         }
         let (content_type, body) = match self {
             Self::Json => {
-                let json_type = format!("com.amazonaws.sqs#{json_type}");
+                let json_type = format!("com.amazonaws.sqs#{}", kind.json_type());
                 (JSON, json!({"__type": json_type, "message": message}).to_string())
             }
             _ if kind == SqsErrorKind::MissingAction => {
@@ -99,7 +99,7 @@ impl SqsProtocol {
             }
         };
         let query_error = (self == Self::Json).then(|| format!("{code};{fault}"));
-        EncodedResponse { status, content_type, query_error, body }
+        EncodedResponse { status: kind.status(), content_type, query_error, body }
     }
 
     fn xml_root(self, name: &str) -> String {
@@ -136,7 +136,7 @@ impl SqsProtocol {
     /// Writes one member of an object. For a list or a map, SQS writes one XML element per item
     /// directly into the parent, while SNS wraps the items in an element of their own.
     fn write_member(self, xml: &mut String, action: &str, name: &str, member: &Value) {
-        match (member, map_names(name)) {
+        match (member, map_element_names(name)) {
             (Value::Object(entries), Some(_)) if self == Self::Sns => {
                 let _ = write!(xml, "<{name}>");
                 for (key, value) in entries {
@@ -169,8 +169,8 @@ impl SqsProtocol {
     }
 }
 
-/// The XML names of the entries of a map and of their keys.
-fn map_names(name: &str) -> Option<(&'static str, &'static str)> {
+/// If the member `name` is a map, returns the XML element names of an entry and of its key.
+fn map_element_names(name: &str) -> Option<(&'static str, &'static str)> {
     match name {
         "Attributes" => Some(("Attribute", "Name")),
         "MessageAttributes" => Some(("MessageAttribute", "Name")),
@@ -179,7 +179,7 @@ fn map_names(name: &str) -> Option<(&'static str, &'static str)> {
     }
 }
 
-/// Whether XML 1.0 has this character. SQS accepts no others in messages.
+/// Whether XML 1.0 allows this character. SQS accepts only such characters in messages.
 pub(super) const fn is_xml_char(character: char) -> bool {
     matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
 }
@@ -217,7 +217,8 @@ fn remove_empty(value: &mut Value) {
     }
 }
 
-/// The envelope of the XML response, in JSON.
+/// Encodes a result as JSON with the structure of the XML response, for
+/// [`SqsProtocol::QueryAsJson`].
 fn query_json(action: &str, mut result: Value, request_id: &str) -> String {
     let mut response = json!({"ResponseMetadata": {"RequestId": request_id}});
     if let Some(members) = result.as_object_mut() {

@@ -1,4 +1,5 @@
-//! SendMessage and SendMessageBatch.
+//! SQS's SendMessage and SendMessageBatch. The valid entries of a batch become one send of the
+//! service.
 
 use bytes::Bytes;
 use proto::queue::v1::{NewMessage, SendRequest};
@@ -37,7 +38,7 @@ impl SqsCall<'_> {
         self.check_fifo_ids(queue, &[self.params]).await?;
         let sent = self.send(queue, vec![message], self.idempotency_key.to_owned()).await;
         if sent.as_ref().is_err_and(is_too_large) {
-            return Err(too_long(self.attributes(queue).await?.max_message_bytes()));
+            return Err(too_long(self.read_attributes(queue).await?.max_message_bytes()));
         }
         sent?.pop().ok_or_else(|| ServiceError::unknown("the send returned no id").into())
     }
@@ -57,7 +58,7 @@ impl SqsCall<'_> {
         // read, to mark such entries as failed and send the others again. The read also reports a
         // missing queue if no entry is valid.
         if sent.as_ref().is_err_and(is_too_large) || entries.iter().all(Result::is_err) {
-            let max_bytes = self.attributes(queue).await?.max_message_bytes();
+            let max_bytes = self.read_attributes(queue).await?.max_message_bytes();
             for entry in &mut entries {
                 if entry.as_ref().is_ok_and(|message| message.bytes() > max_bytes as usize) {
                     *entry = Err(SqsError::invalid(format!(
@@ -128,7 +129,7 @@ impl SqsCall<'_> {
             return Err(SqsError::missing("MessageGroupId"));
         }
         if all_have("MessageDeduplicationId")
-            || has_content_deduplication(&self.attributes(queue).await?)
+            || has_content_deduplication(&self.read_attributes(queue).await?)
         {
             return Ok(());
         }
@@ -165,14 +166,15 @@ impl SqsCall<'_> {
             if let Some(delay_s @ 1..) = delay_s {
                 return Err(SqsError::invalid_value("DelaySeconds", delay_s, wrong_type));
             }
-            let of_content = || format!("{:x}", Sha256::digest(&message.body));
-            message.dedup_id = dedup_id.map_or_else(of_content, str::to_owned);
+            let content_hash = || format!("{:x}", Sha256::digest(&message.body));
+            message.dedup_id = dedup_id.map_or_else(content_hash, str::to_owned);
             message.group = group;
         } else {
             if let Some(id) = dedup_id {
                 return Err(SqsError::invalid_value("MessageDeduplicationId", id, wrong_type));
             }
             message.delay_ms = delay_s.map(|delay_s| u64::from(delay_s) * 1_000);
+            // In a standard queue, the group id selects the tenant for fair delivery, not an order.
             message.tenant = group;
         }
         Ok(ValidMessage { message, result })
@@ -192,7 +194,8 @@ pub(super) fn parse_body(params: SqsParams<'_>, name: &str) -> SqsResult<Bytes> 
     }
 }
 
-/// A group id, a deduplication id or a receive attempt id.
+/// Parses a message group id, a deduplication id or a receive attempt id, which have the same
+/// rules.
 pub(super) fn parse_token<'a>(params: SqsParams<'a>, name: &str) -> SqsResult<Option<&'a str>> {
     let is_valid = |token: &str| {
         (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic())

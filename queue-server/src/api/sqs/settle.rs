@@ -1,4 +1,5 @@
-//! DeleteMessage and ChangeMessageVisibility, and their batches.
+//! DeleteMessage and ChangeMessageVisibility, and their batches. All four become the service's call
+//! `Settle`, which acknowledges received messages or changes their leases (visibility timeouts).
 
 use proto::queue::v1::{SettleAction, SettleRequest, Settlement};
 use queue_core::{Refusal, is_fifo};
@@ -46,7 +47,8 @@ impl SqsCall<'_> {
             entries.iter().map(|entry| parse_settlement(*entry, queue, action)).collect();
         let settlements: Vec<Settlement> = parsed.iter().flatten().copied().collect();
         if settlements.is_empty() {
-            self.attributes(queue).await?;
+            // No entry is valid, but a missing queue must still fail the whole call.
+            self.read_attributes(queue).await?;
             return Ok(merge_results(parsed, []));
         }
         let request =
@@ -54,7 +56,7 @@ impl SqsCall<'_> {
         let reply = self.call(request).await?;
         let results = settlements.iter().zip(reply.results);
         let results =
-            results.map(|(settlement, result)| outcome(queue, settlement, result.refusal));
+            results.map(|(settlement, result)| to_sqs_result(queue, settlement, result.refusal));
         Ok(merge_results(parsed, results))
     }
 }
@@ -82,8 +84,8 @@ fn parse_settlement(
 
 /// Converts the refusal number of one settlement (0 for success) to SQS's result. As at AWS, most
 /// stale receipt handles count as success.
-fn outcome(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<Value> {
-    let is_change = settlement.action() == SettleAction::SetLease;
+fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<Value> {
+    let is_visibility_change = settlement.action() == SettleAction::SetLease;
     let invalid_handle = |reason: &str| {
         let Settlement { receipt, message_id, .. } = *settlement;
         let handle = ReceiptHandle { receipt, message_id }.encode(queue);
@@ -93,8 +95,10 @@ fn outcome(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<Valu
     match refusal_of(refusal) {
         None if refusal == 0 => Ok(Value::Null),
         Some(Refusal::LeaseExpired) if is_fifo(queue) => invalid_handle(expired),
-        Some(Refusal::ReceivedAgain) if is_fifo(queue) && !is_change => invalid_handle(expired),
-        Some(Refusal::MessageMissing) if is_change => invalid_handle(
+        Some(Refusal::ReceivedAgain) if is_fifo(queue) && !is_visibility_change => {
+            invalid_handle(expired)
+        }
+        Some(Refusal::MessageMissing) if is_visibility_change => invalid_handle(
             "Message does not exist or is not available for visibility timeout change.",
         ),
         Some(Refusal::LeaseExpired | Refusal::ReceivedAgain | Refusal::MessageMissing) => {

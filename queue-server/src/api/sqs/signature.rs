@@ -15,10 +15,11 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::request::FormPairs;
 
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-/// A signature is valid this long before and after its time. As at AWS, this holds for presigned
-/// URLs too, regardless of `X-Amz-Expires`.
+/// A signature is valid for this long before and after its timestamp. As at AWS, this holds for
+/// presigned URLs too, regardless of `X-Amz-Expires`.
 const MAX_CLOCK_SKEW_S: u64 = 15 * 60;
 
+/// The characters that are percent-encoded in a canonical request: all but the unreserved ones.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
 
@@ -50,7 +51,8 @@ fn mismatch(message: impl Into<String>) -> SqsError {
 }
 
 impl<'a> SigV4<'a> {
-    /// Errors: `MissingAuthentication`, `IncompleteSignature`.
+    /// Extracts the signature from a request. Fails with `MissingAuthentication` if there is none,
+    /// and with `IncompleteSignature` if it is malformed.
     pub(super) fn parse(parts: &'a Parts, query: &'a FormPairs) -> SqsResult<Self> {
         let parameter = |wanted: &str| {
             query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
@@ -96,19 +98,20 @@ impl<'a> SigV4<'a> {
         })
     }
 
-    /// Runs the checks that need neither the secret nor the body.
+    /// Checks the signed headers, the scope and the time of the signature. This needs neither the
+    /// secret nor the body.
     pub(super) fn check_claims(&self, parts: &Parts, now_s: u64) -> SqsResult<()> {
         let signed_s = parse_timestamp(self.timestamp).ok_or_else(|| {
             incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")
         })?;
         // If `x-amz-target` were not signed, an attacker could replace the action of a request.
-        let needed = [
+        let required_headers = [
             ("host", true),
             ("x-amz-date", !self.is_presigned),
             ("x-amz-target", parts.headers.contains_key("x-amz-target")),
         ];
-        for (name, is_needed) in needed {
-            if is_needed && !self.signed_headers.split(';').any(|signed| signed == name) {
+        for (name, is_required) in required_headers {
+            if is_required && !self.signed_headers.split(';').any(|signed| signed == name) {
                 return Err(incomplete(format!("'{name}' must be a 'SignedHeader'.")));
             }
         }
@@ -177,13 +180,13 @@ impl<'a> SigV4<'a> {
             let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
             mac.chain_update(text).finalize().into_bytes()
         };
-        let first_key = format!("AWS4{secret}").into_bytes();
-        let key = self.scope.split('/').fold(first_key, |key, part| mac(&key, part).to_vec());
+        let initial_key = format!("AWS4{secret}").into_bytes();
+        let key = self.scope.split('/').fold(initial_key, |key, part| mac(&key, part).to_vec());
         let text = format!("{ALGORITHM}\n{}\n{}\n{request_hash}", self.timestamp, self.scope);
         format!("{:x}", mac(&key, &text))
     }
 
-    /// Compares in constant time.
+    /// Whether the signature was made with `secret`. The comparison takes constant time.
     pub(super) fn is_signed_with(&self, request_hash: &str, secret: &str) -> bool {
         self.sign(request_hash, secret).as_bytes().ct_eq(self.signature.as_bytes()).into()
     }
@@ -249,7 +252,7 @@ mod tests {
         ];
         for (parts, body, expected) in table {
             let query = parse_form(parts.uri.query().unwrap_or("").as_bytes()).expect("a query");
-            let signature = SigV4::parse(&parts, &query).expect("it is complete");
+            let signature = SigV4::parse(&parts, &query).expect("the signature is well-formed");
             assert_eq!(signature.check_claims(&parts, SIGNED_S), Ok(()));
             let body_hash = format!("{:x}", Sha256::digest(body));
             let hash = signature.request_hash((&parts, &query), "127.0.0.1:8080", &body_hash);

@@ -29,7 +29,7 @@ const MAX_SUBJECT_CHARS: usize = 100;
 const PAGE_SIZE: u32 = 100;
 /// The header that holds the subject of a message.
 const SUBJECT: &str = "Subject";
-const RAW: &str = "RawMessageDelivery";
+const RAW_DELIVERY: &str = "RawMessageDelivery";
 /// Topic policies are not used, but Terraform expects each topic to have a valid one.
 const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[]}"#;
 
@@ -78,7 +78,8 @@ impl SqsCall<'_> {
     async fn create_topic(&self) -> SqsResult<Value> {
         let topic = self.params.required("Name")?;
         let attributes = self.params.text_map("Attributes")?;
-        if is_fifo(topic) || attributes.get("FifoTopic").and_then(|it| parse_bool(it)) == Some(true)
+        if is_fifo(topic)
+            || attributes.get("FifoTopic").and_then(|flag| parse_bool(flag)) == Some(true)
         {
             return Err(invalid("Attributes", "FIFO topics are not supported"));
         }
@@ -88,26 +89,26 @@ impl SqsCall<'_> {
         let max_message_bytes = Some(MAX_PUBLICATION_BYTES);
         let attributes = Some(TopicAttributes { max_message_bytes, ..Default::default() });
         let request = CreateTopicRequest { topic: topic.into(), attributes, ..Default::default() };
-        ignore(self.call(request).await, &[Refusal::TopicExists])?;
+        ignore_refusals(self.call(request).await, &[Refusal::TopicExists])?;
         Ok(json!({"TopicArn": self.topic_arn(topic)}))
     }
 
-    /// Removes the subscriptions first. A missing topic is no error.
+    /// Removes the subscriptions first. Deleting a topic that does not exist succeeds.
     async fn delete_topic(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
         self.authorize(Some(Permission::Manage), &topic)?;
-        let deleted = async {
-            // More subscriptions than a topic can have.
+        let deletion = async {
+            // A topic has fewer subscriptions than this, so one page lists all of them.
             let limit = 1_000;
             let list =
                 ListSubscriptionsRequest { topic: topic.clone(), limit, ..Default::default() };
             for SubscriptionName { name, .. } in self.call(list).await?.subscriptions {
                 let request = UnsubscribeRequest { request: None, topic: topic.clone(), name };
-                ignore(self.call(request).await, &[Refusal::SubscriptionMissing])?;
+                ignore_refusals(self.call(request).await, &[Refusal::SubscriptionMissing])?;
             }
             self.call(DeleteTopicRequest { request: None, topic: topic.clone() }).await
         };
-        match deleted.await {
+        match deletion.await {
             Err(error) if !error.is(ServiceRefusal::QueueNotFound) => Err(error.into()),
             _ => Ok(Value::Null),
         }
@@ -120,9 +121,9 @@ impl SqsCall<'_> {
         // the caller has no permission. So pages are read until there are enough permitted names.
         while names.len() <= PAGE_SIZE as usize {
             let request = ListTopicsRequest { after, limit: PAGE_SIZE, ..Default::default() };
-            let reply = self.read(request).await?;
-            let found = reply.topics.into_iter().map(|topic| topic.topic);
-            names.extend(found.filter(|name| self.authorize(None, name).is_ok()));
+            let reply = self.call_unchecked(request).await?;
+            let page_names = reply.topics.into_iter().map(|topic| topic.topic);
+            names.extend(page_names.filter(|name| self.authorize(None, name).is_ok()));
             after = reply.next;
             if after.is_empty() {
                 break;
@@ -138,7 +139,7 @@ impl SqsCall<'_> {
     async fn get_topic_attributes(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
         self.authorize(None, &topic)?;
-        let reply = self.read(GetTopicRequest { topic }).await?;
+        let reply = self.call_unchecked(GetTopicRequest { topic }).await?;
         Ok(json!({"Attributes": {
             "TopicArn": self.topic_arn(&reply.topic),
             "Owner": ACCOUNT,
@@ -155,7 +156,7 @@ impl SqsCall<'_> {
     async fn set_topic_attributes(&self) -> SqsResult<Value> {
         let topic = self.topic()?;
         self.authorize(Some(Permission::Manage), &topic)?;
-        self.read(GetTopicRequest { topic }).await?;
+        self.call_unchecked(GetTopicRequest { topic }).await?;
         Ok(Value::Null)
     }
 
@@ -163,7 +164,7 @@ impl SqsCall<'_> {
     async fn list_topic_tags(&self) -> SqsResult<Value> {
         let topic = parse_topic("ResourceArn", self.params.non_empty("ResourceArn")?)?;
         self.authorize(None, &topic)?;
-        self.read(GetTopicRequest { topic }).await?;
+        self.call_unchecked(GetTopicRequest { topic }).await?;
         Ok(json!({"Tags": []}))
     }
 
@@ -174,7 +175,7 @@ impl SqsCall<'_> {
         if self.params.required("Protocol")? != "sqs" {
             return Err(invalid("Protocol", "only sqs is supported"));
         }
-        let queue = queue_in_arn(self.params.required("Endpoint")?).filter(|it| !is_fifo(it));
+        let queue = queue_in_arn(self.params.required("Endpoint")?).filter(|name| !is_fifo(name));
         let queue = queue.ok_or_else(|| invalid("Endpoint", "not the ARN of a standard queue"))?;
         let format = parse_format(&self.params.text_map("Attributes")?)?;
         let name = uuid_of(queue);
@@ -190,7 +191,7 @@ impl SqsCall<'_> {
             subscription: Some(subscription),
         };
         let arn = self.topic_arn(&format!("{topic}:{name}"));
-        if ignore(self.call(request).await, &[Refusal::SubscriptionExists])?.is_none() {
+        if ignore_refusals(self.call(request).await, &[Refusal::SubscriptionExists])?.is_none() {
             let current = self.call(GetSubscriptionRequest { topic, name }).await?.subscription;
             if format.is_some_and(|format| format != current.unwrap_or_default().format()) {
                 let reason = "Subscription already exists with different attributes";
@@ -203,7 +204,7 @@ impl SqsCall<'_> {
     async fn unsubscribe(&self) -> SqsResult<Value> {
         let (topic, name) = self.subscription()?;
         let request = UnsubscribeRequest { request: None, topic, name };
-        ignore(self.call(request).await, &[Refusal::SubscriptionMissing])?;
+        ignore_refusals(self.call(request).await, &[Refusal::SubscriptionMissing])?;
         Ok(Value::Null)
     }
 
@@ -216,8 +217,8 @@ impl SqsCall<'_> {
             ..Default::default()
         };
         let reply = self.call(request).await?;
-        let subscriptions = reply.subscriptions.into_iter().map(|found| {
-            self.subscription_tree(&topic, &found.name, &found.subscription.unwrap_or_default())
+        let subscriptions = reply.subscriptions.into_iter().map(|entry| {
+            self.subscription_json(&topic, &entry.name, &entry.subscription.unwrap_or_default())
         });
         let token = (!reply.next.is_empty()).then(|| page_token(&reply.next));
         Ok(json!({"Subscriptions": subscriptions.collect::<Value>(), "NextToken": token}))
@@ -227,8 +228,8 @@ impl SqsCall<'_> {
         let (topic, name) = self.subscription()?;
         let request = GetSubscriptionRequest { topic: topic.clone(), name: name.clone() };
         let subscription = self.call(request).await?.subscription.unwrap_or_default();
-        let mut attributes = self.subscription_tree(&topic, &name, &subscription);
-        attributes[RAW] = (subscription.format() != ContentFormat::Json).into();
+        let mut attributes = self.subscription_json(&topic, &name, &subscription);
+        attributes[RAW_DELIVERY] = (subscription.format() != ContentFormat::Json).into();
         attributes["PendingConfirmation"] = false.into();
         Ok(json!({"Attributes": attributes}))
     }
@@ -246,7 +247,7 @@ impl SqsCall<'_> {
         Ok(Value::Null)
     }
 
-    fn subscription_tree(&self, topic: &str, name: &str, subscription: &Subscription) -> Value {
+    fn subscription_json(&self, topic: &str, name: &str, subscription: &Subscription) -> Value {
         let (protocol, endpoint) = match &subscription.endpoint {
             Some(Endpoint::Queue(queue)) => ("sqs", self.queue_arn(queue)),
             Some(Endpoint::Url(url)) if url.starts_with("https:") => ("https", url.clone()),
@@ -271,7 +272,8 @@ impl SqsCall<'_> {
         let batch = SqsBatch::parse(self.params, "PublishBatch")?;
         let entries: Vec<_> = batch.entries.iter().copied().map(parse_publication).collect();
         let messages: Vec<NewPublication> = entries.iter().flatten().cloned().collect();
-        let bytes = messages.iter().map(|it| message_bytes(&it.body, &it.attributes)).sum();
+        let bytes =
+            messages.iter().map(|message| message_bytes(&message.body, &message.attributes)).sum();
         check_batch_bytes(bytes, MAX_PUBLICATION_BYTES)?;
         let results = if messages.is_empty() { vec![] } else { self.publish_all(messages).await? };
         Ok(batch.result(merge_results(entries, results.into_iter().map(Ok))))
@@ -283,14 +285,15 @@ impl SqsCall<'_> {
         let (topic, idempotency_key) = (self.topic()?, self.idempotency_key.to_owned());
         let request = PublishRequest { request: None, topic, messages, idempotency_key };
         let unmatched = [Refusal::NoSubscription, Refusal::NothingMatches];
-        let ids: Vec<String> = match ignore(self.call(request).await, &unmatched)? {
+        let ids: Vec<String> = match ignore_refusals(self.call(request).await, &unmatched)? {
             Some(reply) => reply.ids.into_iter().map(message_uuid).collect(),
             None => (0..count).map(|_| random_uuid()).collect(),
         };
         Ok(ids.iter().map(|id| json!({"MessageId": id})).collect())
     }
 
-    /// The body of a message that came through a subscription without raw delivery. It is not
+    /// The JSON notification that replaces the body of a message from a subscription without raw
+    /// delivery. Returns `None` for any other message. Unlike at AWS, the notification is not
     /// signed.
     pub(super) fn notification(&self, message: &Message) -> Option<String> {
         let published = message.published.as_ref().filter(|published| published.json_format)?;
@@ -314,7 +317,7 @@ impl SqsCall<'_> {
 }
 
 fn parse_topic(parameter: &str, arn: Option<&str>) -> SqsResult<String> {
-    let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|it| is_queue_name(it));
+    let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|name| is_queue_name(name));
     topic.map(str::to_owned).ok_or_else(|| invalid(parameter, "not the ARN of a topic"))
 }
 
@@ -339,23 +342,23 @@ fn parse_publication(params: SqsParams<'_>) -> SqsResult<NewPublication> {
     Ok(message)
 }
 
-/// Other attributes, such as a filter policy, are refused: ignoring them would change what a queue
-/// receives.
+/// Parses the subscription attribute `RawMessageDelivery`. Other attributes, such as a filter
+/// policy, are refused, because ignoring them would change what a queue receives.
 fn parse_format(attributes: &BTreeMap<&str, String>) -> SqsResult<Option<ContentFormat>> {
-    if let Some(name) = attributes.keys().find(|name| **name != RAW) {
-        let reason = format!("'{}' is not supported, only {RAW} is", echo(name));
+    if let Some(name) = attributes.keys().find(|name| **name != RAW_DELIVERY) {
+        let reason = format!("'{}' is not supported, only {RAW_DELIVERY} is", echo(name));
         return Err(invalid("Attributes", &reason));
     }
-    match attributes.get(RAW).map(|text| parse_bool(text)) {
+    match attributes.get(RAW_DELIVERY).map(|text| parse_bool(text)) {
         None => Ok(None),
         Some(Some(true)) => Ok(Some(ContentFormat::Simplified)),
         Some(Some(false)) => Ok(Some(ContentFormat::Json)),
-        Some(None) => Err(invalid(RAW, "it must be true or false")),
+        Some(None) => Err(invalid(RAW_DELIVERY, "it must be true or false")),
     }
 }
 
-/// `None`: the call failed with one of these refusals.
-fn ignore<T>(
+/// Turns each of the given refusals into `Ok(None)`.
+fn ignore_refusals<T>(
     result: Result<T, ServiceError>,
     refusals: &[Refusal],
 ) -> Result<Option<T>, ServiceError> {

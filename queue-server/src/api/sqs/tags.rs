@@ -1,4 +1,4 @@
-//! The tags of a queue. They are kept in its metadata, under `tag:KEY`.
+//! The tags of a queue. They are kept in the queue's metadata, under `tag:KEY`.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsResult};
 
-const PREFIX: &str = "tag:";
+const METADATA_PREFIX: &str = "tag:";
 const MAX_TAGS: usize = 50;
 const MAX_KEY_CHARS: usize = 128;
 const MAX_VALUE_CHARS: usize = 256;
 
 impl SqsCall<'_> {
     pub(super) async fn list_queue_tags(&self, queue: &str) -> SqsResult<Value> {
-        let metadata = self.attributes(queue).await?.metadata;
+        let metadata = self.read_attributes(queue).await?.metadata;
         let tags = metadata
             .iter()
-            .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
+            .filter_map(|(key, value)| Some((key.strip_prefix(METADATA_PREFIX)?, value.as_str())));
         Ok(json!({"Tags": tags.collect::<Value>()}))
     }
 
@@ -27,7 +27,9 @@ impl SqsCall<'_> {
         if tags.is_empty() {
             return Err(SqsError::missing("Tags"));
         }
-        add_tags(&mut self.attributes(queue).await?.metadata, tags.clone(), queue)?;
+        // A trial on a copy of the metadata checks the limit on the number of tags.
+        let mut current_metadata = self.read_attributes(queue).await?.metadata;
+        add_tags(&mut current_metadata, tags.clone(), queue)?;
         // Only the given tags are written, so concurrent calls do not undo each other.
         let mut attributes = QueueAttributes::default();
         add_tags(&mut attributes.metadata, tags, queue)?;
@@ -61,7 +63,7 @@ pub(super) fn add_tags(
         }
         metadata.insert(tag_key(key)?, value);
     }
-    if metadata.keys().filter(|key| key.starts_with(PREFIX)).count() > MAX_TAGS {
+    if metadata.keys().filter(|key| key.starts_with(METADATA_PREFIX)).count() > MAX_TAGS {
         return Err(SqsError::invalid(format!("Too many tags added for queue {queue}.")));
     }
     Ok(())
@@ -71,5 +73,5 @@ fn tag_key(key: &str) -> SqsResult<String> {
     if !(1..=MAX_KEY_CHARS).contains(&key.chars().count()) {
         return Err(SqsError::invalid("Tag keys must be between 1 and 128 characters in length."));
     }
-    Ok(format!("{PREFIX}{key}"))
+    Ok(format!("{METADATA_PREFIX}{key}"))
 }

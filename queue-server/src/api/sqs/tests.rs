@@ -1,5 +1,5 @@
-//! The API on a real node, at the level of HTTP: authentication, routing and every error. The tests
-//! in `tests/sqs` cover the actions with AWS's own clients.
+//! Tests of the SQS API with HTTP requests to a single node: authentication, routing and every
+//! error. The tests in `tests/sqs` cover the actions with AWS's own clients.
 
 use std::fmt::Debug;
 use std::sync::{Arc, mpsc};
@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, Request};
 use axum::middleware::from_fn_with_state;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
-use queue_core::{Grant, Refusal};
+use queue_core::{Grant, Permission, Refusal};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tracing::field::Field;
@@ -88,7 +88,11 @@ impl Subscriber for AuditRecorder {
 fn keys() -> KeyRing {
     KeyRing::of(vec![
         pair(ADMIN.0, ADMIN.1, vec![Grant::everything()]),
-        pair(SENDER.0, SENDER.1, vec![Grant { pattern: "or*".to_owned(), permissions: 1 }]),
+        pair(
+            SENDER.0,
+            SENDER.1,
+            vec![Grant { pattern: "or*".to_owned(), permissions: Permission::Send as u8 }],
+        ),
     ])
 }
 
@@ -116,7 +120,7 @@ fn signed(request: Request<String>, (id, secret): (&str, &str)) -> Request<Strin
     parts.headers.insert("x-amz-date", time.parse().expect("a header"));
     parts.headers.insert("authorization", unsigned.parse().expect("a header"));
     let query = Vec::new();
-    let claims = SigV4::parse(&parts, &query).expect("it is complete");
+    let claims = SigV4::parse(&parts, &query).expect("the signature is well-formed");
     let hash = claims.request_hash((&parts, &query), HOST, &format!("{:x}", Sha256::digest(&body)));
     let authorization = unsigned + &claims.sign(&hash, secret);
     parts.headers.insert("authorization", authorization.parse().expect("a header"));
@@ -131,14 +135,15 @@ fn with_header(mut request: Request<String>, name: &'static str, value: &str) ->
 impl SqsTestApi {
     async fn start(keys: KeyRing) -> Self {
         let node = TestNode::start().await;
-        let others = Router::new().fallback(async |body: String| format!("other: {body}"));
-        let router = Sqs::new(node.service.clone(), Arc::new(keys), false).in_front_of(others);
+        let other_routes = Router::new().fallback(async |body: String| format!("other: {body}"));
+        let router =
+            Sqs::new(node.service.clone(), Arc::new(keys), false).in_front_of(other_routes);
         Self { router, _node: node }
     }
 
     async fn send(&self, request: Request<String>) -> SqsTestResponse {
         let service = TowerToHyperService::new(self.router.clone());
-        let response = service.call(request.map(Body::from)).await.expect("it cannot fail");
+        let response = service.call(request.map(Body::from)).await.expect("a router cannot fail");
         let (parts, body) = response.into_parts();
         let body = axum::body::to_bytes(body, usize::MAX).await.expect("the body is complete");
         let body = String::from_utf8_lossy(&body).into_owned();
@@ -293,7 +298,8 @@ async fn denied_changes_are_audited() {
     for action in ["CreateQueue", "ReceiveMessage", "PurgeQueue"] {
         assert_eq!(api.call(SENDER, action, params.clone()).await.status, 403, "{action}");
     }
-    let entries: Vec<_> = entries.try_iter().filter(|it| it.contains("\"audited\"")).collect();
+    let entries: Vec<_> =
+        entries.try_iter().filter(|entry| entry.contains("\"audited\"")).collect();
     assert_eq!(entries.len(), 2, "{entries:?}");
     for (entry, action) in entries.iter().zip(["CreateQueue", "PurgeQueue"]) {
         let expected = format!(r#"operation="{action}" subject="audited" outcome="refused""#);
@@ -329,11 +335,14 @@ async fn a_retry_with_the_same_invocation_id_sends_once() {
         let send = with_header(signed(send, key), "amz-sdk-invocation-id", invocation);
         ids.push(api.send(send).await.json()["MessageId"].clone());
     }
-    assert_eq!(ids.remove(0), ids[0]);
+    assert_eq!(ids.remove(0), ids[0], "the second call is a retry of the first");
     let receive = json!({"QueueUrl": "orders", "MaxNumberOfMessages": "10"});
     let received = api.ok("ReceiveMessage", receive).await;
     let messages = received["Messages"].as_array().expect("there are messages");
-    assert_eq!(messages.iter().map(|it| it["MessageId"].clone()).collect::<Vec<_>>(), ids);
+    assert_eq!(
+        messages.iter().map(|message| message["MessageId"].clone()).collect::<Vec<_>>(),
+        ids
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -385,6 +394,6 @@ async fn a_cmq_body_uses_only_the_unsigned_budget_and_releases_it_when_read() {
     });
     let api = SqsTestApi { router: cmq.layer(from_fn_with_state(sqs, dispatch)), _node: node };
     let form = "Action=SendMessage&SecretId=x";
-    let held = api.send(post("/", &[], form)).await.json();
-    assert_eq!(held, json!({"before": form.len(), "after": 0, "signed": 0}));
+    let held_bytes = api.send(post("/", &[], form)).await.json();
+    assert_eq!(held_bytes, json!({"before": form.len(), "after": 0, "signed": 0}));
 }

@@ -1,4 +1,5 @@
-//! Conversion of searches, traces and redrives.
+//! Converts searches, message events and redrives between protobuf and the state machine's types. A
+//! redrive is a job that moves messages out of a dead-letter queue.
 
 use bytes::Bytes;
 use machine::{DecodeError, Reader, TimestampMs, Writer};
@@ -12,17 +13,17 @@ use queue_core::{
 use super::queue::blocked_text;
 
 fn header(filter: &wire::MessageFilter) -> Option<Header> {
-    let named = (!filter.header_name.is_empty()).then(|| filter.header_name.clone());
-    named.map(|name| Header { name, value: filter.header_value.clone() })
+    let name = (!filter.header_name.is_empty()).then(|| filter.header_name.clone());
+    name.map(|name| Header { name, value: filter.header_value.clone() })
 }
 
 /// On the wire, 0 means that no time is given.
-fn time(ms: u64) -> Option<TimestampMs> {
+fn optional_time(ms: u64) -> Option<TimestampMs> {
     (ms > 0).then_some(TimestampMs(ms))
 }
 
 /// On the wire, an empty text means that none is given.
-fn text(text: &str) -> Option<String> {
+fn optional_text(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -30,37 +31,40 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
     SearchFilter {
         id: None,
         header: header(wire),
-        sent_from: time(wire.sent_from_ms),
-        sent_before: time(wire.sent_until_ms),
+        sent_from: optional_time(wire.sent_from_ms),
+        sent_before: optional_time(wire.sent_until_ms),
         min_received: wire.min_times_received,
         min_failed: wire.min_times_failed,
-        origin: text(&wire.origin_queue),
+        origin: optional_text(&wire.origin_queue),
         reason: None,
         body_contains: (!wire.body_contains.is_empty()).then(|| wire.body_contains.clone()),
-        tenant: text(&wire.tenant),
-        group: text(&wire.group),
+        tenant: optional_text(&wire.tenant),
+        group: optional_text(&wire.group),
     }
 }
 
-/// Refuses: filter conditions that redrives do not support.
+/// Refuses: `FilterUnusable`, because a redrive cannot filter by body, tenant or message group.
 pub(crate) fn redrive_options(
     call: &wire::StartRedriveRequest,
     to: Option<QueueAddress>,
 ) -> Result<RedriveOptions, Refusal> {
-    let wanted = call.filter.clone().unwrap_or_default();
-    if !(wanted.body_contains.is_empty() && wanted.tenant.is_empty() && wanted.group.is_empty()) {
+    let conditions = call.filter.clone().unwrap_or_default();
+    if !(conditions.body_contains.is_empty()
+        && conditions.tenant.is_empty()
+        && conditions.group.is_empty())
+    {
         return Err(Refusal::FilterUnusable);
     }
     Ok(RedriveOptions {
         to,
         filter: RedriveFilter {
-            header: header(&wanted),
-            sent_before: time(wanted.sent_until_ms),
-            sent_from: time(wanted.sent_from_ms),
+            header: header(&conditions),
+            sent_before: optional_time(conditions.sent_until_ms),
+            sent_from: optional_time(conditions.sent_from_ms),
             reason: None,
-            origin: text(&wanted.origin_queue),
-            min_failed: wanted.min_times_failed,
-            min_received: wanted.min_times_received,
+            origin: optional_text(&conditions.origin_queue),
+            min_failed: conditions.min_times_failed,
+            min_received: conditions.min_times_received,
         },
         max_messages: (call.max_messages > 0).then_some(call.max_messages),
         rate: (call.rate > 0).then_some(call.rate),
@@ -101,62 +105,73 @@ pub(crate) const fn wire_state(state: PeekState) -> MessageState {
     }
 }
 
-/// A cursor for clients: `kind u8 | numbers u64…`. Only this module reads it.
+// The first byte of an encoded cursor.
+const POSITION_CURSOR: u8 = 1;
+const DELIVERY_CURSOR: u8 = 2;
+const DELAYED_CURSOR: u8 = 3;
+const HALF_CURSOR: u8 = 4;
+
+const MAX_CURSOR_BYTES: usize = 1 + 2 * size_of::<u64>();
+
+/// Encodes a cursor as one byte for its kind, followed by one or two `u64`. It is opaque to
+/// clients.
 pub(crate) fn write_cursor(cursor: SearchCursor) -> Bytes {
-    let mut out = Writer::with_capacity(17);
+    let mut out = Writer::with_capacity(MAX_CURSOR_BYTES);
     match cursor {
         SearchCursor::Position(position) => {
-            out.u8(1);
+            out.u8(POSITION_CURSOR);
             out.u64(position);
         }
         SearchCursor::Delivery(delivery) => {
-            out.u8(2);
+            out.u8(DELIVERY_CURSOR);
             out.u64(delivery.0);
         }
         SearchCursor::Delayed { due, id } => {
-            out.u8(3);
+            out.u8(DELAYED_CURSOR);
             out.u64(due.0);
             out.u64(id.0);
         }
         SearchCursor::Half(id) => {
-            out.u8(4);
+            out.u8(HALF_CURSOR);
             out.u64(id.0);
         }
     }
     out.finish()
 }
 
-/// Errors: the bytes are not a cursor.
+/// Decodes a cursor of [`write_cursor`]. Empty bytes select the first page and give `None`.
 pub(crate) fn read_cursor(bytes: &Bytes) -> Result<Option<SearchCursor>, DecodeError> {
     if bytes.is_empty() {
         return Ok(None);
     }
     let mut input = Reader::new(bytes.clone());
     let cursor = match input.u8()? {
-        1 => SearchCursor::Position(input.u64()?),
-        2 => SearchCursor::Delivery(DeliveryNumber(input.u64()?)),
-        3 => SearchCursor::Delayed { due: TimestampMs(input.u64()?), id: MessageId(input.u64()?) },
-        4 => SearchCursor::Half(MessageId(input.u64()?)),
+        POSITION_CURSOR => SearchCursor::Position(input.u64()?),
+        DELIVERY_CURSOR => SearchCursor::Delivery(DeliveryNumber(input.u64()?)),
+        DELAYED_CURSOR => {
+            SearchCursor::Delayed { due: TimestampMs(input.u64()?), id: MessageId(input.u64()?) }
+        }
+        HALF_CURSOR => SearchCursor::Half(MessageId(input.u64()?)),
         tag => return Err(DecodeError::Unknown { what: "cursor", tag }),
     };
     input.end()?;
     Ok(Some(cursor))
 }
 
-/// An event, with the names of queues that still exist.
+/// Converts an event. A queue that no longer exists gets an empty name.
 pub(crate) fn event(machine: &QueueMachine, event: &QueueEvent) -> wire::MessageEvent {
     let name = |queue: QueueId| machine.status(queue).map(|status| status.name).unwrap_or_default();
     wire::MessageEvent {
         at_ms: event.time.0,
         id: event.message.map_or(0, |message| message.0),
-        kind: kind(event.kind).to_owned(),
+        kind: kind_name(event.kind).to_owned(),
         detail: event.detail,
         queue: name(event.queue),
         other_queue: event.other.map(name).unwrap_or_default(),
     }
 }
 
-const fn kind(kind: EventKind) -> &'static str {
+const fn kind_name(kind: EventKind) -> &'static str {
     match kind {
         EventKind::Sent => "sent",
         EventKind::Delayed => "delayed",

@@ -1,4 +1,4 @@
-//! Conversion of queues and their messages.
+//! Converts queues and their messages between protobuf and the state machine's types.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ pub(super) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) 
     append_attributes(body, attributes.into_iter().map(convert))
 }
 
-/// `None`: it has no action.
+/// Converts a settlement, which acknowledges a received message or changes its lease. Returns
+/// `None` if it has no action.
 pub(crate) fn settlement(wire: &wire::Settlement) -> Option<Settlement> {
     let action = match wire.action() {
         wire::SettleAction::Unspecified => return None,
@@ -53,7 +54,7 @@ pub(crate) fn new_message(message: wire::NewMessage) -> NewMessage {
     }
 }
 
-const fn wire_count(count: DeadLetterCount) -> wire::DeadLetterCount {
+const fn wire_dead_letter_count(count: DeadLetterCount) -> wire::DeadLetterCount {
     match count {
         DeadLetterCount::Age => wire::DeadLetterCount::Age,
         DeadLetterCount::Received => wire::DeadLetterCount::Received,
@@ -75,7 +76,10 @@ fn stored_message(stored: MessageRow, attempts: DeliveryAttempts, body: Bytes) -
         enqueued_ms: origin.enqueued.0,
         times_received: origin.attempts.received,
         times_failed: origin.attempts.failed,
-        reason: origin.reason.map_or(wire::DeadLetterCount::Unspecified, wire_count).into(),
+        reason: origin
+            .reason
+            .map_or(wire::DeadLetterCount::Unspecified, wire_dead_letter_count)
+            .into(),
         times_redriven: origin.redriven,
         redriven: origin.is_redriven,
     });
@@ -119,7 +123,8 @@ pub(crate) fn delivered_message(
     }
 }
 
-/// A peeked message.
+/// A message that was read without being received. `peeked.until` is the end of the lease of a
+/// leased message, and the due time of a delayed or half (uncommitted) message.
 pub(crate) fn peeked_message(
     peeked: MessageView,
     state: MessageState,
@@ -147,12 +152,11 @@ pub(crate) const fn peek_state(state: MessageState) -> Option<PeekState> {
     }
 }
 
-/// Why something is blocked; empty if it is not.
+/// Why messages cannot move to their target queue. The text is empty if they are not blocked.
 pub(crate) fn blocked_text(blocked: Option<BlockedReason>) -> String {
     blocked.map_or_else(String::new, |blocked| blocked.to_string())
 }
 
-/// The counters of a queue.
 pub(crate) const fn counters(counts: &MessageCounts, totals: &QueueTotals) -> wire::QueueCounters {
     wire::QueueCounters {
         visible: counts.visible,
@@ -190,8 +194,9 @@ pub(crate) fn receipt_result(
     }
 }
 
-/// Errors: the policy has no count.
-fn policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetterPolicy>, Refusal> {
+/// An empty queue name means that there is no policy. Fails if the policy does not specify what is
+/// counted.
+fn dead_letter_policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetterPolicy>, Refusal> {
     if wire.queue.is_empty() {
         return Ok(None);
     }
@@ -209,6 +214,7 @@ fn policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetterPolicy>, Ref
     }))
 }
 
+/// The changes to the attributes of a queue. Absent fields stay unchanged.
 pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, Refusal> {
     Ok(AttributeChanges {
         max_messages: wire.max_messages,
@@ -217,20 +223,25 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         max_message_bytes: wire.max_message_bytes,
         retention_s: wire.retention_s,
         rewind_s: wire.rewind_s,
-        dead_letter: wire.dead_letter.as_ref().map(policy).transpose()?,
+        dead_letter: wire.dead_letter.as_ref().map(dead_letter_policy).transpose()?,
         dedup_window_s: wire.dedup_window_s,
         transaction: wire.transaction.map(|policy| {
-            let wanted = TransactionPolicy {
+            let converted = TransactionPolicy {
                 first_check_s: policy.first_check_s,
                 max_checks: policy.max_checks,
             };
-            (policy.first_check_s > 0).then_some(wanted)
+            // A `first_check_s` of 0 removes the policy.
+            (policy.first_check_s > 0).then_some(converted)
         }),
         trace: wire.trace,
         delay_s: wire.delay_s,
         group_batches: wire.group_batches,
         dedup_per_group: wire.dedup_per_group,
-        metadata: wire.metadata.iter().map(|(key, it)| (key.clone(), Some(it.clone()))).collect(),
+        metadata: wire
+            .metadata
+            .iter()
+            .map(|(key, value)| (key.clone(), Some(value.clone())))
+            .collect(),
         expected_metadata: BTreeMap::new(),
     })
 }
@@ -245,7 +256,7 @@ pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes 
         rewind_s: Some(attributes.rewind_s),
         dead_letter: attributes.dead_letter.as_ref().map(|policy| wire::DeadLetterPolicy {
             queue: policy.queue.clone(),
-            count: wire_count(policy.count).into(),
+            count: wire_dead_letter_count(policy.count).into(),
             max_times: policy.limit,
         }),
         dedup_window_s: Some(attributes.dedup_window_s),

@@ -1,4 +1,4 @@
-//! Conversion of topics and subscriptions.
+//! Converts topics and subscriptions between protobuf and the state machine's types.
 
 use machine::GroupId;
 use proto::queue::v1::subscription::Endpoint as WireEndpoint;
@@ -93,11 +93,11 @@ pub(crate) fn subscription_attributes(
     let set = SetFields { filters: true, dead_letter: true, secret: None };
     let is_queue = matches!(wire.endpoint, Some(WireEndpoint::Queue(_)));
     let changes = subscription_changes(wire, queues, set);
-    let format = if is_queue { NotifyFormat::Simplified } else { NotifyFormat::Json };
+    let default_format = if is_queue { NotifyFormat::Simplified } else { NotifyFormat::Json };
     Ok(SubscriptionAttributes {
         endpoint: changes.endpoint.ok_or(Refusal::EndpointInvalid)?,
         strategy: changes.strategy.unwrap_or_default(),
-        format: changes.format.unwrap_or(format),
+        format: changes.format.unwrap_or(default_format),
         filters: changes.filters.unwrap_or_default(),
         dead_letter: changes.dead_letter.flatten(),
         secret,
@@ -113,7 +113,8 @@ pub(crate) struct SetFields {
     pub(crate) secret: Option<Secret>,
 }
 
-/// The changes to a subscription; absent fields stay unchanged.
+/// The changes to a subscription. Absent fields stay unchanged. The array has the addresses of the
+/// two queues that [`target_queues`] returns.
 pub(crate) fn subscription_changes(
     wire: wire::Subscription,
     [endpoint, dead_letter]: [Option<QueueAddress>; 2],

@@ -12,18 +12,18 @@ use super::*;
 use crate::service::error::ServiceRefusal;
 
 const KEY: Key = (GroupId(1), QueueId(7));
-const LONG: Duration = Duration::from_secs(20);
+const LONG_WAIT: Duration = Duration::from_secs(20);
 
 /// A queue without a state machine: entries are applied in their order, each a while after it was
 /// proposed.
-struct Queue {
+struct FakeQueue {
     waiters: Waiters,
-    log: mpsc::UnboundedSender<Entry>,
-    state: Arc<State>,
+    log: mpsc::UnboundedSender<LogEntry>,
+    state: Arc<FakeState>,
 }
 
 #[derive(Default)]
-struct State {
+struct FakeState {
     ready: AtomicU64,
     /// Receives that were proposed.
     receives: AtomicU64,
@@ -31,19 +31,19 @@ struct State {
     applied: watch::Sender<u64>,
 }
 
-enum Entry {
+enum LogEntry {
     Send(u64, oneshot::Sender<()>),
     Receive(u32, oneshot::Sender<u64>),
 }
 
-impl State {
+impl FakeState {
     fn add(&self, messages: u64) {
         self.ready.fetch_add(messages, Ordering::SeqCst);
         self.applied.send_modify(|index| *index += 1);
     }
 }
 
-impl MessageSource for State {
+impl MessageSource for FakeState {
     fn ready(&self) -> ServiceResult<ReadyMessages> {
         if self.is_deleted.load(Ordering::SeqCst) {
             return Err(ServiceRefusal::QueueNotFound.into());
@@ -60,24 +60,24 @@ impl MessageSource for State {
     }
 }
 
-async fn apply(mut log: mpsc::UnboundedReceiver<Entry>, state: Arc<State>, mut rng: StdRng) {
+async fn apply(mut log: mpsc::UnboundedReceiver<LogEntry>, state: Arc<FakeState>, mut rng: StdRng) {
     while let Some(entry) = log.recv().await {
         sleep(Duration::from_millis(rng.random_range(0..3))).await;
         match entry {
-            Entry::Send(messages, reply) => {
+            LogEntry::Send(messages, reply) => {
                 state.add(messages);
-                // Its sender may be gone.
+                // The send may have been cancelled.
                 let _ = reply.send(());
             }
-            Entry::Receive(_, reply) if reply.is_closed() => {}
-            Entry::Receive(count, reply) => {
+            LogEntry::Receive(_, reply) if reply.is_closed() => {}
+            LogEntry::Receive(count, reply) => {
                 let taken = state.ready.load(Ordering::SeqCst).min(count.into());
                 state.ready.fetch_sub(taken, Ordering::SeqCst);
                 state.applied.send_modify(|index| *index += 1);
                 let (state, delay) =
                     (Arc::clone(&state), Duration::from_millis(rng.random_range(0..4)));
                 tokio::spawn(async move {
-                    // The reply comes after others have seen that the entry was applied.
+                    // The reply comes after other waiters have seen that the entry was applied.
                     sleep(delay).await;
                     if reply.send(taken).is_err() {
                         // The receive was cancelled, so its messages become ready again.
@@ -89,15 +89,15 @@ async fn apply(mut log: mpsc::UnboundedReceiver<Entry>, state: Arc<State>, mut r
     }
 }
 
-impl Queue {
+impl FakeQueue {
     fn new(seed: u64) -> Arc<Self> {
         let (log, entries) = mpsc::unbounded_channel();
-        let state = Arc::new(State::default());
+        let state = Arc::new(FakeState::default());
         tokio::spawn(apply(entries, Arc::clone(&state), StdRng::seed_from_u64(seed)));
         Arc::new(Self { waiters: Waiters::default(), log, state })
     }
 
-    /// Returns how many messages were received. `None`: the queue was deleted.
+    /// Returns how many messages were received, or `None` if the queue was deleted.
     async fn receive(&self, count: u32, wait: Duration) -> Option<u64> {
         let (waiter, until) = (self.waiters.join(KEY.0, KEY.1), Instant::now() + wait);
         loop {
@@ -107,7 +107,7 @@ impl Queue {
             let (reply, replied) = oneshot::channel();
             self.state.receives.fetch_add(1, Ordering::SeqCst);
             // The log lives as long as the queue.
-            let _ = self.log.send(Entry::Receive(count, reply));
+            let _ = self.log.send(LogEntry::Receive(count, reply));
             let taken = replied.await.unwrap_or(0);
             drop(reservation);
             if taken > 0 {
@@ -119,8 +119,8 @@ impl Queue {
     async fn send(&self, messages: u64) {
         let (reply, replied) = oneshot::channel();
         // The log lives as long as the queue.
-        let _ = self.log.send(Entry::Send(messages, reply));
-        replied.await.expect("it is applied");
+        let _ = self.log.send(LogEntry::Send(messages, reply));
+        replied.await.expect("the send is applied");
     }
 
     fn receives(&self) -> u64 {
@@ -132,22 +132,26 @@ impl Queue {
     }
 
     /// Starts a receive that waits behind those before it.
-    async fn start(self: &Arc<Self>, tasks: &mut JoinSet<(usize, Option<u64>)>, count: u32) {
+    async fn start_receive(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<(usize, Option<u64>)>,
+        count: u32,
+    ) {
         let (queue, number) = (Arc::clone(self), tasks.len());
-        tasks.spawn(async move { (number, queue.receive(count, LONG).await) });
+        tasks.spawn(async move { (number, queue.receive(count, LONG_WAIT).await) });
         sleep(Duration::from_millis(1)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_costs_one_command_however_many_receives_wait() {
-    let (queue, mut tasks) = (Queue::new(1), JoinSet::new());
+    let (queue, mut tasks) = (FakeQueue::new(1), JoinSet::new());
     for _ in 0..100 {
-        queue.start(&mut tasks, 10).await;
+        queue.start_receive(&mut tasks, 10).await;
     }
     queue.send(1).await;
     while let Some(ended) = tasks.join_next().await {
-        let (number, taken) = ended.expect("it ends");
+        let (number, taken) = ended.expect("the task does not panic");
         assert_eq!(taken, Some(u64::from(number == 0)), "{number}: the first one is served");
     }
     assert_eq!((queue.receives(), queue.has_waiters()), (1, false));
@@ -155,15 +159,16 @@ async fn a_message_costs_one_command_however_many_receives_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn earlier_receives_take_what_they_want_and_leave_the_rest() {
-    let (queue, mut tasks) = (Queue::new(2), JoinSet::new());
+    let (queue, mut tasks) = (FakeQueue::new(2), JoinSet::new());
     for count in [1, 3, 128, 128] {
-        queue.start(&mut tasks, count).await;
+        queue.start_receive(&mut tasks, count).await;
     }
     let began = Instant::now();
     queue.send(9).await;
     let mut taken = [0; 3];
     for _ in 0..3 {
-        let (number, count) = tasks.join_next().await.expect("three are served").expect("it ends");
+        let (number, count) =
+            tasks.join_next().await.expect("three are served").expect("the task does not panic");
         taken[number] = count.expect("the queue is there");
     }
     assert!(began.elapsed() < POLL_INTERVAL);
@@ -172,24 +177,27 @@ async fn earlier_receives_take_what_they_want_and_leave_the_rest() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_receive_is_served_when_the_first_is_cancelled_and_a_deletion_ends_all() {
-    let (queue, mut tasks) = (Queue::new(3), JoinSet::new());
+    let (queue, mut tasks) = (FakeQueue::new(3), JoinSet::new());
     let first = tokio::spawn({
         let queue = Arc::clone(&queue);
-        async move { queue.receive(1, LONG).await }
+        async move { queue.receive(1, LONG_WAIT).await }
     });
     sleep(Duration::from_millis(1)).await;
     for _ in 0..50 {
-        queue.start(&mut tasks, 1).await;
+        queue.start_receive(&mut tasks, 1).await;
     }
     first.abort();
     assert!(first.await.is_err_and(|ended| ended.is_cancelled()));
     let began = Instant::now();
     queue.send(1).await;
-    assert_eq!(tasks.join_next().await.expect("one is served").expect("it ends"), (0, Some(1)));
+    assert_eq!(
+        tasks.join_next().await.expect("one is served").expect("the task does not panic"),
+        (0, Some(1))
+    );
     queue.state.is_deleted.store(true, Ordering::SeqCst);
     queue.state.add(0);
     while let Some(ended) = tasks.join_next().await {
-        assert_eq!(ended.expect("it ends").1, None);
+        assert_eq!(ended.expect("the task does not panic").1, None);
     }
     assert!(began.elapsed() < POLL_INTERVAL);
     assert!(!queue.has_waiters());
@@ -197,26 +205,30 @@ async fn the_next_receive_is_served_when_the_first_is_cancelled_and_a_deletion_e
 
 #[tokio::test(start_paused = true)]
 async fn a_receive_without_a_wait_does_not_queue_behind_waiters() {
-    let (queue, mut tasks) = (Queue::new(4), JoinSet::new());
-    let now = || queue.receive(10, Duration::ZERO);
-    assert_eq!((now().await, queue.receives()), (Some(0), 0), "it would find nothing");
+    let (queue, mut tasks) = (FakeQueue::new(4), JoinSet::new());
+    let receive_now = || queue.receive(10, Duration::ZERO);
+    assert_eq!(
+        (receive_now().await, queue.receives()),
+        (Some(0), 0),
+        "a receive of an empty queue is not proposed"
+    );
     queue.send(3).await;
-    assert_eq!(now().await, Some(3));
-    queue.start(&mut tasks, 10).await;
+    assert_eq!(receive_now().await, Some(3));
+    queue.start_receive(&mut tasks, 10).await;
     let began = Instant::now();
-    assert_eq!((now().await, began.elapsed()), (Some(0), Duration::ZERO));
+    assert_eq!((receive_now().await, began.elapsed()), (Some(0), Duration::ZERO));
 }
 
 /// Receives with random waits, counts and cancellations, and counts the messages.
-async fn consume(queue: Arc<Queue>, received: Arc<AtomicU64>, mut rng: StdRng) {
+async fn consume(queue: Arc<FakeQueue>, received: Arc<AtomicU64>, mut rng: StdRng) {
     loop {
-        let wait = [Duration::ZERO, Duration::from_millis(rng.random_range(1..30)), LONG]
+        let wait = [Duration::ZERO, Duration::from_millis(rng.random_range(1..30)), LONG_WAIT]
             [rng.random_range(0..3)];
         let count = [1, 2, 10, 128][rng.random_range(0..4)];
-        // Some are cancelled, while they wait or after they have proposed.
+        // Some receives are cancelled, while they wait or after they have proposed.
         let is_cancelled = rng.random_range(0..3) == 0;
         let cancel_after =
-            if is_cancelled { Duration::from_millis(rng.random_range(0..6)) } else { LONG };
+            if is_cancelled { Duration::from_millis(rng.random_range(0..6)) } else { LONG_WAIT };
         let taken = timeout(cancel_after, queue.receive(count, wait)).await.ok().flatten();
         received.fetch_add(taken.unwrap_or(0), Ordering::SeqCst);
         sleep(Duration::from_millis(rng.random_range(1..4))).await;
@@ -227,7 +239,7 @@ async fn consume(queue: Arc<Queue>, received: Arc<AtomicU64>, mut rng: StdRng) {
 async fn no_message_is_left_while_receives_come_and_go() {
     for seed in 0..60 {
         let (queue, received, mut rng) =
-            (Queue::new(seed), Arc::new(AtomicU64::new(0)), StdRng::seed_from_u64(seed));
+            (FakeQueue::new(seed), Arc::new(AtomicU64::new(0)), StdRng::seed_from_u64(seed));
         let mut consumers = JoinSet::new();
         for _ in 0..rng.random_range(1..8) {
             let rng = StdRng::seed_from_u64(rng.random());
