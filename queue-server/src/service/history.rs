@@ -182,42 +182,51 @@ impl QueueService {
         group: &Group<QueueMachine>,
         call: RewindRequest,
     ) -> ServiceResult<RewindReply> {
-        let (queue, request) = self.resolve_ids(group, &call.queue, call.request).await?;
-        // A retry gets the reply of its first attempt.
+        let (queue, mut request) = self.resolve_ids(group, &call.queue, call.request).await?;
+        // Only the last round carries the request id. So a cached reply means that the rewind is
+        // complete, and the retry of an interrupted rewind continues it.
         if request != RequestId::NONE
             && let Some(Reply::Rewound { messages }) = group.cached_reply(request)
         {
             return Ok(RewindReply { messages });
         }
-        let (to, until) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
+        let (to, deadline) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
         let (mut messages, mut after) = (0_u64, None);
-        for round in 0..MAX_REWIND_ROUNDS {
-            let positions = group
-                .read(|view| view.machine.rewind_positions(view.rows, queue, to, after))
-                .await??;
-            if positions.is_empty() && round > 0 {
-                break;
+        let rounds = async {
+            for _ in 0..MAX_REWIND_ROUNDS {
+                let positions = group
+                    .read(|view| view.machine.rewind_positions(view.rows, queue, to, after))
+                    .await??;
+                let last_position = positions.last().copied();
+                let is_last_round = positions.len() < MAX_REWIND_POSITIONS;
+                let round_request = match is_last_round {
+                    true => std::mem::replace(&mut request, RequestId::NONE),
+                    false => RequestId::NONE,
+                };
+                let command = Command::Rewind { queue, to, positions };
+                match propose(group, round_request, &command).await.map(|applied| applied.reply) {
+                    Ok(Reply::Rewound { messages: count }) => {
+                        messages = messages.saturating_add(count);
+                    }
+                    Ok(other) => return Err(other.into()),
+                    Err(error) if error == Refusal::RewindPositionChanged.into() => continue,
+                    Err(error) => return Err(error),
+                }
+                if is_last_round {
+                    return Ok(());
+                }
+                after = last_position;
             }
-            let (last, has_more) =
-                (positions.last().copied(), positions.len() == MAX_REWIND_POSITIONS);
-            // Only the first round uses the request id, so a retry gets that round's reply.
-            let request = if round == 0 { request } else { RequestId::NONE };
-            let command = Command::Rewind { queue, to, positions };
-            let rewound = timeout_at(until, propose(group, request, &command)).await;
-            match rewound.map_err(|_| ServiceError::unknown("the rewind did not end in time"))? {
-                Ok(applied) => match applied.reply {
-                    Reply::Rewound { messages: count } => messages = messages.saturating_add(count),
-                    other => return Err(other.into()),
-                },
-                Err(error) if error == Refusal::RewindPositionChanged.into() => continue,
-                Err(error) => return Err(error),
-            }
-            if !has_more {
-                break;
-            }
-            after = last;
+            Err(ServiceError::unknown("the rewind is incomplete; repeat it"))
+        };
+        let result: ServiceResult<()> = timeout_at(deadline, rounds)
+            .await
+            .unwrap_or_else(|_| Err(ServiceError::unknown("the rewind did not end in time")));
+        match result {
+            Ok(()) => Ok(RewindReply { messages }),
+            Err(error) if messages > 0 => Err(error.after_change()),
+            Err(error) => Err(error),
         }
-        Ok(RewindReply { messages })
     }
 
     /// Starts a redrive in every partition, each with an equal share of the rate limit.

@@ -192,3 +192,40 @@ async fn a_waiting_receive_shares_the_log_entry_of_a_send_to_an_idle_group() {
     let shared = indexes.windows(2).filter(|pair| pair[1] == pair[0] + 1).count();
     assert!(shared > 0, "each receive had an entry of its own; the sends were at {indexes:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_retry_of_an_interrupted_rewind_completes_it() {
+    // Each message has its own message group, so the rewind needs three log entries.
+    const MESSAGES: u64 = 2_100;
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes { rewind_s: Some(600), ..Default::default() }, 1).await;
+    let queue = || "q".to_owned();
+    for first in (0..MESSAGES).step_by(100) {
+        let message = |number: u64| NewMessage {
+            body: "body".into(),
+            group: number.to_string(),
+            ..NewMessage::default()
+        };
+        let messages = (first..first + 100).map(message).collect();
+        node.run(SendRequest { queue: queue(), messages, ..Default::default() }).await;
+        let receive = ReceiveRequest { queue: queue(), max_messages: 100, ..Default::default() };
+        let receipts = node.run(receive).await.messages.iter().map(|it| it.receipt).collect();
+        node.run(AckRequest { request: None, queue: queue(), receipts }).await;
+    }
+    let located = node.run(LocateRequest { queue: queue(), ..Default::default() }).await;
+    let session = node.run(OpenSessionRequest { group: located.group }).await.session;
+    let request = Some(RequestId { session, sequence: 1, group: located.group, owner: 0 });
+    let rewind = RewindRequest { request, queue: queue(), to_ms: 1 };
+
+    let group = node.service.node().group(machine::GroupId(located.group)).expect("it is open");
+    let mut applied = group.applied_index();
+    applied.mark_unchanged();
+    tokio::select! {
+        biased;
+        _ = applied.changed() => {}
+        _ = node.run(rewind.clone()) => panic!("the rewind was not interrupted"),
+    }
+    node.run(rewind).await;
+    let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
+    assert_eq!(counters.map(|counters| counters.rewound), Some(MESSAGES));
+}
