@@ -62,6 +62,11 @@ pub(crate) async fn run(
     tls: TlsClient,
     mut stopped: watch::Receiver<bool>,
 ) {
+    // No push may start before the filter has the addresses of the nodes.
+    tokio::select! {
+        () = resolve_nodes(&node, &filter, &configured_nodes) => {}
+        _ = stopped.wait_for(|stopped| *stopped) => return,
+    }
     let permit_pool = Arc::new(Semaphore::new(MAX_PERMITS));
     let pusher = |group| {
         let (tls, permit_pool, request_counters) =
@@ -82,30 +87,30 @@ pub(crate) async fn run(
         })
     });
     let dispatchers: Vec<_> = dispatchers.collect();
-    let resolver = tokio::spawn(resolve_nodes(Arc::clone(&node), filter.clone(), configured_nodes));
+    let resolver = tokio::spawn(async move {
+        loop {
+            sleep(RESOLVE_INTERVAL).await;
+            resolve_nodes(&node, &filter, &configured_nodes).await;
+        }
+    });
     // A closed channel means that the node is gone, so it stops the pushers too.
     let _ = stopped.wait_for(|stopped| *stopped).await;
     dispatchers.iter().for_each(tokio::task::JoinHandle::abort);
     resolver.abort();
 }
 
-/// Keeps the node addresses in the filter up to date.
-async fn resolve_nodes(node: Arc<Node>, filter: AddressFilter, configured_nodes: Vec<String>) {
-    loop {
-        let groups = node.replica().status();
-        let members = groups.into_iter().flat_map(|group| group.members);
-        let names: BTreeSet<String> = members
-            .map(|(_, address, _)| address)
-            .chain(configured_nodes.iter().cloned())
-            .collect();
-        let mut addresses = BTreeSet::new();
-        for name in names {
-            // A name that does not resolve cannot be pushed to either.
-            addresses.extend(lookup_host(&name).await.into_iter().flatten());
-        }
-        filter.set_nodes(addresses);
-        sleep(RESOLVE_INTERVAL).await;
+/// Sets the current addresses of the cluster's nodes in the filter.
+async fn resolve_nodes(node: &Node, filter: &AddressFilter, configured_nodes: &[String]) {
+    let groups = node.replica().status();
+    let members = groups.into_iter().flat_map(|group| group.members);
+    let names: BTreeSet<String> =
+        members.map(|(_, address, _)| address).chain(configured_nodes.iter().cloned()).collect();
+    let mut addresses = BTreeSet::new();
+    for name in names {
+        // A name that does not resolve cannot be pushed to either.
+        addresses.extend(lookup_host(&name).await.into_iter().flatten());
     }
+    filter.set_nodes(addresses);
 }
 
 /// What the dispatcher and the workers of one Raft group share.
