@@ -2,9 +2,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rust_decimal::Decimal;
+use rust_decimal::prelude::ToPrimitive as _;
+
 /// The last second of the year 9999, the end of RFC 3339. Units: milliseconds of Unix time.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
-const FEN_PER_YUAN: i64 = 100;
+/// A yuan has 100 fen.
+const YUAN_DECIMALS: u32 = 2;
 
 /// Parses `30s`, `24h` or `1d 12h`.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -35,15 +39,11 @@ pub fn time_ms(text: &str) -> Result<u64, String> {
 
 /// Parses an amount in yuan, such as `12.34`. Units: fen.
 pub fn yuan(text: &str) -> Result<i64, String> {
-    let (whole, cents) = text.split_once('.').unwrap_or((text, ""));
-    let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    let fen = || {
-        let whole: i64 = whole.parse().ok()?;
-        let cents: i64 = format!("{cents:0<2}").parse().ok()?;
-        whole.checked_mul(FEN_PER_YUAN)?.checked_add(cents)
-    };
-    let is_amount = is_number(whole) && is_number(cents) && cents.len() <= 2;
-    is_amount.then(fen).flatten().ok_or_else(|| "write an amount in yuan, such as 12.34".to_owned())
+    Decimal::from_str_exact(text)
+        .ok()
+        .filter(|yuan| text.starts_with(char::is_numeric) && yuan.scale() <= YUAN_DECIMALS)
+        .and_then(|yuan| yuan.checked_mul(Decimal::ONE_HUNDRED)?.to_i64())
+        .ok_or_else(|| "write an amount in yuan, such as 12.34".to_owned())
 }
 
 /// Milliseconds of a duration.
@@ -65,9 +65,7 @@ pub(crate) fn format_time_ms(time_ms: u64) -> String {
 
 /// Formats an amount in yuan.
 pub(crate) fn format_yuan(fen: i64) -> String {
-    let (sign, fen) = (if fen < 0 { "-" } else { "" }, fen.unsigned_abs());
-    let fen_per_yuan = FEN_PER_YUAN.unsigned_abs();
-    format!("{sign}{}.{:02}", fen / fen_per_yuan, fen % fen_per_yuan)
+    Decimal::new(fen, YUAN_DECIMALS).to_string()
 }
 
 #[cfg(test)]
