@@ -1,25 +1,24 @@
-//! Byte budgets shared by all connections of a listener, for request bodies and for responses.
+//! Budgets for what the clients of a listener can use up. Most count the bytes of request bodies or
+//! of responses. The listeners also use them to count connections and handshakes.
 //!
-//! A request is decoded when it is complete, so many large, incomplete requests could exhaust
-//! memory. A request never waits for budget: it is rejected as not applied, and the client retries.
+//! A [`SharedBudget`] limits each caller to a part of the total, its *share*, so that no caller can
+//! starve the others. Nothing waits for a budget: the request is rejected, and the client retries.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::per_ip_limiter::client_key;
-
-/// A limited number of bytes. Clones share it.
+/// A limited number of bytes. Clones take from the same budget.
 #[derive(Clone, Debug)]
 pub struct Budget {
     held: Arc<AtomicUsize>,
     max_bytes: usize,
     /// If this budget is one caller's share of a `SharedBudget`, the total budget of all callers.
     /// Bytes are then taken from both.
-    whole: Option<Arc<Budget>>,
+    total: Option<Arc<Budget>>,
 }
 
 /// Bytes taken from a budget; returned on drop.
@@ -29,22 +28,30 @@ pub struct BudgetPermit {
     bytes: usize,
 }
 
-/// A budget with a quota for each caller.
+/// A budget of which each caller can take only its share.
 #[derive(Debug)]
 pub struct SharedBudget {
-    whole: Arc<Budget>,
+    total: Arc<Budget>,
     share_bytes: usize,
-    callers: Mutex<BTreeMap<String, Budget>>,
+    shares: Mutex<Shares>,
+}
+
+#[derive(Debug, Default)]
+struct Shares {
+    by_caller: BTreeMap<String, Budget>,
+    /// Unused shares are removed when the map reaches this size. It is twice the size after the
+    /// last removal, so that the cost for each new caller is constant on average.
+    prune_at: usize,
 }
 
 impl Budget {
     /// A budget of `max_bytes` bytes.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
-        Self { held: Arc::default(), max_bytes, whole: None }
+        Self { held: Arc::default(), max_bytes, total: None }
     }
 
-    /// Takes `bytes`. `None`: the budget is exhausted.
+    /// Takes `bytes`. Returns `None` if the budget has fewer left.
     #[must_use]
     pub fn hold(&self, bytes: usize) -> Option<BudgetPermit> {
         self.take(bytes).then(|| BudgetPermit { budget: self.clone(), bytes })
@@ -59,7 +66,7 @@ impl Budget {
     fn take(&self, bytes: usize) -> bool {
         let add = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.max_bytes);
         let is_taken = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
-        if is_taken && self.whole.as_ref().is_some_and(|whole| !whole.take(bytes)) {
+        if is_taken && self.total.as_ref().is_some_and(|total| !total.take(bytes)) {
             self.held.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }
@@ -68,8 +75,8 @@ impl Budget {
 
     fn release(&self, bytes: usize) {
         self.held.fetch_sub(bytes, Ordering::Relaxed);
-        if let Some(whole) = &self.whole {
-            whole.release(bytes);
+        if let Some(total) = &self.total {
+            total.release(bytes);
         }
     }
 }
@@ -108,27 +115,29 @@ impl SharedBudget {
     /// A budget of `max_bytes` bytes, of which each caller can take `share_bytes`.
     #[must_use]
     pub fn new(max_bytes: usize, share_bytes: usize) -> Self {
-        Self { whole: Arc::new(Budget::new(max_bytes)), share_bytes, callers: Mutex::default() }
+        Self { total: Arc::new(Budget::new(max_bytes)), share_bytes, shares: Mutex::default() }
     }
 
     /// The whole budget, for callers without a limit of their own.
     #[must_use]
     pub fn whole(&self) -> Budget {
-        (*self.whole).clone()
+        (*self.total).clone()
     }
 
     /// The share of the caller with this name.
     #[must_use]
     pub fn of(&self, caller: &str) -> Budget {
-        let mut callers = self.callers.lock();
-        if let Some(share) = callers.get(caller) {
+        let mut shares = self.shares.lock();
+        if let Some(share) = shares.by_caller.get(caller) {
             return share.clone();
         }
-        // Unused shares are dropped, to bound the map.
-        callers.retain(|_, share| Arc::strong_count(&share.held) > 1);
-        let (whole, max_bytes) = (Some(Arc::clone(&self.whole)), self.share_bytes);
-        let share = Budget { held: Arc::default(), max_bytes, whole };
-        callers.insert(caller.to_owned(), share.clone());
+        if shares.by_caller.len() >= shares.prune_at {
+            shares.by_caller.retain(|_, share| Arc::strong_count(&share.held) > 1);
+            shares.prune_at = 2 * shares.by_caller.len();
+        }
+        let (total, max_bytes) = (Some(Arc::clone(&self.total)), self.share_bytes);
+        let share = Budget { held: Arc::default(), max_bytes, total };
+        shares.by_caller.insert(caller.to_owned(), share.clone());
         share
     }
 
@@ -136,6 +145,24 @@ impl SharedBudget {
     #[must_use]
     pub fn of_address(&self, address: Option<IpAddr>) -> Budget {
         self.of(&address.map_or_else(String::new, |address| client_key(address).to_string()))
+    }
+
+    /// Like [`Self::of_address`], but loopback gets the whole budget, because a local proxy may
+    /// forward many clients.
+    pub(crate) fn of_remote_address(&self, address: IpAddr) -> Budget {
+        let is_loopback = address.to_canonical().is_loopback();
+        if is_loopback { self.whole() } else { self.of_address(Some(address)) }
+    }
+}
+
+/// The address by which a client is counted. For IPv6 it is the /64 network, because one customer
+/// usually owns all of it.
+pub(crate) fn client_key(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) if !address.is_loopback() => {
+            IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64))
+        }
+        address => address,
     }
 }
 
@@ -160,16 +187,40 @@ mod tests {
         assert!(three.hold(20).is_some());
         drop((one, two, three, others));
         assert_eq!(shares.whole().held(), 0);
-        let _next = shares.of("four");
-        assert_eq!(shares.callers.lock().len(), 1, "callers without calls are forgotten");
+    }
+
+    #[test]
+    fn unused_shares_are_removed_and_used_ones_kept() {
+        let budget = SharedBudget::new(100, 40);
+        let _permit = budget.of("active").hold(40).expect("the share is unused");
+        for caller in 0..100 {
+            assert!(budget.of(&caller.to_string()).hold(1).is_some());
+        }
+        assert!(budget.shares.lock().by_caller.len() <= 2);
+        assert_eq!(budget.of("active").held(), 40);
     }
 
     #[test]
     fn addresses_of_one_network_have_one_share() {
-        let shares = SharedBudget::new(100, 40);
-        let of = |text: &str| shares.of_address(Some(text.parse().expect("an address")));
-        let _held = of("2001:db8::1").hold(40).expect("its share");
-        assert!(of("2001:db8::2").hold(1).is_none());
-        assert!(of("2001:db8:0:1::1").hold(1).is_some());
+        let budget = SharedBudget::new(100, 40);
+        let share_of = |text: &str| budget.of_address(Some(text.parse().expect("an address")));
+        for (address, same_client, other_client) in [
+            ("10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2"),
+            ("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"),
+        ] {
+            let _permit = share_of(address).hold(40).expect("the share is unused");
+            assert!(share_of(same_client).hold(1).is_none(), "{same_client}");
+            assert!(share_of(other_client).hold(1).is_some(), "{other_client}");
+        }
+    }
+
+    #[test]
+    fn loopback_can_be_exempt_from_the_share() {
+        let budget = SharedBudget::new(100, 40);
+        for (text, is_exempt) in [("127.0.0.1", true), ("::1", true), ("10.0.0.1", false)] {
+            let address = text.parse().expect("an address");
+            assert_eq!(budget.of_remote_address(address).hold(41).is_some(), is_exempt, "{text}");
+            assert!(budget.of_address(Some(address)).hold(41).is_none(), "{text}");
+        }
     }
 }

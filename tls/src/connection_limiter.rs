@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::budget::{BudgetPermit, SharedBudget, client_key};
 use crate::limits::ACCEPT_PAUSE;
-use crate::per_ip_limiter::{PerIpLimiter, PerIpPermit, client_key};
 
 /// Limits of a listener.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,9 @@ pub struct ConnectionLimits {
 pub struct ConnectionLimiter {
     name: &'static str,
     permits: Arc<Semaphore>,
-    per_ip: PerIpLimiter,
+    /// Counts the connections of each address. The total is limited by `permits`.
+    per_ip: SharedBudget,
+    is_loopback_counted: bool,
     connections: Arc<Mutex<Connections>>,
     /// Whether the oldest unauthenticated connection is closed when a new one finds no room.
     evicts: bool,
@@ -63,7 +65,7 @@ struct OpenConnection {
     client: IpAddr,
     is_authenticated: Arc<AtomicBool>,
     _permit: OwnedSemaphorePermit,
-    _ip_permit: PerIpPermit,
+    _ip_permit: BudgetPermit,
     /// Dropped with the entry, which closes the connection.
     _evict: oneshot::Sender<()>,
 }
@@ -92,8 +94,9 @@ impl ConnectionLimiter {
     #[must_use]
     pub fn new(name: &'static str, limits: &ConnectionLimits) -> Self {
         let permits = Arc::new(Semaphore::new(max_connections(limits, raise_open_file_limit())));
-        let per_ip = PerIpLimiter::new(limits.max_per_address, limits.is_loopback_counted);
-        Self { name, permits, per_ip, connections: Arc::default(), evicts: false }
+        let per_ip = SharedBudget::new(usize::MAX, limits.max_per_address);
+        let (is_loopback_counted, connections) = (limits.is_loopback_counted, Arc::default());
+        Self { name, permits, per_ip, is_loopback_counted, connections, evicts: false }
     }
 
     /// Lets new connections replace the oldest unauthenticated ones when the limit is reached.
@@ -136,7 +139,7 @@ impl ConnectionLimiter {
         &self,
         address: IpAddr,
         permit: OwnedSemaphorePermit,
-        ip_permit: PerIpPermit,
+        ip_permit: BudgetPermit,
     ) -> ConnectionPermit {
         let (evict, evicted) = oneshot::channel();
         let is_authenticated = Arc::<AtomicBool>::default();
@@ -159,11 +162,14 @@ impl ConnectionLimiter {
         }
     }
 
-    fn acquire_ip_permit(&self, address: IpAddr) -> Option<PerIpPermit> {
-        let ip_permit = self
-            .per_ip
-            .enter(address)
-            .or_else(|| self.evict(Some(address)).then(|| self.per_ip.enter(address)).flatten());
+    fn acquire_ip_permit(&self, address: IpAddr) -> Option<BudgetPermit> {
+        let share = if self.is_loopback_counted {
+            self.per_ip.of_address(Some(address))
+        } else {
+            self.per_ip.of_remote_address(address)
+        };
+        let ip_permit =
+            share.hold(1).or_else(|| self.evict(Some(address)).then(|| share.hold(1)).flatten());
         if ip_permit.is_none() {
             tracing::debug!(%address, listener = self.name, "connection closed: the address has reached its limit");
         }

@@ -7,9 +7,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::acceptor::Acceptor;
+use crate::budget::SharedBudget;
 use crate::connection_limiter::ConnectionLimiter;
 use crate::limits::{CONNECTIONS_WAITING, MAX_HANDSHAKES, MAX_HANDSHAKES_PER_ADDRESS};
-use crate::per_ip_limiter::PerIpLimiter;
 use crate::server_connection::{ConnectionTimeouts, ServerConnection};
 
 /// Accepted connections of one listener.
@@ -42,22 +42,22 @@ async fn accept(
     timeouts: ConnectionTimeouts,
     accepted: mpsc::Sender<ServerConnection>,
 ) {
-    let per_ip = PerIpLimiter::new(MAX_HANDSHAKES_PER_ADDRESS, false);
+    let per_ip = SharedBudget::new(usize::MAX, MAX_HANDSHAKES_PER_ADDRESS);
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     loop {
-        let next = async {
+        let accept_next = async {
             let handshake = Arc::clone(&handshakes).acquire_owned().await.ok()?;
             Some((limiter.next(&listener).await?, handshake))
         };
-        let next = tokio::select! {
-            next = next => next,
+        let connection = tokio::select! {
+            connection = accept_next => connection,
             () = accepted.closed() => None,
         };
-        let Some(((stream, permit), handshake)) = next else { return };
+        let Some(((stream, permit), handshake)) = connection else { return };
         // Fails if the client has already disconnected.
         let Ok(peer) = stream.peer_addr() else { continue };
         // The connection is closed if its address has too many handshakes in progress.
-        let Some(ip_permit) = per_ip.enter(peer.ip()) else { continue };
+        let Some(ip_permit) = per_ip.of_remote_address(peer.ip()).hold(1) else { continue };
         let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
         tokio::spawn(async move {
             let opened = acceptor.open(stream).await;

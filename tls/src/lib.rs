@@ -3,7 +3,7 @@
 //! ```text
 //!  ca.crt, tls.crt, tls.key ─> CertReloader ─┬─> Acceptor   incoming connections ─┐
 //!                                            └─> Connector  outgoing connections ─┴─> PeerStream
-//!  ConnectionLimiter, PerIpLimiter, Budget: limits on connections and memory
+//!  ConnectionLimiter, Budget, SharedBudget: limits on connections and memory
 //! ```
 
 mod acceptor;
@@ -22,7 +22,6 @@ mod limits;
 mod listeners;
 mod not_after;
 mod peer_stream;
-mod per_ip_limiter;
 mod protocol;
 mod server_connection;
 mod write_timeout;
@@ -44,7 +43,6 @@ pub use incoming::Incoming;
 pub use limits::CERT_CHECK_INTERVAL;
 pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
 pub use peer_stream::{PeerInfo, PeerStream};
-pub use per_ip_limiter::{PerIpLimiter, PerIpPermit};
 pub use protocol::Protocol;
 pub use server_connection::{ConnectionTimeouts, ServerConnection};
 pub use write_timeout::WriteTimeout;
