@@ -1,29 +1,94 @@
-//! Errors for calls that would need more memory than their budget has left. Such calls are not
-//! applied.
+//! The memory that the calls of one API may use, for request bodies and for unread responses.
+//!
+//! Each key pair may use only a part of a budget, its *share*, so that it cannot make the calls of
+//! other key pairs fail. A request that exceeds its share is refused and not applied. A response
+//! that exceeds its share is replaced by an error with an unknown outcome, because its call has
+//! already run. The messages in such a response are delivered again when their leases end.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use proto::outcome::{Hint, not_applied};
-use tls::{BodyError, Budget, BudgetPermit};
+use tls::{BodyError, Budget, BudgetPermit, SharedBudget};
 use tonic::Status;
 
+use super::limits::{
+    KEY_SHARE_BYTES, MIN_COUNTED_RESPONSE_BYTES, REQUEST_BUDGET_BYTES, RESPONSE_BUDGET_BYTES,
+};
+use crate::service::Caller;
+
+/// The error text for a request that exceeds its budget.
+pub(super) const REQUEST_BUDGET_EXHAUSTED: &str =
+    "too many request bytes are in progress; retry later";
 /// Time after which a caller may repeat its call.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The budgets of one API.
+pub(super) struct ApiBudgets {
+    requests: SharedBudget,
+    responses: SharedBudget,
+}
+
+impl ApiBudgets {
+    pub(super) fn new() -> Self {
+        Self {
+            requests: SharedBudget::new(REQUEST_BUDGET_BYTES, KEY_SHARE_BYTES),
+            responses: SharedBudget::new(RESPONSE_BUDGET_BYTES, KEY_SHARE_BYTES),
+        }
+    }
+
+    /// The budget for the caller's request bodies.
+    pub(super) fn requests(&self, caller: &Caller) -> Budget {
+        share_of(&self.requests, caller)
+    }
+
+    /// The budget for the caller's unread responses.
+    pub(super) fn responses(&self, caller: &Caller) -> Budget {
+        share_of(&self.responses, caller)
+    }
+
+    /// The budget for the unread responses of a client that has not authenticated.
+    pub(super) fn responses_of_address(&self, address: IpAddr) -> Budget {
+        self.responses.of_address(Some(address))
+    }
+
+    /// Takes a key pair's whole share of the request budget.
+    #[cfg(test)]
+    pub(super) fn exhaust_requests(&self, key_id: &str) -> BudgetPermit {
+        self.requests.of(key_id).hold(KEY_SHARE_BYTES).expect("the share is unused")
+    }
+
+    /// Takes a key pair's whole share of the response budget.
+    #[cfg(test)]
+    pub(super) fn exhaust_responses(&self, key_id: &str) -> BudgetPermit {
+        self.responses.of(key_id).hold(KEY_SHARE_BYTES).expect("the share is unused")
+    }
+}
+
+/// Callers without a key pair exist only on test servers, and may use the whole budget.
+fn share_of(budget: &SharedBudget, caller: &Caller) -> Budget {
+    if caller.has_key() { budget.of(caller.name()) } else { budget.whole() }
+}
+
+/// Takes the memory for a response of `bytes`. Small responses always get a permit.
+pub(super) fn hold_response(responses: &Budget, bytes: usize) -> Option<BudgetPermit> {
+    responses.hold(if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes })
+}
 
 fn retry_later(text: &str) -> Status {
     not_applied(text, Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() })
 }
 
-/// The error for a request body that exceeded its budget or its deadline.
-pub(super) fn body_error_status(fault: BodyError) -> Status {
-    retry_later(match fault {
-        BodyError::BudgetExhausted => "too many request bytes are in progress; retry later",
+/// The gRPC error for a request body that exceeded its budget or its deadline.
+pub(super) fn body_error_status(error: BodyError) -> Status {
+    retry_later(match error {
+        BodyError::BudgetExhausted => REQUEST_BUDGET_EXHAUSTED,
         BodyError::TimedOut => "the request did not arrive in time",
     })
 }
 
-/// Reserves memory for a response before the call begins. If the budget is exhausted, the call
-/// fails as not applied.
+/// Reserves memory for a response before a gRPC call begins. If the budget is exhausted, the
+/// call fails as not applied.
 pub(super) fn reserve_response(responses: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
     responses.hold(bytes).ok_or_else(|| retry_later("too many responses are unread; retry later"))
 }
@@ -35,11 +100,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn callers_without_a_key_pair_may_use_the_whole_budget() {
+        let (budgets, caller) = (ApiBudgets::new(), Caller::keyless("dev"));
+        assert!(budgets.requests(&caller).hold(REQUEST_BUDGET_BYTES).is_some());
+        assert!(budgets.responses(&caller).hold(RESPONSE_BUDGET_BYTES).is_some());
+    }
+
+    #[test]
     fn a_call_is_refused_without_memory_for_its_response() {
         let budget = Budget::new(100);
-        let held = budget.hold(60);
+        let permit = budget.hold(60);
         assert!(reserve_response(&budget, 40).is_ok());
-        let Err(refused) = reserve_response(&budget, 41) else { panic!("there is no room") };
+        let Err(refused) = reserve_response(&budget, 41) else { panic!("the budget is exceeded") };
         for refused in [
             refused,
             body_error_status(BodyError::BudgetExhausted),
@@ -51,7 +123,7 @@ mod tests {
                 "{refused:?}"
             );
         }
-        drop(held);
+        drop(permit);
         assert!(reserve_response(&budget, 100).is_ok());
     }
 }

@@ -17,8 +17,16 @@ pub(crate) const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 };
 /// A connection is closed when its client reads nothing for this long.
 pub(crate) const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// gRPC and HTTP: smaller responses do not count towards the budgets, because their stream or
-/// connection takes as much memory.
+
+/// Bytes of the request bodies of authenticated callers, in each of the four APIs. gRPC counts a
+/// body until it is decoded, and the other APIs until its call ends.
+pub(crate) const REQUEST_BUDGET_BYTES: usize = 512 * 1024 * 1024;
+/// Bytes of the responses that clients have not read yet, in each of the four APIs.
+pub(crate) const RESPONSE_BUDGET_BYTES: usize = 256 * 1024 * 1024;
+/// How much of each of these budgets one key pair may use.
+pub(crate) const KEY_SHARE_BYTES: usize = 128 * 1024 * 1024;
+/// Smaller responses do not count towards the budget, because their stream or connection takes as
+/// much memory.
 pub(crate) const MIN_COUNTED_RESPONSE_BYTES: usize = 4 * 1024;
 
 /// HTTP: timeout for a request's headers. It starts when the previous request ends, so it also
@@ -50,39 +58,21 @@ pub(crate) const MAX_GRPC_HEADER_BYTES: u32 = 16 * 1024;
 pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// gRPC: timeout for reading a request body; on a stream, for each message from its first byte.
 pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// gRPC: bytes of incomplete bodies, of all callers with a key pair. Further calls are not applied.
-pub(crate) const MAX_GRPC_BUFFERED_BYTES: usize = 512 * 1024 * 1024;
-/// gRPC: how much of that total one key pair may use.
-pub(crate) const MAX_GRPC_BUFFERED_BYTES_PER_KEY: usize = MAX_GRPC_BUFFERED_BYTES / 4;
 /// gRPC: bytes of incomplete bodies for the public services (health and reflection), in total and
 /// per client address.
 pub(crate) const MAX_GRPC_PUBLIC_BUFFERED_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) const MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP: usize = MAX_GRPC_PUBLIC_BUFFERED_BYTES / 16;
 /// gRPC: bytes of a request to a public service.
 pub(crate) const MAX_GRPC_PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
-/// gRPC: bytes of responses that their clients have not read yet, including streams. Further calls
-/// fail, and clients repeat them.
-pub(crate) const MAX_GRPC_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 /// gRPC: calls on one connection that the client has cancelled before they were read. Equal to the
 /// limit of concurrent calls, so that a client can cancel all its calls when a node is slow. Beyond
 /// it the client is disconnected.
 pub(crate) const MAX_GRPC_PENDING_RESETS: usize = MAX_GRPC_STREAMS as usize;
 
-/// SQS, and CMQ over HTTP: bytes of responses that their clients have not read yet. Each of the two
-/// APIs has a budget of this size. Further responses are replaced by an error with an unknown
-/// outcome, and received messages are received again when their leases end.
-pub(crate) const MAX_HTTP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
-/// CMQ over TCP: bytes of responses that their clients have not read yet. A connection is closed if
-/// its response would exceed the limit.
-pub(crate) const MAX_TCP_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
-
 const _: () = assert!(MAX_GRPC_LONG_CALLS + 256 <= MAX_GRPC_STREAMS);
 const _: () = assert!(CONNECTION_LIMITS.max_per_address < CONNECTION_LIMITS.max_connections);
 const _: () = assert!(GRPC_CALL_TIMEOUT.as_millis() > proto::limits::MAX_WAIT_MS as u128 + 3_000);
-const _: () = assert!(MAX_GRPC_RESPONSE_BYTES > 8 * proto::limits::MAX_WIRE_BYTES);
-const _: () = assert!(
-    MAX_GRPC_BUFFERED_BYTES > 16 * proto::limits::MAX_WIRE_BYTES
-        && MAX_GRPC_BUFFERED_BYTES < u32::MAX as usize
-);
-const _: () = assert!(MAX_GRPC_BUFFERED_BYTES_PER_KEY > 4 * proto::limits::MAX_WIRE_BYTES);
+const _: () = assert!(KEY_SHARE_BYTES > 4 * proto::limits::MAX_WIRE_BYTES);
+const _: () = assert!(2 * KEY_SHARE_BYTES <= RESPONSE_BUDGET_BYTES);
+const _: () = assert!(2 * KEY_SHARE_BYTES <= REQUEST_BUDGET_BYTES);
 const _: () = assert!(GRPC_BODY_TIMEOUT.as_millis() < GRPC_CALL_TIMEOUT.as_millis());

@@ -32,7 +32,7 @@ use axum::routing::any;
 use bytes::Bytes;
 use proto::credentials::Credentials;
 use proto::traces;
-use tls::Budget;
+use tls::{Budget, BudgetPermit};
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
@@ -43,11 +43,10 @@ use self::replay_cache::{MAX_CLOCK_SKEW_S, Replay, ReplayCache, RequestKey};
 use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
+use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
 use super::cmq::{Cmq, CmqError, CmqResult, Connected, MAX_ENCODED_BYTES, codes};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
-use super::limits::{
-    MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, MIN_COUNTED_RESPONSE_BYTES,
-};
+use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing};
 
 /// The state of the API.
@@ -56,7 +55,7 @@ pub(crate) struct CmqHttp {
     keys: Arc<KeyRing>,
     replay_cache: Arc<ReplayCache>,
     buffers: BodyBuffers,
-    response_budget: Budget,
+    budgets: ApiBudgets,
 }
 
 /// An authenticated request.
@@ -64,6 +63,7 @@ struct SignedCall {
     action: Action,
     pairs: Vec<Parameter>,
     caller: Caller,
+    body_bytes: usize,
     /// The request's key in the replay cache. `None` for a request that is not cached, such as a
     /// read.
     request_key: Option<RequestKey>,
@@ -71,13 +71,12 @@ struct SignedCall {
 
 impl CmqHttp {
     pub(crate) fn new(cmq: Cmq, keys: Arc<KeyRing>) -> Self {
-        let response_budget = Budget::new(MAX_HTTP_RESPONSE_BYTES);
         Self {
             cmq,
             keys,
             replay_cache: Arc::default(),
             buffers: BodyBuffers::new(MAX_ENCODED_BYTES),
-            response_budget,
+            budgets: ApiBudgets::new(),
         }
     }
 
@@ -98,12 +97,13 @@ impl CmqHttp {
         let pairs = form::parse(parts.uri.query().unwrap_or_default().as_bytes(), body)?;
         let params = Params::new(&pairs);
         let action = Action::named(params.text("Action").ok_or(codes::NO_ACTION)?)?;
-        if action.is_long_poll() && body.len() > MAX_HTTP_LONG_POLL_BYTES {
+        let body_bytes = body.len();
+        if action.is_long_poll() && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
             return Err(codes::OUT_OF_RANGE.about("request"));
         }
         if self.keys.accepts_any_key() {
             let caller = Caller::keyless("dev").with_protocol("cmq-http");
-            return Ok(SignedCall { action, pairs, caller, request_key: None });
+            return Ok(SignedCall { action, pairs, caller, body_bytes, request_key: None });
         }
         let id = params.required("SecretId")?;
         params.required("Signature")?;
@@ -123,51 +123,74 @@ impl CmqHttp {
         let caller = Caller::with_key(&self.keys, credentials).map_err(|_| codes::SIGNATURE)?;
         let caller = caller.with_protocol("cmq-http");
         let request_key = action.is_change.then(|| RequestKey::new(id, &signature, timestamp));
-        Ok(SignedCall { action, pairs, caller, request_key })
+        Ok(SignedCall { action, pairs, caller, body_bytes, request_key })
     }
 
     /// Runs a call to completion even if its connection closes, because the client may repeat the
     /// request to get the response.
     async fn run(&self, call: SignedCall, request_id: String) -> Bytes {
-        let refused = |error: CmqError| text(Err(error), &request_id);
-        let key = call.request_key.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
-        let run = match self.replay_cache.begin(call.request_key, now_s()) {
-            Replay::First(run) => run,
-            Replay::InProgress(answer) => {
-                return wait(answer).await.unwrap_or_else(|| refused(codes::UNKNOWN.into()));
+        let SignedCall { action, pairs, caller, body_bytes, request_key } = call;
+        let encode_error = |error: CmqError| encode(Err(error), &request_id);
+        let idempotency_key =
+            request_key.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
+        let pending = match self.replay_cache.begin(request_key, now_s()) {
+            Replay::First(pending) => pending,
+            Replay::InProgress(receiver) => {
+                // A repeated request has no permit, so it must not keep its parameters in memory.
+                drop(pairs);
+                let response = wait_for_response(receiver).await;
+                return response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()));
             }
-            Replay::Answered(Some(answer)) => return answer,
-            Replay::Answered(None) => return refused(codes::SIGNATURE.because(ALREADY_ANSWERED)),
+            Replay::Answered(Some(response)) => return response,
+            Replay::Answered(None) => {
+                return encode_error(codes::SIGNATURE.because(ALREADY_ANSWERED));
+            }
             Replay::TooMany => {
-                return refused(codes::THROTTLED.because("too many signed requests"));
+                return encode_error(codes::THROTTLED.because("too many signed requests"));
             }
         };
-        if call.caller.count_call().is_err() {
-            let answer = refused(codes::THROTTLED.into());
-            run.end(&answer);
-            return answer;
-        }
-        let answer = run.answer();
+        // Only new requests are throttled, because that error means that nothing was applied.
+        let permit = match self.admit(&caller, body_bytes) {
+            Ok(permit) => permit,
+            Err(error) => {
+                let response = encode_error(error);
+                pending.end(&response);
+                return response;
+            }
+        };
+        let receiver = pending.answer();
         let (connection, client) = Connected::new();
         let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
-        let SignedCall { action, pairs, caller, .. } = call;
         tokio::spawn(async move {
-            let outcome = action.execute(&cmq, &caller, pairs, &key, client).instrument(span).await;
-            run.end(&text(outcome, &id));
+            let call = action.execute(&cmq, &caller, pairs, &idempotency_key, client);
+            let outcome = call.instrument(span).await;
+            drop(permit);
+            pending.end(&encode(outcome, &id));
         });
-        let answer = wait(answer).await;
+        let response = wait_for_response(receiver).await;
         drop(connection);
-        answer.unwrap_or_else(|| refused(codes::UNKNOWN.into()))
+        response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()))
     }
 
-    /// A response with its permit from the response budget. If the budget is exhausted, the client
-    /// gets an error, and the replay cache keeps the response.
-    fn response_body(&self, answer: Bytes, request_id: &str, slot: ResponseSlot) -> ResponseBody {
-        let counted = if answer.len() < MIN_COUNTED_RESPONSE_BYTES { 0 } else { answer.len() };
-        match self.response_budget.hold(counted) {
-            Some(permit) => ResponseBody::new(answer, Some(permit), slot),
-            None => ResponseBody::new(text(Err(codes::UNKNOWN.into()), request_id), None, slot),
-        }
+    /// Counts a call against the rate limit and the request budget of its key pair.
+    fn admit(&self, caller: &Caller, body_bytes: usize) -> CmqResult<BudgetPermit> {
+        caller.count_call().map_err(|_| codes::THROTTLED)?;
+        let permit = self.budgets.requests(caller).hold(body_bytes);
+        permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))
+    }
+}
+
+/// A response with its permit from `budget`. If the budget is exhausted, the client gets an error,
+/// and the replay cache keeps the response.
+fn response_body(
+    response: Bytes,
+    budget: &Budget,
+    request_id: &str,
+    slot: ResponseSlot,
+) -> ResponseBody {
+    match hold_response(budget, response.len()) {
+        Some(permit) => ResponseBody::new(response, Some(permit), slot),
+        None => ResponseBody::new(encode(Err(codes::UNKNOWN.into()), request_id), None, slot),
     }
 }
 
@@ -194,11 +217,11 @@ fn now_s() -> u64 {
 
 /// Waits for the response to a running request. Returns `None` if the request ends without a
 /// response.
-async fn wait(mut answer: watch::Receiver<Option<Bytes>>) -> Option<Bytes> {
-    answer.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone())
+async fn wait_for_response(mut receiver: watch::Receiver<Option<Bytes>>) -> Option<Bytes> {
+    receiver.wait_for(Option::is_some).await.ok().and_then(|response| response.clone())
 }
 
-fn text(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
+fn encode(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
     Bytes::from(responses::body(outcome, request_id))
 }
 
@@ -207,25 +230,25 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let slot = parts.extensions.get::<ResponseSlot>().cloned().unwrap_or_default();
     let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
-        BodyReadError::AddressLimit => codes::THROTTLED.because(&error.to_string()),
+        BodyReadError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
         BodyReadError::TooLarge | BodyReadError::Incomplete => codes::UNREADABLE.about("request"),
     });
     let is_body_unread = request_body.is_err();
-    // Once the signature is checked, the body no longer counts against the limit for
-    // unauthenticated bytes from the client's IP address.
-    let authenticated = request_body
-        .and_then(|RequestBody { bytes, held, .. }| Ok((api.authenticate(&parts, &bytes)?, held)));
-    let answer = match authenticated {
-        Ok((call, held)) => {
+    // The body counts against the client's address only until its signature is checked.
+    let call = request_body
+        .and_then(|RequestBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
+    let body = match call {
+        Ok(call) => {
             let traceparent = traces::header(&parts.headers);
             let span = proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
-            let answer = api.run(call, request_id.clone()).instrument(span).await;
-            drop(held);
-            answer
+            let budget = api.budgets.responses(&call.caller);
+            let response = api.run(call, request_id.clone()).instrument(span).await;
+            response_body(response, &budget, &request_id, slot)
         }
-        Err(error) => text(Err(error), &request_id),
+        // These errors are too small to count against a budget.
+        Err(error) => ResponseBody::new(encode(Err(error), &request_id), None, slot),
     };
-    let mut response = Response::new(Body::new(api.response_body(answer, &request_id, slot)));
+    let mut response = Response::new(Body::new(body));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));

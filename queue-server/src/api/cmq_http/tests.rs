@@ -19,7 +19,7 @@ use tls::Budget;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
-use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s};
+use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s, response_body};
 use crate::api::cmq::Cmq;
 use crate::api::http::{PeerAddress, ResponseBody, ResponseSlot, serve_connection};
 use crate::service::test_node::TestNode;
@@ -604,25 +604,42 @@ async fn read_frame(answer: ResponseBody) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_that_are_not_read_hold_a_limited_number_of_bytes() {
+async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     let node = TestNode::start().await;
     let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
-    let api = CmqHttp::new(cmq, Arc::new(KeyRing::of(Vec::new())));
-    let api = CmqHttp { response_budget: Budget::new(10_000), ..api };
+    let pairs = ["AKIDx", "AKIDfull"].map(|id| pair(id, "key", vec![Grant::everything()]));
+    let cmq_http = CmqHttp::new(cmq, Arc::new(KeyRing::of(pairs.into())));
+    let request_permit = cmq_http.budgets.exhaust_requests("AKIDfull");
+    let _response_permit = cmq_http.budgets.exhaust_responses("AKIDfull");
+    let router = cmq_http.router();
+    let api = Api { other_router: router.clone(), router, _node: node };
+    api.check(&[("Action=CreateQueue&queueName=q", json!({}))]).await;
+    let send = format!("Action=SendMessage&queueName=q&msgBody={}", "x".repeat(8 * 1024));
+    let receive = "Action=ReceiveMessage&queueName=q";
+
+    assert_eq!(api.call("AKIDfull", &send).await["code"], 4420);
+    assert_eq!(api.call("AKIDx", &send).await["code"], 0);
+    assert_eq!(api.visible("q").await, 1, "the refused send was not applied");
+
+    drop(request_permit);
+    assert_eq!(api.call("AKIDfull", &send).await["code"], 0);
+    assert_eq!(api.call("AKIDfull", receive).await["code"], 6000);
+    assert_eq!(api.call("AKIDx", receive).await["code"], 0);
+}
+
+#[tokio::test]
+async fn unread_responses_hold_a_limited_number_of_bytes() {
+    let budget = Budget::new(10_000);
     let (large, slot) = (|| Bytes::from(vec![b'x'; 6_000]), ResponseSlot::default());
-    let first = api.response_body(large(), "1", slot.clone());
-    let late = read_frame(api.response_body(large(), "2", ResponseSlot::default())).await;
+    let first = response_body(large(), &budget, "1", slot.clone());
+    let late = read_frame(response_body(large(), &budget, "2", ResponseSlot::default())).await;
     let late: Value = serde_json::from_slice(&late).expect("it is JSON");
     let unknown =
         json!({ "code": 6000, "message": "(10050)server internal error", "requestId": "2" });
     assert_eq!(late, unknown);
-    assert_eq!(
-        (read_frame(first).await.len(), api.response_budget.held()),
-        (6_000, 6_000),
-        "it is being sent"
-    );
+    assert_eq!((read_frame(first).await.len(), budget.held()), (6_000, 6_000), "it is being sent");
     slot.flushed();
-    assert_eq!(api.response_budget.held(), 0);
+    assert_eq!(budget.held(), 0);
 }
 
 /// How much of an answer a client reads before it disconnects.

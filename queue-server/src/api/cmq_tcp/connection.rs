@@ -25,6 +25,7 @@ use super::frame::{self, MAX_ENVELOPE_BYTES, MAX_LOGIN_BYTES};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
+use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
 use crate::api::cmq::{Cmq, Connected, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
 use crate::api::limits::WRITE_STALL_TIMEOUT;
 use crate::service::KeyRing;
@@ -62,6 +63,9 @@ struct Connection {
     calls: Option<ClientCalls>,
     limit: Arc<AtomicUsize>,
     responses: mpsc::Sender<QueuedResponse>,
+    budgets: Arc<ApiBudgets>,
+    /// The budget for the unread responses of the connection's key pair. It is empty before the
+    /// login, when all responses are too small to count.
     response_budget: Budget,
     in_flight: InFlight,
     in_flight_bytes: usize,
@@ -69,7 +73,7 @@ struct Connection {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve<S>(stream: S, cmq: Cmq, keys: Arc<KeyRing>, response_budget: Budget)
+pub(super) async fn serve<S>(stream: S, cmq: Cmq, keys: Arc<KeyRing>, budgets: Arc<ApiBudgets>)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
@@ -87,7 +91,8 @@ where
         calls: None,
         limit,
         responses,
-        response_budget,
+        budgets,
+        response_budget: Budget::new(0),
         in_flight: FuturesUnordered::new(),
         in_flight_bytes: 0,
         half_queues: BTreeSet::new(),
@@ -103,9 +108,9 @@ where
 }
 
 /// An unsent response, with its permit from the response budget.
-type QueuedResponse = (Bytes, BudgetPermit);
+type QueuedResponse = (Bytes, Option<BudgetPermit>);
 
-/// The client reads no more responses, or the response budget is exhausted.
+/// The client reads no more responses.
 struct Disconnected;
 
 impl Connection {
@@ -158,12 +163,15 @@ impl Connection {
         drained.await.unwrap_or(Ok(()))
     }
 
+    /// Queues a response. If the response budget is exhausted, the client gets an error with an
+    /// unknown outcome instead.
     async fn respond(&mut self, envelope: &Envelope) -> Result<(), Disconnected> {
-        let Some(frame) = frame::write(envelope) else { return Err(Disconnected) };
-        let Some(permit) = self.response_budget.hold(frame.len()) else {
-            tracing::debug!("closing a CMQ TCP connection: too many responses are unread");
-            return Err(Disconnected);
+        let permit = hold_response(&self.response_budget, envelope.encoded_len());
+        let frame = match permit {
+            Some(_) => frame::write(envelope),
+            None => frame::write(&failed(envelope, &codes::UNKNOWN.into())),
         };
+        let frame = frame.ok_or(Disconnected)?;
         self.responses.send((frame, permit)).await.map_err(|_| Disconnected)
     }
 
@@ -198,7 +206,8 @@ impl Connection {
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
-                let mut call = call(request, calls, bytes);
+                let permit = self.budgets.requests(&calls.caller).hold(bytes);
+                let mut call = run_call(request, calls, bytes, permit);
                 // The future proposes its command when it is first polled. Polling it here, before
                 // the next request is read, keeps the proposals in request order.
                 match (&mut call).now_or_never() {
@@ -218,6 +227,7 @@ impl Connection {
         match log_in(&auth, &self.keys) {
             Ok(caller) => {
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
+                self.response_budget = self.budgets.responses(&caller);
                 self.calls = Some(ClientCalls { cmq, caller, client });
                 self.limit.store(MAX_ENVELOPE_BYTES, Ordering::Relaxed);
                 self.respond(&reply_to(&request)).await
@@ -257,9 +267,19 @@ impl Connection {
     }
 }
 
-fn call(request: Envelope, calls: ClientCalls, bytes: usize) -> BoxFuture<'static, FinishedCall> {
+/// Runs a call with a request of `bytes`. Without a `permit` from the request budget, the call is
+/// refused.
+fn run_call(
+    request: Envelope,
+    calls: ClientCalls,
+    bytes: usize,
+    permit: Option<BudgetPermit>,
+) -> BoxFuture<'static, FinishedCall> {
     Box::pin(async move {
-        let envelope = calls.answer(&request).await;
+        let envelope = match permit {
+            Some(_permit) => calls.answer(&request).await,
+            None => failed(&request, &codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED)),
+        };
         let half_queue = half_queue(&request).filter(|_| envelope.result == Some(0));
         let is_oneway = request.is_oneway.is_some_and(|is_oneway| is_oneway != 0);
         FinishedCall { envelope: (!is_oneway).then_some(envelope), bytes, half_queue }

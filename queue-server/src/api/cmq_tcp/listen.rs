@@ -1,13 +1,14 @@
-//! The TCP server.
+//! Accepts the connections of CMQ's TCP protocol.
 
 use std::sync::Arc;
 
-use tls::{Acceptor, Budget, ConnectionLimiter};
+use tls::{Acceptor, ConnectionLimiter};
 use tokio::net::TcpListener;
 
 use super::connection::serve;
+use crate::api::budget::ApiBudgets;
 use crate::api::cmq::Cmq;
-use crate::api::limits::{CONNECTION_LIMITS, MAX_TCP_RESPONSE_BYTES};
+use crate::api::limits::CONNECTION_LIMITS;
 use crate::service::KeyRing;
 
 /// Runs until the process ends.
@@ -17,14 +18,14 @@ pub(crate) async fn serve_tcp(
     cmq: Cmq,
     keys: Arc<KeyRing>,
 ) {
-    let (limiter, response_budget) =
-        (ConnectionLimiter::new("tcp", &CONNECTION_LIMITS), Budget::new(MAX_TCP_RESPONSE_BYTES));
+    let limiter = ConnectionLimiter::new("tcp", &CONNECTION_LIMITS);
+    let budgets = Arc::new(ApiBudgets::new());
     while let Some((stream, permit)) = limiter.next(&listener).await {
-        let (acceptor, cmq, keys, response_budget) =
-            (acceptor.clone(), cmq.clone(), Arc::clone(&keys), response_budget.clone());
+        let (acceptor, cmq, keys, budgets) =
+            (acceptor.clone(), cmq.clone(), Arc::clone(&keys), Arc::clone(&budgets));
         tokio::spawn(async move {
             if let Some(stream) = acceptor.open(stream).await {
-                serve(stream, cmq, keys, response_budget).await;
+                serve(stream, cmq, keys, budgets).await;
             }
             drop(permit);
         });

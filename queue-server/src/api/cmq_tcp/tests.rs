@@ -10,7 +10,6 @@ use hmac::{Hmac, Mac as _};
 use proto::queue::v1::*;
 use queue_core::Grant;
 use sha1::Sha1;
-use tls::Budget;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::connection::serve;
@@ -19,8 +18,8 @@ use super::wire::{
     DeleteResult, Envelope, Publish, Pull, Query, Send,
 };
 use super::{cmd, frame};
+use crate::api::budget::ApiBudgets;
 use crate::api::cmq::Cmq;
-use crate::api::limits::MAX_TCP_RESPONSE_BYTES;
 use crate::service::test_node::TestNode;
 use crate::service::{Caller, KeyRing, ServiceOperation, pair};
 
@@ -78,32 +77,32 @@ async fn manage<O: ServiceOperation>(node: &TestNode, operation: O) {
 /// A client's connection to a node.
 struct Client {
     stream: DuplexStream,
-    response_budget: Budget,
 }
 
 impl Client {
     fn new(node: &TestNode) -> Self {
-        Self::with(node, Budget::new(MAX_TCP_RESPONSE_BYTES))
+        Self::with_budgets(node, Arc::new(ApiBudgets::new()))
     }
 
-    fn with(node: &TestNode, response_budget: Budget) -> Self {
+    fn with_budgets(node: &TestNode, budgets: Arc<ApiBudgets>) -> Self {
         let receive = vec![Grant { pattern: "q".to_owned(), permissions: 2 }];
         let keys = KeyRing::of(vec![
             pair("AKIDx", "key", vec![Grant::everything()]),
+            pair("AKIDfull", "key", vec![Grant::everything()]),
             pair("AKIDtake", "key", receive),
         ]);
         let cmq = Cmq { service: node.service.clone(), tcp_addresses: Vec::new() };
         let (stream, server_stream) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(serve(server_stream, cmq, Arc::new(keys), response_budget.clone()));
-        Self { stream, response_budget }
+        tokio::spawn(serve(server_stream, cmq, Arc::new(keys), budgets));
+        Self { stream }
     }
 
     async fn logged_in(node: &TestNode) -> Self {
-        Self::new(node).log_in().await
+        Self::new(node).log_in("AKIDx").await
     }
 
-    async fn log_in(mut self) -> Self {
-        assert_eq!(self.call(&auth("AKIDx", b"key")).await.result, Some(0));
+    async fn log_in(mut self, key_id: &str) -> Self {
+        assert_eq!(self.call(&auth(key_id, b"key")).await.result, Some(0));
         self
     }
 
@@ -318,28 +317,31 @@ async fn a_producer_receives_transaction_checks_and_confirms_one_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unread_responses_are_bounded_and_reading_frees_their_memory() {
-    const BUDGET_BYTES: usize = 60;
-    let node = node().await;
-    let mut stalled = Client::with(&node, Budget::new(BUDGET_BYTES)).log_in().await;
-    // The connection's buffer takes the first responses; the others wait.
-    let heartbeats = frame::write(&request(7, cmd::HEARTBEAT)).expect("it is small").repeat(1_000);
-    let incoming = async { while stalled.stream.write_all(&heartbeats).await.is_ok() {} };
-    // Less than the timeout of a write.
-    tokio::time::timeout(Duration::from_secs(20), incoming)
-        .await
-        .expect("a client that never reads is disconnected");
-    let until = tokio::time::Instant::now() + Duration::from_secs(30);
-    while stalled.response_budget.held() > 0 {
-        assert!(
-            tokio::time::Instant::now() < until,
-            "{} bytes have leaked",
-            stalled.response_budget.held()
-        );
-        tokio::task::yield_now().await;
+async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
+    let (node, budgets) = (node().await, Arc::new(ApiBudgets::new()));
+    let request_permit = budgets.exhaust_requests("AKIDfull");
+    let response_permit = budgets.exhaust_responses("AKIDfull");
+    let connect = || Client::with_budgets(&node, Arc::clone(&budgets));
+    let (mut full, mut other) =
+        (connect().log_in("AKIDfull").await, connect().log_in("AKIDx").await);
+    let body = Some(Bytes::from(vec![b'x'; 8 * 1024]));
+    let send = Send { queue_name: "q".to_owned(), body, ..Send::default() };
+    let send = Envelope { send: Some(send), ..request(2, cmd::SEND) };
+
+    assert_eq!(full.call(&send).await.result, Some(4420));
+    assert_eq!(other.call(&pull("q")).await.result, Some(10_200), "nothing was sent");
+    for _ in 0..2 {
+        assert_eq!(other.call(&send).await.result, Some(0));
     }
-    let mut reader = Client::with(&node, Budget::new(BUDGET_BYTES)).log_in().await;
-    for _ in 0..10 * BUDGET_BYTES {
-        assert_eq!(reader.call(&request(7, cmd::HEARTBEAT)).await.result, Some(0));
-    }
+
+    drop(request_permit);
+    assert_eq!(full.call(&send).await.result, Some(0));
+    assert_eq!(full.call(&pull("q")).await.result, Some(6000));
+    assert_eq!(other.call(&pull("q")).await.result, Some(0));
+
+    drop(response_permit);
+    assert_eq!(full.call(&pull("q")).await.result, Some(0));
+    // Responses are written in order, so the earlier permits are released by now.
+    assert_eq!(full.call(&request(3, cmd::HEARTBEAT)).await.result, Some(0));
+    drop((budgets.exhaust_requests("AKIDfull"), budgets.exhaust_responses("AKIDfull")));
 }

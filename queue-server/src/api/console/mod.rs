@@ -113,8 +113,8 @@ async fn read_body_and_run(console: &Console, request: Request, next: Next) -> R
     let (parts, body) = request.into_parts();
     match console.buffers.read(peer_ip(&parts), body).await {
         Ok(body) => {
-            let (bytes, _memory_reservation) = body.into_checked();
-            next.run(Request::from_parts(parts, bytes.into())).await
+            let _permit = body.permit;
+            next.run(Request::from_parts(parts, body.bytes.into())).await
         }
         Err(error) => error::ConsoleError::invalid(&error.to_string()).into_response(),
     }

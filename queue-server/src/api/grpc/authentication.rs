@@ -17,10 +17,10 @@ use tonic::{Request, Status};
 use tracing::Instrument as _;
 
 use super::response_buffer;
-use crate::api::budget::{body_error_status, reserve_response};
+use crate::api::budget::{ApiBudgets, body_error_status, reserve_response};
 use crate::api::limits::{
-    GRPC_BODY_TIMEOUT, GRPC_CALL_TIMEOUT, MAX_GRPC_BUFFERED_BYTES, MAX_GRPC_BUFFERED_BYTES_PER_KEY,
-    MAX_GRPC_PUBLIC_BUFFERED_BYTES, MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP, MAX_GRPC_RESPONSE_BYTES,
+    GRPC_BODY_TIMEOUT, GRPC_CALL_TIMEOUT, MAX_GRPC_PUBLIC_BUFFERED_BYTES,
+    MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP,
 };
 use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResult};
 
@@ -38,11 +38,9 @@ const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;
 pub(crate) struct CallAuthentication {
     keys: Arc<KeyRing>,
     is_keyless: bool,
-    /// Bodies of calls with a key pair.
-    bodies: SharedBudget,
+    budgets: ApiBudgets,
     /// Bodies of calls to [`PUBLIC_SERVICES`].
     public_bodies: SharedBudget,
-    responses: Budget,
 }
 
 impl CallAuthentication {
@@ -51,12 +49,11 @@ impl CallAuthentication {
         Self {
             keys,
             is_keyless,
-            bodies: SharedBudget::new(MAX_GRPC_BUFFERED_BYTES, MAX_GRPC_BUFFERED_BYTES_PER_KEY),
+            budgets: ApiBudgets::new(),
             public_bodies: SharedBudget::new(
                 MAX_GRPC_PUBLIC_BUFFERED_BYTES,
                 MAX_GRPC_PUBLIC_BUFFERED_BYTES_PER_IP,
             ),
-            responses: Budget::new(MAX_GRPC_RESPONSE_BYTES),
         }
     }
 
@@ -76,31 +73,30 @@ impl CallAuthentication {
         caller.count_call()?;
         Ok(caller)
     }
+}
 
-    /// Runs a call that is not a stream.
-    async fn respond(&self, request: HttpRequest, next: Next) -> Response {
-        let is_peek = request.uri().path() == PEEK;
-        let reservation =
-            match is_peek.then(|| reserve_response(&self.responses, PEEK_BYTES)).transpose() {
-                Ok(permit) => permit,
-                Err(status) => return status.into_http(),
-            };
-        let span = proto::remote_span!(
-            traces::header(request.headers()),
-            "queue.call",
-            otel.name = request.uri().path().trim_start_matches('/'),
-            otel.kind = "server",
-        );
-        let response =
-            tokio::time::timeout(GRPC_CALL_TIMEOUT, next.run(request).instrument(span)).await;
-        // From here on the actual size of the response counts.
-        drop(reservation);
-        match response {
-            Ok(response) => response_buffer::limit(response, &self.responses).await,
-            Err(_) => {
-                let error = ServiceError::unknown("the call was not answered in time");
-                Status::from(error).into_http()
-            }
+/// Runs a call that is not a stream, within its timeout and the budget for its response.
+async fn run_unary(request: HttpRequest, next: Next, responses: &Budget) -> Response {
+    let is_peek = request.uri().path() == PEEK;
+    let reservation = match is_peek.then(|| reserve_response(responses, PEEK_BYTES)).transpose() {
+        Ok(permit) => permit,
+        Err(status) => return status.into_http(),
+    };
+    let span = proto::remote_span!(
+        traces::header(request.headers()),
+        "queue.call",
+        otel.name = request.uri().path().trim_start_matches('/'),
+        otel.kind = "server",
+    );
+    let response =
+        tokio::time::timeout(GRPC_CALL_TIMEOUT, next.run(request).instrument(span)).await;
+    // From here on the actual size of the response counts.
+    drop(reservation);
+    match response {
+        Ok(response) => response_buffer::limit(response, responses).await,
+        Err(_) => {
+            let error = ServiceError::unknown("the call was not answered in time");
+            Status::from(error).into_http()
         }
     }
 }
@@ -111,7 +107,7 @@ pub(super) fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
     Ok(caller.ok_or_else(|| ServiceError::from(ServiceRefusal::KeyNeeded))?)
 }
 
-/// The budget for responses that wait for their clients.
+/// The budget for the unread responses of the request's caller.
 pub(super) fn response_budget<T>(request: &Request<T>) -> Result<Budget, Status> {
     let budget = request.extensions().get::<Budget>().cloned();
     Ok(budget.ok_or_else(|| ServiceError::from(ServiceRefusal::KeyNeeded))?)
@@ -144,21 +140,59 @@ pub(super) async fn authenticate(
     if let Some(connection) = connection {
         connection.set_authenticated();
     }
-    let bodies = &authentication.bodies;
-    let budget = if caller.has_key() { bodies.of(caller.name()) } else { bodies.whole() };
-    let mut request = limit_body(request, budget);
+    let responses = authentication.budgets.responses(&caller);
+    let mut request = limit_body(request, authentication.budgets.requests(&caller));
     request.extensions_mut().insert(caller);
-    request.extensions_mut().insert(authentication.responses.clone());
+    request.extensions_mut().insert(responses.clone());
     if STREAMS.contains(&request.uri().path()) {
         return next.run(request).await;
     }
-    authentication.respond(request, next).await
+    run_unary(request, next, &responses).await
 }
 
 #[cfg(test)]
 mod tests {
+    use axum::Router;
+    use axum::body::Body;
+    use axum::middleware::from_fn_with_state;
+    use hyper::service::Service as _;
+    use hyper_util::service::TowerToHyperService;
+    use proto::outcome::{Outcome, outcome_of};
+
     use super::*;
+    use crate::api::limits::MIN_COUNTED_RESPONSE_BYTES;
     use crate::service::pair;
+
+    /// Makes a call with a key pair. Returns its outcome if it fails.
+    async fn call_failure(router: &Router, key_id: &str, path: &str) -> Option<Outcome> {
+        let request = http::Request::post(path)
+            .header(http::header::AUTHORIZATION, Credentials::new(key_id, "key").header())
+            .body(Body::empty())
+            .expect("the request is valid");
+        let service = TowerToHyperService::new(router.clone());
+        let response = service.call(request).await.expect("a router cannot fail");
+        Status::from_header_map(response.headers()).map(|status| outcome_of(&status))
+    }
+
+    #[tokio::test]
+    async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
+        const RECEIVE: &str = "/tercet.queue.v1.Queue/Receive";
+        let pairs = ["AKIDfull", "AKIDother"].map(|id| pair(id, "key", Vec::new()));
+        let authentication = CallAuthentication::new(Arc::new(KeyRing::of(pairs.into())), false);
+        let permit = authentication.budgets.exhaust_responses("AKIDfull");
+        let router = Router::new()
+            .fallback(async || vec![0_u8; MIN_COUNTED_RESPONSE_BYTES])
+            .layer(from_fn_with_state(Arc::new(authentication), authenticate));
+        let peek = call_failure(&router, "AKIDfull", PEEK).await;
+        assert!(matches!(peek, Some(Outcome::NotApplied(_))), "{peek:?}");
+        let receive = call_failure(&router, "AKIDfull", RECEIVE).await;
+        assert!(matches!(receive, Some(Outcome::Unknown(_))), "{receive:?}");
+        for path in [PEEK, RECEIVE] {
+            assert!(call_failure(&router, "AKIDother", path).await.is_none(), "{path}");
+        }
+        drop(permit);
+        assert!(call_failure(&router, "AKIDfull", RECEIVE).await.is_none());
+    }
 
     #[test]
     fn a_call_needs_a_valid_key_pair_unless_the_cluster_is_keyless() {

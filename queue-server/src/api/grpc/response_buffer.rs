@@ -22,6 +22,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use crate::api::budget::hold_response;
 use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
 
 /// A buffered response with its permit. It is removed either when the client reads it or when the
@@ -62,12 +63,11 @@ pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
         None => return Response::from_parts(parts, Body::empty()),
     };
     let bytes = first.data_ref().map_or(0, Bytes::len);
-    let counted = if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes };
-    let Some(permit) = budget.hold(counted) else {
+    let Some(permit) = hold_response(budget, bytes) else {
         return unknown("too many responses are unread", Hint::default()).into_http();
     };
     let buffered = Buffered::new(first, permit);
-    let end = (counted > 0).then(|| {
+    let end = (bytes >= MIN_COUNTED_RESPONSE_BYTES).then(|| {
         let buffered = buffered.clone();
         let end = tokio::spawn(async move {
             sleep(WRITE_STALL_TIMEOUT).await;

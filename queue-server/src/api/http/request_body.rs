@@ -1,29 +1,30 @@
-//! Reads the bodies of requests within limits of time, size, and memory for all connections. Until
-//! its signature is checked, a request also counts against the limit of its client's address.
+//! Reads the bodies of HTTP requests within limits of time, size and memory.
+//!
+//! The signatures of SQS and CMQ cover the body, so the caller is unknown while the body is read.
+//! The memory is therefore limited for each client address. After the signature check, those APIs
+//! count the body against the budget of its key pair instead (see `api/budget.rs`).
 
+use std::error::Error;
+use std::iter::successors;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
-use tls::{PerIpLimiter, PerIpPermit};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tls::{BudgetPermit, SharedBudget};
 use tokio::time::timeout;
 
 /// Timeout for reading a whole body.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the body of a refused request is read and discarded.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes of all bodies in memory.
+/// Bytes of all bodies in one [`BodyBuffers`].
 const MAX_BUFFERED_BYTES: usize = 256 * 1024 * 1024;
-/// Bytes of unauthenticated bodies from one address.
-const MAX_UNAUTHENTICATED_BYTES_PER_IP: usize = MAX_BUFFERED_BYTES / 8;
-/// A body that is too large is read up to this multiple of the limit before its connection closes.
-const DRAIN_FACTOR: usize = 4;
-
-const _: () = assert!(MAX_BUFFERED_BYTES < u32::MAX as usize);
+/// How much of that total one client address may use.
+const MAX_BUFFERED_BYTES_PER_IP: usize = MAX_BUFFERED_BYTES / 8;
+/// At most this multiple of the size limit is discarded from a refused body.
+const DRAIN_FACTOR: usize = 3;
 
 /// Why a body was not read. The connection cannot be used after that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,40 +33,28 @@ pub(crate) enum BodyReadError {
     TooLarge,
     #[error("the request was cut off, or did not arrive in time")]
     Incomplete,
-    #[error("too many requests from this address are incomplete")]
-    AddressLimit,
+    #[error("too many requests are incomplete; retry later")]
+    BudgetExhausted,
 }
 
-/// The memory for bodies.
+/// The memory for the bodies that one API is reading.
 pub(crate) struct BodyBuffers {
-    budget: Arc<Semaphore>,
-    unchecked: PerIpLimiter,
+    budget: SharedBudget,
     read_timeout: Duration,
     max_bytes: usize,
 }
 
-/// A body, with its permit for the memory.
+/// A complete body. It counts against the limit of its client's address until `permit` is dropped.
 pub(crate) struct RequestBody {
     pub(crate) bytes: Bytes,
-    pub(crate) held: Option<OwnedSemaphorePermit>,
-    /// Its permit from the limit for the client's address.
-    _unchecked: PerIpPermit,
-}
-
-impl RequestBody {
-    /// Releases the per-address permit once the request is authenticated. The memory permit
-    /// remains.
-    pub(crate) fn into_checked(self) -> (Bytes, Option<OwnedSemaphorePermit>) {
-        (self.bytes, self.held)
-    }
+    pub(crate) permit: BudgetPermit,
 }
 
 impl BodyBuffers {
     /// `max_bytes` is the size limit of one body.
     pub(crate) fn new(max_bytes: usize) -> Self {
-        let budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
-        let unchecked = PerIpLimiter::new(MAX_UNAUTHENTICATED_BYTES_PER_IP, true);
-        Self { budget, unchecked, read_timeout: READ_TIMEOUT, max_bytes }
+        let budget = SharedBudget::new(MAX_BUFFERED_BYTES, MAX_BUFFERED_BYTES_PER_IP);
+        Self { budget, read_timeout: READ_TIMEOUT, max_bytes }
     }
 
     /// Reads a body to its end.
@@ -74,15 +63,14 @@ impl BodyBuffers {
         peer: IpAddr,
         body: Body,
     ) -> Result<RequestBody, BodyReadError> {
-        let unchecked = self.unchecked.enter(peer).ok_or(BodyReadError::AddressLimit)?;
-        let whole = timeout(self.read_timeout, self.collect(unchecked, body)).await;
-        whole.unwrap_or(Err(BodyReadError::Incomplete))
+        let result = timeout(self.read_timeout, self.collect(peer, body)).await;
+        result.unwrap_or(Err(BodyReadError::Incomplete))
     }
 
     /// Bytes of the budget that are in use.
     #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
-        MAX_BUFFERED_BYTES - self.budget.available_permits()
+        self.budget.whole().held()
     }
 
     /// Drops the body of a refused request as it arrives, for a short time.
@@ -90,43 +78,43 @@ impl BodyBuffers {
         let _ = timeout(DISCARD_TIMEOUT, drain(body.into_data_stream(), self.max_bytes)).await;
     }
 
-    async fn collect(
-        &self,
-        mut unchecked: PerIpPermit,
-        body: Body,
-    ) -> Result<RequestBody, BodyReadError> {
-        let (mut bytes, mut held) = (BytesMut::new(), None::<OwnedSemaphorePermit>);
-        let mut frames = body.into_data_stream();
-        while let Some(frame) = frames.next().await {
-            let frame = frame.map_err(|_| BodyReadError::Incomplete)?;
+    async fn collect(&self, peer: IpAddr, body: Body) -> Result<RequestBody, BodyReadError> {
+        let mut permit = BudgetPermit::empty(&self.budget.of_address(Some(peer)));
+        let (mut bytes, mut frames) = (BytesMut::new(), body.into_data_stream());
+        let refusal = loop {
+            let Some(frame) = frames.next().await else {
+                return Ok(RequestBody { bytes: bytes.freeze(), permit });
+            };
+            let frame = frame.map_err(|error| cause_of(&error))?;
             if bytes.len() + frame.len() > self.max_bytes {
-                drop((bytes, held));
-                drain(frames, self.max_bytes).await;
-                return Err(BodyReadError::TooLarge);
+                break BodyReadError::TooLarge;
             }
-            if !unchecked.grow(frame.len()) {
-                return Err(BodyReadError::AddressLimit);
-            }
-            let permits = u32::try_from(frame.len()).map_err(|_| BodyReadError::TooLarge)?;
-            let more = Arc::clone(&self.budget).acquire_many_owned(permits).await;
-            let more = more.map_err(|_| BodyReadError::Incomplete)?;
-            match &mut held {
-                Some(held) => held.merge(more),
-                None => held = Some(more),
+            if !permit.grow(frame.len()) {
+                break BodyReadError::BudgetExhausted;
             }
             bytes.extend_from_slice(&frame);
-        }
-        Ok(RequestBody { bytes: bytes.freeze(), held, _unchecked: unchecked })
+        };
+        drop((bytes, permit));
+        drain(frames, self.max_bytes).await;
+        Err(refusal)
     }
+}
+
+/// Why a body has failed. The SQS API reads some bodies before it passes them to CMQ. If that read
+/// fails, the body that CMQ gets fails with the same [`BodyReadError`].
+fn cause_of(error: &(dyn Error + 'static)) -> BodyReadError {
+    successors(Some(error), |&error| error.source())
+        .find_map(|error| error.downcast_ref::<BodyReadError>().copied())
+        .unwrap_or(BodyReadError::Incomplete)
 }
 
 /// Reads and discards the rest of a body up to a limit, so that the client gets the response
 /// instead of a reset connection.
 async fn drain(mut frames: axum::body::BodyDataStream, max_bytes: usize) {
-    let mut bytes = max_bytes;
+    let mut discarded_bytes = 0;
     while let Some(Ok(frame)) = frames.next().await {
-        bytes += frame.len();
-        if bytes > DRAIN_FACTOR * max_bytes {
+        discarded_bytes += frame.len();
+        if discarded_bytes > DRAIN_FACTOR * max_bytes {
             return;
         }
     }
@@ -144,13 +132,10 @@ mod tests {
     #[tokio::test]
     async fn a_body_is_read_whole_and_its_budget_given_back() {
         let buffers = BodyBuffers::new(MAX_BYTES);
-        let whole = buffers.read(CLIENT_IP, Body::from("a=1")).await.expect("it is small");
-        assert_eq!(
-            (&whole.bytes[..], buffers.budget.available_permits()),
-            (&b"a=1"[..], MAX_BUFFERED_BYTES - 3)
-        );
-        drop(whole);
-        assert_eq!(buffers.budget.available_permits(), MAX_BUFFERED_BYTES);
+        let body = buffers.read(CLIENT_IP, Body::from("a=1")).await.expect("the body is small");
+        assert_eq!((&body.bytes[..], buffers.held_bytes()), (&b"a=1"[..], 3));
+        drop(body);
+        assert_eq!(buffers.held_bytes(), 0);
     }
 
     #[tokio::test]
@@ -158,7 +143,7 @@ mod tests {
         let buffers = BodyBuffers::new(MAX_BYTES);
         let refused = buffers.read(CLIENT_IP, Body::from(vec![b'x'; MAX_BYTES + 1])).await;
         assert_eq!(refused.err(), Some(BodyReadError::TooLarge));
-        assert_eq!(buffers.budget.available_permits(), MAX_BUFFERED_BYTES);
+        assert_eq!(buffers.held_bytes(), 0);
     }
 
     #[tokio::test]
@@ -170,16 +155,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_body_that_failed_in_an_earlier_read_keeps_its_error() {
+        let frames = futures::stream::iter([Err::<Bytes, _>(BodyReadError::BudgetExhausted)]);
+        let refused = BodyBuffers::new(MAX_BYTES).read(CLIENT_IP, Body::from_stream(frames)).await;
+        assert_eq!(refused.err(), Some(BodyReadError::BudgetExhausted));
+    }
+
+    #[tokio::test]
     async fn unauthenticated_bodies_from_one_address_cannot_exhaust_the_budget() {
         let buffers = BodyBuffers::new(MAX_BYTES);
         let post = |peer| buffers.read(peer, Body::from(vec![b'x'; MAX_BYTES]));
-        let mut held = Vec::new();
-        while let Ok(whole) = post(CLIENT_IP).await {
-            held.push(whole);
+        let mut bodies = Vec::new();
+        while let Ok(body) = post(CLIENT_IP).await {
+            bodies.push(body);
         }
-        assert!(held.len() >= 8 && held.len() * MAX_BYTES <= MAX_UNAUTHENTICATED_BYTES_PER_IP);
+        assert!(bodies.len() >= 8 && bodies.len() * MAX_BYTES <= MAX_BUFFERED_BYTES_PER_IP);
         assert!(post(IpAddr::from([10, 0, 0, 1])).await.is_ok());
-        held.pop();
+        bodies.pop();
         assert!(post(CLIENT_IP).await.is_ok());
     }
 }

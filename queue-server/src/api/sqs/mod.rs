@@ -42,7 +42,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::FutureExt as _;
 use proto::credentials::Credentials;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -57,10 +57,9 @@ pub(crate) use self::queues::sqs_queue_request;
 use self::request::{FormPairs, SqsParams, has_parameter, json_tree, parse_form, query_tree};
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, SigV4, header};
+use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
 use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip};
-use super::limits::{
-    MAX_HTTP_LONG_POLL_BYTES, MAX_HTTP_RESPONSE_BYTES, MIN_COUNTED_RESPONSE_BYTES,
-};
+use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing, QueueService};
 
 /// Bytes of a request. JSON escaping may turn each byte of a message into six.
@@ -80,16 +79,18 @@ pub(crate) struct Sqs {
     /// A separate budget for requests without a key id in their headers or URL, so that they cannot
     /// use up the memory for signed requests.
     unsigned_buffers: BodyBuffers,
-    response_budget: Budget,
+    budgets: ApiBudgets,
 }
 
-/// The properties of a request that determine how its response is encoded. They are filled in as
-/// the request is decoded.
+/// The properties of a request that determine how its response is encoded and sent. They are filled
+/// in as the request is decoded.
 struct ResponseFormat {
     protocol: SqsProtocol,
     action: String,
     /// If the body was not read, the connection cannot be reused.
     is_body_read: bool,
+    /// The budget for the caller's unread responses. `None` until the caller is authenticated.
+    budget: Option<Budget>,
 }
 
 impl Sqs {
@@ -101,7 +102,7 @@ impl Sqs {
             has_tls,
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             unsigned_buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
-            response_budget: Budget::new(MAX_HTTP_RESPONSE_BYTES),
+            budgets: ApiBudgets::new(),
         }
     }
 
@@ -119,12 +120,13 @@ impl Sqs {
         } else {
             SqsProtocol::Query
         };
-        let mut format = ResponseFormat { protocol, action: String::new(), is_body_read: false };
+        let mut format =
+            ResponseFormat { protocol, action: String::new(), is_body_read: false, budget: None };
         let result = self.run(parts, body, &mut format).await;
         let mut encoded = format.protocol.encode(&format.action, result, &request_id);
-        let bytes = encoded.body.len();
-        let permit =
-            self.response_budget.hold(if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes });
+        let budget =
+            format.budget.unwrap_or_else(|| self.budgets.responses_of_address(peer_ip(parts)));
+        let permit = hold_response(&budget, encoded.body.len());
         if permit.is_none() {
             let error = SqsErrorKind::InternalFailure
                 .because("Too many responses are waiting for their clients. Try again.");
@@ -171,17 +173,21 @@ impl Sqs {
             }
         };
 
-        let body = self.buffers.read(peer_ip(parts), body).await.map_err(body_error)?;
+        let RequestBody { bytes, permit: address_permit } =
+            self.buffers.read(peer_ip(parts), body).await.map_err(body_error)?;
         format.is_body_read = true;
-        let body_hash = format!("{:x}", Sha256::digest(&body.bytes));
+        let body_hash = format!("{:x}", Sha256::digest(&bytes));
         let caller = match &signature {
             Some(signature) => self.authenticate(signature, (parts, &query), &body_hash)?,
             None => Caller::keyless("dev"),
         };
         let caller = caller.with_protocol("sqs");
-        // Once the signature is checked, the body no longer counts against the limit for
-        // unauthenticated bytes from the client's IP address.
-        let (bytes, _held) = body.into_checked();
+        format.budget = Some(self.budgets.responses(&caller));
+        // From here on the body counts against the key pair instead of the client's address.
+        let key_permit = self.budgets.requests(&caller).hold(bytes.len());
+        let _key_permit = key_permit
+            .ok_or_else(|| SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED))?;
+        drop(address_permit);
         caller.count_call()?;
 
         let tree = if is_json {
@@ -318,17 +324,12 @@ async fn dispatch(State(sqs): State<Arc<Sqs>>, request: Request, others: Next) -
     }
     // Only the body shows whether this is CMQ or an unsigned query.
     let body = match sqs.unsigned_buffers.read(peer_ip(&parts), body).await {
-        Ok(RequestBody { bytes, held, .. }) => {
+        Ok(RequestBody { bytes, permit: _permit }) => {
             let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
             if has("Action") && !has("SecretId") {
                 return sqs.serve(&parts, bytes.into()).await;
             }
-            // CMQ's handler may have to wait for its own memory budget. The body keeps its permit
-            // from this budget until that handler has read it.
-            let frames = futures::stream::iter([Ok::<_, BodyReadError>(bytes)]);
-            Body::from_stream(frames.inspect(move |_| {
-                let _held_until_read = &held;
-            }))
+            Body::from(bytes)
         }
         Err(error) => Body::from_stream(futures::stream::iter([Err::<Vec<u8>, _>(error)])),
     };
@@ -366,6 +367,6 @@ fn body_error(error: BodyReadError) -> SqsError {
     match error {
         BodyReadError::TooLarge => send::too_long(MAX_MESSAGE_BYTES),
         BodyReadError::Incomplete => SqsErrorKind::RequestTimeout.because(error.to_string()),
-        BodyReadError::AddressLimit => SqsErrorKind::RequestThrottled.because(error.to_string()),
+        BodyReadError::BudgetExhausted => SqsErrorKind::RequestThrottled.because(error.to_string()),
     }
 }

@@ -381,19 +381,41 @@ async fn unsigned_queries_are_separated_from_cmq_and_served_in_dev_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cmq_body_uses_only_the_unsigned_budget_and_releases_it_when_read() {
+async fn a_body_that_is_passed_to_cmq_holds_no_memory_of_sqs() {
     let node = TestNode::start().await;
     let sqs = Arc::new(Sqs::new(node.service.clone(), Arc::new(keys()), false));
     let observed = Arc::clone(&sqs);
-    let cmq = Router::new().fallback(move |body: Body| async move {
-        let before = observed.unsigned_buffers.held_bytes();
-        let signed = observed.buffers.held_bytes();
-        axum::body::to_bytes(body, usize::MAX).await.expect("the body is complete");
-        let after = observed.unsigned_buffers.held_bytes();
-        json!({"before": before, "after": after, "signed": signed}).to_string()
+    let cmq = Router::new().fallback(move |body: String| async move {
+        let held_bytes = observed.unsigned_buffers.held_bytes() + observed.buffers.held_bytes();
+        json!({"body": body, "held_bytes": held_bytes}).to_string()
     });
     let api = SqsTestApi { router: cmq.layer(from_fn_with_state(sqs, dispatch)), _node: node };
     let form = "Action=SendMessage&SecretId=x";
-    let held_bytes = api.send(post("/", &[], form)).await.json();
-    assert_eq!(held_bytes, json!({"before": form.len(), "after": 0, "signed": 0}));
+    let response = api.send(post("/", &[], form)).await.json();
+    assert_eq!(response, json!({"body": form, "held_bytes": 0}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
+    const FULL: (&str, &str) = ("AKIDfull", "secret");
+    let node = TestNode::start().await;
+    let pairs = [ADMIN, FULL].map(|(id, secret)| pair(id, secret, vec![Grant::everything()]));
+    let sqs = Sqs::new(node.service.clone(), Arc::new(KeyRing::of(pairs.into())), false);
+    let request_permit = sqs.budgets.exhaust_requests(FULL.0);
+    let _response_permit = sqs.budgets.exhaust_responses(FULL.0);
+    let others = Router::new().fallback(async || "other");
+    let api = SqsTestApi { router: sqs.in_front_of(others), _node: node };
+    api.ok("CreateQueue", json!({"QueueName": "q"})).await;
+    let message = json!({"QueueUrl": "q", "MessageBody": "x".repeat(8 * 1024)});
+    let receive = json!({"QueueUrl": "q"});
+
+    let refused = api.call(FULL, "SendMessage", message.clone()).await;
+    assert_eq!(refused.error(), "403 RequestThrottled RequestThrottled");
+    assert!(api.ok("ReceiveMessage", receive.clone()).await["Messages"][0].is_null());
+    api.ok("SendMessage", message.clone()).await;
+
+    drop(request_permit);
+    assert_eq!(api.call(FULL, "SendMessage", message).await.status, 200);
+    assert_eq!(api.call(FULL, "ReceiveMessage", receive.clone()).await.status, 500);
+    assert!(api.ok("ReceiveMessage", receive).await["Messages"][0].is_object());
 }
