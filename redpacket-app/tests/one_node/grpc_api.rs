@@ -249,9 +249,18 @@ async fn transfers_within_and_between_shards() {
     assert!(sent.in_transit);
     assert_eq!(ledger_client.post(post).await.expect("a repeat").into_inner(), sent);
 
-    let restrict =
-        RestrictAccountRequest { account: id(ben), ceiling_fen: Some(1_130), frozen: None };
-    ledger_client.restrict_account(restrict).await.expect("bounded");
+    // Each request changes only the field that it names.
+    for (ceiling_fen, frozen, expected) in [
+        (None, Some(true), (0, true)),
+        (Some(1_130), None, (1_130, true)),
+        (None, Some(false), (1_130, false)),
+    ] {
+        let restrict = RestrictAccountRequest { account: id(ben), ceiling_fen, frozen };
+        ledger_client.restrict_account(restrict).await.expect("the account is updated");
+        let request = GetAccountRequest { account: id(ben), max_stale_ms: 0 };
+        let account = ledger_client.get_account(request).await.expect("it exists").into_inner();
+        assert_eq!((account.ceiling_fen, account.frozen), expected);
+    }
     let status = ledger_client.transfer(pay(6, ann, ben, 1)).await.expect_err("it is full");
     assert_eq!(outcome_of(&status), Outcome::Refused { number: 35 });
     let status = ledger_client

@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
 use ledger::{AccountId, OrderId};
 use packets::limits::MAX_PAGE_ITEMS;
 use proto::pay::v1::merchants_server::Merchants as _;
@@ -19,6 +19,7 @@ use proto::pay::v1::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tls::SharedBudget;
 
 use super::json::{self, ErrorResponse, id, id_to_hex, to_hex};
 use super::phone_api::{JsonReply, with_token};
@@ -161,13 +162,41 @@ pub(super) async fn reconciliation(
 ) -> Result<Response, ErrorResponse> {
     let app = api.app()?;
     let merchant = authorize(app, &headers, &fields.merchant).await?;
-    let permit =
-        app.reconciliation_files.of(&id_to_hex(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
-    let permit = permit.ok_or(Failure::Busy { after_ms: 1000 })?;
     let file = reconciliation_file(Arc::clone(&app.shards), merchant, &fields.day).await?;
-    let file = file.inspect(move |_| {
-        let _held_until_the_end = &permit;
-    });
+    let file = limit_download(&app.reconciliation_files, merchant, file)?;
     let content_type = [(header::CONTENT_TYPE, "text/csv; charset=utf-8")];
     Ok((content_type, Body::from_stream(file)).into_response())
+}
+
+/// Counts `file` against the merchant's share of `budget` until the returned stream is dropped.
+fn limit_download<S: Stream>(
+    budget: &SharedBudget,
+    merchant: AccountId,
+    file: S,
+) -> Result<impl Stream<Item = S::Item> + use<S>, Failure> {
+    let permit = budget.of(&id_to_hex(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
+    let permit = permit.ok_or(Failure::Busy { after_ms: 1000 })?;
+    Ok(file.inspect(move |_| {
+        let _held_until_the_end = &permit;
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{MAX_RECONCILIATION_BYTES, MAX_RECONCILIATION_MERCHANT_BYTES};
+
+    #[test]
+    fn concurrent_downloads_are_limited_for_each_merchant() {
+        let budget = SharedBudget::new(MAX_RECONCILIATION_BYTES, MAX_RECONCILIATION_MERCHANT_BYTES);
+        let download = |merchant: u128| {
+            limit_download(&budget, AccountId(merchant), futures::stream::pending::<()>())
+        };
+        let mut running: Vec<_> = (0..10).filter_map(|_| download(1).ok()).collect();
+        assert_eq!(running.len(), MAX_RECONCILIATION_MERCHANT_BYTES / RECONCILIATION_FILE_BYTES);
+        assert!(matches!(download(1), Err(Failure::Busy { .. })));
+        assert!(download(2).is_ok(), "another merchant has its own share");
+        running.truncate(1);
+        assert!(download(1).is_ok(), "an ended download frees its memory");
+    }
 }

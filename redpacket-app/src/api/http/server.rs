@@ -12,7 +12,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tls::{Acceptor, ConnectionLimiter, Incoming, ServerConnection};
+use tls::{Acceptor, ConnectionLimiter, ConnectionLimits, Incoming, ServerConnection};
 use tokio::net::TcpListener;
 use tonic::transport::server::Connected as _;
 
@@ -26,10 +26,19 @@ pub(super) struct PeerAddress(pub(super) SocketAddr);
 
 /// Serves until the process ends.
 pub(super) async fn serve(listener: TcpListener, acceptor: Acceptor, router: Router) {
+    serve_with_limits(listener, acceptor, router, HTTP_CONNECTION_LIMITS).await;
+}
+
+async fn serve_with_limits(
+    listener: TcpListener,
+    acceptor: Acceptor,
+    router: Router,
+    limits: ConnectionLimits,
+) {
     let mut incoming = Incoming::new(
         listener,
         acceptor,
-        ConnectionLimiter::new("http", &HTTP_CONNECTION_LIMITS).with_eviction(),
+        ConnectionLimiter::new("http", &limits).with_eviction(),
         HTTP_CONNECTION_TIMEOUTS,
     );
     while let Some(connection) = incoming.next().await {
@@ -55,5 +64,52 @@ async fn serve_connection(connection: ServerConnection, router: Router) {
         .serve_connection(TokioIo::new(connection), with_peer);
     if let Err(error) = served.await {
         tracing::trace!(%error, "an HTTP connection has failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Extension;
+    use axum::routing::get;
+    use tls::{PeerInfo, Protocol};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Requests `path` and reads the whole response, which has no body.
+    async fn request(stream: &mut TcpStream, path: &str) {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("the connection is open");
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
+            response.push(stream.read_u8().await.expect("the server responds"));
+        }
+        assert!(response.starts_with(b"HTTP/1.1 200 "), "{path}");
+    }
+
+    #[tokio::test]
+    async fn idle_unauthenticated_connection_is_evicted_for_a_new_one() {
+        let sign_in = async |Extension(peer): Extension<PeerInfo>| peer.set_authenticated();
+        let router = Router::new().route("/", get(async || ())).route("/sign-in", get(sign_in));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+        let address = listener.local_addr().expect("the listener is bound");
+        let acceptor = Acceptor::new("http", None, Protocol::Http, true);
+        let limits = ConnectionLimits { max_connections: 2, ..HTTP_CONNECTION_LIMITS };
+        tokio::spawn(serve_with_limits(listener, acceptor, router, limits));
+
+        let scenario = async {
+            let mut authenticated = TcpStream::connect(address).await.expect("connect");
+            request(&mut authenticated, "/sign-in").await;
+            let mut idle = TcpStream::connect(address).await.expect("connect");
+            request(&mut idle, "/").await;
+            let mut newest = TcpStream::connect(address).await.expect("connect");
+            request(&mut newest, "/").await;
+            assert!(idle.read_u8().await.is_err(), "the idle connection is closed");
+            request(&mut authenticated, "/").await;
+        };
+        // The header timeout would close the idle connection too, but later.
+        timeout(HTTP_HEADER_TIMEOUT / 2, scenario).await.expect("the eviction is immediate");
     }
 }
