@@ -36,7 +36,7 @@ struct ServerTls {
 
 impl Acceptor {
     /// `name` is the listener's name in logs. Without `certificates`, connections are not
-    /// encrypted. `allows_anonymous`: clients without a certificate are accepted.
+    /// encrypted. With `allows_anonymous`, clients without a certificate are accepted.
     #[must_use]
     pub fn new(
         name: &'static str,
@@ -70,7 +70,7 @@ impl Acceptor {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Performs the handshake. `None`: the connection was rejected.
+    /// Performs the handshake. Returns `None` if the connection was rejected.
     pub async fn open(&self, stream: TcpStream) -> Option<PeerStream> {
         let Some(tls) = &self.tls else { return Some(PeerStream::plain(stream)) };
         let config = tls.certificates.server(tls.protocol, tls.allows_anonymous)?;
@@ -80,19 +80,20 @@ impl Acceptor {
             Ok(Ok(stream)) => return Some(PeerStream::encrypted(stream.into(), Vec::new())),
             Ok(Err(failed)) => failed,
             Err(_) => {
-                self.refuse(address, "no TLS handshake in time");
+                self.record_rejection(address, "no TLS handshake in time");
                 return None;
             }
         };
         // Port scans and health checks close at once; they are not logged.
         if error.kind() != std::io::ErrorKind::UnexpectedEof {
-            self.refuse(address, &describe(&error));
+            self.record_rejection(address, &describe(&error));
         }
         drain(stream).await;
         None
     }
 
-    fn refuse(&self, address: Option<std::net::SocketAddr>, why: &str) {
+    /// Counts a rejected connection, and logs at most one in each [`LOG_INTERVAL`].
+    fn record_rejection(&self, address: Option<std::net::SocketAddr>, why: &str) {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
         let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) {
@@ -109,12 +110,12 @@ impl Acceptor {
 async fn drain(mut stream: TcpStream) {
     let read = async {
         stream.shutdown().await?;
-        let mut rest = [0; 1024];
-        let mut left = MAX_DRAIN_BYTES;
-        while left > 0 {
-            match stream.read(&mut rest).await? {
+        let mut buffer = [0; 1024];
+        let mut remaining_bytes = MAX_DRAIN_BYTES;
+        while remaining_bytes > 0 {
+            match stream.read(&mut buffer).await? {
                 0 => break,
-                length => left = left.saturating_sub(length),
+                length => remaining_bytes = remaining_bytes.saturating_sub(length),
             }
         }
         Ok::<_, IoError>(())
@@ -125,8 +126,8 @@ async fn drain(mut stream: TcpStream) {
 
 /// Describes a failed handshake.
 pub(crate) fn describe(error: &IoError) -> String {
-    let failed = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-    match failed {
+    let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    match tls_error {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "the peer does not use TLS, which this address requires".to_owned()
         }

@@ -30,7 +30,7 @@ pub enum BodyError {
 /// Limits of a request body.
 #[derive(Clone, Debug)]
 pub struct BodyLimits {
-    /// The budget from which its bytes are taken.
+    /// The budget against which the bytes of the body count.
     pub budget: Budget,
     /// Time for the whole body. For a stream: time for each message, from its first byte.
     pub within: Duration,
@@ -57,6 +57,7 @@ struct PartialMessage {
     bytes: usize,
     /// The length field of the header. It is valid once the whole header has arrived.
     length: u32,
+    /// How many bytes of the header have arrived.
     header_bytes: u8,
 }
 
@@ -72,11 +73,11 @@ impl PartialMessage {
                 self.bytes += 1;
                 data = rest;
             } else {
-                let part = self.missing().min(data.len());
+                let part = self.missing_bytes().min(data.len());
                 self.bytes += part;
                 data = data.get(part..).unwrap_or_default();
             }
-            if self.header_bytes == HEADER_BYTES && self.missing() == 0 {
+            if self.header_bytes == HEADER_BYTES && self.missing_bytes() == 0 {
                 *self = Self::default();
                 is_completed = true;
             }
@@ -85,7 +86,7 @@ impl PartialMessage {
     }
 
     /// Bytes of the message that have not arrived.
-    fn missing(&self) -> usize {
+    fn missing_bytes(&self) -> usize {
         (self.length as usize + usize::from(HEADER_BYTES)).saturating_sub(self.bytes)
     }
 }
@@ -191,7 +192,7 @@ mod tests {
     /// The length of the next frame, or the code with which the body fails.
     async fn read(body: &mut LimitedBody<Pieces>) -> Result<usize, tonic::Code> {
         let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
-        let frame = frame.expect("there is more").map_err(|status| status.code())?;
+        let frame = frame.expect("the body has another frame").map_err(|status| status.code())?;
         Ok(frame.data_ref().map_or(0, Bytes::len))
     }
 

@@ -36,7 +36,7 @@ pub const KEY_FILE: &str = "tls.key";
 /// The content of a directory of certificates.
 pub(crate) struct CertFiles {
     pub(crate) roots: Arc<RootCertStore>,
-    /// `None`: a client without a certificate.
+    /// This process's certificate. A client may have none.
     pub(crate) own: Option<OwnCert>,
     /// When `tls.crt` expires. Without that file, the same as `authority_expiry_s`. Unix time in
     /// seconds.
@@ -65,14 +65,14 @@ impl FileStamps {
 }
 
 impl CertFiles {
-    /// Reads a directory. `owner`: the node for which the certificate must be issued. Without it,
-    /// `tls.crt` and `tls.key` are optional.
+    /// Reads a directory. `owner` is the node for which the certificate must be issued.
+    /// Without it, `tls.crt` and `tls.key` are optional.
     ///
     /// Errors, in this order: unreadable files, an invalid certificate, a certificate of another
     /// node.
     pub(crate) fn read(folder: &Path, owner: Option<&CertName>) -> Result<Self, TlsError> {
         let authority = folder.join(AUTHORITY_FILE);
-        let authorities = certificates(&authority)?;
+        let authorities = read_certificates(&authority)?;
         let mut roots = RootCertStore::empty();
         for certificate in &authorities {
             roots.add(certificate.clone()).map_err(|error| TlsError::file(&authority, &error))?;
@@ -81,14 +81,14 @@ impl CertFiles {
         let has_own = owner.is_some() || file.exists() || key_file.exists();
         let authority_expiry_s = authorities
             .iter()
-            .filter_map(|one| not_after::not_after_s(one))
+            .filter_map(|authority| not_after::not_after_s(authority))
             .max()
             .unwrap_or(u64::MAX);
         let (mut own, mut own_expiry_s) = (None, authority_expiry_s);
         if has_own {
-            let chain = certificates(&file)?;
-            let key = key(&key_file)?;
-            check(&file, &chain, &roots, owner)?;
+            let chain = read_certificates(&file)?;
+            let key = read_key(&key_file)?;
+            verify_own(&file, &chain, &roots, owner)?;
             own_expiry_s =
                 chain.first().and_then(|leaf| not_after::not_after_s(leaf)).unwrap_or(u64::MAX);
             own = Some(OwnCert { chain, key });
@@ -97,8 +97,8 @@ impl CertFiles {
     }
 }
 
-/// Verifies this process's own certificate as a peer would that trusts the same authorities.
-fn check(
+/// Verifies this process's own certificate in the same way as a peer with the same authorities.
+fn verify_own(
     file: &Path,
     chain: &[CertificateDer<'static>],
     roots: &RootCertStore,
@@ -156,11 +156,11 @@ fn describe(error: &webpki::Error) -> String {
 
 /// The names in a certificate that this cluster uses.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<CertName> {
-    let read = EndEntityCert::try_from(certificate);
-    read.map(|read| read.valid_dns_names().filter_map(CertName::read).collect()).unwrap_or_default()
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Vec::new() };
+    parsed.valid_dns_names().filter_map(CertName::read).collect()
 }
 
-fn bytes(file: &Path) -> Result<Vec<u8>, TlsError> {
+fn read_file(file: &Path) -> Result<Vec<u8>, TlsError> {
     let length = fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.len();
     if length > MAX_FILE_BYTES {
         return Err(TlsError::file(file, &format!("too large for a PEM file: {length} bytes")));
@@ -168,17 +168,18 @@ fn bytes(file: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(file).map_err(|error| TlsError::file(file, &error))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_slice_iter(&bytes(file)?).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| TlsError::file(file, &error))?;
-    if found.is_empty() {
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates =
+        CertificateDer::pem_slice_iter(&read_file(file)?).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.map_err(|error| TlsError::file(file, &error))?;
+    if certificates.is_empty() {
         Err(TlsError::file(file, "it contains no certificate"))
     } else {
-        Ok(found)
+        Ok(certificates)
     }
 }
 
-fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let mode =
         fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.permissions().mode()
             & 0o777;
@@ -187,6 +188,6 @@ fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         return Err(TlsError::KeyWorldReadable { file: file.display().to_string(), mode });
     }
     // The parser's error is not logged: it could contain a part of the key.
-    PrivateKeyDer::from_pem_slice(&bytes(file)?)
+    PrivateKeyDer::from_pem_slice(&read_file(file)?)
         .map_err(|_| TlsError::file(file, "it contains no private key"))
 }

@@ -12,7 +12,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-/// Not a top-level domain of the public DNS.
+/// The last label of all names. It is not a top-level domain of the public DNS.
 const ZONE: &str = "tercet";
 const NODE: &str = "node";
 const CLIENT: &str = "client";
@@ -22,7 +22,7 @@ const CLIENT: &str = "client";
 pub enum CertName {
     /// A server node.
     Node {
-        /// The node's server: `queue` or `app`.
+        /// The program that the node runs: `queue` or `app`.
         service: String,
         /// The node's number, from 1.
         number: u64,
@@ -56,11 +56,11 @@ impl CertName {
         }
     }
 
-    /// Parses a DNS name. `None`: it is not a name of this cluster.
+    /// Parses a DNS name. Returns `None` if it is not a name of this cluster.
     #[must_use]
     pub fn read(dns: &str) -> Option<Self> {
-        let words: Vec<&str> = dns.split('.').collect();
-        let name = match words[..] {
+        let labels: Vec<&str> = dns.split('.').collect();
+        let name = match labels[..] {
             [number, service, NODE, ZONE] => Self::node(service, number.parse().ok()?),
             [name, CLIENT, ZONE] => Self::Client(name.to_owned()),
             _ => return None,
@@ -72,7 +72,7 @@ impl CertName {
     /// Whether the name is a valid DNS name.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let is_word = |text: &str| {
+        let is_label = |text: &str| {
             let is_char = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
             !text.is_empty()
                 && text.len() <= 63
@@ -80,8 +80,8 @@ impl CertName {
                 && !text.starts_with('-')
         };
         match self {
-            Self::Node { service, number } => is_word(service) && *number > 0,
-            Self::Client(name) => is_word(name),
+            Self::Node { service, number } => is_label(service) && *number > 0,
+            Self::Client(name) => is_label(name),
         }
     }
 }

@@ -40,7 +40,7 @@ struct ReloadState {
 /// TLS configurations made from the files.
 pub(crate) struct TlsConfigs {
     client: Arc<ClientConfig>,
-    /// By protocol, and by whether clients without a certificate are accepted.
+    /// One configuration for each protocol, with and without accepting anonymous clients.
     servers: Vec<(Protocol, bool, Arc<ServerConfig>)>,
     own_expiry_s: u64,
     authority_expiry_s: u64,
@@ -49,7 +49,7 @@ pub(crate) struct TlsConfigs {
 /// Expiry and reload state of certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertStatus {
-    /// Seconds until the certificate or its authority expires; 0: expired.
+    /// Seconds until the certificate or its authority expires, or 0 after that.
     pub seconds_left: u64,
     /// Seconds until the certificate expires.
     pub own_seconds_left: u64,
@@ -57,13 +57,12 @@ pub struct CertStatus {
     pub authority_seconds_left: u64,
     /// Number of reloads since the start.
     pub renewed: u64,
-    /// Why the newest files are not used.
+    /// If the newest files are invalid and not in use, the reason.
     pub reload_error: Option<String>,
 }
 
 impl CertReloader {
-    /// Opens a directory. `owner`: the node for which the certificate must be issued. Errors:
-    /// [`TlsError`].
+    /// Loads a directory. `owner` is the node for which the certificate must be issued.
     pub fn open(folder: &Path, owner: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::read(folder);
         let configs = TlsConfigs::read(folder, owner.as_ref())?;
@@ -77,9 +76,9 @@ impl CertReloader {
     pub fn status(&self) -> CertStatus {
         let configs = self.configs();
         let state = self.state.lock();
-        let left = |expiry_s: u64| expiry_s.saturating_sub(UnixTime::now().as_secs());
+        let seconds_until = |expiry_s: u64| expiry_s.saturating_sub(UnixTime::now().as_secs());
         let (own_seconds_left, authority_seconds_left) =
-            (left(configs.own_expiry_s), left(configs.authority_expiry_s));
+            (seconds_until(configs.own_expiry_s), seconds_until(configs.authority_expiry_s));
         let seconds_left = own_seconds_left.min(authority_seconds_left);
         CertStatus {
             seconds_left,
@@ -103,17 +102,17 @@ impl CertReloader {
         Arc::clone(&self.configs().client)
     }
 
-    /// The configuration for a listener. `None`: the directory has no certificate.
+    /// The configuration for a listener. Returns `None` if the directory has no certificate.
     pub(crate) fn server(
         &self,
         protocol: Protocol,
         allows_anonymous: bool,
     ) -> Option<Arc<ServerConfig>> {
         let configs = self.configs();
-        let found = configs.servers.iter().find(|(candidate, anonymous, _)| {
+        let server = configs.servers.iter().find(|(candidate, anonymous, _)| {
             *candidate == protocol && *anonymous == allows_anonymous
         });
-        found.map(|(_, _, config)| Arc::clone(config))
+        server.map(|(_, _, config)| Arc::clone(config))
     }
 
     /// The newest valid configuration.

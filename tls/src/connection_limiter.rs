@@ -105,7 +105,7 @@ impl ConnectionLimiter {
         Self { evicts: true, ..self }
     }
 
-    /// Accepts the next connection. `None`: the server is shutting down.
+    /// Accepts the next connection. Returns `None` if the server is shutting down.
     pub async fn next(&self, listener: &TcpListener) -> Option<(TcpStream, ConnectionPermit)> {
         loop {
             let (stream, peer) = match listener.accept().await {
@@ -127,7 +127,7 @@ impl ConnectionLimiter {
             };
             // The error is ignored: if the socket is broken, the first read reports it.
             let _ = stream.set_nodelay(true);
-            return Some((stream, self.open(peer.ip(), permit, ip_permit)));
+            return Some((stream, self.register(peer.ip(), permit, ip_permit)));
         }
     }
 
@@ -135,7 +135,7 @@ impl ConnectionLimiter {
         self.evicts && self.connections.lock().evict(address)
     }
 
-    fn open(
+    fn register(
         &self,
         address: IpAddr,
         permit: OwnedSemaphorePermit,
@@ -194,13 +194,14 @@ pub fn raise_open_file_limit() -> usize {
 
 /// The maximum number of connections of a listener, if the process may open `descriptors` files.
 fn max_connections(limits: &ConnectionLimits, descriptors: usize) -> usize {
-    let left = descriptors
+    let available = descriptors
         .saturating_sub(limits.reserved_descriptors)
         .max(limits.reserved_descriptors / 4);
     let (numerator, denominator) = limits.share;
-    left.saturating_mul(numerator)
+    available
+        .saturating_mul(numerator)
         .checked_div(denominator)
-        .unwrap_or(left)
+        .unwrap_or(available)
         .clamp(1, limits.max_connections)
 }
 

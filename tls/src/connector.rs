@@ -35,6 +35,7 @@ const HEAD_BYTES: usize = 1024;
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
     certificates: Option<Arc<CertReloader>>,
+    /// The name that the server's certificate must have. With `None`, it is the host name.
     name: Option<CertName>,
 }
 
@@ -66,7 +67,7 @@ impl Connector {
         if self.is_plain() {
             endpoint.connect_lazy()
         } else {
-            endpoint.connect_with_connector_lazy(self.connector())
+            endpoint.connect_with_connector_lazy(self.for_tonic())
         }
     }
 
@@ -75,7 +76,7 @@ impl Connector {
         if self.is_plain() {
             endpoint.connect().await
         } else {
-            endpoint.connect_with_connector(self.connector()).await
+            endpoint.connect_with_connector(self.for_tonic()).await
         }
     }
 
@@ -119,7 +120,7 @@ impl Connector {
         )
     }
 
-    fn connector(&self) -> ChannelConnector {
+    fn for_tonic(&self) -> ChannelConnector {
         ChannelConnector(self.clone())
     }
 }

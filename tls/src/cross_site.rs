@@ -23,7 +23,7 @@ pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
             "Host must be localhost or a loopback address; behind a proxy, start the server with --plain",
         );
     }
-    let is_own = match header_text(headers, "sec-fetch-site") {
+    let is_allowed = match header_text(headers, "sec-fetch-site") {
         "" => is_own_origin(headers),
         "same-origin" | "none" => true,
         // A user may follow a link from another site. The link must have no query string, because
@@ -34,7 +34,7 @@ pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
                 && request.uri().query().is_none()
         }
     };
-    (!is_own).then_some("a web page of another site may not call this server")
+    (!is_allowed).then_some("a web page of another site may not call this server")
 }
 
 /// Whether `host`, with or without a port, is this machine.

@@ -8,7 +8,7 @@ pub enum TlsError {
     File {
         /// Path of the file.
         file: String,
-        /// Description.
+        /// What is wrong with the file.
         what: String,
     },
     /// Other users can read the private key.
@@ -24,7 +24,7 @@ pub enum TlsError {
     Certificate {
         /// Path of the file.
         file: String,
-        /// Description.
+        /// What is wrong with the file.
         what: String,
     },
     /// The certificate is for another node.

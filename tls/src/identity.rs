@@ -31,7 +31,7 @@ impl TlsIdentity {
         Ok(Self { service, certificates })
     }
 
-    /// The node's server: `queue` or `app`.
+    /// The program that the node runs: `queue` or `app`.
     #[must_use]
     pub const fn service(&self) -> &'static str {
         self.service
@@ -43,8 +43,8 @@ impl TlsIdentity {
         self.certificates.clone()
     }
 
-    /// An acceptor for the listener `name`. `allows_anonymous`: clients without a certificate are
-    /// accepted.
+    /// An acceptor for the listener `name`. With `allows_anonymous`, clients without a certificate
+    /// are accepted.
     #[must_use]
     pub fn acceptor(
         &self,
@@ -55,7 +55,7 @@ impl TlsIdentity {
         Acceptor::new(name, self.certificates.as_ref(), protocol, allows_anonymous)
     }
 
-    /// Connects to other nodes.
+    /// A connector that presents this node's certificate.
     #[must_use]
     pub fn connector(&self) -> Connector {
         Connector::new(self.certificates())

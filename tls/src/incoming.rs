@@ -30,7 +30,7 @@ impl Incoming {
         Self(ready)
     }
 
-    /// The next connection. `None`: the server is shutting down.
+    /// The next connection. Returns `None` if the server is shutting down.
     pub async fn next(&mut self) -> Option<ServerConnection> {
         self.0.recv().await
     }

@@ -31,7 +31,7 @@ pub struct ListenerFlags<'a> {
     pub local_only: &'a [&'static str],
 }
 
-/// Checks the listeners of a server. Errors: the reason and the remedy, for the operator.
+/// Checks the listeners of a server. The error is a text for the operator, with the remedy.
 pub fn check_listeners(listeners: &[Listener], flags: &ListenerFlags<'_>) -> Result<(), String> {
     for Listener { flag, address, allows_plain } in listeners {
         if is_loopback(address.ip()) {

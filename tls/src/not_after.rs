@@ -2,17 +2,19 @@
 //! only.
 //!
 //! ```text
-//!  Certificate { TBSCertificate { [0] version?, serial, algorithm, issuer, Validity { notBefore, notAfter }, … }, … }
+//!  Certificate { TBSCertificate, … }
+//!  TBSCertificate { [0] version?, serial, algorithm, issuer, Validity { notBefore, notAfter }, … }
 //! ```
 //!
 //! Source: RFC 5280, section 4.1; X.690 for the encoding.
 
+// DER tags.
 const SEQUENCE: u8 = 0x30;
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// The certificate's `notAfter`, in Unix seconds. `None`: not a certificate.
+/// The certificate's `notAfter`, in Unix seconds. Returns `None` if it cannot be parsed.
 pub(crate) fn not_after_s(certificate: &[u8]) -> Option<u64> {
     let (tag, certificate, _) = element(certificate)?;
     let (inner_tag, to_be_signed, _) = element(certificate)?;
@@ -30,7 +32,7 @@ pub(crate) fn not_after_s(certificate: &[u8]) -> Option<u64> {
     let (_, validity, _) = element(rest)?;
     let (_, _, not_after) = element(validity)?;
     let (tag, text, _) = element(not_after)?;
-    time(tag, std::str::from_utf8(text).ok()?)
+    parse_time(tag, std::str::from_utf8(text).ok()?)
 }
 
 /// Splits off the first DER element: its tag, its content and the remaining input.
@@ -38,6 +40,7 @@ fn element(input: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = input.split_first()?;
     let (&first, mut rest) = rest.split_first()?;
     let mut length = usize::from(first);
+    // If the high bit is set, the other bits give the number of length bytes that follow.
     if first & 0x80 != 0 {
         let bytes = usize::from(first & 0x7f);
         if bytes == 0 || bytes > 4 {
@@ -52,7 +55,7 @@ fn element(input: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 }
 
 /// Parses `YYMMDDhhmmssZ` (YY of 50 or more means 19YY) or `YYYYMMDDhhmmssZ`.
-fn time(tag: u8, text: &str) -> Option<u64> {
+fn parse_time(tag: u8, text: &str) -> Option<u64> {
     let digits = text.strip_suffix('Z')?;
     let number = |from: usize, length: usize| digits.get(from..from + length)?.parse::<u64>().ok();
     let (year, from) = match tag {
@@ -64,13 +67,13 @@ fn time(tag: u8, text: &str) -> Option<u64> {
         _ => return None,
     };
     let [month, day, hour, minute, second] = [0, 2, 4, 6, 8].map(|at| number(from + at, 2));
-    let days = days(year, month?, day?)?;
+    let days = days_since_1970(year, month?, day?)?;
     Some(((days * 24 + hour?) * 60 + minute?) * 60 + second?)
 }
 
 /// Days since 1970-01-01, by Howard Hinnant's `days_from_civil` algorithm. It counts years from
 /// March, so that the leap day is the last day of a year.
-fn days(year: u64, month: u64, day: u64) -> Option<u64> {
+fn days_since_1970(year: u64, month: u64, day: u64) -> Option<u64> {
     if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
     }
@@ -95,7 +98,7 @@ mod tests {
             (UTC_TIME, "261301000000Z", None),
             (2, "260101000000Z", None),
         ] {
-            assert_eq!(time(tag, text), expected, "{text}");
+            assert_eq!(parse_time(tag, text), expected, "{text}");
         }
     }
 

@@ -15,7 +15,7 @@ use tonic::transport::server::Connected;
 use crate::cert_files::names;
 use crate::cert_name::CertName;
 
-/// A connection.
+/// A TCP connection, with or without TLS.
 #[derive(Debug)]
 pub struct PeerStream {
     transport: Transport,
@@ -34,9 +34,9 @@ enum Transport {
 /// The other end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct PeerInfo {
-    /// Its address.
+    /// The peer's address.
     pub address: Option<SocketAddr>,
-    /// The names in its certificate; empty without one.
+    /// The names in the peer's certificate. Empty if the peer has no certificate.
     pub names: Arc<[CertName]>,
     /// Whether a caller has authenticated on this connection. Unauthenticated connections can be
     /// closed to make room for new ones.

@@ -14,7 +14,7 @@ pub enum Protocol {
 impl Protocol {
     pub(crate) const ALL: [Self; 3] = [Self::Grpc, Self::Http, Self::CmqTcp];
 
-    /// Its ALPN identifiers.
+    /// The protocol's ALPN identifiers.
     pub(crate) fn alpn(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => vec![b"h2".to_vec()],

@@ -23,8 +23,8 @@ use crate::write_timeout::WriteTimeout;
 /// Timeouts of a server's connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionTimeouts {
-    /// How many bytes a new connection must send, and within what time. `None`: the protocol has a
-    /// timeout of its own.
+    /// How many bytes a new connection must send, and within what time. It is `None` if the
+    /// protocol has a timeout of its own.
     pub first_bytes: Option<(usize, Duration)>,
     /// Time after which a blocked write fails.
     pub stall: Duration,
@@ -78,13 +78,13 @@ impl AsyncRead for ServerConnection {
             let text = "unauthenticated connection closed to make room for a new one";
             return Poll::Ready(Err(Error::new(ErrorKind::ConnectionAborted, text)));
         }
-        let before = buffer.filled().len();
+        let filled_before = buffer.filled().len();
         let outcome = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Some((missing, deadline)) = &mut self.first_bytes {
             if outcome.is_pending() && deadline.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Err(Error::from(ErrorKind::TimedOut)));
             }
-            *missing = missing.saturating_sub(buffer.filled().len().saturating_sub(before));
+            *missing = missing.saturating_sub(buffer.filled().len().saturating_sub(filled_before));
             if *missing == 0 {
                 self.first_bytes = None;
             }

@@ -16,7 +16,7 @@ pub struct WriteTimeout {
 }
 
 impl WriteTimeout {
-    /// `timeout`: time after which a blocked write fails.
+    /// A blocked write fails after `timeout`.
     #[must_use]
     pub const fn new(timeout: Duration) -> Self {
         Self { timeout, deadline: None }

@@ -5,8 +5,10 @@ use queue_core::{NameKind, Refusal};
 use super::errors::{CmqCode, CmqError, codes};
 use crate::service::{ServiceError, ServiceRefusal};
 
+/// CMQ has separate codes for queues and topics, so `kind` is what the failed call refers to.
 pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
-    let or_topic = |queue: CmqCode, topic| if kind == NameKind::Queue { queue } else { topic };
+    let by_kind =
+        |for_queue: CmqCode, for_topic| if kind == NameKind::Queue { for_queue } else { for_topic };
     match error {
         ServiceError::RateLimited { .. } => codes::THROTTLED.into(),
         // CMQ has no other code for "not applied, try again".
@@ -18,10 +20,10 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
             codes::UNKNOWN.into()
         }
         ServiceError::Refused { .. } if error.is(ServiceRefusal::QueueNotFound) => {
-            or_topic(codes::QUEUE_MISSING, codes::TOPIC_MISSING).into()
+            by_kind(codes::QUEUE_MISSING, codes::TOPIC_MISSING).into()
         }
         ServiceError::Refused { .. } if error.is(ServiceRefusal::DirectoryFull) => {
-            or_topic(codes::TOO_MANY_QUEUES, codes::TOO_MANY_TOPICS).into()
+            by_kind(codes::TOO_MANY_QUEUES, codes::TOO_MANY_TOPICS).into()
         }
         ServiceError::Refused { .. } if error.is(ServiceRefusal::KeyWrong) => {
             codes::SIGNATURE.into()
@@ -92,7 +94,7 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::EndpointInvalid => codes::ENDPOINT.into(),
         Refusal::NoSubscription => codes::NO_SUBSCRIPTION.into(),
         Refusal::NothingMatches => codes::NOTHING_MATCHES.into(),
-        // CMQ has no error for it.
+        // CMQ has no specific error for the other refusals.
         _ => codes::REQUEST.into(),
     }
 }

@@ -58,6 +58,7 @@ impl From<CmqCode> for CmqError {
 }
 
 impl CmqError {
+    /// Fails with `error` unless `condition` holds.
     pub(crate) fn ensure(condition: bool, error: impl Into<Self>) -> CmqResult<()> {
         if condition { Ok(()) } else { Err(error.into()) }
     }
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_message_is_the_module_code_in_brackets_and_the_text() {
-        let cut = format!("(10430)action name {} is not existed", "é".repeat(64));
+        let truncated = format!("(10430)action name {} is not existed", "é".repeat(64));
         let table = [
             (CmqError::from(codes::NO_MESSAGE), 7000, "(10200)no message"),
             (CmqError::from(codes::QUEUE_MISSING), 4440, "(10100)queue is not existed, or deleted"),
@@ -190,7 +191,7 @@ mod tests {
                 4460,
                 "(4460)queue is already existed, case insensitive",
             ),
-            (codes::ACTION.about(&"é".repeat(1_000)), 4000, cut.as_str()),
+            (codes::ACTION.about(&"é".repeat(1_000)), 4000, truncated.as_str()),
         ];
         for (error, code, message) in table {
             assert_eq!((error.code, error.message().as_str()), (code, message));

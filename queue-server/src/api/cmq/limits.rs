@@ -42,14 +42,14 @@ pub(crate) const QUERY_INTERVAL_S: RangeInclusive<u64> = 1..=43_200;
 pub(crate) const QUERY_COUNT: RangeInclusive<u64> = 1..=1_000;
 /// `msgRetentionSeconds` of a topic.
 pub(crate) const TOPIC_RETENTION_S: RangeInclusive<u64> = 60..=86_400;
-/// Longest poll, seconds. Longer and negative times are clamped.
+/// Longest wait of a receive, seconds. Longer and negative waits are clamped.
 pub(crate) const MAX_POLL_S: u64 = 30;
 /// Longest delay, seconds: the limit in Tencent's Go SDK (the documentation has 3,600).
 pub(crate) const MAX_DELAY_S: u64 = 6_048_000;
 /// Elements of a page. The documentation has 100 for subscriptions and 50 for the rest; the sample
 /// of the Java TCP SDK requests 100 queues.
 pub(crate) const PAGE: RangeInclusive<u64> = 0..=100;
-/// Elements of a page by default.
+/// Elements of a page if the request has no `limit`.
 pub(crate) const PAGE_DEFAULT: u64 = 20;
 /// Largest offset of a page.
 pub(crate) const MAX_OFFSET: u64 = 1_000_000;
@@ -65,7 +65,8 @@ pub(crate) const MAX_ROUTING_KEY_DOTS: usize = 15;
 /// Bytes of an endpoint.
 pub(crate) const MAX_ENDPOINT_BYTES: usize = 500;
 
-/// Timeout of an action, excluding its long poll. Clients wait 3 s longer than the poll.
+/// Timeout of an action, excluding its long poll. It is just below the 3 s that
+/// clients wait in addition to the poll.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_900);
 
 const _: () = assert!(MAX_PARAMS * MAX_PARAM_NAME_BYTES <= MAX_REQUEST_BYTES);

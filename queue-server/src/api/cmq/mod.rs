@@ -1,4 +1,9 @@
-//! CMQ's actions on messages, its errors and its limits, for both of its protocols, HTTP and TCP.
+//! What the two protocols of CMQ (Tencent's Cloud Message Queue), HTTP and TCP, have in common: the
+//! actions on messages, the errors and the limits.
+//!
+//! A *half message* is sent in a transaction, and stays invisible until its producer commits it. If
+//! the producer neither commits nor rolls back, the server requests the decision with a
+//! *transaction check*.
 
 mod error_map;
 mod errors;
@@ -60,8 +65,7 @@ pub(crate) struct Poll {
     pub(crate) lease_s: Option<u32>,
 }
 
-/// A half message (sent in a transaction, and not yet committed or rolled back) for which the
-/// producer's decision must now be requested.
+/// A half message for which the producer's decision must now be requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DueTransactionCheck {
     pub(crate) queue: String,
@@ -79,7 +83,7 @@ impl Connected {
         (sender, Self(receiver))
     }
 
-    async fn ended(mut self) {
+    async fn wait_for_disconnect(mut self) {
         while self.0.changed().await.is_ok() {}
     }
 }
@@ -100,29 +104,29 @@ impl Cmq {
     /// and the service does not: see [`QueueService::match_name`].
     pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
         let (name, partition) = split_partition_name(name);
-        let found = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
-        let found =
-            found.map_err(|_| codes::THROTTLED.because("the name was not found in time"))?;
-        let name = found.map_err(|error| error_of(&error, kind))?;
+        let result = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
+        let result =
+            result.map_err(|_| codes::THROTTLED.because("the name was not found in time"))?;
+        let name = result.map_err(|error| error_of(&error, kind))?;
         Ok(match partition {
             Some(partition) => partition_address(&name, partition),
             None => name,
         })
     }
 
-    /// Errors: `QUEUE_MISSING`.
-    pub(crate) async fn check_exists(&self, queue: &str) -> CmqResult<()> {
+    /// Fails with `QUEUE_MISSING` if the queue does not exist.
+    pub(crate) async fn check_queue_exists(&self, queue: &str) -> CmqResult<()> {
         check_queue_name(queue)?;
-        let found = timeout(RESPONSE_TIMEOUT, self.service.check_queue_exists(queue)).await;
-        let found = found.map_err(|_| codes::UNKNOWN)?;
-        found.map_err(|error| error_of(&error, NameKind::Queue))
+        let result = timeout(RESPONSE_TIMEOUT, self.service.check_queue_exists(queue)).await;
+        let result = result.map_err(|_| codes::UNKNOWN)?;
+        result.map_err(|error| error_of(&error, NameKind::Queue))
     }
 
-    /// Errors: `TOPIC_MISSING`.
+    /// Fails with `TOPIC_MISSING` if the topic does not exist.
     pub(crate) async fn check_topic_exists(&self, topic: &str) -> CmqResult<()> {
-        let found = timeout(RESPONSE_TIMEOUT, self.service.check_topic_exists(topic)).await;
-        let found = found.map_err(|_| codes::UNKNOWN)?;
-        found.map_err(|error| error_of(&error, NameKind::Topic))
+        let result = timeout(RESPONSE_TIMEOUT, self.service.check_topic_exists(topic)).await;
+        let result = result.map_err(|_| codes::UNKNOWN)?;
+        result.map_err(|error| error_of(&error, NameKind::Topic))
     }
 
     /// Returns the ids of the messages, in their order. An empty `idempotency_key` means no key.
@@ -165,7 +169,7 @@ impl Cmq {
         };
         let time_limit = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
         let disconnected = async {
-            client.ended().await;
+            client.wait_for_disconnect().await;
             sleep(DISCONNECT_GRACE).await;
         };
         tokio::select! {
@@ -223,22 +227,23 @@ impl Cmq {
         let mut results = vec![None; decisions.len()];
         let mut is_changed = false;
         for commit in [true, false] {
-            let chosen: Vec<usize> = decisions
+            let positions: Vec<usize> = decisions
                 .iter()
                 .enumerate()
                 .filter(|(_, (_, is_commit))| *is_commit == commit)
                 .map(|(position, _)| position)
                 .collect();
             let id = |position: &usize| decisions.get(*position).map(|(id, _)| *id);
-            let ids: Vec<u64> = chosen.iter().filter_map(id).collect();
+            let ids: Vec<u64> = positions.iter().filter_map(id).collect();
             if ids.is_empty() {
                 continue;
             }
             let call = ConfirmHalfRequest { request: None, queue: queue.to_owned(), ids, commit };
             let reply = self.call(caller, NameKind::Queue, call).await;
+            // After a partial success, only `UNKNOWN` does not claim that nothing was applied.
             let reply =
                 reply.map_err(|error| if is_changed { codes::UNKNOWN.into() } else { error })?;
-            for (position, result) in chosen.into_iter().zip(reply.results) {
+            for (position, result) in positions.into_iter().zip(reply.results) {
                 is_changed |= result.refusal == 0;
                 if let Some(slot) = results.get_mut(position) {
                     *slot = item_error(result.refusal);
@@ -254,42 +259,42 @@ impl Cmq {
         caller: &Caller,
         queues: &[String],
     ) -> CmqResult<Vec<DueTransactionCheck>> {
-        let until = Instant::now() + CHECKS_WAIT;
+        let deadline = Instant::now() + CHECKS_WAIT;
         let mut exact_names = Vec::with_capacity(queues.len());
         for queue in queues {
             // An error is ignored here so that the other queues are still served. The call below
             // then fails for this queue alone.
-            let exact = self.exact_name(NameKind::Queue, queue).await;
-            exact_names.push(exact.unwrap_or_else(|_| queue.clone()));
+            let exact_name = self.exact_name(NameKind::Queue, queue).await;
+            exact_names.push(exact_name.unwrap_or_else(|_| queue.clone()));
         }
         loop {
-            let (mut found, mut failed) = (Vec::new(), None);
-            for (queue, exact) in queues.iter().zip(&exact_names) {
+            let (mut checks, mut last_error) = (Vec::new(), None);
+            for (queue, exact_name) in queues.iter().zip(&exact_names) {
                 let call = TakeTransactionChecksRequest {
-                    queue: exact.clone(),
+                    queue: exact_name.clone(),
                     max_messages: MAX_CHECKS,
                     ..TakeTransactionChecksRequest::default()
                 };
                 match timeout(RESPONSE_TIMEOUT, self.service.call(caller, call)).await {
                     Ok(Ok(reply)) => {
-                        let query = |message: &Message| DueTransactionCheck {
+                        let to_check = |message: &Message| DueTransactionCheck {
                             queue: queue.clone(),
                             id: message.id,
                         };
-                        found.extend(reply.messages.iter().map(query));
+                        checks.extend(reply.messages.iter().map(to_check));
                     }
                     Ok(Err(error)) if is_not_transactional(&error) => {}
                     // The service has already counted these checks, so they must reach the client
                     // even if another queue fails.
-                    Ok(Err(error)) => failed = Some(error_of(&error, NameKind::Queue)),
-                    Err(_) => failed = Some(codes::UNKNOWN.into()),
+                    Ok(Err(error)) => last_error = Some(error_of(&error, NameKind::Queue)),
+                    Err(_) => last_error = Some(codes::UNKNOWN.into()),
                 }
             }
-            if let Some(error) = failed.filter(|_| found.is_empty()) {
+            if let Some(error) = last_error.filter(|_| checks.is_empty()) {
                 return Err(error);
             }
-            if !found.is_empty() || Instant::now() >= until {
-                return Ok(found);
+            if !checks.is_empty() || Instant::now() >= deadline {
+                return Ok(checks);
             }
             sleep(CHECK_POLL_INTERVAL).await;
         }
@@ -306,6 +311,28 @@ fn check_queue_or_partition(name: &str) -> CmqResult<()> {
 
 pub(crate) fn check_queue_name(name: &str) -> CmqResult<()> {
     CmqError::ensure(is_queue_name(name), codes::QUEUE_NAME)
+}
+
+/// Fails if a body is empty, or if the total size of the bodies is too large.
+pub(crate) fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
+    CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
+    let bytes: usize = bodies.iter().map(Bytes::len).sum();
+    let too_large = if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES };
+    CmqError::ensure(bytes <= MAX_BATCH_BYTES, too_large)
+}
+
+/// Checks the number and the length of tags. `too_many` is the error for too many tags, and
+/// `parameter` is named in the error for a long one.
+pub(crate) fn check_tags(tags: &[String], too_many: CmqCode, parameter: &str) -> CmqResult<()> {
+    CmqError::ensure(tags.len() <= MAX_TAGS, too_many)?;
+    let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
+    CmqError::ensure(are_short, codes::OUT_OF_RANGE.about(parameter))
+}
+
+/// Checks a routing key or a binding key. `parameter` is named in the error for a long key.
+pub(crate) fn check_routing_key(key: &str, parameter: &str) -> CmqResult<()> {
+    CmqError::ensure(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(parameter))?;
+    CmqError::ensure(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)
 }
 
 /// Whether CMQ may create something with this name: at most 64 letters, digits, `-` and `_`, a

@@ -1,4 +1,4 @@
-//! The actions: names, permissions, and the methods that run them.
+//! The table of CMQ's actions, with the permission that each needs and the method that runs it.
 //!
 //! Names are case-insensitive: a Java SDK sends `ClearSUbscriptionFIlterTags`.
 
@@ -16,9 +16,9 @@ use crate::service::{AuditEntry, Caller, RequiredPermission, ServiceOperation, c
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Action {
     pub(super) name: &'static str,
-    /// Whether it changes state, so that a replayed request must not run again.
+    /// Whether the action changes state, so that a replayed request must not run again.
     pub(super) is_change: bool,
-    /// `None`: any permission.
+    /// The permission that the action needs. With `None`, any permission on the resource is enough.
     permission: Option<Permission>,
     /// The parameter that names the queue or topic on which the permission is needed. If it is
     /// empty, the action needs the permission on all of them.
@@ -30,7 +30,8 @@ pub(super) struct ActionCall<'a> {
     pub(super) params: Params<'a>,
     pub(super) cmq: &'a Cmq,
     pub(super) caller: &'a Caller,
-    /// The same for all requests with one signature, or empty.
+    /// Derived from the signature, so that a repeated send is stored once. Empty if the request is
+    /// unsigned or only reads.
     pub(super) idempotency_key: &'a str,
     pub(super) client: Connected,
 }
@@ -119,13 +120,13 @@ actions! {
 }
 
 impl Action {
-    /// Errors: there is no such action.
+    /// Finds an action by its name.
     pub(super) fn named(name: &str) -> CmqResult<Self> {
-        let found = ACTIONS.iter().find(|action| action.name.eq_ignore_ascii_case(name));
-        found.copied().ok_or_else(|| codes::ACTION.about(name))
+        let action = ACTIONS.iter().find(|action| action.name.eq_ignore_ascii_case(name));
+        action.copied().ok_or_else(|| codes::ACTION.about(name))
     }
 
-    /// Whether it may wait for messages.
+    /// Whether the action may wait for messages.
     pub(super) fn is_long_poll(self) -> bool {
         matches!(self.name, "ReceiveMessage" | "BatchReceiveMessage" | "QueryTransaction")
     }
@@ -140,7 +141,7 @@ impl Action {
         idempotency_key: &str,
         client: Connected,
     ) -> CmqResult<Fields> {
-        for name in [self.resource_param].into_iter().chain(self.target()) {
+        for name in [self.resource_param].into_iter().chain(self.target_param()) {
             let kind = if name == "topicName" { NameKind::Topic } else { NameKind::Queue };
             if let Some(value) = value_mut(&mut pairs, name) {
                 *value = cmq.exact_name(kind, value).await?;
@@ -168,13 +169,14 @@ impl Action {
             Some(permission) => {
                 let mut needed = vec![(permission, resource)];
                 // A target queue needs the send permission; a URL needs none.
-                let target = self.target().and_then(|name| params.text(name));
+                let target = self.target_param().and_then(|name| params.text(name));
                 let target = target.filter(|target| !target.contains("://"));
                 needed.extend(target.map(|target| (Permission::Send, target)));
                 RequiredPermission::All(needed)
             }
         };
         caller.authorize(&required).map_err(|error| {
+            // A denied change never reaches the service, so it is written to the audit log here.
             if self.permission == Some(Permission::Manage) && self.is_change {
                 let subject = match params.text("subscriptionName") {
                     Some(subscription) => format!("{subscription} of {resource}"),
@@ -188,7 +190,7 @@ impl Action {
     }
 
     /// The parameter that may name a queue to which messages will be sent.
-    fn target(self) -> Option<&'static str> {
+    fn target_param(self) -> Option<&'static str> {
         match self.name {
             "CreateQueue" | "SetQueueAttributes" => Some("deadLetterQueueName"),
             "Subscribe" | "SetSubscriptionAttributes" => Some("endpoint"),
@@ -212,8 +214,8 @@ async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter])
         ListSubscriptionsRequest { topic, search: name.clone(), after: String::new(), limit };
     // Errors are ignored here: the action reports a missing topic after it has validated its
     // parameters.
-    if let Ok(found) = cmq.call(caller, NameKind::Topic, call).await {
-        let names = found.subscriptions.into_iter().map(|found| found.name).collect();
+    if let Ok(reply) = cmq.call(caller, NameKind::Topic, call).await {
+        let names = reply.subscriptions.into_iter().map(|entry| entry.name).collect();
         *name = choose_spelling(name, names).map_err(|error| error_of(&error, NameKind::Topic))?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use crate::api::cmq::{
     CmqError, CmqResult, MAX_PARAM_NAME_BYTES, MAX_PARAMS, MAX_REQUEST_BYTES, codes,
 };
 
-/// Name and value, decoded.
+/// A parameter's decoded name and value.
 pub(super) type Parameter = (String, String);
 
 /// Errors: the parameters are not UTF-8, are too large or too many, or a name is repeated.
@@ -20,8 +20,8 @@ pub(super) fn parse(query: &[u8], body: &[u8]) -> CmqResult<Vec<Parameter>> {
     let mut bytes = 0_usize;
     let parts = query.split(|byte| *byte == b'&').chain(body.split(|byte| *byte == b'&'));
     for part in parts.filter(|part| !part.is_empty()) {
-        let at = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
-        let (name, value) = part.split_at(at);
+        let separator = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
+        let (name, value) = part.split_at(separator);
         let name = decode(name).ok_or_else(|| codes::UNREADABLE.about("request"))?;
         CmqError::ensure(name.len() <= MAX_PARAM_NAME_BYTES, codes::UNREADABLE.about("request"))?;
         let value = decode(value.strip_prefix(b"=").unwrap_or(value))
@@ -38,7 +38,7 @@ pub(super) fn parse(query: &[u8], body: &[u8]) -> CmqResult<Vec<Parameter>> {
     }
 }
 
-/// `None`: not UTF-8.
+/// Decodes percent escapes, and `+` as a space. Returns `None` if the result is not UTF-8.
 fn decode(bytes: &[u8]) -> Option<String> {
     let spaced: Cow<'_, [u8]> = if bytes.contains(&b'+') {
         Cow::Owned(bytes.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect())
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_come_from_the_query_and_the_body_and_blanks_stay() {
+    fn pairs_come_from_the_query_and_the_body_and_may_be_empty() {
         let table: [Row<'_>; 6] = [
             (b"", b"", &[]),
             (b"a=1", b"b=2&&c", &[("a", "1"), ("b", "2"), ("c", "")]),

@@ -1,7 +1,8 @@
-//! Actions on messages: send, receive, delete, each alone or in batches; transactions; traces.
+//! The actions that send, receive and delete messages, singly or in batches, and those for
+//! transactions and message traces.
 //!
-//! Source: CMQ documentation 406/5837 to 5841, 5924, 8128; transactions and traces over HTTP are
-//! our own.
+//! Source: CMQ documentation 406/5837 to 5841, 5924, 8128. The actions for transactions and traces
+//! are extensions of this server.
 
 use bytes::Bytes;
 use proto::queue::v1::ExplainRequest;
@@ -10,8 +11,8 @@ use queue_core::NameKind;
 use super::actions::ActionCall;
 use super::responses::{self, Fields};
 use crate::api::cmq::{
-    CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
-    OutgoingMessages, Poll, QUERY_INTERVAL_S, check_queue_name, codes,
+    CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages, Poll,
+    QUERY_INTERVAL_S, check_bodies, check_queue_name, codes,
 };
 
 impl ActionCall<'_> {
@@ -54,11 +55,12 @@ impl ActionCall<'_> {
         Ok(responses::messages(&received))
     }
 
-    /// A wait out of range is clamped: a Java SDK sends 30,000 for "for ever".
+    /// The parameters of a receive. A wait out of range is clamped, because a Java SDK sends 30,000
+    /// to mean no limit.
     fn poll(&self, count: usize) -> CmqResult<Poll> {
         let queue = self.params.required("queueName")?.to_owned();
-        let limited = |wait: i64| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S);
-        let wait_s = self.params.signed("pollingWaitSeconds")?.map(limited);
+        let clamp = |wait: i64| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S);
+        let wait_s = self.params.signed("pollingWaitSeconds")?.map(clamp);
         Ok(Poll { queue, count, wait_s, lease_s: None })
     }
 
@@ -107,30 +109,30 @@ impl ActionCall<'_> {
     }
 }
 
-/// Fails if a body is empty, or if the total size of the bodies is too large.
+/// Copies the bodies of messages, and checks them with [`check_bodies`].
 pub(super) fn checked_bodies(bodies: &[&str]) -> CmqResult<Vec<Bytes>> {
-    CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
-    let bytes: usize = bodies.iter().map(|body| body.len()).sum();
-    let too_large = if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES };
-    CmqError::ensure(bytes <= MAX_BATCH_BYTES, too_large)?;
-    Ok(bodies.iter().map(|body| Bytes::copy_from_slice(body.as_bytes())).collect())
+    let bodies: Vec<Bytes> =
+        bodies.iter().map(|body| Bytes::copy_from_slice(body.as_bytes())).collect();
+    check_bodies(&bodies)?;
+    Ok(bodies)
 }
 
-/// Lists the items that failed, if any. The code of the batch is `all` if every item failed,
-/// otherwise `some`.
+/// Lists the items that failed, if any. `id_field` names the field for an item's id.
 fn batch_outcome(
-    key: &str,
+    id_field: &str,
     ids: &[u64],
     results: Vec<Option<CmqError>>,
-    (some, all): (CmqCode, CmqCode),
+    (some_failed, all_failed): (CmqCode, CmqCode),
 ) -> Fields {
     let results = ids.iter().zip(results);
     let errors: Vec<(u64, CmqError)> =
         results.filter_map(|(id, error)| error.map(|error| (*id, error))).collect();
     match errors.len() {
         0 => Fields::new(),
-        count if count == ids.len() => responses::batch_failure(&all.into(), key, &errors),
-        _ => responses::batch_failure(&some.into(), key, &errors),
+        count if count == ids.len() => {
+            responses::batch_failure(&all_failed.into(), id_field, &errors)
+        }
+        _ => responses::batch_failure(&some_failed.into(), id_field, &errors),
     }
 }
 

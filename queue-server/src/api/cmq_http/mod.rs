@@ -49,7 +49,7 @@ use super::http::{BodyBuffers, BodyReadError, RequestBody, ResponseBody, Respons
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{Caller, KeyRing};
 
-/// The state of the API.
+/// The state that all requests of this API share.
 pub(crate) struct CmqHttp {
     cmq: Cmq,
     keys: Arc<KeyRing>,
@@ -88,7 +88,8 @@ impl CmqHttp {
             .with_state(Arc::new(self))
     }
 
-    /// Errors, in this order: method, form, action, size, key, signature, time.
+    /// Parses and authenticates a request. Checks the method, form, action, size, key, signature
+    /// and time, in this order.
     fn authenticate(&self, parts: &Parts, body: &[u8]) -> CmqResult<SignedCall> {
         CmqError::ensure(
             matches!(parts.method, Method::GET | Method::POST),
@@ -158,7 +159,7 @@ impl CmqHttp {
                 return response;
             }
         };
-        let receiver = pending.answer();
+        let receiver = pending.subscribe();
         let (connection, client) = Connected::new();
         let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
         tokio::spawn(async move {
@@ -210,7 +211,7 @@ fn check_time(timestamp_s: u64) -> CmqResult<()> {
     )
 }
 
-/// The node's clock.
+/// The node's clock, in Unix seconds.
 fn now_s() -> u64 {
     replica::system_wall_nanos() / 1_000_000_000
 }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use super::form::Parameter;
 use crate::api::cmq::{CmqError, CmqResult, MAX_BATCH, MAX_OFFSET, PAGE, PAGE_DEFAULT, codes};
 
-/// `searchWord`, `offset`, `limit`.
+/// The parameters `searchWord`, `offset` and `limit` of an action that returns a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PageParameters {
     pub(super) search: String,
@@ -23,17 +23,17 @@ impl<'a> Params<'a> {
         Self(pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect())
     }
 
-    /// The value, empty or not.
+    /// The parameter's value, even if it is empty.
     pub(super) fn raw(&self, name: &str) -> Option<&'a str> {
         self.0.get(name).copied()
     }
 
-    /// The value; an empty one counts as none.
+    /// The parameter's value. An empty value counts as missing.
     pub(super) fn text(&self, name: &str) -> Option<&'a str> {
         self.raw(name).filter(|value| !value.is_empty())
     }
 
-    /// Errors: there is no value.
+    /// As [`Self::text`], but a missing value is an error.
     pub(super) fn required(&self, name: &str) -> CmqResult<&'a str> {
         self.text(name).ok_or_else(|| codes::MISSING_PARAMETER.about(name))
     }
@@ -41,8 +41,8 @@ impl<'a> Params<'a> {
     /// An integer within `range`. Errors: not a number; out of range.
     pub(super) fn number(&self, name: &str, range: &RangeInclusive<u64>) -> CmqResult<Option<u64>> {
         let Some(number) = self.signed(name)? else { return Ok(None) };
-        let fitting = u64::try_from(number).ok().filter(|number| range.contains(number));
-        fitting.map(Some).ok_or_else(|| codes::OUT_OF_RANGE.about(name))
+        let in_range = u64::try_from(number).ok().filter(|number| range.contains(number));
+        in_range.map(Some).ok_or_else(|| codes::OUT_OF_RANGE.about(name))
     }
 
     /// As [`Self::number`]; a value above `u32::MAX` is out of range.
@@ -69,7 +69,7 @@ impl<'a> Params<'a> {
         Ok(Some(text.parse().unwrap_or(if text.starts_with('-') { i64::MIN } else { i64::MAX })))
     }
 
-    /// Yes or no: `1`, `0`, `true`, `false`. Errors: anything else.
+    /// A boolean, written as `1`, `0`, `true` or `false`.
     pub(super) fn flag(&self, name: &str) -> CmqResult<Option<bool>> {
         match self.text(name).map(str::to_ascii_lowercase).as_deref() {
             None => Ok(None),
@@ -83,20 +83,22 @@ impl<'a> Params<'a> {
     /// may begin at 0 or 1. Errors: N is not a number, the list is too long, or it has gaps.
     pub(super) fn list(&self, name: &str) -> CmqResult<Vec<&'a str>> {
         let mut elements = BTreeMap::new();
-        let after = format!("{name}.");
+        let prefix = format!("{name}.");
         for (key, value) in
-            self.0.range(after.as_str()..).take_while(|(key, _)| key.starts_with(&after))
+            self.0.range(prefix.as_str()..).take_while(|(key, _)| key.starts_with(&prefix))
         {
-            let subscript = key.get(after.len()..).unwrap_or_default();
-            let is_plain = subscript == "0" || !subscript.starts_with('0');
-            let number =
-                subscript.parse::<u32>().ok().filter(|_| is_plain && !subscript.starts_with('+'));
+            let subscript = key.get(prefix.len()..).unwrap_or_default();
+            let is_unpadded = subscript == "0" || !subscript.starts_with('0');
+            let number = subscript
+                .parse::<u32>()
+                .ok()
+                .filter(|_| is_unpadded && !subscript.starts_with('+'));
             elements.insert(number.ok_or_else(|| codes::KEY_FORMAT.about(key))?, *value);
         }
         CmqError::ensure(elements.len() <= MAX_BATCH, codes::BATCH_SIZE.about(name))?;
         let first = elements.keys().next().copied().unwrap_or(0);
-        let is_consecutive =
-            first <= 1 && (first..).zip(elements.keys()).all(|(wanted, found)| wanted == *found);
+        let is_consecutive = first <= 1
+            && (first..).zip(elements.keys()).all(|(expected, index)| expected == *index);
         CmqError::ensure(is_consecutive, codes::NOT_CONSECUTIVE.about(name))?;
         Ok(elements.into_values().collect())
     }
@@ -127,7 +129,7 @@ impl<'a> Params<'a> {
 mod tests {
     use super::*;
 
-    fn with<T>(query: &str, inspect: impl Fn(&Params<'_>) -> T) -> T {
+    fn with_params<T>(query: &str, inspect: impl Fn(&Params<'_>) -> T) -> T {
         let pairs =
             super::super::form::parse(query.as_bytes(), b"").expect("the sample is well formed");
         inspect(&Params::new(&pairs))
@@ -153,7 +155,7 @@ mod tests {
             (&seventeen, Err(codes::BATCH_SIZE.about("m"))),
         ];
         for (query, expected) in table {
-            let found = with(query, |params| params.list("m").map(|list| list.join(",")));
+            let found = with_params(query, |params| params.list("m").map(|list| list.join(",")));
             assert_eq!(found, expected.map(|list| list.join(",")), "{query}");
         }
     }
@@ -173,7 +175,11 @@ mod tests {
             ("n=-", Err(codes::WRONG_TYPE.about("n"))),
         ];
         for (query, expected) in table {
-            assert_eq!(with(query, |params| params.number("n", &(0..=10))), expected, "{query}");
+            assert_eq!(
+                with_params(query, |params| params.number("n", &(0..=10))),
+                expected,
+                "{query}"
+            );
         }
     }
 }

@@ -24,7 +24,7 @@ const DEFAULT_FIRST_CHECK_S: u32 = 5;
 const DEFAULT_MAX_CHECKS: u32 = 10;
 /// How many names one call reads from the service. The service's cursor is a name, but CMQ clients
 /// give an offset, so a list is read from its beginning.
-const SERVICE_PAGE_SIZE: u32 = 1_000;
+pub(super) const SERVICE_PAGE_SIZE: u32 = 1_000;
 
 impl ActionCall<'_> {
     fn queue(&self) -> CmqResult<String> {
@@ -109,14 +109,15 @@ impl ActionCall<'_> {
         let queue = self.params.required("deadLetterQueueName")?;
         let page = self.params.page()?;
         let search = page.search.to_ascii_lowercase();
-        self.cmq.check_exists(queue).await?;
+        self.cmq.check_queue_exists(queue).await?;
         let (mut items, mut after) = (Vec::new(), String::new());
         loop {
             let queue = queue.to_owned();
             let call = ListDeadLetterSourcesRequest { queue, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Queue, call).await?;
-            let is_found = |source: &QueueName| source.queue.to_ascii_lowercase().contains(&search);
-            items.extend(reply.queues.into_iter().filter(is_found).map(queue_item));
+            let matches_search =
+                |source: &QueueName| source.queue.to_ascii_lowercase().contains(&search);
+            items.extend(reply.queues.into_iter().filter(matches_search).map(queue_item));
             after = reply.next;
             if after.is_empty() {
                 let total = u32::try_from(items.len()).unwrap_or(u32::MAX);
@@ -126,15 +127,16 @@ impl ActionCall<'_> {
     }
 
     pub(super) async fn unbind_dead_letter(&self) -> CmqResult<Fields> {
-        let none = Some(DeadLetterPolicy::default());
-        let attributes = QueueAttributes { dead_letter: none, ..QueueAttributes::default() };
+        // A policy without a queue removes the current policy.
+        let dead_letter = Some(DeadLetterPolicy::default());
+        let attributes = QueueAttributes { dead_letter, ..QueueAttributes::default() };
         self.set_attributes(&self.queue()?, attributes).await.map(|()| Fields::new())
     }
 
     /// Returns the addresses of the TCP protocol. They are the same for all queues, because every
     /// node serves every queue.
     pub(super) async fn query_queue_route(&self) -> CmqResult<Fields> {
-        self.cmq.check_exists(&self.queue()?).await?;
+        self.cmq.check_queue_exists(&self.queue()?).await?;
         Ok(self.routes())
     }
 
@@ -163,6 +165,7 @@ impl ActionCall<'_> {
     fn dead_letter(&self) -> CmqResult<Option<DeadLetterPolicy>> {
         let params = &self.params;
         let Some(queue) = params.text("deadLetterQueueName") else {
+            // The other parameters of a policy require a dead-letter queue.
             let has_no_policy_parameters = ["policy", "maxReceiveCount", "maxTimeToLive"]
                 .iter()
                 .all(|name| params.text(name).is_none());
@@ -184,11 +187,12 @@ impl ActionCall<'_> {
 
     fn transaction(&self) -> CmqResult<Option<TransactionPolicy>> {
         let params = &self.params;
-        let Some(is_on) = params.flag("transaction")? else { return Ok(None) };
+        let Some(is_enabled) = params.flag("transaction")? else { return Ok(None) };
         let first_check_s = params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
         let max_checks = params.number_u32("maxQueryCount", &QUERY_COUNT)?;
         // An interval of 0 removes the policy.
-        let first_check_s = if is_on { first_check_s.unwrap_or(DEFAULT_FIRST_CHECK_S) } else { 0 };
+        let first_check_s =
+            if is_enabled { first_check_s.unwrap_or(DEFAULT_FIRST_CHECK_S) } else { 0 };
         let max_checks = max_checks.unwrap_or(DEFAULT_MAX_CHECKS);
         Ok(Some(TransactionPolicy { first_check_s, max_checks }))
     }

@@ -42,7 +42,7 @@ impl RequestKey {
     pub(super) fn new(caller: &str, signature: &[u8], timestamp_s: u64) -> Self {
         let digest = Sha256::new().chain_update(caller).chain_update([0]).chain_update(signature);
         let mut hash = [0; 16];
-        hash.iter_mut().zip(digest.finalize()).for_each(|(to, from)| *to = from);
+        hash.iter_mut().zip(digest.finalize()).for_each(|(slot, byte)| *slot = byte);
         let until_s = timestamp_s.saturating_add(MAX_CLOCK_SKEW_S);
         Self { caller: caller.into(), hash, until_s }
     }
@@ -53,7 +53,7 @@ impl RequestKey {
     }
 }
 
-/// The cache.
+/// The signed requests of one node, with their responses.
 #[derive(Default)]
 pub(super) struct ReplayCache(Mutex<CachedRequests>);
 
@@ -66,12 +66,13 @@ struct CachedRequests {
     callers: BTreeMap<Arc<str>, usize>,
     /// Requests with a cached response, oldest first; some may have been removed.
     answered: VecDeque<[u8; 16]>,
+    /// The total size of the cached responses.
     bytes: usize,
 }
 
 struct CachedRequest {
     caller: Arc<str>,
-    answer: CachedResponse,
+    response: CachedResponse,
 }
 
 #[derive(Clone)]
@@ -83,11 +84,11 @@ enum CachedResponse {
 
 /// The state of a request in the cache.
 pub(super) enum Replay {
-    /// It is new.
+    /// The request is new and must be run.
     First(PendingRequest),
-    /// It is still running; its response arrives on this channel.
+    /// The request is still running. Its response arrives on this channel.
     InProgress(watch::Receiver<Option<Bytes>>),
-    /// It has ended; `None`: the response was dropped.
+    /// The request has ended. The response is `None` if it was dropped from the cache.
     Answered(Option<Bytes>),
     /// The caller has too many signatures in the cache.
     TooMany,
@@ -97,50 +98,51 @@ pub(super) enum Replay {
 pub(super) struct PendingRequest {
     replay_cache: Arc<ReplayCache>,
     hash: Option<[u8; 16]>,
-    answer: watch::Sender<Option<Bytes>>,
+    response: watch::Sender<Option<Bytes>>,
 }
 
 impl ReplayCache {
     /// Looks up a request, and registers it if it is new. A request without a key is always new and
     /// is not cached.
     pub(super) fn begin(self: &Arc<Self>, request_key: Option<RequestKey>, now_s: u64) -> Replay {
-        let (answer, receiver) = watch::channel(None);
-        let run =
-            |hash| Replay::First(PendingRequest { replay_cache: Arc::clone(self), hash, answer });
-        let Some(RequestKey { caller, hash, until_s }) = request_key else { return run(None) };
-        let mut inner = self.0.lock();
-        inner.remove_expired(now_s);
-        if let Some(known) = inner.requests.get(&hash) {
-            return match known.answer.clone() {
-                CachedResponse::Running(answer) => Replay::InProgress(answer),
-                CachedResponse::Completed(answer) => Replay::Answered(Some(answer)),
+        let (response, receiver) = watch::channel(None);
+        let pending =
+            |hash| Replay::First(PendingRequest { replay_cache: Arc::clone(self), hash, response });
+        let Some(RequestKey { caller, hash, until_s }) = request_key else { return pending(None) };
+        let mut state = self.0.lock();
+        state.remove_expired(now_s);
+        if let Some(cached) = state.requests.get(&hash) {
+            return match cached.response.clone() {
+                CachedResponse::Running(response) => Replay::InProgress(response),
+                CachedResponse::Completed(response) => Replay::Answered(Some(response)),
                 CachedResponse::Dropped => Replay::Answered(None),
             };
         }
-        let share = MAX_SIGNATURES / inner.callers.len().max(2);
-        let count = inner.callers.entry(Arc::clone(&caller)).or_default();
+        let share = MAX_SIGNATURES / state.callers.len().max(2);
+        let count = state.callers.entry(Arc::clone(&caller)).or_default();
         if *count >= share {
             return Replay::TooMany;
         }
         *count += 1;
-        inner
+        state
             .requests
-            .insert(hash, CachedRequest { caller, answer: CachedResponse::Running(receiver) });
-        inner.by_expiry.entry(until_s).or_default().push(hash);
-        run(Some(hash))
+            .insert(hash, CachedRequest { caller, response: CachedResponse::Running(receiver) });
+        state.by_expiry.entry(until_s).or_default().push(hash);
+        pending(Some(hash))
     }
 }
 
 impl CachedRequests {
     /// Removes signatures that are not valid any more at the second `now_s`.
     fn remove_expired(&mut self, now_s: u64) {
-        while let Some(ended) = self.by_expiry.first_entry().filter(|entry| *entry.key() < now_s) {
-            for hash in ended.remove() {
-                let Some(CachedRequest { caller, answer }) = self.requests.remove(&hash) else {
+        while let Some(expired) = self.by_expiry.first_entry().filter(|entry| *entry.key() < now_s)
+        {
+            for hash in expired.remove() {
+                let Some(CachedRequest { caller, response }) = self.requests.remove(&hash) else {
                     continue;
                 };
-                if let CachedResponse::Completed(answer) = answer {
-                    self.bytes = self.bytes.saturating_sub(answer.len());
+                if let CachedResponse::Completed(response) = response {
+                    self.bytes = self.bytes.saturating_sub(response.len());
                 }
                 if let Some(count) = self.callers.get_mut(&caller) {
                     *count = count.saturating_sub(1);
@@ -152,17 +154,19 @@ impl CachedRequests {
         }
     }
 
-    fn store_response(&mut self, hash: [u8; 16], answer: Bytes) {
-        let Some(known) = self.requests.get_mut(&hash) else { return };
-        self.bytes += answer.len();
-        known.answer = CachedResponse::Completed(answer);
+    fn store_response(&mut self, hash: [u8; 16], response: Bytes) {
+        let Some(cached) = self.requests.get_mut(&hash) else { return };
+        self.bytes += response.len();
+        cached.response = CachedResponse::Completed(response);
         self.answered.push_back(hash);
         while let Some(oldest) = self.answered.front().copied() {
-            let answer = self.requests.get_mut(&oldest).map(|known| &mut known.answer);
-            match answer {
-                Some(answer @ CachedResponse::Completed(_)) if self.bytes > MAX_RESPONSE_BYTES => {
+            let response = self.requests.get_mut(&oldest).map(|cached| &mut cached.response);
+            match response {
+                Some(response @ CachedResponse::Completed(_))
+                    if self.bytes > MAX_RESPONSE_BYTES =>
+                {
                     if let CachedResponse::Completed(dropped) =
-                        std::mem::replace(answer, CachedResponse::Dropped)
+                        std::mem::replace(response, CachedResponse::Dropped)
                     {
                         self.bytes = self.bytes.saturating_sub(dropped.len());
                     }
@@ -176,26 +180,26 @@ impl CachedRequests {
 }
 
 impl PendingRequest {
-    /// Ends the request.
-    pub(super) fn end(mut self, answer: &Bytes) {
-        self.answer.send_replace(Some(answer.clone()));
+    /// Sends the response to all waiting clients, and caches it.
+    pub(super) fn end(mut self, response: &Bytes) {
+        self.response.send_replace(Some(response.clone()));
         if let Some(hash) = self.hash.take() {
-            self.replay_cache.0.lock().store_response(hash, answer.clone());
+            self.replay_cache.0.lock().store_response(hash, response.clone());
         }
     }
 
-    /// Receives the response.
-    pub(super) fn answer(&self) -> watch::Receiver<Option<Bytes>> {
-        self.answer.subscribe()
+    /// A channel on which the response arrives.
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Bytes>> {
+        self.response.subscribe()
     }
 }
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         if let Some(hash) = self.hash.take()
-            && let Some(known) = self.replay_cache.0.lock().requests.get_mut(&hash)
+            && let Some(cached) = self.replay_cache.0.lock().requests.get_mut(&hash)
         {
-            known.answer = CachedResponse::Dropped;
+            cached.response = CachedResponse::Dropped;
         }
     }
 }
@@ -212,7 +216,7 @@ mod tests {
 
     fn first(replay_cache: &Arc<ReplayCache>, caller: &str, number: usize) -> PendingRequest {
         match begin(replay_cache, caller, number, NOW) {
-            Replay::First(run) => run,
+            Replay::First(pending) => pending,
             _ => panic!("{number} of {caller} is new"),
         }
     }
@@ -220,10 +224,10 @@ mod tests {
     #[tokio::test]
     async fn a_repeat_gets_the_first_response_while_the_signature_is_valid() {
         let replay_cache = Arc::new(ReplayCache::default());
-        let run = first(&replay_cache, "a", 1);
+        let pending = first(&replay_cache, "a", 1);
         assert!(matches!(begin(&replay_cache, "a", 1, NOW), Replay::InProgress(_)));
-        run.end(&Bytes::from_static(b"yes"));
-        let is_yes = |begun| matches!(begun, Replay::Answered(Some(answer)) if answer == "yes");
+        pending.end(&Bytes::from_static(b"yes"));
+        let is_yes = |begun| matches!(begun, Replay::Answered(Some(response)) if response == "yes");
         assert!(is_yes(begin(&replay_cache, "a", 1, NOW)));
         assert!(is_yes(begin(&replay_cache, "a", 1, NOW + MAX_CLOCK_SKEW_S)));
         drop(first(&replay_cache, "b", 1));
@@ -255,7 +259,7 @@ mod tests {
         assert!(matches!(begin(&replay_cache, "a", 2, NOW), Replay::Answered(Some(_))));
         assert_eq!(replay_cache.0.lock().bytes, MAX_RESPONSE_BYTES / 2 * 2);
         replay_cache.0.lock().remove_expired(u64::MAX);
-        let inner = replay_cache.0.lock();
-        assert_eq!((inner.requests.len(), inner.callers.len(), inner.bytes), (0, 0, 0));
+        let state = replay_cache.0.lock();
+        assert_eq!((state.requests.len(), state.callers.len(), state.bytes), (0, 0, 0));
     }
 }

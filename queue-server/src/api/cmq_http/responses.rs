@@ -41,7 +41,7 @@ const fn seconds(ms: u64) -> u64 {
     ms / 1_000
 }
 
-/// The id that clients see. `kind`: `queue`, `topic` or `subsc`.
+/// The id that clients see. `kind` is `queue`, `topic` or `subsc`.
 pub(super) fn id(kind: &str, group: u32, number: u32) -> String {
     format!("{kind}-{group:02x}{number:05x}")
 }
@@ -72,7 +72,7 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
     if let Some(policy) = &attributes.dead_letter {
         let (number, limit) = match policy.count() {
             DeadLetterCount::Age => (1, "maxTimeToLive"),
-            // CMQ does not count failures; such a policy was set over another protocol.
+            // A policy that counts failures, set over another protocol, is also shown like this.
             _ => (0, "maxReceiveCount"),
         };
         fields.insert("deadLetterQueueName".to_owned(), json!(policy.queue));
@@ -86,7 +86,7 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
     fields
 }
 
-/// A list. `kind`: `queue`, `topic` or `subscription`.
+/// One page of a list of `total` items. `kind` is `queue`, `topic` or `subscription`.
 pub(super) fn list(kind: &str, total: u32, items: Vec<ListItem>) -> Fields {
     let item = |(id, name, mut fields): ListItem| {
         fields.insert(format!("{kind}Id"), json!(id));
@@ -126,7 +126,7 @@ pub(super) fn message(message: &Message) -> Fields {
 }
 
 pub(super) fn messages(messages: &[Message]) -> Fields {
-    let list: Vec<Value> = messages.iter().map(|one| Value::Object(message(one))).collect();
+    let list: Vec<Value> = messages.iter().map(|item| Value::Object(message(item))).collect();
     object(json!({ "msgInfoList": list }))
 }
 
@@ -134,7 +134,11 @@ pub(super) fn messages(messages: &[Message]) -> Fields {
 /// batch, `errors` has the id and the error of each failed item, and `key` is the name of the field
 /// for that id.
 pub(super) fn batch_failure(error: &CmqError, key: &str, errors: &[(u64, CmqError)]) -> Fields {
-    let item = |(id, error): &(u64, CmqError)| json!({ "code": error.code, "message": error.message(), key: id.to_string() });
+    let item = |(id, error): &(u64, CmqError)| {
+        let mut fields = failed(error);
+        fields.insert(key.to_owned(), json!(id.to_string()));
+        Value::Object(fields)
+    };
     let list: Vec<Value> = errors.iter().map(item).collect();
     let mut fields = failed(error);
     fields.insert("errorList".to_owned(), json!(list));
@@ -167,9 +171,9 @@ pub(super) fn endpoint(subscription: &Subscription) -> (&'static str, &str) {
 pub(super) fn subscription(
     topic: &GetTopicReply,
     name: &str,
-    found: &GetSubscriptionReply,
+    reply: &GetSubscriptionReply,
 ) -> Fields {
-    let subscription = found.subscription.clone().unwrap_or_default();
+    let subscription = reply.subscription.clone().unwrap_or_default();
     let (protocol, endpoint) = endpoint(&subscription);
     let strategy = match subscription.strategy() {
         RetryStrategy::Backoff => "BACKOFF_RETRY",
@@ -183,7 +187,7 @@ pub(super) fn subscription(
         FilterKind::Tags | FilterKind::Unspecified => (subscription.filters.clone(), Vec::new()),
     };
     object(json!({
-        "subscriptionId": id("subsc", topic.group, found.subscription_id),
+        "subscriptionId": id("subsc", topic.group, reply.subscription_id),
         "subscriptionName": name,
         "endpoint": endpoint,
         "protocol": protocol,
@@ -192,9 +196,9 @@ pub(super) fn subscription(
         "notifyContentFormat": if is_json { "JSON" } else { "SIMPLIFIED" },
         // CMQ has the id of an account here; a cluster has one owner.
         "topicOwner": "0",
-        "createTime": seconds(found.created_ms),
-        "lastModifyTime": seconds(found.modified_ms),
-        "msgCount": found.waiting,
+        "createTime": seconds(reply.created_ms),
+        "lastModifyTime": seconds(reply.modified_ms),
+        "msgCount": reply.waiting,
         "filterTag": tags,
         "filterTags": tags,
         "bindingKey": keys,
@@ -203,20 +207,23 @@ pub(super) fn subscription(
 }
 
 pub(super) fn transaction_checks(checks: &[DueTransactionCheck]) -> Fields {
-    let one = |check: &DueTransactionCheck| json!({ "queueName": check.queue, "msgId": check.id.to_string() });
-    object(json!({ "msgList": checks.iter().map(one).collect::<Vec<Value>>() }))
+    let to_json = |check: &DueTransactionCheck| {
+        let id = check.id.to_string();
+        json!({ "queueName": check.queue, "msgId": id })
+    };
+    object(json!({ "msgList": checks.iter().map(to_json).collect::<Vec<Value>>() }))
 }
 
 /// The events of a message. Their names are converted to CMQ's style: `lease-ended` becomes
 /// `LeaseEnded`.
 pub(super) fn trace(events: &[MessageEvent]) -> Fields {
-    let capital = |word: &str| {
+    let capitalize = |word: &str| {
         let (first, rest) = word.split_at(word.len().min(1));
         first.to_ascii_uppercase() + rest
     };
-    let one = |event: &MessageEvent| {
-        let name: String = event.kind.split('-').map(capital).collect();
+    let to_json = |event: &MessageEvent| {
+        let name: String = event.kind.split('-').map(capitalize).collect();
         json!({ "event": name, "time": event.at_ms, "text": event.detail.to_string() })
     };
-    object(json!({ "traceList": events.iter().map(one).collect::<Vec<Value>>() }))
+    object(json!({ "traceList": events.iter().map(to_json).collect::<Vec<Value>>() }))
 }

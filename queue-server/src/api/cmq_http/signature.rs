@@ -17,7 +17,7 @@ use super::form::Parameter;
 
 const SIGNATURE: &str = "Signature";
 
-/// What is signed.
+/// The parts of a request that its signature covers.
 pub(super) struct Signed<'a> {
     pub(super) method: &'a str,
     /// The Host header, with the port.
@@ -55,23 +55,24 @@ impl Signed<'_> {
         Some((signature, signer?))
     }
 
+    /// The text that the client has signed: method, host, path and the sorted parameters.
     fn text(&self, includes_at_values: bool) -> String {
-        let is_part = |(name, value): &&Parameter| {
+        let is_signed = |(name, value): &&Parameter| {
             name != SIGNATURE && (includes_at_values || !value.starts_with('@'))
         };
-        let mut pairs: Vec<&Parameter> = self.pairs.iter().filter(is_part).collect();
+        let mut pairs: Vec<&Parameter> = self.pairs.iter().filter(is_signed).collect();
         pairs.sort_by(|left, right| left.0.as_bytes().cmp(right.0.as_bytes()));
         let mut text = format!("{}{}{}?", self.method, self.host, self.path);
-        for (at, (name, value)) in pairs.into_iter().enumerate() {
-            let mark = if at == 0 { "" } else { "&" };
+        for (index, (name, value)) in pairs.into_iter().enumerate() {
+            let separator = if index == 0 { "" } else { "&" };
             // Writing to a String cannot fail.
-            let _ = write!(text, "{mark}{}={value}", name.replace('_', "."));
+            let _ = write!(text, "{separator}{}={value}", name.replace('_', "."));
         }
         text
     }
 }
 
-/// Whether `signature` is the HMAC of `text` with `secret`: by SHA-256, or by SHA-1.
+/// Whether `signature` is the HMAC of `text` with `secret`. The hash is SHA-256 or SHA-1.
 pub(crate) fn is_valid_hmac(
     secret: &Secret,
     text: &str,
@@ -145,14 +146,14 @@ mod tests {
     fn the_signed_text_follows_the_quirks_of_the_sdks() {
         let post = "POST127.0.0.1:8080/?Action=S&a.b=1&m.1=x&m.10=y&m.2=z";
         let full = "POST127.0.0.1:8080/?Action=S&body=@home";
-        let cut = "POST127.0.0.1:8080/?Action=S";
+        let without_body = "POST127.0.0.1:8080/?Action=S";
         let get = "GET127.0.0.1:8080/?Action=S";
         let table = [
             ("POST", "m.10=y&a_b=1&m.2=z&Action=S&m.1=x", post, true),
             ("POST", "Action=S&body=@home", full, true),
-            ("POST", "Action=S&body=@home", cut, true),
+            ("POST", "Action=S&body=@home", without_body, true),
             ("GET", "Action=S&body=@home", get, false),
-            ("POST", "Action=S&body=home", cut, false),
+            ("POST", "Action=S&body=home", without_body, false),
         ];
         for (method, query, text, expected) in table {
             assert_eq!(check(method, "/", query, &sign(text), "key"), expected, "{method} {query}");

@@ -73,7 +73,7 @@ impl Api {
         let mut bytes = Vec::new();
         let mut frames = response.into_body().into_data_stream();
         while let Some(frame) = frames.next().await {
-            bytes.extend_from_slice(&frame.expect("the answer is whole"));
+            bytes.extend_from_slice(&frame.expect("the response is complete"));
         }
         let mut answer: Value = serde_json::from_slice(&bytes).expect("the answer is JSON");
         let request_id = answer["requestId"].as_str().and_then(|id| id.parse::<u64>().ok());
@@ -85,7 +85,7 @@ impl Api {
 
     /// Posts signed parameters.
     async fn call(&self, secret_id: &str, pairs: &str) -> Value {
-        let pairs = format!("{pairs}&SecretId={secret_id}&{}", fresh());
+        let pairs = format!("{pairs}&SecretId={secret_id}&{}", nonce_and_timestamp());
         self.send("POST", "/v2/index.php", &signed("POST", "/v2/index.php", &pairs)).await
     }
 
@@ -116,7 +116,7 @@ impl Api {
 }
 
 /// A nonce that no other request has, and the time.
-fn fresh() -> String {
+fn nonce_and_timestamp() -> String {
     static NONCE: AtomicU64 = AtomicU64::new(1);
     format!("Nonce={}&Timestamp={}", NONCE.fetch_add(1, Ordering::Relaxed), now_s())
 }
@@ -517,7 +517,7 @@ async fn every_action_needs_its_permission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn both_methods_and_both_paths_are_served_to_signed_requests() {
     let api = Api::start().await;
-    let pairs = format!("Action=ListQueue&SecretId=AKIDx&{}", fresh());
+    let pairs = format!("Action=ListQueue&SecretId=AKIDx&{}", nonce_and_timestamp());
     for path in ["/", "/v2/index.php"] {
         let answer = api.send("POST", path, &signed("POST", path, &pairs)).await;
         assert_eq!(answer["code"], 0, "POST {path}");
@@ -588,10 +588,10 @@ async fn a_signed_request_is_applied_once_and_only_within_the_clock_skew() {
         let more = api.send("POST", "/", &format!("{body}&msgTag.1=@more")).await;
         assert_eq!((more, api.visible("q").await), (one, messages), "nonce {nonce}");
     }
-    for (apart, is_valid) in [(100, true), (-100, true), (200, false), (-200, false)] {
-        let timestamp = now_s().saturating_add_signed(apart);
+    for (skew_s, is_valid) in [(100, true), (-100, true), (200, false), (-200, false)] {
+        let timestamp = now_s().saturating_add_signed(skew_s);
         let answer = api.send("POST", "/", &send(&format!("Nonce=1&Timestamp={timestamp}"))).await;
-        assert_eq!(answer["code"], if is_valid { 0 } else { 4100 }, "{apart} s: {answer}");
+        assert_eq!(answer["code"], if is_valid { 0 } else { 4100 }, "{skew_s} s: {answer}");
     }
     let answer = api.send("POST", "/", &send("Nonce=1")).await;
     assert_eq!(answer["message"], "(10390)lacked of required parameter Timestamp");
@@ -600,7 +600,7 @@ async fn a_signed_request_is_applied_once_and_only_within_the_clock_skew() {
 /// Passes a complete response to the HTTP layer.
 async fn read_frame(answer: ResponseBody) -> Bytes {
     let mut frames = Body::new(answer).into_data_stream();
-    frames.next().await.expect("it is one frame").expect("nothing breaks it")
+    frames.next().await.expect("it is one frame").expect("the body cannot fail")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -632,11 +632,11 @@ async fn unread_responses_hold_a_limited_number_of_bytes() {
     let budget = Budget::new(10_000);
     let (large, slot) = (|| Bytes::from(vec![b'x'; 6_000]), ResponseSlot::default());
     let first = response_body(large(), &budget, "1", slot.clone());
-    let late = read_frame(response_body(large(), &budget, "2", ResponseSlot::default())).await;
-    let late: Value = serde_json::from_slice(&late).expect("it is JSON");
+    let refused = read_frame(response_body(large(), &budget, "2", ResponseSlot::default())).await;
+    let refused: Value = serde_json::from_slice(&refused).expect("it is JSON");
     let unknown =
         json!({ "code": 6000, "message": "(10050)server internal error", "requestId": "2" });
-    assert_eq!(late, unknown);
+    assert_eq!(refused, unknown);
     assert_eq!((read_frame(first).await.len(), budget.held()), (6_000, 6_000), "it is being sent");
     slot.flushed();
     assert_eq!(budget.held(), 0);
@@ -644,14 +644,14 @@ async fn unread_responses_hold_a_limited_number_of_bytes() {
 
 /// How much of an answer a client reads before it disconnects.
 #[derive(Clone, Copy, Debug)]
-enum Reads {
+enum ClientReads {
     Nothing,
     Half,
     Whole,
 }
 
 /// Posts a body on a new connection with a small buffer.
-async fn post(router: &axum::Router, body: &str, reads: Reads) -> String {
+async fn post(router: &axum::Router, body: &str, reads: ClientReads) -> String {
     let (mut client, server) = tokio::io::duplex(64);
     let served = tokio::spawn(serve_connection(
         server,
@@ -662,15 +662,15 @@ async fn post(router: &axum::Router, body: &str, reads: Reads) -> String {
     client.write_all(format!("{head}{body}").as_bytes()).await.expect("the server reads");
     let mut answer = Vec::new();
     match reads {
-        Reads::Nothing => {}
-        Reads::Half => {
+        ClientReads::Nothing => {}
+        ClientReads::Half => {
             answer.resize(40, 0);
             client.read_exact(&mut answer).await.expect("it begins to answer");
         }
-        Reads::Whole => {
+        ClientReads::Whole => {
             while !answer.ends_with(b"}") {
                 let read = client.read_buf(&mut answer).await.expect("it answers");
-                assert_ne!(read, 0, "the answer is whole");
+                assert_ne!(read, 0, "the response is complete");
             }
         }
     }
@@ -683,11 +683,16 @@ async fn post(router: &axum::Router, body: &str, reads: Reads) -> String {
 async fn a_request_that_is_repeated_after_a_broken_connection_is_applied_once() {
     let api = Api::start().await;
     api.check(&[("Action=CreateQueue&queueName=q", json!({}))]).await;
-    for (reads, messages) in [(Reads::Nothing, 1), (Reads::Half, 2), (Reads::Whole, 3)] {
-        let pairs = format!("Action=SendMessage&queueName=q&msgBody=x&SecretId=AKIDx&{}", fresh());
+    for (reads, messages) in
+        [(ClientReads::Nothing, 1), (ClientReads::Half, 2), (ClientReads::Whole, 3)]
+    {
+        let pairs = format!(
+            "Action=SendMessage&queueName=q&msgBody=x&SecretId=AKIDx&{}",
+            nonce_and_timestamp()
+        );
         let body = signed("POST", "/", &pairs);
         post(&api.router, &body, reads).await;
-        let again = post(&api.router, &body, Reads::Whole).await;
+        let again = post(&api.router, &body, ClientReads::Whole).await;
         assert!(again.contains("\"msgId\":"), "{reads:?}: {again}");
         assert_eq!(api.visible("q").await, messages, "{reads:?}");
     }

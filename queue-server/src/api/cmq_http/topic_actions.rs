@@ -10,16 +10,12 @@ use queue_core::{NameKind, is_queue_name};
 use super::actions::ActionCall;
 use super::message_actions::checked_bodies;
 use super::params::Params;
-use super::queue_actions::select_page;
+use super::queue_actions::{SERVICE_PAGE_SIZE, select_page};
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
-    CmqCode, CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS,
-    MAX_TAG_CHARS, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S, TopicMessages, codes,
-    is_valid_new_name,
+    CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S,
+    TopicMessages, check_routing_key, check_tags, codes, is_valid_new_name,
 };
-
-/// Names of one page that is read from the service.
-const SERVICE_PAGE_SIZE: u32 = 1_000;
 
 /// The filters that a request gives for a subscription. The topic's filter type decides which
 /// apply.
@@ -123,7 +119,7 @@ impl ActionCall<'_> {
         let topic = self.topic()?;
         let routing_key = self.params.text("routingKey");
         let routing_key = routing_key.map(|key| checked_key(key, "routingKey")).transpose()?;
-        let tags = texts(self.params.list("msgTag")?);
+        let tags = non_empty_values(self.params.list("msgTag")?);
         check_tags(&tags, codes::MESSAGE_TAGS, "msgTag")?;
         let bodies = checked_bodies(bodies)?;
         let routing_key = routing_key.unwrap_or_default();
@@ -135,26 +131,30 @@ impl ActionCall<'_> {
         CmqError::ensure(is_valid_new_name(&name), codes::SUBSCRIPTION_NAME)?;
         self.params.required("protocol")?;
         self.params.required("endpoint")?;
-        let (mut subscription, filters) = (subscription(&self.params)?, filters(&self.params)?);
-        let found = self.get_topic(topic.clone()).await?;
-        subscription.filters = filters.of(&found).unwrap_or_default();
+        let (mut subscription, filters) =
+            (parse_subscription(&self.params)?, parse_filters(&self.params)?);
+        let topic_reply = self.get_topic(topic.clone()).await?;
+        subscription.filters = filters.for_topic(&topic_reply).unwrap_or_default();
         if subscription.format() == ContentFormat::Unspecified {
             subscription.set_format(ContentFormat::Json);
         }
         let subscription = Some(subscription);
         let call = SubscribeRequest { request: None, topic, name, subscription };
         let created = self.call(NameKind::Topic, call).await?;
-        let id = responses::id("subsc", found.group, created.subscription_id);
+        let id = responses::id("subsc", topic_reply.group, created.subscription_id);
         Ok(Fields::from_iter([("subscriptionId".to_owned(), id.into())]))
     }
 
     pub(super) async fn set_subscription_attributes(&self) -> CmqResult<Fields> {
-        let (mut subscription, filters) = (subscription(&self.params)?, filters(&self.params)?);
+        let (mut subscription, filters) =
+            (parse_subscription(&self.params)?, parse_filters(&self.params)?);
         let (topic, name) = self.subscription()?;
         let has_filters = !(filters.tags.is_empty() && filters.binding_keys.is_empty());
         let mut set_filters = false;
-        if has_filters && let Some(given) = filters.of(&self.get_topic(topic.clone()).await?) {
-            (subscription.filters, set_filters) = (given, true);
+        if has_filters
+            && let Some(filter_values) = filters.for_topic(&self.get_topic(topic.clone()).await?)
+        {
+            (subscription.filters, set_filters) = (filter_values, true);
         }
         let call = SetSubscriptionRequest {
             topic,
@@ -182,10 +182,10 @@ impl ActionCall<'_> {
 
     pub(super) async fn get_subscription_attributes(&self) -> CmqResult<Fields> {
         let (topic, name) = self.subscription()?;
-        let found_topic = self.get_topic(topic.clone()).await?;
+        let topic_reply = self.get_topic(topic.clone()).await?;
         let call = GetSubscriptionRequest { topic, name: name.clone() };
-        let found = self.call(NameKind::Topic, call).await?;
-        Ok(responses::subscription(&found_topic, &name, &found))
+        let reply = self.call(NameKind::Topic, call).await?;
+        Ok(responses::subscription(&topic_reply, &name, &reply))
     }
 
     pub(super) async fn list_subscription_by_topic(&self) -> CmqResult<Fields> {
@@ -196,13 +196,13 @@ impl ActionCall<'_> {
             let (topic, search) = (topic.clone(), page.search.clone());
             let call = ListSubscriptionsRequest { topic, search, after, limit: SERVICE_PAGE_SIZE };
             let reply = self.call(NameKind::Topic, call).await?;
-            items.extend(reply.subscriptions.into_iter().map(|found| -> ListItem {
-                let subscription = found.subscription.unwrap_or_default();
+            items.extend(reply.subscriptions.into_iter().map(|entry| -> ListItem {
+                let subscription = entry.subscription.unwrap_or_default();
                 let (protocol, endpoint) = responses::endpoint(&subscription);
                 let fields = [("protocol", protocol), ("endpoint", endpoint)];
                 let fields = fields.map(|(name, value)| (name.to_owned(), value.into()));
-                let id = responses::id("subsc", group, found.subscription_id);
-                (id, found.name, Fields::from_iter(fields))
+                let id = responses::id("subsc", group, entry.subscription_id);
+                (id, entry.name, Fields::from_iter(fields))
             }));
             total = reply.total.max(total);
             after = reply.next;
@@ -223,18 +223,18 @@ impl Filters {
     /// The filters that apply to this topic: binding keys if it routes by key, otherwise tags.
     /// Returns `None` if the request has none of them. Filters of the wrong kind are ignored and
     /// not refused, because Tencent's tests of its Java SDK send them.
-    fn of(self, topic: &GetTopicReply) -> Option<Vec<String>> {
-        let given = match topic.filter() {
+    fn for_topic(self, topic: &GetTopicReply) -> Option<Vec<String>> {
+        let filter_values = match topic.filter() {
             FilterKind::Routing => self.binding_keys,
             FilterKind::Tags | FilterKind::Unspecified => self.tags,
         };
-        Some(given).filter(|given| !given.is_empty())
+        Some(filter_values).filter(|filter_values| !filter_values.is_empty())
     }
 }
 
-/// The subscription without its filters.
-fn subscription(params: &Params<'_>) -> CmqResult<Subscription> {
-    let endpoint = endpoint(params)?;
+/// Parses a subscription's parameters, except for its filters.
+fn parse_subscription(params: &Params<'_>) -> CmqResult<Subscription> {
+    let endpoint = parse_endpoint(params)?;
     let strategy = match params.text("notifyStrategy") {
         None => RetryStrategy::Unspecified,
         Some("BACKOFF_RETRY") => RetryStrategy::Backoff,
@@ -257,8 +257,8 @@ fn subscription(params: &Params<'_>) -> CmqResult<Subscription> {
     })
 }
 
-fn filters(params: &Params<'_>) -> CmqResult<Filters> {
-    let tags = texts(params.list("filterTag")?);
+fn parse_filters(params: &Params<'_>) -> CmqResult<Filters> {
+    let tags = non_empty_values(params.list("filterTag")?);
     check_tags(&tags, codes::FILTER_TAGS, "filterTag")?;
     // The PHP SDK writes `bindindKey`.
     let binding_keys = [params.list("bindingKey")?, params.list("bindindKey")?].concat();
@@ -267,7 +267,7 @@ fn filters(params: &Params<'_>) -> CmqResult<Filters> {
     Ok(Filters { tags, binding_keys: binding_keys.collect::<CmqResult<Vec<String>>>()? })
 }
 
-fn endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
+fn parse_endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
     let (protocol, endpoint) = match (params.text("protocol"), params.text("endpoint")) {
         (None, None) => return Ok(None),
         (None, Some(_)) => return Err(codes::MISSING_PARAMETER.about("protocol")),
@@ -292,18 +292,11 @@ fn endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
     }
 }
 
-fn texts(list: Vec<&str>) -> Vec<String> {
+fn non_empty_values(list: Vec<&str>) -> Vec<String> {
     list.into_iter().filter(|text| !text.is_empty()).map(str::to_owned).collect()
 }
 
-fn check_tags(tags: &[String], too_many: CmqCode, name: &str) -> CmqResult<()> {
-    CmqError::ensure(tags.len() <= MAX_TAGS, too_many)?;
-    let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
-    CmqError::ensure(are_short, codes::OUT_OF_RANGE.about(name))
-}
-
 fn checked_key(key: &str, name: &str) -> CmqResult<String> {
-    CmqError::ensure(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(name))?;
-    CmqError::ensure(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
+    check_routing_key(key, name)?;
     Ok(key.to_owned())
 }

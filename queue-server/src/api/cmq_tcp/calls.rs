@@ -9,11 +9,15 @@ use queue_core::{NameKind, Permission, is_queue_name};
 use super::wire::{self, Envelope};
 use super::{cmd, result};
 use crate::api::cmq::{
-    Cmq, CmqError, CmqResult, Connected, MAX_BATCH, MAX_BATCH_BYTES, MAX_DELAY_S, MAX_POLL_S,
-    MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS, MAX_TAG_CHARS, MAX_TAGS, OutgoingMessages, Poll,
-    TopicMessages, codes,
+    Cmq, CmqError, CmqResult, Connected, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
+    Poll, TopicMessages, check_bodies, check_routing_key, check_tags, codes,
 };
 use crate::service::{Caller, RequiredPermission, ServiceError, ServiceRefusal};
+
+/// The states of a half message in a confirmation. `STATE_FAILED` occurs only in responses.
+const STATE_COMMIT: i32 = 1;
+const STATE_ROLLBACK: i32 = 2;
+const STATE_FAILED: i32 = 3;
 
 /// What the calls of a connection share.
 #[derive(Clone)]
@@ -36,7 +40,7 @@ pub(super) fn reply_to(request: &Envelope) -> Envelope {
     }
 }
 
-/// The answer to `request` when it failed.
+/// The response to a `request` that has failed with `error`.
 pub(super) fn failed(request: &Envelope, error: &CmqError) -> Envelope {
     let number = if *error == codes::NO_MESSAGE.into() {
         result::NO_MESSAGE
@@ -49,14 +53,14 @@ pub(super) fn failed(request: &Envelope, error: &CmqError) -> Envelope {
 }
 
 impl ClientCalls {
-    pub(super) async fn answer(&self, request: &Envelope) -> Envelope {
-        match self.serve(request).await {
-            Ok(answer) => answer,
+    pub(super) async fn handle(&self, request: &Envelope) -> Envelope {
+        match self.dispatch(request).await {
+            Ok(response) => response,
             Err(error) => failed(request, &error),
         }
     }
 
-    async fn serve(&self, request: &Envelope) -> CmqResult<Envelope> {
+    async fn dispatch(&self, request: &Envelope) -> CmqResult<Envelope> {
         match request.cmd {
             cmd::SEND => self.send(request).await,
             cmd::BATCH_SEND => self.batch_send(request).await,
@@ -71,16 +75,16 @@ impl ClientCalls {
         }
     }
 
-    /// Counts a call, and checks its permission on the queue or topic `on`. Returns its exact name.
-    /// If the key pair was revoked, the error makes the client log in again.
+    /// Counts a call, and checks its permission on the queue or topic `name`. Returns the exact
+    /// spelling of the name. If the key pair was revoked, the error makes the client log in again.
     async fn authorize(
         &self,
         permission: Permission,
         kind: NameKind,
-        on: &str,
+        name: &str,
     ) -> CmqResult<String> {
         self.caller.count_call().map_err(|_| codes::THROTTLED)?;
-        let name = self.cmq.exact_name(kind, on).await?;
+        let name = self.cmq.exact_name(kind, name).await?;
         let authorized = self.caller.authorize(&RequiredPermission::one(permission, &name));
         authorized.map(|()| name).map_err(|error: ServiceError| {
             let is_revoked = error.is(ServiceRefusal::KeyWrong);
@@ -90,7 +94,7 @@ impl ClientCalls {
     }
 
     async fn send(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let send = request.send.as_ref().ok_or_else(missing)?;
+        let send = request.send.as_ref().ok_or_else(missing_payload)?;
         let bodies = vec![send.body.clone().unwrap_or_default()];
         let is_half = is_half(send.is_transaction, send.first_query_interval)?;
         let (queue, delay_s) = (send.queue_name.clone(), delay_s(send.delay_seconds)?);
@@ -98,7 +102,7 @@ impl ClientCalls {
     }
 
     async fn batch_send(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let send = request.batch_send.as_ref().ok_or_else(missing)?;
+        let send = request.batch_send.as_ref().ok_or_else(missing_payload)?;
         let bodies = send.body.clone();
         let is_half = is_half(send.is_transaction, send.first_query_interval)?;
         let (queue, delay_s) = (send.queue_name.clone(), delay_s(send.delay_seconds)?);
@@ -111,22 +115,22 @@ impl ClientCalls {
         mut messages: OutgoingMessages,
     ) -> CmqResult<Envelope> {
         messages.queue = self.authorize(Permission::Send, NameKind::Queue, &messages.queue).await?;
-        check_bodies(&messages.bodies)?;
+        check_batch(&messages.bodies)?;
         let msgids = self.cmq.send(&self.caller, messages, "").await?;
         Ok(Envelope { msgids, ..reply_to(request) })
     }
 
     async fn pull(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let pull = request.pull.as_ref().ok_or_else(missing)?;
+        let pull = request.pull.as_ref().ok_or_else(missing_payload)?;
         let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let poll = poll(&queue, 1, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         let first = received.first().ok_or(codes::NO_MESSAGE)?;
-        Ok(Envelope { pull_rsp: Some(message(first)), ..reply_to(request) })
+        Ok(Envelope { pull_rsp: Some(wire_message(first)), ..reply_to(request) })
     }
 
     async fn batch_pull(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let pull = request.batch_pull.as_ref().ok_or_else(missing)?;
+        let pull = request.batch_pull.as_ref().ok_or_else(missing_payload)?;
         let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
         let count =
             usize::try_from(pull.num_msg).ok().filter(|count| (1..=MAX_BATCH).contains(count));
@@ -134,12 +138,12 @@ impl ClientCalls {
         let poll = poll(&queue, count, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         CmqError::ensure(!received.is_empty(), codes::NO_MESSAGE)?;
-        let list = received.iter().map(message).collect();
+        let list = received.iter().map(wire_message).collect();
         Ok(Envelope { batch_pull_rsp: Some(wire::Messages { list }), ..reply_to(request) })
     }
 
     async fn delete(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let delete = request.delete.as_ref().ok_or_else(missing)?;
+        let delete = request.delete.as_ref().ok_or_else(missing_payload)?;
         let queue =
             self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let results = self.cmq.delete(&self.caller, &queue, &[delete.receipt_handle]).await?;
@@ -147,7 +151,7 @@ impl ClientCalls {
     }
 
     async fn batch_delete(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let delete = request.batch_delete.as_ref().ok_or_else(missing)?;
+        let delete = request.batch_delete.as_ref().ok_or_else(missing_payload)?;
         let queue =
             self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
@@ -172,7 +176,7 @@ impl ClientCalls {
 
     async fn publish(&self, request: &Envelope) -> CmqResult<Envelope> {
         let wire::Publish { topic_name, body, tag, routing_key } =
-            request.publish.clone().ok_or_else(missing)?;
+            request.publish.clone().ok_or_else(missing_payload)?;
         let (bodies, routing_key) = (vec![body], routing_key.unwrap_or_default());
         let messages = TopicMessages { topic: topic_name, bodies, tags: tag, routing_key };
         self.publish_messages(request, messages).await
@@ -180,7 +184,7 @@ impl ClientCalls {
 
     async fn batch_publish(&self, request: &Envelope) -> CmqResult<Envelope> {
         let wire::BatchPublish { topic_name, body, tag, routing_key } =
-            request.batch_publish.clone().ok_or_else(missing)?;
+            request.batch_publish.clone().ok_or_else(missing_payload)?;
         let routing_key = routing_key.unwrap_or_default();
         let messages = TopicMessages { topic: topic_name, bodies: body, tags: tag, routing_key };
         self.publish_messages(request, messages).await
@@ -192,15 +196,11 @@ impl ClientCalls {
         mut messages: TopicMessages,
     ) -> CmqResult<Envelope> {
         messages.topic = self.authorize(Permission::Send, NameKind::Topic, &messages.topic).await?;
-        let TopicMessages { topic, bodies, tags, routing_key: key } = &messages;
+        let TopicMessages { topic, bodies, tags, routing_key } = &messages;
         CmqError::ensure(is_queue_name(topic), codes::TOPIC_NAME)?;
-        check_bodies(bodies)?;
-        CmqError::ensure(tags.len() <= MAX_TAGS, codes::MESSAGE_TAGS)?;
-        let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
-        CmqError::ensure(are_short, codes::OUT_OF_RANGE.about("msgTag"))?;
-        let is_short = key.len() <= MAX_ROUTING_KEY_BYTES;
-        CmqError::ensure(is_short, codes::OUT_OF_RANGE.about("routingKey"))?;
-        CmqError::ensure(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)?;
+        check_batch(bodies)?;
+        check_tags(tags, codes::MESSAGE_TAGS, "msgTag")?;
+        check_routing_key(routing_key, "routingKey")?;
         Ok(Envelope {
             msgids: self.cmq.publish(&self.caller, messages).await?,
             ..reply_to(request)
@@ -208,26 +208,31 @@ impl ClientCalls {
     }
 
     async fn confirm(&self, request: &Envelope) -> CmqResult<Envelope> {
-        let confirm = request.confirm.as_ref().ok_or_else(missing)?;
+        let confirm = request.confirm.as_ref().ok_or_else(missing_payload)?;
         let queue = self.authorize(Permission::Send, NameKind::Queue, &confirm.queue_name).await?;
         CmqError::ensure(
             (1..=MAX_BATCH).contains(&confirm.item.len()),
             codes::BATCH_SIZE.about("item"),
         )?;
-        let are_known = confirm.item.iter().all(|item| matches!(item.state, 1 | 2));
+        let are_known =
+            confirm.item.iter().all(|item| matches!(item.state, STATE_COMMIT | STATE_ROLLBACK));
         CmqError::ensure(are_known, codes::OUT_OF_RANGE.about("state"))?;
         let decisions: Vec<(u64, bool)> =
-            confirm.item.iter().map(|item| (item.msg_id, item.state == 1)).collect();
+            confirm.item.iter().map(|item| (item.msg_id, item.state == STATE_COMMIT)).collect();
         let results = self.cmq.confirm(&self.caller, &queue, &decisions).await?;
-        let item =
-            confirm.item.iter().zip(results).map(|(item, error)| confirmed(item, error)).collect();
+        let item = confirm
+            .item
+            .iter()
+            .zip(results)
+            .map(|(item, error)| confirm_result(item, error))
+            .collect();
         let reply = wire::ConfirmReply { queue_name: confirm.queue_name.clone(), item };
         Ok(Envelope { confirm_reply: Some(reply), ..reply_to(request) })
     }
 }
 
-/// The error for an envelope without the body of its command.
-fn missing() -> CmqError {
+/// The error for an envelope without the payload of its command.
+fn missing_payload() -> CmqError {
     codes::REQUEST.into()
 }
 
@@ -246,14 +251,9 @@ fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult
     Ok(is_half)
 }
 
-fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
+fn check_batch(bodies: &[Bytes]) -> CmqResult<()> {
     CmqError::ensure((1..=MAX_BATCH).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
-    CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
-    let bytes: usize = bodies.iter().map(Bytes::len).sum();
-    CmqError::ensure(
-        bytes <= MAX_BATCH_BYTES,
-        if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES },
-    )
+    check_bodies(bodies)
 }
 
 fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> Poll {
@@ -266,7 +266,7 @@ fn seconds(ms: u64) -> i64 {
     i64::try_from(ms / 1_000).unwrap_or(i64::MAX)
 }
 
-fn message(message: &Message) -> wire::Message {
+fn wire_message(message: &Message) -> wire::Message {
     let origin = message.origin.as_ref();
     wire::Message {
         msg_id: message.id,
@@ -290,9 +290,9 @@ fn delete_result(receipt_handle: u64, error: &CmqError) -> wire::DeleteResult {
     }
 }
 
-fn confirmed(item: &wire::ConfirmItem, error: Option<CmqError>) -> wire::ConfirmReplyItem {
+fn confirm_result(item: &wire::ConfirmItem, error: Option<CmqError>) -> wire::ConfirmReplyItem {
     let code = error.as_ref().map(|error| i32::try_from(error.code).unwrap_or(i32::MAX));
-    let state = if error.is_some() { 3 } else { item.state };
+    let state = if error.is_some() { STATE_FAILED } else { item.state };
     wire::ConfirmReplyItem {
         msg_id: item.msg_id,
         state,

@@ -3,6 +3,9 @@
 //! Calls start in the order of their requests, so the messages of a producer stay in order. A call
 //! that waits for an fsync or a message does not delay others. Each response has the number of its
 //! request.
+//!
+//! The server also sends requests of its own: once a connection has sent half messages to a queue,
+//! it receives that queue's transaction checks (both terms are explained in `cmq/mod.rs`).
 
 use std::collections::BTreeSet;
 use std::io::Error;
@@ -34,7 +37,7 @@ use crate::service::KeyRing;
 const MAX_CALLS: usize = 256;
 /// Total size of the requests of the concurrent calls on one connection.
 const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
-/// Responses that wait for a client that does not read.
+/// Responses that are buffered for a client that does not read.
 const MAX_WAITING_RESPONSES: usize = 8;
 /// Queues for which one connection receives transaction checks.
 const MAX_HALF_QUEUES: usize = 64;
@@ -42,12 +45,13 @@ const MAX_HALF_QUEUES: usize = 64;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a request for this long is closed: idle clients send a heartbeat every 3 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause before the next check for half messages if there were none.
+/// Pause before the next poll for transaction checks, if the last poll returned none.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// A call that has ended. It has no `envelope` if the request was one-way and so gets no response.
 struct FinishedCall {
     envelope: Option<Envelope>,
+    /// The size of the request.
     bytes: usize,
     /// The queue to which the call has sent a half message, if any.
     half_queue: Option<String>,
@@ -59,9 +63,10 @@ struct Connection {
     cmq: Cmq,
     keys: Arc<KeyRing>,
     client: Connected,
-    /// `None`: the client has not logged in.
+    /// `None` until the client has logged in.
     calls: Option<ClientCalls>,
-    limit: Arc<AtomicUsize>,
+    /// The size limit of a frame. The login raises it.
+    max_frame_bytes: Arc<AtomicUsize>,
     responses: mpsc::Sender<QueuedResponse>,
     budgets: Arc<ApiBudgets>,
     /// The budget for the unread responses of the connection's key pair. It is empty before the
@@ -78,18 +83,18 @@ where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let (reader, writer) = tokio::io::split(stream);
-    let (responses, waiting) = mpsc::channel(MAX_WAITING_RESPONSES);
+    let (responses, queued) = mpsc::channel(MAX_WAITING_RESPONSES);
     let (requests, mut incoming) = mpsc::channel(1);
-    let limit = Arc::new(AtomicUsize::new(MAX_LOGIN_BYTES));
-    let reading = tokio::spawn(read(reader, Arc::clone(&limit), requests));
-    let writing = tokio::spawn(write(writer, waiting));
+    let max_frame_bytes = Arc::new(AtomicUsize::new(MAX_LOGIN_BYTES));
+    let reading = tokio::spawn(read_requests(reader, Arc::clone(&max_frame_bytes), requests));
+    let writing = tokio::spawn(write_responses(writer, queued));
     let (connected, client) = Connected::new();
     let mut connection = Connection {
         cmq,
         keys,
         client,
         calls: None,
-        limit,
+        max_frame_bytes,
         responses,
         budgets,
         response_budget: Budget::new(0),
@@ -97,10 +102,10 @@ where
         in_flight_bytes: 0,
         half_queues: BTreeSet::new(),
     };
-    let ended = connection.run(&mut incoming, connected).await;
+    let outcome = connection.run(&mut incoming, connected).await;
     reading.abort();
     drop(connection);
-    if ended.is_err() {
+    if outcome.is_err() {
         writing.abort();
     }
     // Responses that are ready are still sent.
@@ -125,9 +130,9 @@ impl Connection {
             let has_room =
                 self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
             let idle_deadline = Instant::now() + IDLE_TIMEOUT;
-            let until = if self.calls.is_some() { idle_deadline } else { login_deadline };
+            let deadline = if self.calls.is_some() { idle_deadline } else { login_deadline };
             // Requests before the login do not extend the login timeout.
-            if until <= Instant::now() {
+            if deadline <= Instant::now() {
                 return Ok(());
             }
             tokio::select! {
@@ -137,16 +142,16 @@ impl Connection {
                         checks = self.transaction_checks();
                     }
                 }
-                request = timeout_at(until, incoming.recv()), if has_room => match request {
-                    Ok(Some(request)) => if self.begin(request).await? {
+                request = timeout_at(deadline, incoming.recv()), if has_room => match request {
+                    Ok(Some(request)) => if self.start_call(request).await? {
                         checks = self.transaction_checks();
                     },
                     Ok(None) => break,
                     Err(_) if self.calls.is_some() => {}
                     Err(_) => return Ok(()),
                 },
-                list = &mut checks => {
-                    self.send_transaction_checks(list).await?;
+                due_checks = &mut checks => {
+                    self.send_transaction_checks(due_checks).await?;
                     checks = self.transaction_checks();
                 }
             }
@@ -191,7 +196,7 @@ impl Connection {
     }
 
     /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
-    async fn begin(&mut self, request: Envelope) -> Result<bool, Disconnected> {
+    async fn start_call(&mut self, request: Envelope) -> Result<bool, Disconnected> {
         match (request.cmd, self.calls.clone()) {
             (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request)).await,
             (cmd::AUTH, Some(_)) => {
@@ -229,7 +234,7 @@ impl Connection {
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
                 self.response_budget = self.budgets.responses(&caller);
                 self.calls = Some(ClientCalls { cmq, caller, client });
-                self.limit.store(MAX_ENVELOPE_BYTES, Ordering::Relaxed);
+                self.max_frame_bytes.store(MAX_ENVELOPE_BYTES, Ordering::Relaxed);
                 self.respond(&reply_to(&request)).await
             }
             Err(error) => self.respond(&failed(&request, &error)).await,
@@ -245,19 +250,19 @@ impl Connection {
             return Box::pin(futures::future::pending());
         };
         Box::pin(async move {
-            let list = cmq.transaction_checks(&caller, &queues).await.unwrap_or_default();
-            if list.is_empty() {
+            let due_checks = cmq.transaction_checks(&caller, &queues).await.unwrap_or_default();
+            if due_checks.is_empty() {
                 sleep(CHECK_PAUSE).await;
             }
-            list
+            due_checks
         })
     }
 
     async fn send_transaction_checks(
         &mut self,
-        list: Vec<DueTransactionCheck>,
+        due_checks: Vec<DueTransactionCheck>,
     ) -> Result<(), Disconnected> {
-        for DueTransactionCheck { queue, id } in list {
+        for DueTransactionCheck { queue, id } in due_checks {
             let query = Query { queue_name: queue, msg_id: id };
             let (seqno, cmd) = (0, cmd::QUERY);
             self.respond(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() })
@@ -277,7 +282,7 @@ fn run_call(
 ) -> BoxFuture<'static, FinishedCall> {
     Box::pin(async move {
         let envelope = match permit {
-            Some(_permit) => calls.answer(&request).await,
+            Some(_permit) => calls.handle(&request).await,
             None => failed(&request, &codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED)),
         };
         let half_queue = half_queue(&request).filter(|_| envelope.result == Some(0));
@@ -286,27 +291,28 @@ fn run_call(
     })
 }
 
+/// The queue to which a request sends half messages, if it does.
 fn half_queue(request: &Envelope) -> Option<String> {
-    let one = request
+    let from_send = request
         .send
         .as_ref()
         .filter(|send| send.is_transaction == Some(1))
         .map(|send| &send.queue_name);
-    let many = request
+    let from_batch = request
         .batch_send
         .as_ref()
         .filter(|send| send.is_transaction == Some(1))
         .map(|send| &send.queue_name);
-    one.or(many).cloned()
+    from_send.or(from_batch).cloned()
 }
 
-async fn read(
+async fn read_requests(
     mut stream: impl AsyncRead + Unpin,
-    limit: Arc<AtomicUsize>,
+    max_frame_bytes: Arc<AtomicUsize>,
     requests: mpsc::Sender<Envelope>,
 ) {
     loop {
-        match frame::read(&mut stream, &limit, IDLE_TIMEOUT).await {
+        match frame::read(&mut stream, &max_frame_bytes, IDLE_TIMEOUT).await {
             Ok(Some(request)) => {
                 if requests.send(request).await.is_err() {
                     return;
@@ -321,8 +327,11 @@ async fn read(
     }
 }
 
-async fn write(mut stream: impl AsyncWrite + Unpin, mut waiting: mpsc::Receiver<QueuedResponse>) {
-    while let Some((frame, _permit)) = waiting.recv().await {
+async fn write_responses(
+    mut stream: impl AsyncWrite + Unpin,
+    mut queued: mpsc::Receiver<QueuedResponse>,
+) {
+    while let Some((frame, _permit)) = queued.recv().await {
         let written = timeout(WRITE_STALL_TIMEOUT, async {
             stream.write_all(&frame).await?;
             stream.flush().await?;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::wire::Envelope;
 use crate::api::cmq::MAX_REQUEST_BYTES;
 
-/// Bytes before the envelope.
+/// Bytes of a frame's header, which precedes the envelope.
 pub(super) const HEAD_BYTES: usize = 6;
 /// Bytes of an envelope from a client that has logged in.
 pub(super) const MAX_ENVELOPE_BYTES: usize = MAX_REQUEST_BYTES;
@@ -29,9 +29,9 @@ fn invalid_data(what: &'static str) -> Error {
     Error::new(ErrorKind::InvalidData, what)
 }
 
-/// Reads the next envelope of at most `limit` bytes; waits `idle` for its first byte. `None`: the
-/// client has closed the connection. Errors: the frame is too large, too slow or invalid; the
-/// connection cannot be used any more.
+/// Reads the next envelope of at most `limit` bytes, and waits up to `idle` for its first byte.
+/// Returns `None` if the client has closed the connection. Fails if the frame is too large, too
+/// slow or invalid; the connection cannot be used after that.
 pub(super) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     limit: &AtomicUsize,
@@ -55,21 +55,22 @@ pub(super) async fn read(
     timeout(FRAME_TIMEOUT, rest).await.map_err(|_| Error::from(ErrorKind::TimedOut))?.map(Some)
 }
 
-/// Bytes of the envelope after `head`. Errors: the head is invalid, or the frame too large.
+/// The size of the envelope that follows `head`. Fails if `head` is invalid or the size exceeds
+/// `limit`.
 pub(super) fn body_bytes(head: [u8; HEAD_BYTES], limit: usize) -> Result<usize, Error> {
-    let [zero, one, length @ ..] = head;
+    let [magic_0, magic_1, length @ ..] = head;
     let length = u32::from_le_bytes(length) as usize;
-    let length = length.checked_sub(HEAD_BYTES).filter(|_| (zero, one) == (0, 0));
+    let length = length.checked_sub(HEAD_BYTES).filter(|_| (magic_0, magic_1) == (0, 0));
     let length = length.ok_or_else(|| invalid_data("not a frame"))?;
     if length > limit { Err(invalid_data("the frame is too large")) } else { Ok(length) }
 }
 
-/// Errors: not an envelope.
+/// Decodes the envelope of a frame.
 pub(super) fn envelope(body: Bytes) -> Result<Envelope, Error> {
     Envelope::decode(body).map_err(|_| invalid_data("not an envelope"))
 }
 
-/// `None`: too large for a frame.
+/// Encodes an envelope as a frame. Returns `None` if it is too large.
 pub(super) fn write(envelope: &Envelope) -> Option<Bytes> {
     let length = HEAD_BYTES + envelope.encoded_len();
     let mut frame = BytesMut::with_capacity(length);

@@ -12,10 +12,10 @@ use crate::api::cmq::{CmqError, CmqResult, codes};
 use crate::api::cmq_http::is_valid_hmac;
 use crate::service::{Caller, KeyRing};
 
-/// Bytes of a client's id: an address and a name.
+/// Bytes of a client id. The Java SDK forms it from the client's address and a name.
 const MAX_CLIENT_ID_BYTES: usize = 256;
 
-/// Errors: there is no such key pair, or the signature was made with another secret.
+/// Fails if there is no such key pair, or if the signature was made with another secret.
 pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>) -> CmqResult<Caller> {
     if keys.accepts_any_key() {
         return Ok(Caller::keyless("dev").with_protocol("cmq-tcp"));

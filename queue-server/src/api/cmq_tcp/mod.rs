@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  listen ─> connection ─> frame ─> login │ calls ─> Cmq
-//!                 └─<── responses, and queries about half messages
+//!                 └─<── responses, and transaction checks
 //! ```
 
 mod calls;
@@ -22,7 +22,7 @@ mod wire {
     include!(concat!(env!("OUT_DIR"), "/cmq.rs"));
 }
 
-/// Commands of the protocol.
+/// The values of an envelope's field `cmd`.
 mod cmd {
     pub(super) const AUTH: i32 = 1020;
     pub(super) const SEND: i32 = 1021;
@@ -38,12 +38,12 @@ mod cmd {
     pub(super) const QUERY: i32 = 1042;
 }
 
-/// Results that are not in CMQ's table of errors.
+/// Values of an envelope's field `result` that are not in CMQ's table of errors.
 mod result {
-    /// The connection has to log in: the client closes it and opens another one.
+    /// The connection is not logged in. The client then closes it and opens another one.
     pub(super) const NOT_LOGGED_IN: i32 = 306;
-    /// The connection has logged in before: counts as success.
+    /// The connection is already logged in. Clients treat this as a success.
     pub(super) const LOGGED_IN_BEFORE: i32 = 307;
-    /// Nothing to pull.
+    /// The queue has no message to receive.
     pub(super) const NO_MESSAGE: i32 = 10_200;
 }

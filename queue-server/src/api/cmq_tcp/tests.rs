@@ -28,7 +28,7 @@ const AUTH_FRAME: &str = "000050000000080110fc07ba0c420a05414b494478121c3942342b
 const SEND_FRAME: &str = "000018000000080210fd07c20c0a0a027131120268691800";
 const HEARTBEAT_FRAME: &str = "00000b0000000803109008";
 
-fn bytes(hex: &str) -> Vec<u8> {
+fn from_hex(hex: &str) -> Vec<u8> {
     let digit =
         |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("the vector is hexadecimal");
     (0..hex.len()).step_by(2).map(digit).collect()
@@ -136,7 +136,7 @@ async fn the_vectors_of_the_java_sdk_are_understood() {
     let node = node().await;
     let mut client = Client::new(&node);
     for hex in [AUTH_FRAME, SEND_FRAME, HEARTBEAT_FRAME] {
-        client.stream.write_all(&bytes(hex)).await.expect("the server reads");
+        client.stream.write_all(&from_hex(hex)).await.expect("the server reads");
     }
     let mut answers =
         [client.read_response().await, client.read_response().await, client.read_response().await];
@@ -156,10 +156,10 @@ fn our_frames_are_those_of_the_java_sdk() {
     let send =
         Send { queue_name: "q1".to_owned(), body, delay_seconds: Some(0), ..Send::default() };
     let send = Envelope { send: Some(send), ..request(2, cmd::SEND) };
-    assert_eq!(frame::write(&send).as_deref(), Some(&bytes(SEND_FRAME)[..]));
+    assert_eq!(frame::write(&send).as_deref(), Some(&from_hex(SEND_FRAME)[..]));
     assert_eq!(
         frame::write(&request(3, cmd::HEARTBEAT)).as_deref(),
-        Some(&bytes(HEARTBEAT_FRAME)[..])
+        Some(&from_hex(HEARTBEAT_FRAME)[..])
     );
 }
 
@@ -180,7 +180,7 @@ fn batch_delete(receipt_handle: Vec<u64>) -> Envelope {
     Envelope { batch_delete: Some(delete), ..request(2, cmd::BATCH_DELETE) }
 }
 
-/// Commands in their order, with the results.
+/// One or more requests for each command, with their expected results. The order matters.
 fn every_command() -> Vec<(Envelope, i32)> {
     let body = || Bytes::from_static(b"m");
     let batch_send = BatchSend {
@@ -279,18 +279,18 @@ async fn calls_need_a_login_and_a_permission() {
 async fn an_invalid_or_oversized_frame_closes_the_connection() {
     let node = node().await;
     let table = [
-        ("a byte that is not zero", "010018000000"),
-        ("a length below the head's", "000005000000"),
+        ("a wrong magic number", "010018000000"),
+        ("a length shorter than the header", "000005000000"),
         ("a large frame before the login", "000000ffff00"),
         ("no envelope", "00000800000000ff"),
     ];
     for (what, hex) in table {
         let mut client = Client::new(&node);
-        client.stream.write_all(&bytes(hex)).await.expect("the server reads");
+        client.stream.write_all(&from_hex(hex)).await.expect("the server reads");
         assert!(client.is_closed().await, "{what}");
     }
     let mut client = Client::logged_in(&node).await;
-    client.stream.write_all(&bytes("000000ffffff")).await.expect("the server reads");
+    client.stream.write_all(&from_hex("000000ffffff")).await.expect("the server reads");
     assert!(client.is_closed().await, "a large frame");
 }
 

@@ -27,7 +27,7 @@ use crate::service::{Caller, KeyRing, ServiceError, ServiceRefusal, ServiceResul
 /// Services that need no key pair. They reveal nothing about queues, keys or nodes.
 const PUBLIC_SERVICES: [&str; 2] =
     ["/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/"];
-/// Calls without a time limit.
+/// The streaming calls, which have no time limit.
 const STREAMS: [&str; 2] = ["/tercet.queue.v1.Queue/Consume", "/tercet.queue.v1.Queue/Exchange"];
 /// A peek reserves memory for its response before it starts, because it reads many bodies. If the
 /// response budget is exhausted, the peek is refused.
@@ -44,7 +44,7 @@ pub(crate) struct CallAuthentication {
 }
 
 impl CallAuthentication {
-    /// `is_keyless`: calls need no key pair; for clusters on one machine.
+    /// With `is_keyless`, calls need no key pair. That is meant for clusters on one machine.
     pub(crate) fn new(keys: Arc<KeyRing>, is_keyless: bool) -> Self {
         Self {
             keys,
@@ -57,8 +57,8 @@ impl CallAuthentication {
         }
     }
 
-    /// Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`, `KeyWrong`. Errors:
-    /// `RateLimited`.
+    /// Identifies the caller. Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`,
+    /// `KeyWrong`. Errors: `RateLimited`.
     fn caller(&self, headers: &HeaderMap, connection: Option<&PeerInfo>) -> ServiceResult<Caller> {
         let Some(header) = headers.get(AUTHORIZATION) else {
             let name = connection.and_then(|connection| connection.names.first());
@@ -213,8 +213,8 @@ mod tests {
             for (is_keyless, expected) in [(false, expected), (true, in_keyless)] {
                 let keys = Arc::new(KeyRing::of(vec![pair("AKIDx", "key", Vec::new())]));
                 let caller = CallAuthentication::new(keys, is_keyless).caller(&headers, None);
-                let found = caller.err();
-                assert_eq!(found, expected.map(ServiceError::from), "{headers:?} {is_keyless}");
+                let error = caller.err();
+                assert_eq!(error, expected.map(ServiceError::from), "{headers:?} {is_keyless}");
             }
         }
     }

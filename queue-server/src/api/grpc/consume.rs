@@ -1,4 +1,5 @@
-//! Consume: messages on one stream, as many as the client grants credits for.
+//! The `Consume` rpc streams messages to a client. For flow control the client grants *credits*,
+//! each of which allows the server to send one message.
 //!
 //! ```text
 //!  client ──{queue, credits}──> receive(min(credits, batch)), one at a time ──> messages ──> client
@@ -22,11 +23,11 @@ use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceRefusal, ServiceResult, Undelivered,
 };
 
-/// Maximum unused credits on one stream. A credit allows the server to send one message.
+/// Maximum unused credits on one stream.
 const MAX_CREDITS: u32 = 10_000;
 /// How long one receive waits. The key pair is checked again after each receive.
 const RECEIVE_WAIT_MS: u32 = 1_000;
-/// Replies that wait for a client that does not read.
+/// Replies that are buffered for a client that does not read.
 const MAX_BUFFERED_REPLIES: usize = 2;
 /// The first and the longest pause while the budget for responses is exhausted. It doubles each
 /// time.
@@ -80,7 +81,7 @@ impl ConsumeStream {
         Ok(())
     }
 
-    /// Serves until the client closes its side or disconnects. Errors: what ended the stream.
+    /// Serves until the client closes its side or disconnects. An error ends the stream.
     async fn serve(
         mut self,
         mut requests: Streaming<ConsumeRequest>,
@@ -90,7 +91,7 @@ impl ConsumeStream {
         loop {
             while self.credits == 0 {
                 match requests.message().await? {
-                    Some(more) => self.grant(more.credits)?,
+                    Some(request) => self.grant(request.credits)?,
                     None => return Ok(()),
                 }
             }
@@ -109,7 +110,7 @@ impl ConsumeStream {
                     reply = &mut received => break reply?.messages,
                     // Dropping the receive cancels it.
                     request = requests.message() => match request {
-                        Ok(Some(more)) => self.grant(more.credits)?,
+                        Ok(Some(request)) => self.grant(request.credits)?,
                         Ok(None) | Err(_) => return Ok(()),
                     },
                 }

@@ -1,4 +1,4 @@
-//! Exchange: many calls on one stream, answered in the order in which they complete.
+//! The `Exchange` rpc carries many calls on one stream, and answers each as soon as it completes.
 //!
 //! One task runs the calls of a stream. They start in the order in which they came, so the sends of
 //! a producer stay in their order; a call that waits, for an fsync or a message, does not delay the
@@ -24,7 +24,7 @@ use crate::service::{Caller, QueueService, ServiceError};
 
 /// Concurrent calls on one stream. At this limit the stream is not read until a call completes.
 const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
-/// Replies that wait for a client that does not read.
+/// Replies that are buffered for a client that does not read.
 const MAX_BUFFERED_REPLIES: usize = 64;
 
 /// The client of a stream.
@@ -85,7 +85,7 @@ async fn serve(
     }
 }
 
-/// Errors: the client is gone, or reads nothing.
+/// Sends a reply. Fails if the client has disconnected or has stopped reading.
 async fn send(replies: &mut ReplySender<ExchangeReply>, reply: ExchangeReply) -> Result<(), ()> {
     let bytes = match &reply.outcome {
         Some(Outcome::Receive(received)) => {

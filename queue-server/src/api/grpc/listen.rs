@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  connection ─┬─> a node's certificate ─> Replication, which authenticates its callers itself
-//!              └─> a key pair ───────────> Queue, Topics, History, Keys, Admin …; without one Health, Reflection
+//!              ├─> a key pair ───────────> Queue, Topics, History, Keys, Admin …
+//!              └─> no credentials ───────> Health, Reflection
 //! ```
 
 use std::sync::Arc;
@@ -34,7 +35,7 @@ use crate::api::limits::{
 };
 use crate::service::QueueService;
 
-/// Serves until `stopped` is true. Errors: the server has failed.
+/// Serves until `stopped` is true, or until the server fails.
 pub(crate) async fn serve_grpc(
     service: QueueService,
     authentication: CallAuthentication,
@@ -49,7 +50,7 @@ pub(crate) async fn serve_grpc(
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| error.to_string())?;
-    let services = services(GrpcServices::new(service.clone()))
+    let services = authenticated_services(GrpcServices::new(service.clone()))
         .add_service(health_service.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
         .add_service(reflection.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
         .into_axum_router()
@@ -83,7 +84,7 @@ pub(crate) async fn serve_grpc(
         .map_err(|error| error.to_string())
 }
 
-fn services(services: GrpcServices) -> Routes {
+fn authenticated_services(services: GrpcServices) -> Routes {
     let queue = QueueServer::new(services.clone())
         .max_decoding_message_size(MAX_WIRE_BYTES)
         .max_encoding_message_size(MAX_WIRE_BYTES);

@@ -1,4 +1,4 @@
-//! Limits the long polls and streams on each connection.
+//! Limits the *long calls* on each connection: receives, which may wait for messages, and streams.
 //!
 //! HTTP/2 limits the calls on a connection, and further ones wait at the client. So a long call
 //! beyond the limit is refused at once, which keeps HTTP/2 streams free for short calls.
@@ -23,7 +23,7 @@ pub(super) struct LongCalls {
     counts: Arc<Mutex<BTreeMap<SocketAddr, u32>>>,
 }
 
-/// A running long call; it ends when this is dropped.
+/// Counts as one running long call until it is dropped.
 #[derive(Debug)]
 pub(super) struct LongCall {
     calls: LongCalls,
@@ -84,12 +84,12 @@ mod tests {
         let first = calls.begin(Some(&client(1)));
         let second = calls.begin(Some(&client(1)));
         assert!(first.is_ok() && second.is_ok());
-        assert!(calls.begin(Some(&client(1))).is_err(), "it has two");
+        assert!(calls.begin(Some(&client(1))).is_err(), "the limit is reached");
         let other = calls.begin(Some(&client(2)));
         assert!(other.is_ok(), "another connection has its own limit");
         drop(first);
-        assert!(calls.begin(Some(&client(1))).is_ok(), "one has ended");
+        assert!(calls.begin(Some(&client(1))).is_ok(), "a call has ended");
         drop((second, other));
-        assert!(calls.counts.lock().is_empty(), "nothing is left of them");
+        assert!(calls.counts.lock().is_empty(), "no counter remains");
     }
 }

@@ -56,38 +56,41 @@ fn read_timeout_error() -> Status {
 pub(super) async fn limit(response: Response, budget: &Budget) -> Response {
     let (parts, mut rest) = response.into_parts();
     // The response is encoded here, so that its size is known.
-    let first = match std::future::poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await
-    {
-        Some(Ok(first)) => first,
-        Some(Err(error)) => return Status::from_error(error.into()).into_http(),
-        None => return Response::from_parts(parts, Body::empty()),
-    };
-    let bytes = first.data_ref().map_or(0, Bytes::len);
+    let first_frame =
+        match std::future::poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await {
+            Some(Ok(frame)) => frame,
+            Some(Err(error)) => return Status::from_error(error.into()).into_http(),
+            None => return Response::from_parts(parts, Body::empty()),
+        };
+    let bytes = first_frame.data_ref().map_or(0, Bytes::len);
     let Some(permit) = hold_response(budget, bytes) else {
         return unknown("too many responses are unread", Hint::default()).into_http();
     };
-    let buffered = Buffered::new(first, permit);
-    let end = (bytes >= MIN_COUNTED_RESPONSE_BYTES).then(|| {
+    let buffered = Buffered::new(first_frame, permit);
+    let expiry_task = (bytes >= MIN_COUNTED_RESPONSE_BYTES).then(|| {
         let buffered = buffered.clone();
-        let end = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             sleep(WRITE_STALL_TIMEOUT).await;
             drop(buffered.take());
         });
-        end.abort_handle()
+        task.abort_handle()
     });
     Response::from_parts(
         parts,
-        Body::new(BufferedBody { first: Some(buffered), held: None, rest, end }),
+        Body::new(BufferedBody { first: Some(buffered), sending: None, rest, expiry_task }),
     )
 }
 
 /// The body of a buffered response.
 struct BufferedBody {
+    /// The encoded message, until the client reads it.
     first: Option<Buffered<Frame<Bytes>>>,
     /// The permit for the frame that is being sent.
-    held: Option<BudgetPermit>,
+    sending: Option<BudgetPermit>,
+    /// The frames after the message, which are the trailers.
     rest: Body,
-    end: Option<AbortHandle>,
+    /// The task that drops the message if the client does not read it in time.
+    expiry_task: Option<AbortHandle>,
 }
 
 impl hyper::body::Body for BufferedBody {
@@ -99,17 +102,16 @@ impl hyper::body::Body for BufferedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         if let Some(first) = self.first.take() {
-            let taken = first.take();
-            return Poll::Ready(Some(match taken {
+            return Poll::Ready(Some(match first.take() {
                 Some((frame, permit)) => {
-                    self.held = Some(permit);
+                    self.sending = Some(permit);
                     Ok(frame)
                 }
                 None => Err(axum::Error::new(read_timeout_error())),
             }));
         }
         // The next poll means that the previous item was sent.
-        self.held = None;
+        self.sending = None;
         Pin::new(&mut self.rest).poll_frame(context)
     }
 }
@@ -117,8 +119,8 @@ impl hyper::body::Body for BufferedBody {
 impl Drop for BufferedBody {
     fn drop(&mut self) {
         drop(self.first.take().and_then(|first| first.take()));
-        if let Some(end) = &self.end {
-            end.abort();
+        if let Some(task) = &self.expiry_task {
+            task.abort();
         }
     }
 }
@@ -136,7 +138,7 @@ pub(super) struct ReplySender<T> {
     slots: mpsc::Sender<Result<Buffered<T>, Status>>,
     /// Weak references to the replies that may still wait in the channel, so that they can be freed
     /// if the client stops reading.
-    newest: VecDeque<Weak<Slot<T>>>,
+    unread: VecDeque<Weak<Slot<T>>>,
     capacity: usize,
     budget: Budget,
 }
@@ -149,9 +151,9 @@ pub(super) fn reply_stream<T: Send + 'static>(
     let (slots, receiver) = mpsc::channel(capacity);
     let stream = futures::stream::unfold(
         (receiver, None::<BudgetPermit>),
-        |(mut receiver, held)| async move {
+        |(mut receiver, permit)| async move {
             // The next poll means that the previous item was sent.
-            drop(held);
+            drop(permit);
             let slot: Result<Buffered<T>, Status> = receiver.recv().await?;
             Some(match slot.map(|buffered| buffered.take()) {
                 Ok(Some((reply, permit))) => (Ok(reply), (receiver, Some(permit))),
@@ -161,7 +163,7 @@ pub(super) fn reply_stream<T: Send + 'static>(
         },
     );
     (
-        ReplySender { slots, newest: VecDeque::new(), capacity, budget: budget.clone() },
+        ReplySender { slots, unread: VecDeque::new(), capacity, budget: budget.clone() },
         stream.boxed(),
     )
 }
@@ -174,16 +176,16 @@ impl<T> ReplySender<T> {
             Ok(Ok(slot)) => slot,
             Ok(Err(_)) => return Err(SendFailure::Disconnected),
             Err(_) => {
-                let waiting = self.newest.drain(..).filter_map(|slot| slot.upgrade());
+                let waiting = self.unread.drain(..).filter_map(|slot| slot.upgrade());
                 waiting.for_each(|slot| drop(Buffered(slot).take()));
                 return Err(SendFailure::Disconnected);
             }
         };
         let buffered = Buffered::new(reply, permit);
-        self.newest.push_back(Arc::downgrade(&buffered.0));
+        self.unread.push_back(Arc::downgrade(&buffered.0));
         slot.send(Ok(buffered));
-        if self.newest.len() > self.capacity {
-            self.newest.pop_front();
+        if self.unread.len() > self.capacity {
+            self.unread.pop_front();
         }
         Ok(())
     }
@@ -205,7 +207,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(bytes: usize) -> Response {
+    fn response_of(bytes: usize) -> Response {
         Response::new(Body::from(vec![7; bytes]))
     }
 
@@ -216,27 +218,27 @@ mod tests {
     #[tokio::test]
     async fn a_response_counts_until_it_was_read_and_is_replaced_if_there_is_no_room() {
         let budget = Budget::new(10_000);
-        let mut large = limit(answer(6_000), &budget).await.into_body().into_data_stream();
+        let mut large = limit(response_of(6_000), &budget).await.into_body().into_data_stream();
         assert_eq!(budget.held(), 6_000);
-        let refused = limit(answer(5_000), &budget).await;
+        let refused = limit(response_of(5_000), &budget).await;
         let status = Status::from_header_map(refused.headers()).expect("it has a status");
         assert!(matches!(outcome_of(&status), Outcome::Unknown(_)), "{status:?}");
-        let mut small = limit(answer(100), &budget).await.into_body().into_data_stream();
+        let mut small = limit(response_of(100), &budget).await.into_body().into_data_stream();
         assert_eq!((read(&mut small).await, read(&mut small).await), (Some(100), None));
         assert_eq!(read(&mut large).await, Some(6_000));
         assert_eq!(budget.held(), 6_000, "it is being sent");
         assert_eq!((read(&mut large).await, budget.held()), (None, 0));
-        drop(limit(answer(6_000), &budget).await);
+        drop(limit(response_of(6_000), &budget).await);
         assert_eq!(budget.held(), 0, "its client is gone");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_response_that_is_not_read_is_dropped_in_time() {
         let budget = Budget::new(10_000);
-        let mut body = limit(answer(6_000), &budget).await.into_body().into_data_stream();
+        let mut body = limit(response_of(6_000), &budget).await.into_body().into_data_stream();
         sleep(WRITE_STALL_TIMEOUT * 2).await;
         assert_eq!(budget.held(), 0);
-        assert!(body.next().await.is_some_and(|taken| taken.is_err()), "the client gets an error");
+        assert!(body.next().await.is_some_and(|frame| frame.is_err()), "the client gets an error");
     }
 
     #[tokio::test(start_paused = true)]
@@ -253,7 +255,7 @@ mod tests {
             matches!(replies.send(5, 1_000).await, Err(SendFailure::Disconnected)),
             "two replies are unread"
         );
-        assert_eq!(budget.held(), 3_000, "what waited is dropped");
+        assert_eq!(budget.held(), 3_000, "the buffered replies are dropped");
         assert!(
             stream.next().await.is_some_and(|reply| reply.is_err()),
             "the client gets an error"

@@ -34,7 +34,8 @@ impl GrpcServices {
     }
 }
 
-/// Implements rpcs by methods of [`QueueService`]; rpcs with a handwritten body follow `=>`.
+/// Implements a gRPC service. Each block names a method of [`QueueService`] and lists the rpcs that
+/// are passed to that method. Rpcs with a handwritten body follow `=>`.
 macro_rules! rpcs {
     (
         $trait:ident
@@ -70,8 +71,8 @@ rpcs! { Queue
         confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply;
         take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply;
     }
-    // Clients connect to the leaders of their queues: forwarding each message would cost another
-    // hop.
+    // These calls are not forwarded to the leader, because that would add a hop for each message.
+    // Clients connect to the leaders of their queues instead.
     call_leader {
         send(SendRequest) -> SendReply;
         ack(AckRequest) -> AckReply;

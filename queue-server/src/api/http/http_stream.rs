@@ -1,7 +1,7 @@
-//! The stream of an HTTP connection. It ends when the client stops reading, and reports when
-//! everything was written.
+//! The stream of an HTTP connection. It fails when the client stops reading, and releases a
+//! response's memory permit once the response is written.
 //!
-//! Invariant: a flush is reported only after the socket has taken all that HTTP had buffered.
+//! Invariant: a flush is reported only after the socket has taken all that hyper had buffered.
 
 use std::io::Error;
 use std::pin::Pin;
@@ -15,16 +15,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::ResponseSlot;
 use crate::api::limits::WRITE_STALL_TIMEOUT;
 
-/// The stream.
+/// A socket with a write timeout.
 pub(super) struct HttpStream<S> {
     stream: TokioIo<S>,
     slot: ResponseSlot,
-    stall: WriteTimeout,
+    write_timeout: WriteTimeout,
 }
 
 impl<S> HttpStream<S> {
     pub(super) fn new(stream: S, slot: ResponseSlot) -> Self {
-        Self { stream: TokioIo::new(stream), slot, stall: WriteTimeout::new(WRITE_STALL_TIMEOUT) }
+        Self {
+            stream: TokioIo::new(stream),
+            slot,
+            write_timeout: WriteTimeout::new(WRITE_STALL_TIMEOUT),
+        }
     }
 }
 
@@ -45,7 +49,7 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         bytes: &[u8],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.stall.timed(outcome, context)
+        self.write_timeout.timed(outcome, context)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -71,6 +75,6 @@ impl<S: AsyncWrite + Unpin> Write for HttpStream<S> {
         bytes: &[std::io::IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
         let outcome = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
-        self.stall.timed(outcome, context)
+        self.write_timeout.timed(outcome, context)
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn peer_ip(parts: &Parts) -> IpAddr {
     parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.0)
 }
 
-/// Runs until the process ends.
+/// Accepts and serves connections until the process ends.
 pub(crate) async fn serve_http(listener: TcpListener, acceptor: Acceptor, router: Router) {
     let limiter = ConnectionLimiter::new("http", &CONNECTION_LIMITS);
     while let Some((stream, permit)) = limiter.next(&listener).await {

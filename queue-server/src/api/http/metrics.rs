@@ -96,11 +96,13 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
     let mut gauge = |name, help, value: fn(&QueueStatus) -> u64| {
         page.gauges(name, help, series(queues, |(status, _)| value(status)));
     };
-    gauge("queue_messages_visible", "Messages that can be received", |it| it.counts.visible);
-    gauge("queue_messages_leased", "Messages leased to consumers", |it| it.counts.leased);
-    gauge("queue_messages_delayed", "Messages that wait for a delay", |it| it.counts.delayed);
-    gauge("queue_messages_half", "Half messages that wait for a commit", |it| it.counts.half);
-    gauge("queue_messages_rewindable", "Messages kept for a rewind", |it| it.counts.rewindable);
+    gauge("queue_messages_visible", "Messages that can be received", |queue| queue.counts.visible);
+    gauge("queue_messages_leased", "Messages leased to consumers", |queue| queue.counts.leased);
+    gauge("queue_messages_delayed", "Messages that wait for a delay", |queue| queue.counts.delayed);
+    gauge("queue_messages_half", "Half messages that wait for a commit", |queue| queue.counts.half);
+    gauge("queue_messages_rewindable", "Messages kept for a rewind", |queue| {
+        queue.counts.rewindable
+    });
     page.gauges(
         "queue_oldest_message_age_seconds",
         "Age of the oldest visible message",
@@ -109,14 +111,16 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
     let mut counter = |name, help, value: fn(&QueueStatus) -> u64| {
         page.counters(name, help, series(queues, |(status, _)| value(status)));
     };
-    counter("queue_messages_sent", "Messages sent", |it| it.totals.sent);
-    counter("queue_messages_acked", "Messages acknowledged", |it| it.totals.acked);
-    counter("queue_messages_redelivered", "Repeated deliveries", |it| it.totals.redelivered);
-    counter("queue_messages_dead_lettered", "Messages moved to the dead-letter queue", |it| {
-        it.totals.dead_lettered
+    counter("queue_messages_sent", "Messages sent", |queue| queue.totals.sent);
+    counter("queue_messages_acked", "Messages acknowledged", |queue| queue.totals.acked);
+    counter("queue_messages_redelivered", "Repeated deliveries", |queue| queue.totals.redelivered);
+    counter("queue_messages_dead_lettered", "Messages moved to the dead-letter queue", |queue| {
+        queue.totals.dead_lettered
     });
-    counter("queue_messages_expired", "Messages older than the retention", |it| it.totals.expired);
-    counter("queue_sent_bytes", "Size of the bodies sent", |it| it.totals.sent_bytes);
+    counter("queue_messages_expired", "Messages older than the retention", |queue| {
+        queue.totals.expired
+    });
+    counter("queue_sent_bytes", "Size of the bodies sent", |queue| queue.totals.sent_bytes);
     add_requests(page, "queue_", queues);
 }
 
@@ -134,7 +138,8 @@ fn add_topics(page: &mut MetricsPage, topics: &[Sample<TopicStatus>]) {
 fn add_requests<S>(page: &mut MetricsPage, prefix: &str, samples: &[Sample<S>]) {
     for (request, name, help) in CountedRequest::ALL {
         if name.starts_with(prefix) {
-            let count = |it: &Sample<S>| (it.labels.clone(), it.requests[request as usize]);
+            let count =
+                |sample: &Sample<S>| (sample.labels.clone(), sample.requests[request as usize]);
             page.counters(name, help, samples.iter().map(count));
         }
     }
@@ -144,8 +149,8 @@ fn add_requests<S>(page: &mut MetricsPage, prefix: &str, samples: &[Sample<S>]) 
 fn add_blocked(page: &mut MetricsPage, groups: &[Group<QueueMachine>]) {
     let (mut counts, mut ages) = (Vec::new(), Vec::new());
     for group in groups {
-        let read = group.read_stale(|view| (view.now, view.machine.blocked()));
-        let Ok((now, sources)) = read else { continue };
+        let blocked = group.read_stale(|view| (view.now, view.machine.blocked()));
+        let Ok((now, sources)) = blocked else { continue };
         for source in sources {
             let labels = match source.topic {
                 Some(topic) => {

@@ -1,4 +1,5 @@
-//! The HTTP address: health, readiness, metrics. The other HTTP protocols add their own routes.
+//! The HTTP listener of a node, with the routes for health, readiness and metrics. SQS, CMQ and the
+//! console add their own routes.
 
 mod http_stream;
 mod listen;
@@ -53,7 +54,9 @@ async fn metrics(
     State((service, access)): State<(QueueService, MetricsAccess)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(text) = access.check(headers.get(AUTHORIZATION).and_then(|it| it.to_str().ok())) {
+    if let Err(text) =
+        access.check(headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()))
+    {
         return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], text).into_response();
     }
     ([(CONTENT_TYPE, telemetry::CONTENT_TYPE)], metrics::render(&service)).into_response()

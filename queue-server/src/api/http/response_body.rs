@@ -10,7 +10,8 @@ use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tls::BudgetPermit;
 
-/// The permit of the response that a connection is writing.
+/// Holds the permit of the response that a connection is writing. hyper drops a body before its
+/// bytes are written, so the body moves its permit here.
 #[derive(Clone, Default)]
 pub(crate) struct ResponseSlot(Arc<Mutex<Option<BudgetPermit>>>);
 

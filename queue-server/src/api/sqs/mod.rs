@@ -70,7 +70,7 @@ const MAX_REGION_BYTES: usize = 64;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SNS_VERSION: &str = "2010-03-31";
 
-/// The state of the API.
+/// The state that all requests of this API share.
 pub(crate) struct Sqs {
     service: QueueService,
     keys: Arc<KeyRing>,
@@ -141,8 +141,9 @@ impl Sqs {
         if !format.is_body_read {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let texts = [("x-amzn-requestid", Some(request_id)), ("x-amzn-query-error", query_error)];
-        for (name, text) in texts {
+        let extra_headers =
+            [("x-amzn-requestid", Some(request_id)), ("x-amzn-query-error", query_error)];
+        for (name, text) in extra_headers {
             if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
                 headers.insert(name, value);
             }
@@ -243,7 +244,8 @@ impl Sqs {
         }
     }
 
-    /// The checks that run before the body is read. `None`: the server accepts any key.
+    /// Checks what the signature claims (key id and time) before the body is read. Returns `None`
+    /// if the server accepts any key.
     fn check_claims<'a>(
         &self,
         claimed: SqsResult<SigV4<'a>>,
@@ -258,8 +260,8 @@ impl Sqs {
         Ok(Some(signature))
     }
 
-    /// A node that has just started may not have its copy of the key pairs yet. SDKs repeat a call
-    /// after 503, but not after 403.
+    /// The error for an unknown key id. A node that has just started may not have the key pairs
+    /// yet, and then returns 503, because SDKs retry after 503 but not after 403.
     fn unknown_key(&self) -> SqsError {
         if self.service.node().not_ready_reasons().is_empty() {
             return SqsError::unknown_key();
@@ -280,7 +282,8 @@ impl Sqs {
             let hash = signature.request_hash(request, host, body_hash);
             let credentials = self.keys.with_pair(signature.key_id, |pair, now| {
                 let mut secrets = pair.secrets(now);
-                let secret = secrets.find(|it| signature.is_signed_with(&hash, it.expose()))?;
+                let secret =
+                    secrets.find(|secret| signature.is_signed_with(&hash, secret.expose()))?;
                 Some(Credentials::new(signature.key_id, secret.expose()))
             });
             if let Some(credentials) = credentials.flatten() {
@@ -343,8 +346,8 @@ fn queue_in_path(path: &str) -> Option<&str> {
     (is_account && !name.contains('/')).then_some(name)
 }
 
-/// Identifies a call across the retries of an AWS SDK, which repeat its invocation id. Empty: the
-/// client sent none.
+/// Identifies a call across the retries of an AWS SDK, which repeat its invocation id. The key is
+/// empty if the client sent no invocation id.
 fn idempotency_key(parts: &Parts, caller: &Caller, body_hash: &str) -> String {
     let invocation = header(parts, "amz-sdk-invocation-id");
     if invocation.is_empty() {
