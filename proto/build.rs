@@ -28,14 +28,14 @@ const CONTRACTS: [&str; 13] = [
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=tercet");
     let descriptors = protox::compile(CONTRACTS, ["."])?;
-    let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("tercet.bin"), descriptors.encode_to_vec())?;
+    let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(out_dir.join("tercet.bin"), descriptors.encode_to_vec())?;
     // With `bytes`, message bodies are slices of the receive buffer and need no copy. With
     // `btree_map`, maps are encoded in a deterministic order.
-    let contracts = tonic_prost_build::configure()
+    let generator = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
         .codec_path("crate::codec::ExactCodec");
-    contracts.compile_fds(descriptors)?;
+    generator.compile_fds(descriptors)?;
     Ok(())
 }

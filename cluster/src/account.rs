@@ -1,13 +1,15 @@
-//! `tercet account`: accounts of the ledger. These commands never move money.
+//! `tercet account`: shows, restricts and closes accounts of the ledger. These commands never move
+//! money. A posting is one debit or credit of an account, and amounts are in fen (1/100 yuan).
 
 use clap::Subcommand;
+use proto::backup::to_hex;
 use proto::ledger::v1::{
     CloseAccountRequest, GetAccountReply, GetAccountRequest, RestrictAccountRequest, StatementLine,
     StatementRequest,
 };
 
 use crate::error::Error;
-use crate::ledger::{LedgerCalls, LedgerError, account_number, hex, id_bytes};
+use crate::ledger::{LedgerCalls, LedgerError, account_number, id_bytes};
 use crate::output::{Confirmation, Record};
 use crate::target::CommonOptions;
 use crate::units;
@@ -93,9 +95,9 @@ pub(crate) struct PostingOptions {
     oldest_first: bool,
 }
 
-/// Runs a command; `false` if the ledger refused it.
+/// Runs a command. Returns `false` if the ledger refused it.
 pub(crate) async fn run(options: &CommonOptions, command: AccountCommand) -> Result<bool, Error> {
-    match attempt(options, command).await {
+    match run_and_print(options, command).await {
         Ok(()) => Ok(true),
         Err(LedgerError::Refused(reason)) => {
             let record = Record::default().with("refused", reason.as_str());
@@ -106,7 +108,11 @@ pub(crate) async fn run(options: &CommonOptions, command: AccountCommand) -> Res
     }
 }
 
-async fn attempt(options: &CommonOptions, command: AccountCommand) -> Result<(), LedgerError> {
+/// Runs a command. Every command except `statement` ends by printing the account.
+async fn run_and_print(
+    options: &CommonOptions,
+    command: AccountCommand,
+) -> Result<(), LedgerError> {
     let ledger = LedgerCalls::new(&options.cluster.nodes().await?)?;
     let number = match command {
         AccountCommand::Describe { account } => account.number,
@@ -115,15 +121,14 @@ async fn attempt(options: &CommonOptions, command: AccountCommand) -> Result<(),
             options.output.list(&lines.iter().map(posting_record).collect::<Vec<_>>());
             return Ok(());
         }
-        AccountCommand::Freeze { account } => restrict(&ledger, account, Some(true), None).await?,
-        AccountCommand::Unfreeze { account } => {
-            restrict(&ledger, account, Some(false), None).await?
-        }
+        AccountCommand::Freeze { account } => set_frozen(&ledger, account, true).await?,
+        AccountCommand::Unfreeze { account } => set_frozen(&ledger, account, false).await?,
         AccountCommand::SetLimit { account, limit } => {
-            restrict(&ledger, account, None, Some(limit)).await?
+            let (frozen, ceiling_fen) = (None, Some(limit));
+            restrict(&ledger, account, frozen, ceiling_fen).await?
         }
         AccountCommand::Close { account, confirmation } => {
-            let name = hex(&id_bytes(account.number));
+            let name = to_hex(&id_bytes(account.number));
             confirmation.confirm(&format!("Close account {name}? It cannot be opened again."))?;
             let request = CloseAccountRequest { account: id_bytes(account.number) };
             let reply = ledger.call("account close", &request, |mut client, request| async move {
@@ -141,7 +146,16 @@ async fn attempt(options: &CommonOptions, command: AccountCommand) -> Result<(),
     Ok(())
 }
 
-/// Changes the given restrictions and returns the account's number. The others stay.
+/// Freezes or unfreezes an account, and returns its number.
+async fn set_frozen(
+    ledger: &LedgerCalls,
+    account: AccountArgument,
+    frozen: bool,
+) -> Result<u128, LedgerError> {
+    restrict(ledger, account, Some(frozen), None).await
+}
+
+/// Sets the restrictions that are not `None`, and returns the account's number.
 async fn restrict(
     ledger: &LedgerCalls,
     account: AccountArgument,
@@ -162,12 +176,12 @@ async fn statement(
     account: u128,
     options: &PostingOptions,
 ) -> Result<Vec<StatementLine>, LedgerError> {
-    let (mut lines, mut cursor, mut left) = (Vec::new(), 0, options.count);
+    let (mut lines, mut cursor, mut remaining) = (Vec::new(), 0, options.count);
     loop {
         let request = StatementRequest {
             account: id_bytes(account),
             cursor,
-            limit: left.min(PAGE_SIZE),
+            limit: remaining.min(PAGE_SIZE),
             from_ms: options.since.unwrap_or_default(),
             before_ms: options.until.unwrap_or_default(),
             oldest_first: options.oldest_first,
@@ -177,10 +191,10 @@ async fn statement(
             client.statement(request).await
         });
         let page = page.await?;
-        left = left.saturating_sub(u32::try_from(page.lines.len()).unwrap_or(u32::MAX));
+        remaining = remaining.saturating_sub(u32::try_from(page.lines.len()).unwrap_or(u32::MAX));
         lines.extend(page.lines);
         cursor = page.next;
-        if cursor == 0 || left == 0 {
+        if cursor == 0 || remaining == 0 {
             return Ok(lines);
         }
     }
@@ -193,7 +207,7 @@ fn account_record(number: u128, account: &GetAccountReply) -> Record {
         (true, false) => "open",
     };
     Record::default()
-        .with("account", hex(&id_bytes(number)))
+        .with("account", to_hex(&id_bytes(number)))
         .with("kind", enum_label(account.kind().as_str_name(), "ACCOUNT_KIND_"))
         .with("state", state)
         .with("currency", account.currency)
@@ -214,8 +228,8 @@ fn posting_record(line: &StatementLine) -> Record {
         .with("kind", enum_label(line.kind().as_str_name(), "STATEMENT_LINE_KIND_"))
         .with_money("amount_fen", line.amount_fen)
         .with_money("balance_fen", line.balance_fen)
-        .with("other", hex(&line.other))
-        .with("transfer", hex(&line.transfer))
+        .with("other", to_hex(&line.other))
+        .with("transfer", to_hex(&line.transfer))
         .wide()
         .with("number", line.number)
         .wide()
@@ -223,7 +237,7 @@ fn posting_record(line: &StatementLine) -> Record {
         .wide()
         .with("code", line.code)
         .wide()
-        .with("memo", hex(&line.memo))
+        .with("memo", to_hex(&line.memo))
         .wide()
 }
 
@@ -245,14 +259,14 @@ mod tests {
         {
             let kind = AccountKind::User.into();
             let balance_fen = 7;
-            let shown = GetAccountReply {
+            let account = GetAccountReply {
                 kind,
                 is_open,
                 frozen,
                 balance_fen,
                 ..GetAccountReply::default()
             };
-            let json = account_record(10, &shown).json();
+            let json = account_record(10, &account).json();
             assert_eq!((&json["state"], &json["kind"]), (&state.into(), &"user".into()));
             assert_eq!(json["balance_fen"], 7);
         }

@@ -1,4 +1,5 @@
-//! Status of nodes: `Admin.Status` of all nodes at the same time.
+//! Reads the status of all nodes concurrently, through their `Admin` service. Most commands start
+//! from the resulting [`NodeView`]s, for example to find the leader of a Raft group.
 
 use futures::future::join_all;
 use proto::admin::v1::admin_client::AdminClient;
@@ -26,15 +27,15 @@ pub struct NodeView {
 pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     join_all(nodes.iter().map(|entry| async {
         let reply = timeout(STATUS_TIMEOUT, status(&entry.grpc)).await;
-        let late = || Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis()));
-        NodeView { node: entry.node.clone(), reply: reply.unwrap_or_else(|_| late()) }
+        let timed_out = || Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis()));
+        NodeView { node: entry.node.clone(), reply: reply.unwrap_or_else(|_| timed_out()) }
     }))
     .await
 }
 
 async fn status(address: &str) -> Result<StatusReply, String> {
     let channel = connection::connected(address).await.map_err(|error| match error {
-        // The caller names the node.
+        // The address is left out, because the caller's message names the node.
         Error::Call { reason, .. } => reason,
         other => other.to_string(),
     })?;
@@ -54,13 +55,17 @@ pub(crate) fn connections(nodes: &[NodeEntry]) -> Result<Nodes, Error> {
     nodes.iter().map(connect).collect()
 }
 
-/// The leader of a group, if one responds.
+/// The name and the status of each node that responded.
+pub(crate) fn responding(views: &[NodeView]) -> impl Iterator<Item = (&str, &StatusReply)> {
+    views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
+}
+
+/// The name of the node that leads a group, if that node responded.
 pub fn leader_of(views: &[NodeView], group: u32) -> Option<String> {
-    let replies = views.iter().filter_map(|view| Some((&view.node, view.reply.as_ref().ok()?)));
-    let replicas =
-        replies.flat_map(|(node, status)| status.groups.iter().map(move |replica| (node, replica)));
+    let replicas = responding(views)
+        .flat_map(|(node, status)| status.groups.iter().map(move |replica| (node, replica)));
     let leader = health::leader(replicas.filter(|(_, replica)| replica.group == group));
-    leader.map(|(node, _)| node.clone())
+    leader.map(|(node, _)| node.to_owned())
 }
 
 #[cfg(test)]

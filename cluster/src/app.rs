@@ -1,4 +1,4 @@
-//! Connections to the payment app without a key pair, as its users make them.
+//! Connections to the payment server, as its users make them: without the operator's key pair.
 
 pub use app_client::{CallError, Endpoints};
 
@@ -13,7 +13,8 @@ pub fn app_endpoints(addresses: Vec<String>, first: usize) -> Result<Endpoints, 
     Endpoints::new(nodes, first).map_err(|_| Error::NoApp)
 }
 
-/// New connections to the same addresses.
+/// New connections to the addresses of `endpoints`. Calls start at the address with the index
+/// `first`.
 pub fn reconnect(endpoints: &Endpoints, first: usize) -> Result<Endpoints, Error> {
     app_endpoints(endpoints.addresses().map(str::to_owned).collect(), first)
 }

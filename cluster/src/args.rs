@@ -27,7 +27,7 @@ use crate::top::{self, TopOptions};
 use crate::topic::{self, SubscriptionCommand, TopicCommand};
 use crate::units;
 
-const EXIT_CODES: &str = "Examples:
+const EXAMPLES_AND_EXIT_CODES: &str = "Examples:
   tercet dev                                             run a server for tests on this machine
   tercet dev up                                          start three replicated nodes instead
   tercet queue create orders
@@ -43,7 +43,7 @@ Exit codes:
 
 /// Operates Tercet clusters: queues, topics, accounts, nodes, backups.
 #[derive(Debug, Parser)]
-#[command(name = "tercet", version, after_help = EXIT_CODES, max_term_width = 100)]
+#[command(name = "tercet", version, after_help = EXAMPLES_AND_EXIT_CODES, max_term_width = 100)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -164,7 +164,8 @@ pub(crate) enum ClusterCommand {
     Top(TopOptions),
 }
 
-/// Runs a command. `false` is a negative result.
+/// Runs a command. Returns `false` if it ran but had a negative result, such as "not healthy". That
+/// becomes exit code 1.
 pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Result<bool, Error> {
     let options = &options;
     match command {
@@ -215,7 +216,7 @@ mod tests {
     }
 
     /// Command lines that scripts use.
-    const PINNED: &str = "
+    const SCRIPT_COMMAND_LINES: &str = "
         queue create orders --partitions 3 --lease 20s --retention 24h --rewind 10m --trace --dir D
         queue create orders --dead-letter-queue dead --dead-letter-after 3 --max-messages 9 --wait 5s
         queue list or -o json
@@ -317,7 +318,7 @@ mod tests {
     #[test]
     fn command_lines_of_scripts_are_understood() {
         Args::command().debug_assert();
-        for line in PINNED.lines().filter(|line| !line.trim().is_empty()) {
+        for line in SCRIPT_COMMAND_LINES.lines().filter(|line| !line.trim().is_empty()) {
             if let Err(error) = parse(line) {
                 panic!("{line}: {error}");
             }
@@ -357,7 +358,7 @@ mod tests {
     fn check_help(command: &Command, path: &str) {
         for command in command.get_subcommands() {
             let path = format!("{path} {}", command.get_name());
-            assert!(command.get_about().is_some(), "{path} has no purpose");
+            assert!(command.get_about().is_some(), "{path} has no description");
             if command.has_subcommands() {
                 check_help(command, &path);
                 continue;
@@ -368,7 +369,8 @@ mod tests {
             assert!(!examples.is_empty(), "{path} has no example");
             for example in examples {
                 assert!(format!("tercet {example}").starts_with(&path), "{path}: {example}");
-                // Redirections and quotes belong to the shell.
+                // Removes what the shell would handle: redirections and quotes. The space in the
+                // JSON body of one example goes too, because `parse` splits at every space.
                 let example = example.split_once(" > ").map_or(example, |(command, _)| command);
                 if let Err(error) = parse(&example.replace('\'', "").replace(": 7}", ":7}")) {
                     panic!("{example}: {error}");
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_a_purpose_and_valid_examples() {
+    fn every_command_has_a_description_and_valid_examples() {
         check_help(&Args::command(), "tercet");
     }
 }

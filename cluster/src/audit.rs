@@ -1,5 +1,6 @@
-//! `tercet audit`: an app node checks the invariants of the money, and this command compares the
-//! replicas.
+//! `tercet audit`: checks that the books of the payment server are consistent. One of its nodes (an
+//! app node) checks the numbered accounting invariants. That node cannot see the other replicas, so
+//! this command compares the replicas of each Raft group and adds the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,41 +17,42 @@ use crate::limits::AUDIT_TIMEOUT;
 use crate::output::{BAD, GOOD, Output, Record, out};
 use crate::target::CommonOptions;
 
-/// Number of the invariant about the replicas.
-const REPLICAS: u32 = 12;
+/// The number of the invariant that all replicas of a group are equal.
+const REPLICAS_EQUAL_INVARIANT: u32 = 12;
 
-/// Prints an audit; `true` if every invariant holds.
+/// Runs an audit and prints it. Returns `true` if every invariant holds.
 pub(crate) async fn run(options: &CommonOptions) -> Result<bool, Error> {
     let reply = fetch(&options.cluster.nodes().await?).await?;
     print(options.output, &reply);
     Ok(audit_passed(&reply))
 }
 
-/// The audit of the first app node that gives one. Errors: no node does.
+/// Runs an audit on the first app node that answers, and adds the comparison of the replicas. Fails
+/// if no app node answers.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    let mut last = Error::NoApp;
+    let mut last_error = Error::NoApp;
     for address in cluster.addresses(NodeKind::App) {
         let mut client = admin::client(&address)?;
         match timeout(AUDIT_TIMEOUT, client.audit(AuditRequest {})).await {
             Ok(Ok(reply)) => {
                 let mut reply = reply.into_inner();
-                add(&mut reply, compare_replicas(cluster.of(NodeKind::App)).await);
+                merge_item(&mut reply, compare_replicas(cluster.of(NodeKind::App)).await);
                 return Ok(reply);
             }
-            Ok(Err(status)) => last = Error::call("audit")(status.message()),
+            Ok(Err(status)) => last_error = Error::call("audit")(status.message()),
             Err(_) => {
-                last = Error::call("audit")(format!(
+                last_error = Error::call("audit")(format!(
                     "no response within {} s",
                     AUDIT_TIMEOUT.as_secs()
                 ));
             }
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Merges a result into the invariant of the same number.
-fn add(reply: &mut AuditReply, replicas: AuditItem) {
+fn merge_item(reply: &mut AuditReply, replicas: AuditItem) {
     reply.ok &= replicas.ok;
     match reply.items.iter_mut().find(|item| item.number == replicas.number) {
         Some(item) => {
@@ -64,51 +66,54 @@ fn add(reply: &mut AuditReply, replicas: AuditItem) {
 }
 
 async fn compare_replicas(nodes: &[NodeEntry]) -> AuditItem {
-    let found = match admin::connections(nodes) {
+    let hashes = match admin::connections(nodes) {
         Ok(connections) => replica_check::compare(&connections, AUDIT_TIMEOUT).await,
         Err(error) => Err(error.to_string()),
     };
-    let (ok, detail) = match found {
-        Ok(found) => evaluate(nodes.len(), &found),
+    let (ok, detail) = match hashes {
+        Ok(hashes) => evaluate_replicas(nodes.len(), &hashes),
         Err(reason) => (false, format!("no replica responds: {reason}")),
     };
     AuditItem {
-        number: REPLICAS,
+        number: REPLICAS_EQUAL_INVARIANT,
         name: "the replicas of each group are equal".to_owned(),
         ok,
         detail,
     }
 }
 
-/// Whether the replicas that respond are equal, and are a majority of each group.
-fn evaluate(nodes: usize, found: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
-    let majority = nodes / 2 + 1;
-    let (mut broken, mut silent): (Vec<String>, BTreeSet<&str>) = (Vec::new(), BTreeSet::new());
-    for (group, replicas) in found {
-        if let Some((one, other)) = replicas.difference() {
+/// Whether the compared replicas are equal and a majority of each group responds, and a text with
+/// the details.
+fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, GroupHashes>) -> (bool, String) {
+    let majority = node_count / 2 + 1;
+    let (mut violations, mut unreachable_nodes): (Vec<String>, BTreeSet<&str>) =
+        (Vec::new(), BTreeSet::new());
+    for (group, replicas) in hashes {
+        if let Some((first, other)) = replicas.difference() {
             let index = replicas.index;
-            broken.push(format!("group {group}: {one} and {other} differ at index {index}"));
+            violations.push(format!("group {group}: {first} and {other} differ at index {index}"));
         }
         let missing = replicas.replicas.iter();
         let missing = missing.filter(|(_, answer)| matches!(answer, ReplicaHash::Unreachable(_)));
         let missing: Vec<&str> = missing.map(|(node, _)| node.as_str()).collect();
-        let count = replicas.replicas.len() - missing.len();
-        if count < majority {
-            broken.push(format!("group {group}: only {count} replicas respond"));
+        let responding = replicas.replicas.len() - missing.len();
+        if responding < majority {
+            violations.push(format!("group {group}: only {responding} replicas respond"));
         }
-        silent.extend(missing);
+        unreachable_nodes.extend(missing);
     }
-    if found.is_empty() {
-        broken.push("no replica responds".to_owned());
+    if hashes.is_empty() {
+        violations.push("no replica responds".to_owned());
     }
-    if !broken.is_empty() {
-        return (false, broken.join("; "));
+    if !violations.is_empty() {
+        return (false, violations.join("; "));
     }
-    let equal = found.values().filter(|replicas| replicas.is_complete()).count();
-    let mut text = format!("{equal} of {} groups are equal on all replicas", found.len());
-    if !silent.is_empty() {
-        let silent: Vec<&str> = silent.into_iter().collect();
-        text += &format!("; no response from {}", silent.join(", "));
+    let compared_groups = hashes.values().filter(|replicas| replicas.is_complete()).count();
+    let mut text =
+        format!("{compared_groups} of {} groups are equal on all replicas", hashes.len());
+    if !unreachable_nodes.is_empty() {
+        let unreachable_nodes: Vec<&str> = unreachable_nodes.into_iter().collect();
+        text += &format!("; no response from {}", unreachable_nodes.join(", "));
     }
     (true, text)
 }
@@ -165,20 +170,26 @@ mod tests {
         ];
         for (answers, ok, text) in table {
             let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
-            let (is_ok, detail) =
-                evaluate(3, &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]));
+            let (is_ok, detail) = evaluate_replicas(
+                3,
+                &BTreeMap::from([(1, GroupHashes { index: 5, replicas: answers })]),
+            );
             assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
         }
-        assert!(!evaluate(3, &BTreeMap::new()).0);
+        assert!(!evaluate_replicas(3, &BTreeMap::new()).0);
     }
 
     #[test]
-    fn unequal_replicas_break_an_audit_that_held() {
-        let item =
-            |ok| AuditItem { number: REPLICAS, name: String::new(), ok, detail: String::new() };
+    fn unequal_replicas_fail_an_audit_that_passed_otherwise() {
+        let item = |ok| AuditItem {
+            number: REPLICAS_EQUAL_INVARIANT,
+            name: String::new(),
+            ok,
+            detail: String::new(),
+        };
         for (items, ok) in [(vec![item(true)], false), (vec![], false), (vec![item(true)], true)] {
             let mut reply = AuditReply { ok: true, items, ..AuditReply::default() };
-            add(&mut reply, item(ok));
+            merge_item(&mut reply, item(ok));
             assert_eq!((audit_passed(&reply), reply.items.len()), (ok, 1));
         }
     }

@@ -1,5 +1,6 @@
-//! The directory of a local cluster. Its cluster.json lists the nodes, their addresses and
-//! processes.
+//! The directory of a local cluster, which is a cluster that runs as processes on this machine. The
+//! file cluster.json in it lists the nodes with their addresses and process ids. A queue node runs
+//! the queue server, and an app node runs the payment server.
 //!
 //! The file is replaced by rename, under a lock, so that concurrent commands do not undo each
 //! other's changes.
@@ -14,7 +15,7 @@ use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
 
 const FILE: &str = "cluster.json";
-const FILE_NEW: &str = "cluster.json.new";
+const TEMPORARY_FILE: &str = "cluster.json.new";
 const LOCK: &str = "cluster.lock";
 
 /// The server that a node runs.
@@ -41,7 +42,7 @@ impl NodeKind {
 pub struct NodeEntry {
     /// Its name: `1` for a queue node, `a1` for an app node.
     pub node: String,
-    /// The process of its last start.
+    /// The process id from its last start.
     pub pid: u32,
     /// gRPC address.
     pub grpc: String,
@@ -53,7 +54,7 @@ pub struct NodeEntry {
 }
 
 impl NodeEntry {
-    /// The kind of a node of this name.
+    /// The kind of the node with this name. The names of app nodes start with `a`.
     pub fn kind_of(name: &str) -> NodeKind {
         if name.starts_with('a') { NodeKind::App } else { NodeKind::Queue }
     }
@@ -64,7 +65,8 @@ impl NodeEntry {
     }
 }
 
-/// All nodes of a cluster.
+/// All nodes of a cluster: the content of cluster.json, or the nodes that were discovered through
+/// `--server`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFile {
     /// Queue nodes.
@@ -100,7 +102,7 @@ impl ClusterFile {
         }
     }
 
-    /// The node of a name. Errors: there is none.
+    /// The node with this name. Fails if there is none.
     pub fn find(&self, name: &str) -> Result<(NodeKind, &NodeEntry), Error> {
         self.nodes().find(|(_, node)| node.node == name).ok_or_else(|| Error::NodeNotFound {
             node: name.to_owned(),
@@ -108,7 +110,7 @@ impl ClusterFile {
         })
     }
 
-    /// Stores the process of a node.
+    /// Records the process id of a node.
     pub fn set_pid(&mut self, name: &str, pid: u32) {
         let mut nodes = self.queue.iter_mut().chain(&mut self.app);
         if let Some(node) = nodes.find(|node| node.node == name) {
@@ -175,43 +177,44 @@ impl ClusterDir {
         &self.path
     }
 
-    /// Makes all calls as the operator of the cluster.
+    /// Makes this process use the key pair and the certificate of the cluster's operator for all
+    /// calls.
     pub fn use_credentials(&self) -> Result<(), Error> {
-        let own = CredentialFiles::existing(&self.operator_key(), &self.operator_certs());
-        connection::configure(&own)
+        let files = CredentialFiles::existing(&self.operator_key(), &self.operator_certs());
+        connection::configure(&files)
     }
 
-    /// The operator's key pair. It exists if the cluster requires keys.
+    /// The path of the operator's key pair. The file exists if the cluster requires keys.
     pub(crate) fn operator_key(&self) -> PathBuf {
         self.path.join("operator.key")
     }
 
-    /// The certificate authority. It exists if the cluster uses TLS.
+    /// The directory of the certificate authority. It exists if the cluster uses TLS.
     pub(crate) fn authority(&self) -> PathBuf {
         self.path.join("certs/authority")
     }
 
-    /// The operator's certificate.
+    /// The directory of the operator's certificate.
     pub(crate) fn operator_certs(&self) -> PathBuf {
         self.certs("operator")
     }
 
-    /// A node's certificate.
+    /// The directory of a node's certificate.
     pub(crate) fn certs(&self, node: &str) -> PathBuf {
         self.path.join("certs").join(node)
     }
 
-    /// A node's data.
+    /// The data directory of a node.
     pub fn data(&self, node: &str) -> PathBuf {
         self.path.join(node)
     }
 
-    /// A node's log.
+    /// The log file of a node.
     pub fn log(&self, node: &str) -> PathBuf {
         self.path.join(format!("{node}.log"))
     }
 
-    /// The nodes of the cluster. Errors: there is none.
+    /// The nodes of the cluster. Fails if the directory has no cluster.json.
     pub fn cluster(&self) -> Result<ClusterFile, Error> {
         self.read()?.ok_or_else(|| Error::NoCluster { dir: self.path.clone() })
     }
@@ -238,7 +241,7 @@ impl ClusterDir {
 
     /// Replaces the list of nodes. The caller holds the lock.
     pub fn write(&self, cluster: &ClusterFile) -> Result<(), Error> {
-        let (new, path) = (self.path.join(FILE_NEW), self.path.join(FILE));
+        let (new, path) = (self.path.join(TEMPORARY_FILE), self.path.join(FILE));
         let mut bytes =
             serde_json::to_vec_pretty(cluster).map_err(|error| Error::on(&path)(error.into()))?;
         bytes.push(b'\n');

@@ -1,10 +1,10 @@
-//! Connections to nodes, with the credentials and certificates of the cluster.
+//! Connections to nodes, with the caller's key pair and certificates. These come from the first of
+//! the following sources that has them:
 //!
 //! ```text
-//!  --key, --certs  >  those of the context  >  those in the cluster's directory
-//! ```
-//! They are chosen once per process, because a command talks to one cluster. So every call carries
-//! them.
+//!  1. --key and --certs   2. the saved context   3. the directory of a local cluster
+//! They are chosen once per process and kept in a static, because a command talks to only one
+//! cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -60,15 +60,15 @@ static COMMAND_LINE_FILES: OnceLock<CredentialFiles> = OnceLock::new();
 static IDENTITY: OnceLock<Identity> = OnceLock::new();
 
 /// Stores the files of the command line. They take precedence over those of the cluster.
-pub(crate) fn set_credentials(given: CredentialFiles) {
+pub(crate) fn set_credentials(command_line: CredentialFiles) {
     // Called once, before the command runs.
-    let _ = COMMAND_LINE_FILES.set(given);
+    let _ = COMMAND_LINE_FILES.set(command_line);
 }
 
-/// Chooses the credentials for all calls: those of the command line if given, otherwise the
-/// cluster's (`own`). Errors: a file cannot be read.
-pub fn configure(own: &CredentialFiles) -> Result<(), Error> {
-    configure_with(own, None)
+/// Chooses the credentials for all calls: those of the command line if given, otherwise
+/// `cluster_files`. Fails if a file cannot be read.
+pub fn configure(cluster_files: &CredentialFiles) -> Result<(), Error> {
+    configure_with(cluster_files, None)
 }
 
 /// Chooses the credentials for `tercet dev`: those of the command line if given, otherwise the test
@@ -77,10 +77,13 @@ pub(crate) fn configure_for_dev() -> Result<(), Error> {
     configure_with(&CredentialFiles::default(), Some(Credentials::new("AKIDlocal", "local")))
 }
 
-fn configure_with(own: &CredentialFiles, default_key: Option<Credentials>) -> Result<(), Error> {
-    let given = COMMAND_LINE_FILES.get().cloned().unwrap_or_default();
-    let key = given.key.as_ref().or(own.key.as_ref());
-    let certs = given.certs.as_ref().or(own.certs.as_ref());
+fn configure_with(
+    cluster_files: &CredentialFiles,
+    default_key: Option<Credentials>,
+) -> Result<(), Error> {
+    let command_line = COMMAND_LINE_FILES.get().cloned().unwrap_or_default();
+    let key = command_line.key.as_ref().or(cluster_files.key.as_ref());
+    let certs = command_line.certs.as_ref().or(cluster_files.certs.as_ref());
     let identity = Identity {
         credentials: key
             .map(|key| Credentials::read(key))
@@ -92,7 +95,7 @@ fn configure_with(own: &CredentialFiles, default_key: Option<Credentials>) -> Re
             .transpose()
             .map_err(|error| Error::Other(error.to_string()))?,
     };
-    // A command that looks at several clusters talks to the first one.
+    // If this is called again, the first choice stays.
     let _ = IDENTITY.set(identity);
     Ok(())
 }
@@ -131,7 +134,7 @@ pub fn authorized(address: &str) -> Result<Authorized, Error> {
 /// is not trusted.
 pub async fn connected(address: &str) -> Result<Authorized, Error> {
     let channel = connector().connected(&endpoint(address)?).await;
-    let channel = channel.map_err(|error| Error::call(address)(cause(&error)))?;
+    let channel = channel.map_err(|error| Error::call(address)(describe_connect_error(&error)))?;
     Ok(with_credentials(channel, address))
 }
 
@@ -150,12 +153,13 @@ pub async fn http(address: &str) -> std::io::Result<PeerStream> {
     connector().stream(address, Protocol::Http).await
 }
 
-/// The root cause of a failed connection. The errors that wrap it add no information.
-fn cause(error: &dyn std::error::Error) -> String {
-    let mut last = error;
-    while let Some(cause) = last.source() {
-        last = cause;
+/// Describes a failed connection. A TLS error is shown by its root cause, and every other error as
+/// "cannot be reached".
+fn describe_connect_error(error: &dyn std::error::Error) -> String {
+    let mut root_cause = error;
+    while let Some(cause) = root_cause.source() {
+        root_cause = cause;
     }
-    let text = last.to_string();
+    let text = root_cause.to_string();
     if text.contains("TLS") { text } else { "cannot be reached".to_owned() }
 }

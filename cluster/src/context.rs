@@ -1,5 +1,5 @@
-//! `tercet context`: saved names for clusters. A context holds addresses, and the paths of
-//! credentials, not the credentials.
+//! `tercet context`: saves clusters under names, like the contexts of kubectl. A context holds the
+//! addresses of nodes and the paths of credential files. It never holds a secret itself.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -43,6 +43,7 @@ pub(crate) enum ContextCommand {
 /// All saved contexts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contexts {
+    /// The name of the context that is used when a command names no cluster.
     #[serde(default)]
     pub(crate) current: Option<String>,
     #[serde(default)]
@@ -85,15 +86,15 @@ impl Contexts {
         std::fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
         let text =
             serde_json::to_string_pretty(self).map_err(|error| Error::on(&path)(error.into()))?;
-        let new = path.with_extension("new");
-        std::fs::write(&new, text + "\n").map_err(Error::on(&new))?;
-        std::fs::rename(&new, &path).map_err(Error::on(&path))
+        let temporary = path.with_extension("new");
+        std::fs::write(&temporary, text + "\n").map_err(Error::on(&temporary))?;
+        std::fs::rename(&temporary, &path).map_err(Error::on(&path))
     }
 
     pub(crate) fn find(&self, name: &str) -> Result<&SavedContext, Error> {
         self.contexts.get(name).ok_or_else(|| {
-            let next = "save it with: tercet context set";
-            Error::Other(format!("context {name:?} not found; {next} {name} --server HOST:PORT"))
+            let advice = "save it with: tercet context set";
+            Error::Other(format!("context {name:?} not found; {advice} {name} --server HOST:PORT"))
         })
     }
 }
@@ -105,8 +106,8 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
         ContextCommand::Set { name } => {
             let servers = options.cluster.server.clone();
             if servers.is_empty() {
-                let what = "name a node of the cluster with --server HOST:PORT";
-                return Err(Error::Other(what.to_owned()));
+                let reason = "name a node of the cluster with --server HOST:PORT";
+                return Err(Error::Other(reason.to_owned()));
             }
             let credentials = options.cluster.credentials.absolute()?;
             contexts.contexts.insert(name.clone(), SavedContext { servers, credentials });

@@ -1,8 +1,12 @@
-//! `tercet degrade`: turns features of the app off, to protect the rest of it under overload.
-//! Opening packets and payments cannot be turned off.
+//! `tercet degrade`: turns features of the payment server (the "app") off, to protect the rest of
+//! it under overload. Opening red packets and paying cannot be turned off.
+//!
+//! `lists=off` refuses requests for lists and views. `grabs=N` limits the rate of grabs, which
+//! check whether a packet has a share left. `credits=queued` books claimed shares through the queue
+//! instead of at once.
 //!
 //! The settings are a file in the data directory of each app node. Nodes read it every second, and
-//! it outlives restarts.
+//! it survives restarts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +19,7 @@ use crate::output::Record;
 use crate::target::CommonOptions;
 
 const FILE: &str = "degradation";
-const FILE_NEW: &str = "degradation.new";
+const TEMPORARY_FILE: &str = "degradation.new";
 
 /// Commands of `tercet degrade`.
 #[derive(Debug, Subcommand)]
@@ -27,7 +31,7 @@ pub(crate) enum DegradeCommand {
   tercet degrade set credits=queued --data /var/lib/tercet/app")]
     Set {
         /// The settings.
-        #[arg(required = true, value_name = "SETTING", value_parser = setting)]
+        #[arg(required = true, value_name = "SETTING", value_parser = parse_setting)]
         settings: Vec<Setting>,
         #[command(flatten)]
         nodes: AppNodes,
@@ -47,7 +51,7 @@ pub(crate) struct Setting {
     value: Option<String>,
 }
 
-fn setting(text: &str) -> Result<Setting, String> {
+fn parse_setting(text: &str) -> Result<Setting, String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     let setting = |name, value: Option<&str>| Setting { name, value: value.map(str::to_owned) };
     match (name, value) {
@@ -76,8 +80,8 @@ impl AppNodes {
         if let Some(data) = &self.data {
             // Only queue nodes have group 0.
             if !data.join("group-1").exists() || data.join("group-0").exists() {
-                let what = format!("{} is not the data directory of an app node", data.display());
-                return Err(Error::Other(what));
+                let reason = format!("{} is not the data directory of an app node", data.display());
+                return Err(Error::Other(reason));
             }
             return Ok(vec![(data.display().to_string(), data.clone())]);
         }
@@ -94,14 +98,14 @@ pub(crate) fn run(options: &CommonOptions, command: &DegradeCommand) -> Result<b
         DegradeCommand::Set { settings, nodes } => {
             let nodes = nodes.find(options)?;
             for (_, data) in &nodes {
-                write(data, settings)?;
+                write_settings(data, settings)?;
             }
             nodes
         }
         DegradeCommand::Status { nodes } => nodes.find(options)?,
     };
     let record = |(node, data): &(String, PathBuf)| {
-        let text = read(data)?;
+        let text = read_settings(data)?;
         let settings: Vec<String> = text.lines().map(|line| line.replacen(' ', "=", 1)).collect();
         Ok(Record::default().with("node", node.as_str()).with("degraded", settings))
     };
@@ -110,18 +114,19 @@ pub(crate) fn run(options: &CommonOptions, command: &DegradeCommand) -> Result<b
     Ok(true)
 }
 
-/// Replaces the file of a node.
-fn write(data: &Path, settings: &[Setting]) -> Result<(), Error> {
-    // Concurrent commands change one setting each.
+/// Changes these settings in the file of the node with the data directory `data`.
+fn write_settings(data: &Path, settings: &[Setting]) -> Result<(), Error> {
+    // The lock keeps concurrent commands from undoing each other's changes.
     let lock = fs::File::open(data).map_err(Error::on(data))?;
     lock.lock().map_err(Error::on(data))?;
-    let text = settings.iter().fold(read(data)?, |text, setting| with(&text, setting));
-    let (file, new) = (data.join(FILE), data.join(FILE_NEW));
+    let text =
+        settings.iter().fold(read_settings(data)?, |text, setting| with_setting(&text, setting));
+    let (file, new) = (data.join(FILE), data.join(TEMPORARY_FILE));
     fs::write(&new, text).map_err(Error::on(&new))?;
     fs::rename(&new, &file).map_err(Error::on(&file))
 }
 
-fn read(data: &Path) -> Result<String, Error> {
+fn read_settings(data: &Path) -> Result<String, Error> {
     let file = data.join(FILE);
     match fs::read_to_string(&file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
@@ -129,14 +134,14 @@ fn read(data: &Path) -> Result<String, Error> {
     }
 }
 
-/// The text of the file with a changed setting. The others stay.
-fn with(text: &str, setting: &Setting) -> String {
-    let others = text
+/// The text of the file after one setting is changed. The other lines stay as they are.
+fn with_setting(text: &str, setting: &Setting) -> String {
+    let other_lines = text
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty() && line.split(' ').next() != Some(setting.name));
-    let own = setting.value.as_ref().map(|value| format!("{} {value}", setting.name));
-    others.map(str::to_owned).chain(own).map(|line| line + "\n").collect()
+    let new_line = setting.value.as_ref().map(|value| format!("{} {value}", setting.name));
+    other_lines.map(str::to_owned).chain(new_line).map(|line| line + "\n").collect()
 }
 
 #[cfg(test)]
@@ -153,10 +158,14 @@ mod tests {
             ("credits queued\n", "credits=direct", ""),
         ];
         for (text, change, expected) in table {
-            assert_eq!(with(text, &setting(change).expect("a setting")), expected, "{change}");
+            assert_eq!(
+                with_setting(text, &parse_setting(change).expect("a setting")),
+                expected,
+                "{change}"
+            );
         }
         for text in ["", "lists", "lists=maybe", "grabs=some", "money=off"] {
-            assert!(setting(text).is_err(), "{text:?}");
+            assert!(parse_setting(text).is_err(), "{text:?}");
         }
     }
 
@@ -165,10 +174,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let nodes = AppNodes { data: Some(directory.path().to_owned()) };
         let options = CommonOptions::default();
-        assert!(nodes.find(&options).is_err(), "it is empty");
+        assert!(nodes.find(&options).is_err(), "an empty directory must be refused");
         fs::create_dir(directory.path().join("group-1")).expect("a directory");
         assert!(nodes.find(&options).is_ok());
         fs::create_dir(directory.path().join("group-0")).expect("a directory");
-        assert!(nodes.find(&options).is_err(), "it is that of a queue node");
+        assert!(nodes.find(&options).is_err(), "the directory of a queue node must be refused");
     }
 }

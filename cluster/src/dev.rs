@@ -1,4 +1,6 @@
-//! `tercet dev`: a test server of one process, and clusters on this machine.
+//! `tercet dev`: servers on this machine, for development and tests. Without a subcommand, it
+//! replaces itself with a single queue server process. The subcommands manage a replicated cluster
+//! of several processes in the background (see [`crate::local`]).
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::process::CommandExt as _;
@@ -63,15 +65,21 @@ impl DevArgs {
             let text = "--dir is for `tercet dev up`; keep the test server's data with --data DIR";
             return Err(Error::Other(text.to_owned()));
         }
-        let port =
-            |given: Option<u16>, known| given.unwrap_or(if self.port == 0 { 0 } else { known });
-        let own = if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
+        // With `--port 0`, the other ports are chosen freely too, unless they are given.
+        let port = |given: Option<u16>, default_port| {
+            given.unwrap_or(if self.port == 0 { 0 } else { default_port })
+        };
+        let default_advertise =
+            if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
         let binary = local::binary(NodeKind::Queue)?;
         let mut server = Command::new(&binary);
         server.args([
             "dev".to_owned(),
             format!("--host={}", self.host),
-            format!("--advertise={}", self.advertise.clone().unwrap_or_else(|| own.to_string())),
+            format!(
+                "--advertise={}",
+                self.advertise.clone().unwrap_or_else(|| default_advertise.to_string())
+            ),
             format!("--port={}", self.port),
             format!("--grpc-port={}", port(self.grpc_port, DEV_GRPC_PORT)),
             format!("--tcp-port={}", port(self.tcp_port, DEV_TCP_PORT)),

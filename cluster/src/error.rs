@@ -71,7 +71,7 @@ pub enum Error {
         /// The last lines of its log.
         tail: String,
     },
-    /// No app node is known. They cannot be discovered through queue nodes.
+    /// No node of the payment server is known. Such nodes cannot be discovered through queue nodes.
     #[error("no app node is known; name one with --server, or start a local cluster with --app")]
     NoApp,
     /// A call to the cluster failed.
@@ -113,15 +113,18 @@ impl Error {
 
     /// For `map_err`: a failed call about a queue.
     pub(crate) fn queue(name: &str) -> impl FnOnce(queue_client::Error) -> Self + use<> {
-        Self::named("queue", name)
+        Self::of_queue_or_topic("queue", name)
     }
 
     /// For `map_err`: a failed call about a topic.
     pub(crate) fn topic(name: &str) -> impl FnOnce(queue_client::Error) -> Self + use<> {
-        Self::named("topic", name)
+        Self::of_queue_or_topic("topic", name)
     }
 
-    fn named(kind: &'static str, name: &str) -> impl FnOnce(queue_client::Error) -> Self + use<> {
+    fn of_queue_or_topic(
+        kind: &'static str,
+        name: &str,
+    ) -> impl FnOnce(queue_client::Error) -> Self + use<> {
         let name = name.to_owned();
         move |error| {
             Self::Other(match error {
@@ -143,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_queue_is_named_with_the_command_that_creates_it() {
+    fn the_error_for_an_unknown_queue_shows_the_command_that_creates_it() {
         let refused = |number| queue_client::Error::Refused { number, text: "is full".to_owned() };
         let error = Error::queue("orders")(refused(NAME_UNKNOWN)).to_string();
         assert_eq!(

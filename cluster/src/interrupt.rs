@@ -1,4 +1,4 @@
-//! Signals that end a command.
+//! Handles the signals that end a command, so that it can clean up first.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -14,7 +14,8 @@ fn listen(kind: SignalKind) -> Result<Signal, Error> {
     signal(kind).map_err(|source| Error::Io { what: "signal handler".to_owned(), source })
 }
 
-/// Returns at SIGINT, SIGTERM or SIGHUP. SIGHUP does not count under nohup.
+/// Waits for SIGINT, SIGTERM or SIGHUP, and returns [`Error::Interrupted`]. SIGHUP stays ignored
+/// under nohup. Never returns if the handlers cannot be installed.
 pub async fn interruption() -> Error {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let hangup =
@@ -37,7 +38,8 @@ pub async fn interruption() -> Error {
     Error::Interrupted
 }
 
-/// Whether a process with this `/proc/PID/status` ignores SIGHUP, the first bit of the mask.
+/// Whether a process with this `/proc/PID/status` ignores SIGHUP. That signal is the lowest bit of
+/// the mask `SigIgn`.
 fn ignores_hangup(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

@@ -1,4 +1,5 @@
-//! `tercet key`: key pairs and their permissions. A secret is printed once, when it is created.
+//! `tercet key`: key pairs and their permissions. A key pair is a client's credential for the queue
+//! server: a public id and a secret. A secret is printed only once, when it is created.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -42,7 +43,7 @@ To use the key pair with --key, save it in a file with mode 600:
     Create {
         /// Permissions: PATTERN=send,receive,manage. `orders*` matches a prefix, `*` everything.
         /// Without any, the key can only read the status of nodes. Repeatable.
-        #[arg(long = "grant", value_name = "GRANT", value_parser = grant)]
+        #[arg(long = "grant", value_name = "GRANT", value_parser = parse_grant)]
         grants: Vec<KeyGrant>,
     },
     /// List all key pairs without their secrets.
@@ -63,7 +64,7 @@ To use the key pair with --key, save it in a file with mode 600:
         /// Id of the key pair.
         id: String,
         /// New permissions for a pattern, as for `create`. `PATTERN=` removes them. Repeatable.
-        #[arg(long = "grant", value_name = "GRANT", value_parser = grant, required = true)]
+        #[arg(long = "grant", value_name = "GRANT", value_parser = parse_grant, required = true)]
         grants: Vec<KeyGrant>,
     },
     /// Delete a key pair.
@@ -76,7 +77,8 @@ To use the key pair with --key, save it in a file with mode 600:
     },
 }
 
-fn grant(text: &str) -> Result<KeyGrant, String> {
+/// Parses `PATTERN=send,receive,manage`. The list of permissions may be empty.
+fn parse_grant(text: &str) -> Result<KeyGrant, String> {
     let (pattern, permissions) = text.split_once('=').ok_or("write PATTERN=send,receive,manage")?;
     let mut grant = KeyGrant { pattern: pattern.to_owned(), ..KeyGrant::default() };
     for permission in permissions.split(',').filter(|_| !permissions.is_empty()) {
@@ -93,7 +95,7 @@ fn grant(text: &str) -> Result<KeyGrant, String> {
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<bool, Error> {
     let output = options.output;
-    let failed = |status: Status| Error::call::<&str>("key")(status.message());
+    let to_error = |status: Status| Error::call::<&str>("key")(status.message());
     match command {
         KeyCommand::Init { file } => {
             let name = file.display().to_string();
@@ -104,36 +106,36 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
             output.result(&text, &Record::default().with("file", name));
         }
         KeyCommand::Create { grants } => {
-            let mut client = client(options).await?;
-            let key = client.create_key(CreateKeyRequest { grants }).await.map_err(failed)?;
+            let mut client = connect(options).await?;
+            let key = client.create_key(CreateKeyRequest { grants }).await.map_err(to_error)?;
             let key = key.into_inner();
             let text = format!("{} {}", key.id, key.secret);
             output.result(&text, &Record::default().with("id", key.id).with("secret", key.secret));
         }
         KeyCommand::List => {
-            let keys = list(&client(options).await?).await.map_err(failed)?;
+            let keys = list(&connect(options).await?).await.map_err(to_error)?;
             output.list(&keys.iter().map(key_record).collect::<Vec<_>>());
         }
         KeyCommand::Rotate { id, overlap } => {
-            let mut client = client(options).await?;
+            let mut client = connect(options).await?;
             let request = RotateKeyRequest { id: id.clone(), overlap_ms: millis(overlap) };
-            let secret = client.rotate_key(request).await.map_err(failed)?.into_inner().secret;
+            let secret = client.rotate_key(request).await.map_err(to_error)?.into_inner().secret;
             let record = Record::default().with("id", id).with("secret", secret.as_str());
             output.result(&secret, &record);
         }
         KeyCommand::Grant { id, grants } => {
-            let mut client = client(options).await?;
+            let mut client = connect(options).await?;
             let request = GrantKeyRequest { id: id.clone(), grants };
-            client.grant_key(request).await.map_err(failed)?;
-            let keys = list(&client).await.map_err(failed)?;
+            client.grant_key(request).await.map_err(to_error)?;
+            let keys = list(&client).await.map_err(to_error)?;
             let key = keys.iter().filter(|key| key.id == id);
             output.list(&key.map(key_record).collect::<Vec<_>>());
         }
         KeyCommand::Revoke { id, confirmation } => {
-            let mut client = client(options).await?;
+            let mut client = connect(options).await?;
             confirmation
                 .confirm(&format!("Delete key pair {id}? Its programs lose access at once."))?;
-            client.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(failed)?;
+            client.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(to_error)?;
             output.result(&format!("key pair {id} deleted"), &Record::default().with("id", id));
         }
     }
@@ -153,30 +155,28 @@ async fn list(client: &KeysClient<Authorized>) -> Result<Vec<Key>, Status> {
 }
 
 /// A connection to the first queue node that can be reached.
-async fn client(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error> {
+async fn connect(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error> {
     let cluster = options.cluster.nodes().await?;
-    let mut last = Err(Error::Other("the cluster has no queue nodes".to_owned()));
+    let mut last_error = Err(Error::Other("the cluster has no queue nodes".to_owned()));
     for node in cluster.of(NodeKind::Queue) {
         match connection::connected(&node.grpc).await {
             Ok(channel) => return Ok(KeysClient::new(channel)),
-            Err(error) => last = Err(error),
+            Err(error) => last_error = Err(error),
         }
     }
-    last
+    last_error
 }
 
-/// Creates the operator's key pair in a file; `false` if the file exists.
+/// Writes a new key pair for the operator to `file`. Returns `false`, and changes nothing, if the
+/// file exists.
 pub(crate) fn create_operator(file: &Path) -> Result<bool, Error> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(file);
-    let mut created = match created {
+    let mut output = match created {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(false),
         created => created.map_err(Error::on(file))?,
     };
     let text = format!("AKIDoperator {:032x}\n", rand::random::<u128>());
-    created
-        .write_all(text.as_bytes())
-        .and_then(|()| created.sync_all())
-        .map_err(Error::on(file))?;
+    output.write_all(text.as_bytes()).and_then(|()| output.sync_all()).map_err(Error::on(file))?;
     Ok(true)
 }
 
@@ -197,14 +197,15 @@ mod tests {
 
     #[test]
     fn a_grant_is_a_pattern_with_permissions() {
-        let both = KeyGrant { pattern: "or*".to_owned(), send: true, receive: true, manage: false };
-        assert_eq!(grant("or*=send,receive"), Ok(both.clone()));
-        let none = KeyGrant { pattern: "or*".to_owned(), ..KeyGrant::default() };
-        assert_eq!(grant("or*="), Ok(none));
+        let send_and_receive =
+            KeyGrant { pattern: "or*".to_owned(), send: true, receive: true, manage: false };
+        assert_eq!(parse_grant("or*=send,receive"), Ok(send_and_receive.clone()));
+        let no_permissions = KeyGrant { pattern: "or*".to_owned(), ..KeyGrant::default() };
+        assert_eq!(parse_grant("or*="), Ok(no_permissions));
         for bad in ["", "or*", "or*=dance", "or*=send,"] {
-            assert!(grant(bad).is_err(), "{bad:?}");
+            assert!(parse_grant(bad).is_err(), "{bad:?}");
         }
-        let key = Key { id: "AKIDx".to_owned(), grants: vec![both], ..Key::default() };
+        let key = Key { id: "AKIDx".to_owned(), grants: vec![send_and_receive], ..Key::default() };
         assert_eq!(key_record(&key).json()["grants"][0], "or*=send,receive");
     }
 }

@@ -1,5 +1,5 @@
-//! `tercet`, the operators' command, as a library: `tercet-bench` uses its connections, local
-//! clusters and output.
+//! `tercet`, the operators' command. It is a library so that `tercet-bench` can use its
+//! connections, local clusters and output. The modules, by the commands that they implement:
 //!
 //! ```text
 //!  args ──> queue, topic                     queues, topics, subscriptions, messages
@@ -52,7 +52,8 @@ use crate::args::Args;
 use crate::connection::CredentialFiles;
 use crate::error::Error;
 
-const FAILURE: u8 = 3;
+/// The exit code for an error. Code 1 is a negative result, and 2 an invalid command line.
+const ERROR_EXIT_CODE: u8 = 3;
 
 /// Runs the operators' command with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -90,7 +91,7 @@ pub fn run_command(
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             output::note(&format!("error: {error}"));
-            ExitCode::from(FAILURE)
+            ExitCode::from(ERROR_EXIT_CODE)
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Output of the commands: results go to stdout, notes, progress and questions to stderr.
 //!
-//! Commands describe a result as [`Record`]s. Each field has a name with its unit (`oldest_ms`), a
-//! JSON value for scripts and a text for people, so a table, a detailed view and JSON need one
-//! description.
+//! A command describes its result once, as [`Record`]s, and this module prints them as a table, as
+//! a detailed view or as JSON. Each field has a name that ends with its unit (`oldest_ms`), a JSON
+//! value for scripts and a text for people.
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 
@@ -80,18 +80,18 @@ impl Record {
         self.with_text(name, seconds, text.unwrap_or_else(|| "-".to_owned()))
     }
 
-    /// Adds a time in milliseconds of Unix time; 0 is none.
+    /// Adds a time in milliseconds of Unix time. 0 means that there is none, and is shown as `-`.
     pub(crate) fn with_time(self, name: &'static str, time_ms: u64) -> Self {
         let text = if time_ms == 0 { "-".to_owned() } else { format_time_ms(time_ms) };
         self.with_text(name, time_ms, text)
     }
 
-    /// Adds an amount of money in fen.
+    /// Adds an amount of money. JSON has it in fen (1/100 yuan), and tables in yuan.
     pub(crate) fn with_money(self, name: &'static str, fen: i64) -> Self {
         self.with_text(name, fen, format_yuan(fen))
     }
 
-    /// Hides the last field in tables of normal width.
+    /// Marks the field that was added last, so that a table shows it only with `-o wide`.
     pub(crate) fn wide(mut self) -> Self {
         if let Some(field) = self.0.last_mut() {
             field.is_wide = true;
@@ -112,7 +112,7 @@ impl Record {
         shown.map(|field| (header(field.name), printable(&field.text)))
     }
 
-    /// The value of a numeric field; 0 if it has none.
+    /// The value of a numeric field, or 0 if there is no such field.
     pub(crate) fn number(&self, name: &str) -> u64 {
         let field = self.0.iter().find(|field| field.name == name);
         field.and_then(|field| field.json.as_u64()).unwrap_or_default()
@@ -124,7 +124,7 @@ impl Record {
         field.map(|field| field.text.as_str()).unwrap_or_default()
     }
 
-    /// One field on each line.
+    /// The record as text, with one `name: value` line for each field.
     fn details(&self) -> String {
         let label = |field: &Field| header(field.name).to_lowercase() + ":";
         let width = self.0.iter().map(|field| label(field).len()).max().unwrap_or_default();
@@ -146,7 +146,8 @@ impl Output {
         }
     }
 
-    /// Prints the next records of a long list: rows of a table, or a JSON object per line.
+    /// Prints the next records of a long list, as rows of a table or as one JSON object per line.
+    /// The header of the table is printed only if `is_first` is true.
     pub(crate) fn stream(self, records: &[Record], is_first: bool) {
         if self == Self::Json {
             records.iter().for_each(|record| out(&record.json().to_string()));
@@ -176,6 +177,7 @@ impl Output {
         let is_shown = |field: &&Field| self != Self::Text || !field.is_wide;
         let Some(first) = records.first() else { return String::new() };
         let headers = first.0.iter().filter(is_shown).map(|field| (header(field.name), false));
+        // Each cell is its text, and whether it is a number.
         let mut rows: Vec<Vec<(String, bool)>> = vec![headers.collect()];
         rows.extend(records.iter().map(|record| {
             let fields = record.0.iter().filter(is_shown);
@@ -190,7 +192,7 @@ impl Output {
         let is_number = |column: usize| {
             rows.iter().skip(1).filter_map(|row| row.get(column)).any(|(_, is_number)| *is_number)
         };
-        let lines = rows.iter().enumerate().map(|(number, row)| {
+        let lines = rows.iter().enumerate().map(|(row_index, row)| {
             let cells = row.iter().zip(&widths).enumerate().map(|(column, ((text, _), width))| {
                 if is_number(column) {
                     format!("{text:>width$}")
@@ -199,7 +201,7 @@ impl Output {
                 }
             });
             let line = cells.collect::<Vec<_>>().join("  ").trim_end().to_owned();
-            if number == 0 { format!("{HEADER}{line}{HEADER:#}") } else { line }
+            if row_index == 0 { format!("{HEADER}{line}{HEADER:#}") } else { line }
         });
         lines.collect::<Vec<_>>().join("\n")
     }
@@ -227,15 +229,15 @@ fn text_of(value: &Value) -> String {
 /// Escapes control characters: names and bodies come from elsewhere and must not control the
 /// terminal.
 pub(crate) fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() {
-            shown.extend(character.escape_default());
+            escaped.extend(character.escape_default());
         } else {
-            shown.push(character);
+            escaped.push(character);
         }
     }
-    shown
+    escaped
 }
 
 /// Prints a line of the result. Colours are removed unless stdout is a terminal.
@@ -290,32 +292,32 @@ impl Confirmation {
     }
 }
 
-/// A line on stderr that the next one overwrites. Where that is impossible, some of the lines are
-/// printed.
+/// Shows progress as one line on stderr that is overwritten again and again. If stderr is not a
+/// terminal, every few updates are printed as ordinary lines.
 #[derive(Debug)]
 pub struct Progress {
     is_terminal: bool,
-    lines: u32,
+    updates: u32,
 }
 
 impl Default for Progress {
     fn default() -> Self {
-        Self { is_terminal: stderr().is_terminal(), lines: 0 }
+        Self { is_terminal: stderr().is_terminal(), updates: 0 }
     }
 }
 
 impl Progress {
-    /// Replaces the line.
+    /// Replaces the progress line.
     pub fn show(&mut self, text: &str) {
         if self.is_terminal {
             let _ = write!(stderr().lock(), "\r\x1b[K{text}");
-        } else if self.lines.is_multiple_of(PROGRESS_INTERVAL) {
+        } else if self.updates.is_multiple_of(PROGRESS_INTERVAL) {
             note(text);
         }
-        self.lines += 1;
+        self.updates += 1;
     }
 
-    /// Prints a line that stays.
+    /// Prints a line that later progress does not overwrite.
     pub fn note(&self, text: &str) {
         self.clear();
         note(text);
@@ -380,8 +382,9 @@ orders            7   1m 1s
     fn nothing_is_destroyed_without_a_confirmation() {
         assert!(Confirmation { yes: true }.confirm("Delete it?").is_ok());
         if !Confirmation::is_possible() {
-            let refused =
-                Confirmation { yes: false }.confirm("Delete it?").expect_err("nobody answers");
+            let refused = Confirmation { yes: false }
+                .confirm("Delete it?")
+                .expect_err("there is no terminal for the prompt");
             assert!(refused.to_string().contains("--yes"), "{refused}");
         }
     }

@@ -1,12 +1,11 @@
-//! `tercet recover`: after a majority of the nodes was lost for good, one node becomes a cluster of
-//! its own.
+//! `tercet recover`: disaster recovery. After a majority of the nodes is lost for good, no Raft
+//! group can elect a leader. This command turns one surviving node into a cluster of its own.
 //!
 //! ```text
-//!  recover run       the server's own `recover` on the directory of the stopped node
-//!  recover unlock    after the start: the money is read-only until a full audit passes
-//! ```
-//! With more nodes than replicas, there may be no node that has every group. Then the server
-//! refuses, and the cluster must be restored from a backup.
+//!  recover run       runs the server's own `recover` on the data of the stopped node
+//!  recover unlock    the restarted payment server is read-only until this audit passes
+//! If the cluster had more nodes than a group has replicas, there may be no node that has every
+//! group. Then the server refuses, and the cluster must be restored from a backup.
 
 use std::path::{Path, PathBuf};
 
@@ -25,8 +24,8 @@ use crate::local;
 use crate::output::{Confirmation, Record, note, out};
 use crate::target::CommonOptions;
 
-/// Data of the group that only queue nodes have.
-const DIRECTORY: &str = "group-0";
+/// The subdirectory of group 0. Only the data directory of a queue node has it.
+const GROUP_0_SUBDIRECTORY: &str = "group-0";
 
 /// Commands of `tercet recover`.
 #[derive(Debug, Subcommand)]
@@ -56,7 +55,11 @@ pub(crate) enum RecoverCommand {
 pub(crate) async fn run(options: &CommonOptions, command: RecoverCommand) -> Result<bool, Error> {
     match command {
         RecoverCommand::Run { data: Some(data), confirmation, .. } => {
-            let kind = if data.join(DIRECTORY).exists() { NodeKind::Queue } else { NodeKind::App };
+            let kind = if data.join(GROUP_0_SUBDIRECTORY).exists() {
+                NodeKind::Queue
+            } else {
+                NodeKind::App
+            };
             recover(kind, &data, confirmation).await.map(|outcome| outcome != Outcome::Impossible)
         }
         RecoverCommand::Run { node, confirmation, .. } => {
@@ -72,7 +75,7 @@ enum Outcome {
     /// The node is a cluster of its own.
     Recovered,
     /// Nothing was changed, because it was not confirmed.
-    Shown,
+    DryRun,
     /// The node has nothing to recover, or cannot continue alone.
     Impossible,
 }
@@ -90,8 +93,8 @@ async fn recover_local(
     let running = local::running_nodes(&directory, &cluster, kind);
     let is_dry_run = !confirmation.yes && !Confirmation::is_possible();
     if !is_dry_run && let Some(other) = running.iter().find(|other| *other != node) {
-        let what = "recover only after the other nodes are lost for good";
-        return Err(Error::Other(format!("node {other} is running; {what}")));
+        let advice = "recover only after the other nodes are lost for good";
+        return Err(Error::Other(format!("node {other} is running; {advice}")));
     }
     let outcome = recover(kind, &directory.data(node), confirmation).await?;
     if outcome == Outcome::Recovered {
@@ -107,22 +110,27 @@ async fn recover(
     confirmation: Confirmation,
 ) -> Result<Outcome, Error> {
     if !confirmation.yes {
-        if !run_server(kind, data, false).await? {
+        if !run_server_recovery(kind, data, false).await? {
             return Ok(Outcome::Impossible);
         }
         if !Confirmation::is_possible() {
             note("confirm it with --yes");
-            return Ok(Outcome::Shown);
+            return Ok(Outcome::DryRun);
         }
         confirmation.confirm("Recover this node? All other nodes of its kind are lost.")?;
     }
-    let is_recovered = run_server(kind, data, true).await?;
+    let is_recovered = run_server_recovery(kind, data, true).await?;
     Ok(if is_recovered { Outcome::Recovered } else { Outcome::Impossible })
 }
 
-/// Runs the `recover` command of the server, which alone can read its data. Its exit codes are
-/// those of this command.
-async fn run_server(kind: NodeKind, data: &Path, is_confirmed: bool) -> Result<bool, Error> {
+/// Runs the `recover` command of the server's binary, because only the server can read its data.
+/// Unless `is_confirmed`, that command only shows what would be lost. Returns `false` if the node
+/// cannot be recovered.
+async fn run_server_recovery(
+    kind: NodeKind,
+    data: &Path,
+    is_confirmed: bool,
+) -> Result<bool, Error> {
     let binary = local::binary(kind)?;
     let mut command = Command::new(&binary);
     command.arg("recover").arg("--data").arg(data).args(is_confirmed.then_some("--yes"));
@@ -136,21 +144,23 @@ async fn run_server(kind: NodeKind, data: &Path, is_confirmed: bool) -> Result<b
     Ok(output.status.success())
 }
 
-/// Makes every app node audit the money and accept commands again; `true` if all audits pass.
+/// Makes each node of the payment server run an audit, and accept writes again if it passes.
+/// Returns `true` if the audits of all nodes that answered have passed. Fails only if no node
+/// answered.
 async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let (mut last, mut all_passed) = (Error::NoApp, None);
+    let (mut last_error, mut all_passed) = (Error::NoApp, None);
     for node in cluster.of(NodeKind::App) {
         let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
-        let failed = Error::call::<&str>(&format!("node {}", node.node));
+        let to_error = Error::call::<&str>(&format!("node {}", node.node));
         let reply = match timeout(AUDIT_TIMEOUT, client.unlock(UnlockRequest {})).await {
             Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) => {
-                last = failed(status.message());
+                last_error = to_error(status.message());
                 continue;
             }
             Err(_) => {
-                last = failed("the call timed out");
+                last_error = to_error("the call timed out");
                 continue;
             }
         };
@@ -168,5 +178,5 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
         options.output.result(&format!("node {}: {text}", node.node), &record);
         all_passed = Some(all_passed.unwrap_or(true) && has_passed);
     }
-    all_passed.ok_or(last)
+    all_passed.ok_or(last_error)
 }

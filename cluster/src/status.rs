@@ -16,13 +16,15 @@ use crate::admin::{self, NodeView};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::interrupt::interrupts;
-use crate::limits::{POLL_INTERVAL, STATUS_TIMEOUT, WATCH_INTERVAL};
+use crate::limits::{STATUS_TIMEOUT, WATCH_INTERVAL};
 use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
 use crate::target::{CommonOptions, PolledCluster};
+use crate::units::SECONDS_PER_DAY;
 use crate::warnings::warnings;
 
 const BYTES_PER_GB: u64 = 1_000_000_000;
-const SECONDS_PER_DAY: u64 = 86_400;
+/// Pause between two checks of `cluster health --wait`.
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The statuses of all nodes.
 #[derive(Clone, Debug)]
@@ -30,9 +32,9 @@ pub(crate) struct ClusterView {
     health: HealthReport,
     /// Queue nodes first.
     pub(crate) nodes: Vec<NodeView>,
-    /// By name. The partitions of a queue are added up.
+    /// The queues by name. The counts of a queue's partitions are added up.
     queues: BTreeMap<String, QueueOverview>,
-    taken: Instant,
+    fetched_at: Instant,
 }
 
 impl ClusterView {
@@ -43,7 +45,7 @@ impl ClusterView {
             admin::fetch_statuses(cluster.of(NodeKind::App)),
         )
         .await;
-        let queues = queues(cluster.of(NodeKind::Queue), &queue).await;
+        let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
         Self::new(queue, app, queues)
     }
 
@@ -54,13 +56,13 @@ impl ClusterView {
     ) -> Self {
         let mut health = HealthReport::default();
         for (kind, views) in [("queue ", &queue), ("app ", &app)] {
-            let answers: Vec<_> =
+            let states: Vec<_> =
                 views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
-            health.add_nodes(kind, &answers);
+            health.add_nodes(kind, &states);
         }
         let queues = sum_partitions(queues).into_iter().map(|queue| (queue.queue.clone(), queue));
         let nodes = queue.into_iter().chain(app).collect();
-        Self { health, nodes, queues: queues.collect(), taken: Instant::now() }
+        Self { health, nodes, queues: queues.collect(), fetched_at: Instant::now() }
     }
 
     pub(crate) const fn is_healthy(&self) -> bool {
@@ -81,21 +83,22 @@ impl ClusterView {
         std::iter::once(word).chain(reasons).chain(warnings).collect()
     }
 
-    /// One record for each node; with rates since `before`.
+    /// One record for each node. If an earlier view is given, the records include the rates since
+    /// then.
     pub(crate) fn node_records(&self, before: Option<&Self>) -> Vec<Record> {
-        let committed = self.committed();
+        let committed = self.committed_indexes();
         let record = |view: &NodeView| {
             let status = view.reply.clone().unwrap_or_default();
             let groups = &status.groups;
             let leads = groups.iter().filter(|group| group.role() == Role::Leader).count();
-            let behind = groups.iter().map(|group| behind(&committed, group)).max();
+            let behind = groups.iter().map(|group| entries_behind(&committed, group)).max();
             let applied = |view: &NodeView| {
                 let status = view.reply.as_ref().ok()?;
                 Some(status.groups.iter().map(|group| group.applied_index).sum::<u64>())
             };
             let rate = before.and_then(|before| {
-                let then = before.nodes.iter().find(|then| then.node == view.node)?;
-                Some(rate(applied(view)?, applied(then)?, self.taken - before.taken))
+                let earlier = before.nodes.iter().find(|earlier| earlier.node == view.node)?;
+                Some(rate(applied(view)?, applied(earlier)?, self.fetched_at - before.fetched_at))
             });
             let is_up = view.reply.is_ok();
             let fsync = status.fsync.unwrap_or_default();
@@ -122,19 +125,19 @@ impl ClusterView {
 
     /// One record for each replica.
     fn replica_records(&self, node: &NodeView) -> Vec<Record> {
-        let committed = self.committed();
+        let committed = self.committed_indexes();
         let groups = node.reply.as_ref().map(|status| status.groups.as_slice()).unwrap_or_default();
         let record = |group: &GroupStatus| {
             Record::default()
                 .with("node", node.node.as_str())
                 .with("group", group.group)
-                .with("machine", machine(group))
+                .with("machine", state_machine(group))
                 .with("role", role(group))
                 .with("term", group.term)
                 .with("last", group.last_index)
                 .with("committed", group.committed_index)
                 .with("applied", group.applied_index)
-                .with("behind", behind(&committed, group))
+                .with("behind", entries_behind(&committed, group))
                 .with("snapshot", group.snapshot_index)
                 .with("leader", group.leader.as_str())
                 .with("feature_level", group.feature_level)
@@ -150,34 +153,36 @@ impl ClusterView {
         let groups = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
         let mut leaders: BTreeMap<(&str, u32), Option<&GroupStatus>> = BTreeMap::new();
         for group in groups.flat_map(|status| &status.groups) {
-            let leader = leaders.entry((machine(group), group.group)).or_default();
+            let leader = leaders.entry((state_machine(group), group.group)).or_default();
             // If two nodes claim to lead, the one with the later term counts.
             let is_newer = leader.is_none_or(|leader| leader.term < group.term);
             if group.role() == Role::Leader && is_newer {
                 *leader = Some(group);
             }
         }
-        let record = |((machine, group), leader): (&(&str, u32), &Option<&GroupStatus>)| {
-            let holders = leader.map(GroupMembers::from_status).unwrap_or_default();
+        let record = |((state_machine, group), leader): (&(&str, u32), &Option<&GroupStatus>)| {
+            let members = leader.map(GroupMembers::from_status).unwrap_or_default();
             Record::default()
                 .with("group", *group)
-                .with("machine", *machine)
-                .with("leader", holders.leader)
-                .with("voters", holders.voters.into_iter().collect::<Vec<_>>())
-                .with("learners", holders.learners.into_iter().collect::<Vec<_>>())
+                .with("machine", *state_machine)
+                .with("leader", members.leader)
+                .with("voters", members.voters.into_iter().collect::<Vec<_>>())
+                .with("learners", members.learners.into_iter().collect::<Vec<_>>())
                 .with("term", leader.map(|leader| leader.term))
                 .with("committed", leader.map(|leader| leader.committed_index))
         };
         leaders.iter().map(record).collect()
     }
 
-    /// One record for each queue; with rates since `before`.
+    /// One record for each queue. If an earlier view is given, the records include the rates since
+    /// then.
     pub(crate) fn queue_records(&self, before: Option<&Self>) -> Vec<Record> {
         let record = |queue: &QueueOverview| {
-            let then = before.and_then(|before| Some((before, before.queues.get(&queue.queue)?)));
+            let earlier =
+                before.and_then(|before| Some((before, before.queues.get(&queue.queue)?)));
             let rate = |count: fn(&QueueOverview) -> u64| {
-                then.map(|(before, then)| {
-                    rate(count(queue), count(then), self.taken - before.taken)
+                earlier.map(|(before, earlier)| {
+                    rate(count(queue), count(earlier), self.fetched_at - before.fetched_at)
                 })
             };
             Record::default()
@@ -201,14 +206,17 @@ impl ClusterView {
         self.queues.values().map(record).collect()
     }
 
-    /// Everything, for scripts.
+    /// The whole view as JSON, for scripts.
     pub(crate) fn json(&self) -> Value {
         let nodes = self.nodes.iter().zip(self.node_records(None)).map(|(view, record)| {
             let mut node = record.json();
             node["groups"] = self.replica_records(view).iter().map(Record::json).collect();
             node
         });
-        let placement = |(group, holders): (&u32, &GroupMembers)| json!({"group": group, "leader": holders.leader, "voters": holders.voters, "learners": holders.learners});
+        let placement = |(group, members): (&u32, &GroupMembers)| {
+            let GroupMembers { leader, voters, learners } = members;
+            json!({"group": group, "leader": leader, "voters": voters, "learners": learners})
+        };
         json!({
             "health": self.health.summary(),
             "reasons": self.health.reasons,
@@ -221,18 +229,18 @@ impl ClusterView {
 
     /// The nodes that hold each queue group.
     fn placement(&self) -> Placement {
-        let answers: Vec<_> =
+        let states: Vec<_> =
             self.nodes.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
-        Placement::from_nodes(&answers)
+        Placement::from_nodes(&states)
     }
 
-    /// The highest committed index that any node reports for each group. Queue and app number their
-    /// groups separately.
-    fn committed(&self) -> BTreeMap<(&'static str, u32), u64> {
+    /// The highest committed index that any node reports for each group. The key includes the state
+    /// machine, because the queue server and the payment server number their groups separately.
+    fn committed_indexes(&self) -> BTreeMap<(&'static str, u32), u64> {
         let mut committed = BTreeMap::new();
         let statuses = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
         for group in statuses.flat_map(|status| &status.groups) {
-            let known: &mut u64 = committed.entry((machine(group), group.group)).or_default();
+            let known: &mut u64 = committed.entry((state_machine(group), group.group)).or_default();
             *known = (*known).max(group.committed_index);
         }
         committed
@@ -279,16 +287,22 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
         .wide()
         .with_time("scrub_passed_ms", scrub.passed_ms)
         .wide()
-        .with("certificate_days_left", certificate.as_ref().map(|own| days(own.seconds_left)))
+        .with(
+            "certificate_days_left",
+            certificate.as_ref().map(|certificate| days(certificate.seconds_left)),
+        )
         .wide()
         .with(
             "authority_days_left",
-            certificate.as_ref().map(|own| days(own.authority_seconds_left)),
+            certificate.as_ref().map(|certificate| days(certificate.authority_seconds_left)),
         )
         .wide()
-        .with("certificate_renewed", certificate.as_ref().map(|own| own.renewed))
+        .with("certificate_renewed", certificate.as_ref().map(|certificate| certificate.renewed))
         .wide()
-        .with("certificate_trouble", certificate.map(|own| own.reload_error).unwrap_or_default())
+        .with(
+            "certificate_trouble",
+            certificate.map(|certificate| certificate.reload_error).unwrap_or_default(),
+        )
         .wide()
 }
 
@@ -300,27 +314,29 @@ fn problems(view: &NodeView) -> Vec<String> {
     };
     let certificate =
         status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
-    let of_groups = status.groups.iter().flat_map(|group| [&group.halted, &group.repairing]);
+    let group_problems = status.groups.iter().flat_map(|group| [&group.halted, &group.repairing]);
     let drained = status.drained.then(|| "drained".to_owned());
     let problems = std::iter::once(status.quarantined.clone()).chain(certificate).chain(drained);
-    problems.chain(of_groups.cloned()).filter(|problem| !problem.is_empty()).collect()
+    problems.chain(group_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
 }
 
-/// Queues according to the leaders of their groups.
-async fn queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverview> {
+/// Fetches the message counts of all queues. Several replicas report each queue, and the report of
+/// the newest leader is preferred.
+async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverview> {
     let replies = join_all(nodes.iter().map(|entry| async move {
         let client = admin::client(&entry.grpc).ok();
         let call = async { client?.queues(QueuesRequest {}).await.ok() };
         let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
         (entry.node.as_str(), reply.map(tonic::Response::into_inner).unwrap_or_default().queues)
     }));
-    // With the term in which the node leads the group, or 0 if it follows.
+    // Each report is kept with the term in which its node leads the group, or 0 if the node
+    // follows.
     let mut queues: BTreeMap<String, (u64, QueueOverview)> = BTreeMap::new();
-    for (node, found) in replies.await {
-        for queue in found {
+    for (node, overviews) in replies.await {
+        for queue in overviews {
             let term = led_term(views, node, queue.group);
-            let known = queues.get(&queue.queue).map(|(term, _)| *term);
-            if known.is_none_or(|known| known == 0 || known < term) {
+            let kept_term = queues.get(&queue.queue).map(|(term, _)| *term);
+            if kept_term.is_none_or(|kept_term| kept_term == 0 || kept_term < term) {
                 queues.insert(queue.queue.clone(), (term, queue));
             }
         }
@@ -347,9 +363,10 @@ fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
 }
 
 /// Committed entries that a replica has not applied.
-fn behind(committed: &BTreeMap<(&'static str, u32), u64>, group: &GroupStatus) -> u64 {
-    let known = committed.get(&(machine(group), group.group)).copied().unwrap_or_default();
-    known.saturating_sub(group.applied_index)
+fn entries_behind(committed: &BTreeMap<(&'static str, u32), u64>, group: &GroupStatus) -> u64 {
+    let committed_index =
+        committed.get(&(state_machine(group), group.group)).copied().unwrap_or_default();
+    committed_index.saturating_sub(group.applied_index)
 }
 
 fn role(group: &GroupStatus) -> &'static str {
@@ -363,7 +380,7 @@ fn role(group: &GroupStatus) -> &'static str {
     }
 }
 
-fn machine(group: &GroupStatus) -> &'static str {
+fn state_machine(group: &GroupStatus) -> &'static str {
     match group.kind() {
         GroupKind::Directory => "directory",
         GroupKind::Queue => "queue",
@@ -373,7 +390,8 @@ fn machine(group: &GroupStatus) -> &'static str {
     }
 }
 
-/// Prints the whole state; with `watch` repeatedly. `true` if the cluster is healthy.
+/// Prints the whole state, and with `watch` repeats that until Ctrl-C. Returns `true` if the
+/// cluster is healthy.
 pub(crate) async fn status(options: &CommonOptions, watch: bool) -> Result<bool, Error> {
     let output = options.output;
     if !watch {
@@ -400,23 +418,24 @@ pub(crate) async fn status(options: &CommonOptions, watch: bool) -> Result<bool,
     }
 }
 
-/// Prints the health and its reasons; `true` if the cluster is healthy.
+/// Waits up to `wait` for the cluster to be healthy, and prints the health and its reasons. Returns
+/// `true` if the cluster is healthy.
 pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bool, Error> {
     let started = Instant::now();
     let view = loop {
-        let is_last = started.elapsed() >= wait;
+        let is_last_try = started.elapsed() >= wait;
         match options.cluster.nodes().await {
             Ok(cluster) => {
                 let view = ClusterView::fetch(&cluster).await;
-                if is_last || view.is_healthy() {
+                if is_last_try || view.is_healthy() {
                     break view;
                 }
             }
-            Err(error) if is_last => return Err(error),
+            Err(error) if is_last_try => return Err(error),
             // The nodes may still be starting.
             Err(_) => {}
         }
-        tokio::time::sleep(POLL_INTERVAL * 10).await;
+        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
     };
     let record = Record::default()
         .with("health", view.health.summary())
@@ -459,7 +478,7 @@ pub(crate) mod tests {
     fn rates_and_lags_come_from_two_views() {
         let before = cluster(100, 50);
         let mut now = cluster(300, 90);
-        now.taken = before.taken + Duration::from_secs(2);
+        now.fetched_at = before.fetched_at + Duration::from_secs(2);
         let nodes = now.node_records(Some(&before));
         let fields = ["behind", "entries_per_s", "leads"];
         let numbers = |record: &Record| fields.map(|field| record.number(field));

@@ -40,15 +40,20 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
     Ok(true)
 }
 
-/// The outbox backlog of a node. Empty if the node does not respond; the status in the bundle shows
-/// that.
+/// The records that wait in the outboxes of a node for delivery to other Raft groups. Empty if the
+/// node does not respond, which the status in the bundle shows.
 async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =
         async { admin::client(&entry.grpc).ok()?.outbox_status(OutboxStatusRequest {}).await.ok() };
     let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
-    let to_json = |pair: OutboxBacklog| {
-        let (source, target) = (pair.source, pair.target);
-        json!({"node": entry.node, "source": source, "target": target, "waiting": pair.waiting, "refused": pair.refused})
+    let to_json = |backlog: OutboxBacklog| {
+        json!({
+            "node": entry.node,
+            "source": backlog.source,
+            "target": backlog.target,
+            "waiting": backlog.waiting,
+            "refused": backlog.refused,
+        })
     };
     reply
         .map(tonic::Response::into_inner)
@@ -67,7 +72,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_hangs_does_not_delay_the_bundle() {
         let (_listener, node) = silent();
-        let waiting = timeout(STATUS_TIMEOUT * 4, outbox_backlog(&node)).await;
-        assert_eq!(waiting.ok(), Some(Vec::new()));
+        let backlog = timeout(STATUS_TIMEOUT * 4, outbox_backlog(&node)).await;
+        assert_eq!(backlog.ok(), Some(Vec::new()));
     }
 }

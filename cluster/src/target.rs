@@ -1,9 +1,12 @@
-//! The cluster that a command talks to.
+//! Selects the cluster that a command talks to, and finds its nodes. The first of these that
+//! applies is used:
 //!
 //! ```text
-//!  --server HOST:PORT | --context NAME | --dir DIR        one of them, else
-//!  TERCET_CONTEXT, then TERCET_DIR or ./tercet-local if it holds a cluster, then the current
-//!  context, then `tercet dev` on its default port
+//!  1. --server HOST:PORT, --context NAME or --dir DIR (only one of them may be given)
+//!  2. the context in TERCET_CONTEXT
+//!  3. the local cluster in TERCET_DIR or ./tercet-local, if there is one
+//!  4. the current context, as chosen by `tercet context use`
+//!  5. `tercet dev` on its default port, unless TERCET_DIR names another directory
 //! ```
 //! One node of a remote cluster is enough: the others are discovered through it.
 
@@ -68,8 +71,8 @@ impl ClusterOptions {
 
     fn location(
         &self,
-        context: Option<String>,
-        current: Option<String>,
+        environment_context: Option<String>,
+        current_context: Option<String>,
     ) -> Result<Location, Error> {
         let mut given = Vec::new();
         if !self.server.is_empty() {
@@ -78,16 +81,16 @@ impl ClusterOptions {
         given.extend(self.context.clone().map(Location::Context));
         given.extend(self.dir.clone().map(Location::Directory));
         if given.len() > 1 {
-            let what = "--server, --context and --dir each name a cluster: use only one of them";
-            return Err(Error::Other(what.to_owned()));
+            let reason = "--server, --context and --dir each name a cluster: use only one of them";
+            return Err(Error::Other(reason.to_owned()));
         }
-        if let Some(location) = given.pop().or(context.map(Location::Context)) {
+        if let Some(location) = given.pop().or(environment_context.map(Location::Context)) {
             return Ok(location);
         }
         let directory = self.directory();
-        Ok(match current {
+        Ok(match current_context {
             _ if ClusterDir::holds_cluster(&directory) => Location::Directory(directory),
-            Some(current) => Location::Context(current),
+            Some(current_context) => Location::Context(current_context),
             None if directory.as_os_str() == DEFAULT_DIR => Location::Dev,
             None => Location::Directory(directory),
         })
@@ -98,8 +101,8 @@ impl ClusterOptions {
         self.location(variable, Contexts::read()?.current)
     }
 
-    /// The directory of the selected local cluster. Errors: the cluster is remote, or not
-    /// there.
+    /// The directory of the selected local cluster. Fails if the selected cluster is remote or does
+    /// not exist.
     pub(crate) fn local(&self) -> Result<ClusterDir, Error> {
         match self.resolve()? {
             Location::Directory(directory) => ClusterDir::open(&directory),
@@ -143,16 +146,16 @@ impl ClusterOptions {
     }
 }
 
-/// Collects a list that the cluster returns in pages. `page` gets the name after which its page
-/// begins, and returns that of the next one, which is empty after the last.
-pub(crate) async fn all_pages<T, E, F>(page: impl Fn(String) -> F) -> Result<Vec<T>, E>
+/// Collects all pages of a list. `fetch_page` gets a cursor, which is empty for the first page. It
+/// returns the items and the next cursor, which is empty after the last page.
+pub(crate) async fn all_pages<T, E, F>(fetch_page: impl Fn(String) -> F) -> Result<Vec<T>, E>
 where
     F: Future<Output = Result<(Vec<T>, String), E>>,
 {
     let (mut items, mut after) = (Vec::new(), String::new());
     loop {
-        let (found, next) = page(after).await?;
-        items.extend(found);
+        let (page_items, next) = fetch_page(after).await?;
+        items.extend(page_items);
         if next.is_empty() {
             return Ok(items);
         }
@@ -177,8 +180,8 @@ impl<'a> PolledCluster<'a> {
         if let Ok(now) = self.options.nodes().await {
             let before = std::mem::take(&mut self.nodes);
             self.nodes = ClusterFile {
-                queue: merged(before.queue, now.queue),
-                app: merged(before.app, now.app),
+                queue: current_or_previous(before.queue, now.queue),
+                app: current_or_previous(before.app, now.app),
                 ..now
             };
         }
@@ -186,11 +189,11 @@ impl<'a> PolledCluster<'a> {
     }
 }
 
-/// The current nodes of a kind. If none responds, discovery yields only addresses without names, so
-/// the previous list is kept.
-fn merged(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeEntry> {
-    let is_silent = !now.is_empty() && now.iter().all(|entry| entry.node == entry.grpc);
-    if is_silent && !before.is_empty() { before } else { now }
+/// Chooses between the previous and the newly discovered nodes of one kind. If none of them
+/// responds, discovery yields only addresses without names, and the previous list is kept.
+fn current_or_previous(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeEntry> {
+    let are_all_unnamed = !now.is_empty() && now.iter().all(|entry| entry.node == entry.grpc);
+    if are_all_unnamed && !before.is_empty() { before } else { now }
 }
 
 /// All nodes that the nodes at these addresses report. Errors: none of them responds.
@@ -198,32 +201,33 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
     let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;
     let mut cluster = ClusterFile::default();
-    let (mut reason, mut silent) = (String::new(), Vec::new());
+    let (mut reason, mut unreachable) = (String::new(), Vec::new());
     let mut are_members_known = false;
     for (view, server) in views.into_iter().flatten().zip(servers) {
         match view.reply {
             Ok(status) => {
                 are_members_known |= status.groups.iter().any(|group| !group.members.is_empty());
-                add(&mut cluster, &status, server);
+                add_reported_nodes(&mut cluster, &status, server);
             }
-            Err(why) => {
-                reason = format!("{server}: {why}");
-                silent.push(server);
+            Err(error) => {
+                reason = format!("{server}: {error}");
+                unreachable.push(server);
             }
         }
     }
     if cluster.nodes().next().is_none() {
         return Err(Error::Other(format!("no node responds: {reason}")));
     }
-    add_unreachable(&mut cluster, &silent, are_members_known);
+    add_unreachable(&mut cluster, &unreachable, are_members_known);
     Ok(cluster)
 }
 
 /// Adds the servers that did not respond and that no node has reported.
 ///
-/// Nodes report only nodes of their own kind, so such a server is of the kind that has no responding
-/// node. But the groups of a new cluster have no members until all of its nodes have started. Then
-/// the server is of the kind that has responded.
+/// Such a server may be a queue node or an app node (payment server). A responding node reports all
+/// members of its own kind, so an unreported server must be of the other kind. The exception is a
+/// new cluster: its groups have no members until all its nodes have started. Then the server is
+/// taken to be of the kind that responded.
 fn add_unreachable(cluster: &mut ClusterFile, servers: &[&String], are_members_known: bool) {
     let (lacks_queue, lacks_app) = (cluster.queue.is_empty(), cluster.app.is_empty());
     let is_app = if are_members_known { lacks_app } else { lacks_queue };
@@ -240,22 +244,23 @@ fn entry(name: &str, grpc: &str) -> NodeEntry {
 }
 
 /// Adds a node that responded at `server`, and the members of its groups.
-fn add(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
+fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
     let is_queue = status
         .groups
         .iter()
         .any(|group| matches!(group.kind(), GroupKind::Directory | GroupKind::Queue));
-    let mut known: BTreeMap<String, String> = BTreeMap::new();
+    let mut addresses: BTreeMap<String, String> = BTreeMap::new();
     for member in status.groups.iter().flat_map(|group| &group.members) {
-        known.insert(member.node.clone(), member.grpc.clone());
+        addresses.insert(member.node.clone(), member.grpc.clone());
     }
-    known.entry(status.node.clone()).or_insert_with(|| server.to_owned());
+    addresses.entry(status.node.clone()).or_insert_with(|| server.to_owned());
     let list = if is_queue { &mut cluster.queue } else { &mut cluster.app };
-    for (node, grpc) in known {
+    for (node, grpc) in addresses {
         if !list.iter().any(|listed| listed.node == node) {
             list.push(entry(&node, &grpc));
         }
     }
+    // Sorting by length first puts node 10 after node 9.
     list.sort_by_key(|entry| (entry.node.len(), entry.node.clone()));
 }
 
@@ -290,8 +295,8 @@ mod tests {
         let status =
             StatusReply { node: "7".to_owned(), groups: vec![group], ..StatusReply::default() };
         let mut cluster = ClusterFile::default();
-        add(&mut cluster, &status, "seven:1");
-        add(&mut cluster, &status, "seven:1");
+        add_reported_nodes(&mut cluster, &status, "seven:1");
+        add_reported_nodes(&mut cluster, &status, "seven:1");
         let found: Vec<_> =
             cluster.queue.iter().map(|node| (node.node.as_str(), node.grpc.as_str())).collect();
         assert_eq!(found, [("1", "h1:1"), ("2", "h2:1"), ("7", "seven:1"), ("10", "h10:1")]);
@@ -302,12 +307,12 @@ mod tests {
     fn nodes_keep_their_names_while_none_of_their_kind_answers() {
         let (silent, one, two) = (entry("h1:1", "h1:1"), entry("1", "h1:1"), entry("2", "h2:1"));
         let both = || vec![one.clone(), two.clone()];
-        assert_eq!(merged(both(), vec![silent.clone()]), both());
+        assert_eq!(current_or_previous(both(), vec![silent.clone()]), both());
         let removed = vec![two.clone()];
-        assert_eq!(merged(both(), removed.clone()), removed);
-        assert_eq!(merged(vec![silent.clone()], both()), both());
-        assert_eq!(merged(Vec::new(), vec![silent.clone()]), [silent]);
-        assert!(merged(both(), Vec::new()).is_empty());
+        assert_eq!(current_or_previous(both(), removed.clone()), removed);
+        assert_eq!(current_or_previous(vec![silent.clone()], both()), both());
+        assert_eq!(current_or_previous(Vec::new(), vec![silent.clone()]), [silent]);
+        assert!(current_or_previous(both(), Vec::new()).is_empty());
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::units;
 
 /// Time over which `--once` measures rates.
 const ONCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Reasons and warnings on the page.
+/// The page shows at most this many lines of health, reasons and warnings.
 const MAX_SUMMARY_LINES: usize = 6;
 /// Key events that may wait for the page.
 const MAX_PENDING_KEY_EVENTS: usize = 64;
@@ -64,6 +64,8 @@ enum Sort {
 }
 
 impl Sort {
+    /// The numeric field to sort by. No record has a field "name", so that order leaves the queues
+    /// as they are, sorted by name.
     const fn field(self) -> &'static str {
         match self {
             Self::Age => "oldest_ms",
@@ -81,17 +83,18 @@ impl Sort {
 struct Page {
     sort: Sort,
     filter: String,
+    /// Whether keys currently edit the filter.
     is_typing: bool,
     /// Number of queues above the first visible one.
     scroll: usize,
 }
 
 impl Page {
-    /// Handles a key; `false` quits.
-    fn press(&mut self, key: KeyEvent) -> bool {
-        let is_interrupt = key.modifiers.contains(KeyModifiers::CONTROL);
+    /// Handles a key. Returns `false` if the key quits.
+    fn handle_key(&mut self, key: KeyEvent) -> bool {
+        let has_control_key = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
-            KeyCode::Char('c') if is_interrupt => return false,
+            KeyCode::Char('c') if has_control_key => return false,
             KeyCode::Char(letter) if self.is_typing => self.filter.push(letter),
             KeyCode::Backspace if self.is_typing => drop(self.filter.pop()),
             KeyCode::Enter => self.is_typing = false,
@@ -140,11 +143,11 @@ impl Page {
             Constraint::Min(0),
             height(1),
         ]);
-        let [top, middle, bottom, footer] = areas.areas(frame.area());
+        let [summary_area, nodes_area, queues_area, footer] = areas.areas(frame.area());
         let scroll = self.scroll.min(queues.len().saturating_sub(1));
-        frame.render_widget(Paragraph::new(summary.join("\n")), top);
-        frame.render_widget(table(&nodes), middle);
-        frame.render_widget(table(queues.get(scroll..).unwrap_or_default()), bottom);
+        frame.render_widget(Paragraph::new(summary.join("\n")), summary_area);
+        frame.render_widget(table(&nodes), nodes_area);
+        frame.render_widget(table(queues.get(scroll..).unwrap_or_default()), queues_area);
         frame.render_widget(Paragraph::new(self.footer()).dim(), footer);
     }
 }
@@ -177,27 +180,27 @@ pub(crate) async fn top(options: &CommonOptions, top: TopOptions) -> Result<bool
     }
     let mut interrupts = interrupts()?;
     let mut before = None;
-    let mut events = events();
+    let mut events = spawn_event_reader();
     let mut terminal = ratatui::init();
     let result = loop {
         if let Err(source) = terminal.draw(|frame| page.draw(frame, &view, before.as_ref())) {
             break Err(Error::Io { what: "terminal".to_owned(), source });
         }
-        let next = Instant::now() + top.interval;
-        let is_due = loop {
+        let next_update = Instant::now() + top.interval;
+        let should_update = loop {
             tokio::select! {
                 event = events.recv() => match event {
-                    Some(Event::Key(key)) if !page.press(key) => break false,
+                    Some(Event::Key(key)) if !page.handle_key(key) => break false,
                     Some(_) => if terminal.draw(|frame| page.draw(frame, &view, before.as_ref())).is_err() {
                         break false;
                     },
                     None => break false,
                 },
                 _ = interrupts.recv() => break false,
-                () = sleep_until(next) => break true,
+                () = sleep_until(next_update) => break true,
             }
         };
-        if !is_due {
+        if !should_update {
             break Ok(true);
         }
         let now = ClusterView::fetch(cluster.nodes().await).await;
@@ -218,7 +221,7 @@ fn print(output: Output, page: &Page, view: &ClusterView, before: &ClusterView) 
 }
 
 /// Events of the terminal, read by a thread of their own because reading blocks.
-fn events() -> mpsc::Receiver<Event> {
+fn spawn_event_reader() -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(MAX_PENDING_KEY_EVENTS);
     std::thread::spawn(move || {
         while let Ok(event) = event::read() {
@@ -247,7 +250,7 @@ mod tests {
                 '\u{7f}' => KeyCode::Backspace,
                 letter => KeyCode::Char(letter),
             };
-            page.press(KeyEvent::new(code, KeyModifiers::NONE))
+            page.handle_key(KeyEvent::new(code, KeyModifiers::NONE))
         });
         (page, is_open)
     }
@@ -281,10 +284,10 @@ mod tests {
             let view = cluster(100, 50);
             let (page, _) = press("/ord\n");
             terminal.draw(|frame| page.draw(frame, &view, None)).expect("it is drawn");
-            let shown = terminal.backend().to_string();
+            let screen = terminal.backend().to_string();
             if columns == 120 {
-                assert!(shown.contains("node 3 is down") && shown.contains("orders"), "{shown}");
-                assert!(!shown.contains("\"dead"), "the filter hides it: {shown}");
+                assert!(screen.contains("node 3 is down") && screen.contains("orders"), "{screen}");
+                assert!(!screen.contains("\"dead"), "the filter hides it: {screen}");
             }
         }
     }

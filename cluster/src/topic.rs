@@ -1,4 +1,5 @@
-//! `tercet topic` and `tercet subscription`.
+//! `tercet topic` and `tercet subscription`. A message that is published to a topic is delivered to
+//! the queue or URL of each subscription that matches it.
 
 use clap::Subcommand;
 use proto::queue::v1::TopicName;
@@ -10,7 +11,7 @@ use queue_client::{
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
-use crate::queue::{Bodies, TraceOption, header, print_sent};
+use crate::queue::{Bodies, TraceOption, parse_name_value, print_sent};
 use crate::target::{CommonOptions, all_pages};
 use crate::units;
 
@@ -73,7 +74,7 @@ pub(crate) enum TopicCommand {
         #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
         routing_key: String,
         /// Header of the messages. Repeatable.
-        #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
+        #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
         headers: Vec<(String, String)>,
     },
 }
@@ -107,8 +108,8 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
     match command {
         TopicCommand::Create { topic, routing, attributes } => {
             let filter = if routing { FilterKind::Routing } else { FilterKind::Tags };
-            let made = client.create_topic(&topic, filter, attributes.into()).await;
-            let group = made.map_err(Error::topic(&topic))?.group;
+            let created = client.create_topic(&topic, filter, attributes.into()).await;
+            let group = created.map_err(Error::topic(&topic))?.group;
             let text = format!("topic {topic} created in group {group}");
             output.result(&text, &Record::default().with("topic", topic).with("group", group));
         }
@@ -126,8 +127,8 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
         }
         TopicCommand::Describe { topic } => output.details(&describe(&client, &topic).await?),
         TopicCommand::Update { topic, attributes } => {
-            let set = client.set_topic_attributes(&topic, attributes.into()).await;
-            set.map_err(Error::topic(&topic))?;
+            let updated = client.set_topic_attributes(&topic, attributes.into()).await;
+            updated.map_err(Error::topic(&topic))?;
             output.details(&describe(&client, &topic).await?);
         }
         TopicCommand::Delete { topic, confirmation } => {
@@ -275,14 +276,14 @@ pub(crate) async fn run_subscription(
     command: SubscriptionCommand,
 ) -> Result<bool, Error> {
     let (client, output) = (options.cluster.queue_client().await?, options.output);
-    let result = |text: String, name: String| {
+    let print_result = |text: String, name: String| {
         output.result(&text, &Record::default().with("subscription", name));
     };
     match command {
         SubscriptionCommand::Create { topic, name, delivery } => {
             let is_webhook = delivery.url.is_some();
-            let made = client.subscribe(&topic, &name, delivery.into()).await;
-            let secret = is_webhook.then_some(made.map_err(Error::topic(&topic))?.secret);
+            let created = client.subscribe(&topic, &name, delivery.into()).await;
+            let secret = is_webhook.then_some(created.map_err(Error::topic(&topic))?.secret);
             let mut text = format!("subscription {name} of topic {topic} created");
             if let Some(secret) = &secret {
                 text += &format!("\nsecret for the signatures of webhooks: {secret}");
@@ -291,27 +292,29 @@ pub(crate) async fn run_subscription(
             output.result(&text, &record);
         }
         SubscriptionCommand::List { topic, search } => {
-            let records = list(&client, &topic, &search).await.map_err(Error::topic(&topic))?;
+            let records = subscription_records(&client, &topic, &search)
+                .await
+                .map_err(Error::topic(&topic))?;
             output.list(&records);
         }
         SubscriptionCommand::Describe { topic, name } => {
-            let shown = client.get_subscription(&topic, &name).await;
-            let shown = shown.map_err(Error::topic(&topic))?;
-            output.details(&subscription_record(&name, &shown));
+            let reply = client.get_subscription(&topic, &name).await;
+            let reply = reply.map_err(Error::topic(&topic))?;
+            output.details(&subscription_record(&name, &reply));
         }
         SubscriptionCommand::Update { topic, name, filters, dead_letter_queue } => {
             let subscription = Subscription::default();
             let change = SubscriptionChange { subscription, filters, dead_letter_queue };
-            let set = client.set_subscription(&topic, &name, change).await;
-            set.map_err(Error::topic(&topic))?;
-            result(format!("subscription {name} of topic {topic} updated"), name);
+            let updated = client.set_subscription(&topic, &name, change).await;
+            updated.map_err(Error::topic(&topic))?;
+            print_result(format!("subscription {name} of topic {topic} updated"), name);
         }
         SubscriptionCommand::Delete { topic, name, confirmation } => {
             let what = "with all messages that it has not delivered";
             confirmation
                 .confirm(&format!("Delete subscription {name} of topic {topic} {what}?"))?;
             client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
-            result(format!("subscription {name} of topic {topic} deleted"), name);
+            print_result(format!("subscription {name} of topic {topic} deleted"), name);
         }
         SubscriptionCommand::RotateSecret { topic, name } => {
             let secret = client.renew_secret(&topic, &name).await.map_err(Error::topic(&topic))?;
@@ -321,7 +324,7 @@ pub(crate) async fn run_subscription(
     Ok(true)
 }
 
-async fn list(
+async fn subscription_records(
     client: &Client,
     topic: &str,
     search: &str,
@@ -333,7 +336,7 @@ async fn list(
     let mut records = Vec::new();
     for subscription in names.await? {
         match client.get_subscription(topic, &subscription.name).await {
-            Ok(shown) => records.push(subscription_record(&subscription.name, &shown)),
+            Ok(reply) => records.push(subscription_record(&subscription.name, &reply)),
             // It was deleted after it was listed.
             Err(queue_client::Error::Refused { .. }) => {}
             Err(error) => return Err(error),
@@ -342,8 +345,8 @@ async fn list(
     Ok(records)
 }
 
-fn subscription_record(name: &str, shown: &GetSubscriptionReply) -> Record {
-    let subscription = shown.subscription.clone().unwrap_or_default();
+fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
+    let subscription = reply.subscription.clone().unwrap_or_default();
     let endpoint = match subscription.endpoint {
         Some(Endpoint::Queue(queue)) => format!("queue {queue}"),
         Some(Endpoint::Url(url)) => url,
@@ -353,12 +356,12 @@ fn subscription_record(name: &str, shown: &GetSubscriptionReply) -> Record {
         .with("subscription", name)
         .with("delivers_to", endpoint)
         .with("filters", subscription.filters)
-        .with("waiting", shown.waiting)
-        .with("undeliverable", shown.given_up)
-        .with("blocked", shown.blocked.as_str())
+        .with("waiting", reply.waiting)
+        .with("undeliverable", reply.given_up)
+        .with("blocked", reply.blocked.as_str())
         .with("dead_letter_queue", subscription.dead_letter_queue)
         .wide()
-        .with_time("created_ms", shown.created_ms)
+        .with_time("created_ms", reply.created_ms)
         .wide()
 }
 
@@ -375,12 +378,12 @@ mod tests {
             filters: vec!["a".to_owned(), "b".to_owned()],
             ..Subscription::default()
         };
-        let shown = GetSubscriptionReply {
+        let reply = GetSubscriptionReply {
             subscription: Some(subscription),
             waiting: 3,
             ..GetSubscriptionReply::default()
         };
-        let json = subscription_record("sport", &shown).json();
+        let json = subscription_record("sport", &reply).json();
         assert_eq!((&json["delivers_to"], &json["waiting"]), (&json!("queue all"), &json!(3)));
         assert_eq!(json["filters"], json!(["a", "b"]));
     }

@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive as _;
 
-/// The last second of the year 9999, the end of RFC 3339. Units: milliseconds of Unix time.
+/// The end of the year 9999 in milliseconds of Unix time. RFC 3339 cannot express a later time.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 /// A yuan has 100 fen.
 const YUAN_DECIMALS: u32 = 2;
+pub(crate) const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Parses `30s`, `24h` or `1d 12h`.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -25,7 +26,7 @@ pub fn seconds(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "write whole seconds, such as 30s or 24h".to_owned())
 }
 
-/// Parses an RFC 3339 time, or a duration before now such as `-1h`. Units: milliseconds of Unix
+/// Parses an RFC 3339 time, or a duration before now such as `-1h`. Returns milliseconds of Unix
 /// time.
 pub fn time_ms(text: &str) -> Result<u64, String> {
     let time = match text.strip_prefix('-') {
@@ -37,7 +38,7 @@ pub fn time_ms(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses an amount in yuan, such as `12.34`. Units: fen.
+/// Parses an amount in yuan, such as `12.34`. Returns it in fen.
 pub fn yuan(text: &str) -> Result<i64, String> {
     Decimal::from_str_exact(text)
         .ok()
@@ -53,8 +54,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 
 /// Formats a duration; above one second it is rounded down to seconds.
 pub(crate) fn format_duration_ms(duration_ms: u64) -> String {
-    let shown = if duration_ms < 1000 { duration_ms } else { duration_ms / 1000 * 1000 };
-    humantime::format_duration(Duration::from_millis(shown)).to_string()
+    let rounded_ms = if duration_ms < 1000 { duration_ms } else { duration_ms / 1000 * 1000 };
+    humantime::format_duration(Duration::from_millis(rounded_ms)).to_string()
 }
 
 /// Formats a time as RFC 3339.
@@ -63,7 +64,7 @@ pub(crate) fn format_time_ms(time_ms: u64) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// Formats an amount in yuan.
+/// Formats an amount of fen as yuan, such as `12.34`.
 pub(crate) fn format_yuan(fen: i64) -> String {
     Decimal::new(fen, YUAN_DECIMALS).to_string()
 }

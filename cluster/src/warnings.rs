@@ -4,83 +4,83 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::admin::v1::StatusReply;
 
-use crate::admin::NodeView;
+use crate::admin::{self, NodeView};
+use crate::units::SECONDS_PER_DAY;
 
-/// Maximum distance of a clock from the median. Signed requests, certificates and logs depend on
-/// each clock.
+/// Maximum difference between a node's clock and the median of all clocks. Signed requests,
+/// certificates and logs need correct clocks.
 const MAX_CLOCK_SKEW_MS: u64 = 5_000;
-/// Certificates that expire earlier should be renewed.
+/// A certificate that expires within this many days should be renewed.
 const MIN_CERTIFICATE_DAYS: u64 = 30;
 /// Percentage of a disk that should be free.
 const MIN_DISK_FREE_PERCENT: u64 = 10;
 
 /// The warnings about all nodes that respond.
 pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
-    let up: Vec<(&str, &StatusReply)> = views
-        .iter()
-        .filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
-        .collect();
-    let mut found = Vec::new();
-    found.extend(clocks(&up));
-    found.extend(versions(&up));
-    for &(node, status) in &up {
+    let responding: Vec<(&str, &StatusReply)> = admin::responding(views).collect();
+    let mut lines = Vec::new();
+    lines.extend(clock_warnings(&responding));
+    lines.extend(version_warning(&responding));
+    for &(node, status) in &responding {
         if let Some(certificate) = &status.certificate {
-            for (what, left) in [
+            for (what, seconds_left) in [
                 ("certificate", certificate.seconds_left),
                 ("certificate authority", certificate.authority_seconds_left),
             ] {
-                let days = left / 86_400;
+                let days = seconds_left / SECONDS_PER_DAY;
                 if days < MIN_CERTIFICATE_DAYS {
-                    found.push(format!("node {node}: the {what} expires in {days} days"));
+                    lines.push(format!("node {node}: the {what} expires in {days} days"));
                 }
             }
         }
-        let free = status.disk_free_bytes.saturating_mul(100);
-        if status.disk_bytes > 0 && free / status.disk_bytes < MIN_DISK_FREE_PERCENT {
-            let percent = free / status.disk_bytes;
-            found.push(format!("node {node}: only {percent} % of the disk is free"));
+        let free_percent =
+            status.disk_free_bytes.saturating_mul(100).checked_div(status.disk_bytes);
+        if let Some(percent) = free_percent.filter(|percent| *percent < MIN_DISK_FREE_PERCENT) {
+            lines.push(format!("node {node}: only {percent} % of the disk is free"));
         }
-        found.extend(status.blocked.iter().cloned());
-        found.extend(pending_replacements(&status.node_replacement, &up));
+        lines.extend(status.blocked.iter().cloned());
+        lines.extend(pending_replacements(&status.node_replacement, &responding));
         if status.drained {
-            found.push(format!(
+            lines.push(format!(
                 "node {node} is drained and leads no group; undo with: tercet node undrain {node}"
             ));
         }
     }
-    found
+    lines
 }
 
-/// The parts of a replacement status, without those about nodes that respond. The status is as old
-/// as the last poll of the directory's leader.
-fn pending_replacements(status: &str, up: &[(&str, &StatusReply)]) -> Vec<String> {
+/// The warnings about nodes that are down and will be replaced automatically. One node reports them
+/// in `status`, separated by semicolons. That report may be out of date, so the parts about nodes
+/// that respond now are left out.
+fn pending_replacements(status: &str, responding: &[(&str, &StatusReply)]) -> Vec<String> {
     let is_stale =
-        |part: &str| up.iter().any(|(node, _)| part.starts_with(&format!("node {node} ")));
+        |part: &str| responding.iter().any(|(node, _)| part.starts_with(&format!("node {node} ")));
     status.split_terminator("; ").filter(|part| !is_stale(part)).map(str::to_owned).collect()
 }
 
-/// Nodes with clocks that are far from the median.
-fn clocks(up: &[(&str, &StatusReply)]) -> Vec<String> {
-    let mut clocks: Vec<(u64, &str)> = up
+/// A warning for each node with a clock that is far from the median.
+fn clock_warnings(responding: &[(&str, &StatusReply)]) -> Vec<String> {
+    let mut clocks: Vec<(u64, &str)> = responding
         .iter()
         .map(|(node, status)| (status.wall_ms, *node))
         .filter(|(wall_ms, _)| *wall_ms > 0)
         .collect();
     clocks.sort_unstable();
     let Some((median, _)) = clocks.get(clocks.len() / 2).copied() else { return Vec::new() };
-    let far = clocks.iter().filter(|(wall_ms, _)| wall_ms.abs_diff(median) > MAX_CLOCK_SKEW_MS);
-    far.map(|(wall_ms, node)| {
-        let seconds = wall_ms.abs_diff(median) / 1000;
-        let direction = if *wall_ms > median { "ahead" } else { "behind" };
-        format!("node {node}: the clock is {seconds} s {direction}; check its time service")
-    })
-    .collect()
+    let skewed = clocks.iter().filter(|(wall_ms, _)| wall_ms.abs_diff(median) > MAX_CLOCK_SKEW_MS);
+    skewed
+        .map(|(wall_ms, node)| {
+            let seconds = wall_ms.abs_diff(median) / 1000;
+            let direction = if *wall_ms > median { "ahead" } else { "behind" };
+            format!("node {node}: the clock is {seconds} s {direction}; check its time service")
+        })
+        .collect()
 }
 
-/// More than one version.
-fn versions(up: &[(&str, &StatusReply)]) -> Option<String> {
+/// A warning if the nodes run different versions.
+fn version_warning(responding: &[(&str, &StatusReply)]) -> Option<String> {
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (node, status) in up {
+    for (node, status) in responding {
         versions.entry(status.version.as_str()).or_default().insert(node);
     }
     let texts = versions.iter().map(|(version, nodes)| {
@@ -108,8 +108,8 @@ mod tests {
             disk_free_bytes: 50,
             disk_bytes: 100,
             certificate: Some(CertificateStatus {
-                seconds_left: 100 * 86_400,
-                authority_seconds_left: 1000 * 86_400,
+                seconds_left: 100 * SECONDS_PER_DAY,
+                authority_seconds_left: 1000 * SECONDS_PER_DAY,
                 ..CertificateStatus::default()
             }),
             ..StatusReply::default()
@@ -152,8 +152,8 @@ mod tests {
         );
         let expiring = |status: &mut StatusReply| {
             status.certificate = Some(CertificateStatus {
-                seconds_left: 29 * 86_400,
-                authority_seconds_left: 99 * 86_400,
+                seconds_left: 29 * SECONDS_PER_DAY,
+                authority_seconds_left: 99 * SECONDS_PER_DAY,
                 ..CertificateStatus::default()
             });
         };

@@ -1,4 +1,5 @@
-//! The format of a backup.
+//! The format of a backup, with code to read and write it. A backup contains the database files of
+//! every Raft group, split into chunks.
 //!
 //! ```text
 //!  FOLDER/manifest.json   groups, their files and chunks, with a checksum; written last
@@ -42,7 +43,7 @@ pub enum BackupError {
     Manifest {
         /// Path of the file.
         path: PathBuf,
-        /// Description.
+        /// What is wrong with the manifest.
         reason: String,
     },
     /// A chunk does not match its SHA-256.
@@ -86,12 +87,12 @@ impl std::fmt::Display for ServerKind {
     }
 }
 
-/// All groups, copied at the same instant.
+/// The table of contents of a backup. All its groups were copied at the same instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// Groups of the queue server.
     pub queue: Vec<BackupGroup>,
-    /// Groups of the payment server; may be empty.
+    /// Groups of the payment server. Empty if the backup covers only the queue server.
     pub app: Vec<BackupGroup>,
 }
 
@@ -100,16 +101,16 @@ pub struct Manifest {
 pub struct BackupGroup {
     /// The group's number.
     pub group: u32,
-    /// The last applied log entry.
+    /// The index of the last log entry that is applied in this copy.
     #[serde(default)]
     pub index: u64,
-    /// SHA-256 over its rows, in hex.
+    /// SHA-256 over the rows of the group's database, in hex.
     pub hash: String,
     /// The node from which it was copied. An incremental backup prefers the same node, because its
     /// files differ least.
     #[serde(default)]
     pub node: String,
-    /// Its files.
+    /// The files of the group's database.
     #[serde(default)]
     pub files: Vec<BackupFile>,
 }
@@ -119,16 +120,16 @@ pub struct BackupGroup {
 pub struct BackupFile {
     /// The file's name.
     pub name: String,
-    /// Its content, in order.
+    /// The chunks that make up the file, in order.
     pub chunks: Vec<Chunk>,
 }
 
 /// A part of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
-    /// Its SHA-256 in hex, which is also its name.
+    /// The SHA-256 of the chunk in hex, which is also its file name.
     pub sha256: String,
-    /// Its length.
+    /// The length of the chunk.
     pub bytes: u64,
 }
 
@@ -141,6 +142,7 @@ struct ManifestFile {
     backup: Manifest,
 }
 
+/// The part of `manifest.json` that is read first, because the rest depends on the format.
 #[derive(Deserialize)]
 struct ManifestHeader {
     format: String,
@@ -150,7 +152,7 @@ struct ManifestHeader {
 #[derive(Clone, Debug)]
 pub struct Backup {
     folder: PathBuf,
-    /// Its content.
+    /// The groups, files and chunks of the backup.
     pub manifest: Manifest,
 }
 
@@ -161,11 +163,11 @@ impl Backup {
         let path = folder.join(MANIFEST);
         let text = fs::read(&path).map_err(BackupError::io(&path))?;
         let damaged = |reason: String| BackupError::Manifest { path: path.clone(), reason };
-        let head: ManifestHeader =
+        let header: ManifestHeader =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         let folder = folder.to_owned();
-        if head.format != FORMAT {
-            return Err(BackupError::Format(head.format));
+        if header.format != FORMAT {
+            return Err(BackupError::Format(header.format));
         }
         let file: ManifestFile =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
@@ -189,41 +191,49 @@ impl Backup {
         kind: ServerKind,
         expected: &[u32],
     ) -> Result<&[BackupGroup], BackupError> {
-        let found =
+        let groups =
             if kind == ServerKind::Queue { &self.manifest.queue } else { &self.manifest.app };
-        let mut numbers: Vec<u32> = found.iter().map(|group| group.group).collect();
-        let mut sorted = expected.to_vec();
-        numbers.sort_unstable();
-        sorted.sort_unstable();
-        if numbers == sorted {
-            return Ok(found);
+        let mut found_numbers: Vec<u32> = groups.iter().map(|group| group.group).collect();
+        let mut expected_numbers = expected.to_vec();
+        found_numbers.sort_unstable();
+        expected_numbers.sort_unstable();
+        if found_numbers == expected_numbers {
+            return Ok(groups);
         }
-        let list = |groups: &[u32]| match groups {
+        let describe = |groups: &[u32]| match groups {
             [] => "no group".to_owned(),
-            some => {
-                format!("groups {}", some.iter().map(u32::to_string).collect::<Vec<_>>().join(", "))
+            groups => {
+                format!(
+                    "groups {}",
+                    groups.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
+                )
             }
         };
-        Err(BackupError::Groups { found: list(&numbers), kind, expected: list(&sorted) })
+        Err(BackupError::Groups {
+            found: describe(&found_numbers),
+            kind,
+            expected: describe(&expected_numbers),
+        })
     }
 
     /// Writes the files of `group` to `target` and verifies each chunk.
     pub fn restore_files(&self, group: &BackupGroup, target: &Path) -> Result<(), BackupError> {
         for file in &group.files {
-            let path =
-                target.join(plain_file_name(&file.name).ok_or_else(|| self.invalid(&file.name))?);
-            let mut out = File::create(&path).map_err(BackupError::io(&path))?;
+            let path = target.join(
+                plain_file_name(&file.name).ok_or_else(|| self.invalid_name_error(&file.name))?,
+            );
+            let mut output = File::create(&path).map_err(BackupError::io(&path))?;
             for chunk in &file.chunks {
                 read_chunk(&self.folder, chunk, &mut |bytes| {
-                    out.write_all(bytes).map_err(BackupError::io(&path))
+                    output.write_all(bytes).map_err(BackupError::io(&path))
                 })?;
             }
-            out.sync_all().map_err(BackupError::io(&path))?;
+            output.sync_all().map_err(BackupError::io(&path))?;
         }
         Ok(())
     }
 
-    fn invalid(&self, name: &str) -> BackupError {
+    fn invalid_name_error(&self, name: &str) -> BackupError {
         BackupError::Manifest {
             path: self.folder.join(MANIFEST),
             reason: format!("invalid file name {name:?}"),
@@ -272,7 +282,8 @@ impl ChunkWriter {
         self.file.write_all(bytes).map_err(BackupError::io(&Self::temporary_path(&self.folder)))
     }
 
-    /// Completes the chunk. Errors: `Io`; `Chunk`, the bytes do not match its SHA-256.
+    /// Verifies the chunk, fsyncs it and gives it its final name. Fails with `Chunk` if the written
+    /// bytes do not match its length or SHA-256.
     pub fn finish(self) -> Result<(), BackupError> {
         let Self { folder, chunk, file, hash, bytes } = self;
         let (temporary, path) = (Self::temporary_path(&folder), chunk_path(&folder, &chunk.sha256));
@@ -293,8 +304,11 @@ pub fn write_manifest(folder: &Path, manifest: Manifest) -> Result<(), BackupErr
         backup: manifest,
     };
     let text = serde_json::to_vec_pretty(&file).map_err(failed)?;
-    for part in [folder.join(CHUNKS), folder.to_owned()] {
-        File::open(&part).and_then(|part| part.sync_all()).map_err(BackupError::io(&part))?;
+    // The chunks must be durable before the manifest declares the backup complete.
+    for directory in [folder.join(CHUNKS), folder.to_owned()] {
+        File::open(&directory)
+            .and_then(|file| file.sync_all())
+            .map_err(BackupError::io(&directory))?;
     }
     // The rename publishes the manifest atomically.
     let temporary = folder.join("manifest.new");
@@ -319,25 +333,27 @@ pub fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Decodes hex. `None`: invalid.
+/// Decodes hex. Returns `None` unless the text consists of pairs of hex digits.
 #[must_use]
 pub fn from_hex(hex: &str) -> Option<Vec<u8>> {
-    let pair = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let byte_at = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
     let is_valid =
         hex.len().is_multiple_of(2) && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
-    if is_valid { (0..hex.len()).step_by(2).map(pair).collect() } else { None }
+    if is_valid { (0..hex.len()).step_by(2).map(byte_at).collect() } else { None }
 }
 
 fn checksum(manifest: &Manifest) -> Result<String, serde_json::Error> {
     Ok(to_hex(&Sha256::digest(serde_json::to_vec(manifest)?)))
 }
 
-/// Accepts only names without a path.
+/// Returns `name` if it is a file name without a path. This keeps a forged manifest from reaching
+/// files outside the directory.
 fn plain_file_name(name: &str) -> Option<&str> {
     let is_plain = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\']);
     is_plain.then_some(name)
 }
 
+/// Passes the content of a chunk to `consume` piece by piece, and verifies it at the end.
 fn read_chunk(
     folder: &Path,
     chunk: &Chunk,
@@ -348,18 +364,18 @@ fn read_chunk(
         return Err(BackupError::Chunk { path });
     }
     let mut file = File::open(&path).map_err(BackupError::io(&path))?;
-    let (mut hash, mut buffer, mut read) = (Sha256::new(), vec![0; READ_BYTES], 0);
+    let (mut hash, mut buffer, mut bytes_read) = (Sha256::new(), vec![0; READ_BYTES], 0);
     loop {
         let count = file.read(&mut buffer).map_err(BackupError::io(&path))?;
         let bytes = buffer.get(..count).unwrap_or_default();
         if bytes.is_empty() {
             break;
         }
-        read += bytes.len() as u64;
+        bytes_read += bytes.len() as u64;
         hash.update(bytes);
         consume(bytes)?;
     }
-    if read == chunk.bytes && to_hex(&hash.finalize()) == chunk.sha256 {
+    if bytes_read == chunk.bytes && to_hex(&hash.finalize()) == chunk.sha256 {
         Ok(())
     } else {
         Err(BackupError::Chunk { path })
@@ -373,10 +389,11 @@ mod tests {
     /// A backup of one group with one file of three chunks, two of which are equal.
     fn sample() -> (tempfile::TempDir, Manifest) {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        fs::create_dir(folder.path().join(CHUNKS)).expect("made");
+        fs::create_dir(folder.path().join(CHUNKS)).expect("create the directory");
         let chunk = |bytes: &[u8]| {
             let chunk = Chunk { sha256: to_hex(&Sha256::digest(bytes)), bytes: bytes.len() as u64 };
-            let mut writer = ChunkWriter::begin(folder.path(), chunk.clone()).expect("begun");
+            let mut writer =
+                ChunkWriter::begin(folder.path(), chunk.clone()).expect("begin the chunk");
             writer.write(bytes).expect("written");
             writer.finish().expect("the hash matches");
             chunk
@@ -419,7 +436,7 @@ mod tests {
         let (folder, manifest) = sample();
         let path = folder.path().join(MANIFEST);
         let original = fs::read(&path).expect("read");
-        // Every letter and digit.
+        // Changes each letter and digit of the manifest in turn.
         for at in (0..original.len()).filter(|at| original[*at].is_ascii_alphanumeric()) {
             let mut damaged = original.clone();
             damaged[at] = if damaged[at] == b'7' { b'6' } else { b'7' };
@@ -437,13 +454,13 @@ mod tests {
         }
         fs::remove_file(chunk_path(folder.path(), &chunk.sha256)).expect("removed");
         assert!(matches!(
-            Backup::open(folder.path()).expect("as before").check(chunk),
+            Backup::open(folder.path()).expect("the manifest is intact").check(chunk),
             Err(BackupError::Io { .. })
         ));
         fs::remove_file(path).expect("removed");
         assert!(
             matches!(Backup::open(folder.path()), Err(BackupError::Io { .. })),
-            "the manifest is written last"
+            "a backup without a manifest is incomplete"
         );
     }
 

@@ -16,11 +16,12 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 
 use crate::queue::v1::{ExchangeRequest, PublishRequest, SendRequest};
 
-/// Maximum number of protobuf fields in a request that carries messages. 128 messages have about
-/// 3,000.
+/// Maximum number of protobuf fields in a request that carries messages. A full batch of 128
+/// messages has about 3,000 fields.
 const MAX_FIELDS: usize = 16 * 1024;
 
-/// Encodes `T`, decodes `U`.
+/// The codec of all generated services. It encodes messages of type `T` and decodes those of type
+/// `U`.
 #[derive(Debug)]
 pub struct ExactCodec<T, U>(PhantomData<(T, U)>);
 
@@ -49,8 +50,9 @@ where
     }
 }
 
-/// Rejects requests that would need far more memory when decoded: an empty queue message takes 2
-/// bytes on the wire and 150 in memory, so a small request could hold very many of them.
+/// A decoder that rejects requests with too many fields before it decodes them. An empty queue
+/// message takes 2 bytes on the wire and 150 in memory, so a small request could otherwise take a
+/// lot of memory.
 #[derive(Debug)]
 pub struct BoundedDecoder<U>(ProstDecoder<U>);
 
@@ -59,12 +61,13 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        let levels = [
+        // The requests that carry queue messages, and how deeply the messages are nested in each.
+        let message_depths = [
             (TypeId::of::<SendRequest>(), 1),
             (TypeId::of::<PublishRequest>(), 1),
             (TypeId::of::<ExchangeRequest>(), 2),
         ];
-        let depth = levels
+        let depth = message_depths
             .into_iter()
             .find(|(type_id, _)| *type_id == TypeId::of::<U>())
             .map(|(_, depth)| depth);
@@ -78,10 +81,10 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
 /// Counts the fields of a message and of nested ones, up to `depth` levels.
 fn count_fields(mut bytes: &[u8], depth: u32) -> usize {
     let mut count = 0;
-    while let Ok((tag, kind)) = decode_key(&mut bytes) {
+    while let Ok((tag, wire_type)) = decode_key(&mut bytes) {
         count += 1;
-        if depth == 0 || kind != WireType::LengthDelimited {
-            if skip_field(kind, tag, &mut bytes, DecodeContext::default()).is_err() {
+        if depth == 0 || wire_type != WireType::LengthDelimited {
+            if skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).is_err() {
                 break;
             }
             continue;

@@ -25,13 +25,13 @@ const SCHEME: &str = "Basic ";
 /// A channel that adds credentials to each call.
 pub type Authorized = InterceptedService<Channel, CallCredentials>;
 
-/// An invalid key file.
+/// Why a key file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {reason}")]
 pub struct KeyFileError {
     /// Path of the file.
     pub file: String,
-    /// Description.
+    /// What is wrong with the file.
     pub reason: String,
 }
 
@@ -49,24 +49,25 @@ impl Credentials {
         Self { id: id.into(), secret: secret.into() }
     }
 
-    /// Reads a file with id and secret, separated by white space. Errors: unreadable or invalid.
+    /// Reads a file that contains the id and the secret, separated by white space. Fails if the
+    /// file is unreadable or malformed, or if users outside its owner and group have access to it.
     pub fn read(file: &Path) -> Result<Self, KeyFileError> {
-        let failed = |reason: String| KeyFileError { file: file.display().to_string(), reason };
-        let metadata = std::fs::metadata(file).map_err(|error| failed(error.to_string()))?;
+        let to_error = |reason: String| KeyFileError { file: file.display().to_string(), reason };
+        let metadata = std::fs::metadata(file).map_err(|error| to_error(error.to_string()))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o007 != 0 {
             let text =
                 format!("other users can read this key file (mode {mode:o}); set its mode to 600");
-            return Err(failed(text));
+            return Err(to_error(text));
         }
-        let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
+        let text = std::fs::read_to_string(file).map_err(|error| to_error(error.to_string()))?;
         match text.split_whitespace().collect::<Vec<_>>()[..] {
             [id, secret] => Ok(Self::new(id, secret)),
-            _ => Err(failed("expected a key id and a secret, separated by a space".to_owned())),
+            _ => Err(to_error("expected a key id and a secret, separated by a space".to_owned())),
         }
     }
 
-    /// Parses the value of an `authorization` header. `None`: invalid.
+    /// Parses the value of an `authorization` header. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_header(value: &str) -> Option<Self> {
         let text = String::from_utf8(STANDARD.decode(value.strip_prefix(SCHEME)?).ok()?).ok()?;
@@ -102,23 +103,25 @@ impl Debug for Credentials {
 /// Adds the key pair and the current trace to each call.
 #[derive(Clone, Debug)]
 pub struct CallCredentials {
-    /// Marked as sensitive, so that it is not printed.
+    /// The value of the `authorization` header. It is marked as sensitive, so that it is not
+    /// printed.
     header: Option<AsciiMetadataValue>,
-    /// Whether the connection uses TLS or is local.
+    /// Whether the secret may be sent: the connection uses TLS or goes to a loopback address.
     is_secure: bool,
 }
 
 impl CallCredentials {
-    /// For calls to the node at `address`. `is_encrypted`: the connection uses TLS.
+    /// An interceptor for calls to the node at `address`. `is_encrypted` is true if the connection
+    /// uses TLS.
     #[must_use]
     pub fn new(credentials: Option<&Credentials>, address: &str, is_encrypted: bool) -> Self {
         let header = credentials.and_then(|credentials| {
-            // Base64 is valid in headers.
+            // This cannot fail, because Base64 contains only characters that headers allow.
             let mut header = AsciiMetadataValue::try_from(credentials.header()).ok()?;
             header.set_sensitive(true);
             Some(header)
         });
-        Self { header, is_secure: is_encrypted || is_local(address) }
+        Self { header, is_secure: is_encrypted || is_loopback_address(address) }
     }
 }
 
@@ -138,7 +141,7 @@ impl Interceptor for CallCredentials {
 }
 
 /// Whether an address (HOST:PORT or a URL) is a loopback address.
-fn is_local(address: &str) -> bool {
+fn is_loopback_address(address: &str) -> bool {
     let address = address.split_once("://").map_or(address, |(_, host)| host);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
@@ -177,17 +180,18 @@ mod tests {
             ("localhost.example:7101", false, false),
             ("10.0.0.1:7101", true, true),
         ] {
-            let mut calls = CallCredentials::new(Some(&credentials), address, is_encrypted);
-            let shown = format!("{credentials:?} {calls:?}");
-            assert!(!shown.contains("very") && !shown.contains("Basic"), "{shown}");
-            let request = calls.call(Request::new(()));
+            let mut interceptor = CallCredentials::new(Some(&credentials), address, is_encrypted);
+            let debug_text = format!("{credentials:?} {interceptor:?}");
+            assert!(!debug_text.contains("very") && !debug_text.contains("Basic"), "{debug_text}");
+            let request = interceptor.call(Request::new(()));
             assert_eq!(request.is_ok(), is_sent, "{address} {is_encrypted}");
             if let Ok(request) = request {
-                let header = request.metadata().get(AUTHORIZATION).expect("it is there");
+                let header =
+                    request.metadata().get(AUTHORIZATION).expect("the request has the header");
                 assert_eq!(header.to_str().ok(), Some(credentials.header().as_str()));
             }
-            let mut open = CallCredentials::new(None, address, is_encrypted);
-            assert!(open.call(Request::new(())).is_ok_and(|open| open.metadata().is_empty()));
+            let mut anonymous = CallCredentials::new(None, address, is_encrypted);
+            assert!(anonymous.call(Request::new(())).is_ok_and(|sent| sent.metadata().is_empty()));
         }
     }
 

@@ -1,5 +1,8 @@
-//! Summarizes the health of a cluster from the status of its nodes. Used by the command line and
-//! the console.
+//! Summarizes the health of a cluster from the status of its nodes, for the command line and the
+//! console.
+//!
+//! A cluster is *healthy* if every replica of every Raft group is running and up to date. It is
+//! *unavailable* if some group has no leader. With any other problem it is *degraded*.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::admin::v1::{AuditReply, GroupStatus, Role, StatusReply};
 use crate::limits::MAX_LAG_ENTRIES;
 
-/// A node's name, and its status or the error.
+/// A node's name, and its status or the reason why that could not be read.
 pub type NodeState<'a> = (&'a str, &'a Result<StatusReply, String>);
 
-/// A responding node, and its replica of a group.
+/// The name of a responding node, and its replica of one group if it has one.
 type NodeReplica<'a> = (&'a str, Option<&'a GroupStatus>);
 
 /// The health of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthReport {
-    /// Problems; empty if the cluster is healthy.
+    /// One line for each problem. Empty if the cluster is healthy.
     pub reasons: Vec<String>,
     /// Whether a group cannot serve clients.
     pub is_unavailable: bool,
@@ -52,18 +55,21 @@ impl HealthReport {
                 Ok(_) => {}
             }
         }
-        let up: Vec<(&str, &StatusReply)> = nodes
+        let responding: Vec<(&str, &StatusReply)> = nodes
             .iter()
             .filter_map(|(node, status)| Some((*node, status.as_ref().ok()?)))
             .collect();
-        let groups: BTreeSet<u32> =
-            up.iter().flat_map(|(_, status)| &status.groups).map(|group| group.group).collect();
+        let groups: BTreeSet<u32> = responding
+            .iter()
+            .flat_map(|(_, status)| &status.groups)
+            .map(|group| group.group)
+            .collect();
         if groups.is_empty() && !nodes.is_empty() {
             self.is_unavailable = true;
             self.reasons.push(format!("no {kind}node has a group"));
         }
         for group in groups {
-            let replicas = up.iter().map(|(node, status)| {
+            let replicas = responding.iter().map(|(node, status)| {
                 (*node, status.groups.iter().find(|replica| replica.group == group))
             });
             let replicas: Vec<NodeReplica> = replicas.collect();
@@ -71,21 +77,22 @@ impl HealthReport {
         }
     }
 
+    /// Adds the problems of one group. `group` is its name in the reasons, such as "queue group 1".
     fn add_group(&mut self, group: &str, replicas: &[NodeReplica]) {
-        let leaders = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
+        let existing = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
         let leaders: Vec<(&str, &GroupStatus)> =
-            leaders.filter(|(_, replica)| replica.role() == Role::Leader).collect();
+            existing.filter(|(_, replica)| replica.role() == Role::Leader).collect();
         let leader = leader(leaders.iter().copied()).map(|(_, replica)| replica);
         let members: Vec<&NodeReplica> =
             replicas.iter().filter(|member| is_member(member, leader)).collect();
         for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
             self.reasons.push(format!("{group}: node {node} has no replica"));
         }
-        let mut terms: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        let mut leaders_by_term: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         for (node, replica) in leaders {
-            terms.entry(replica.term).or_default().push(node);
+            leaders_by_term.entry(replica.term).or_default().push(node);
         }
-        for (term, nodes) in terms.iter().filter(|(_, nodes)| nodes.len() > 1) {
+        for (term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
             self.reasons
                 .push(format!("{group}: two leaders in term {term}: nodes {}", nodes.join(", ")));
         }
@@ -96,7 +103,7 @@ impl HealthReport {
         for (node, replica) in
             members.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)))
         {
-            let problems = problems(replica, leader);
+            let problems = replica_problems(replica, leader);
             self.reasons
                 .extend(problems.iter().map(|problem| format!("{group}: node {node} {problem}")));
         }
@@ -123,8 +130,8 @@ fn is_member((node, replica): &NodeReplica, leader: Option<&GroupStatus>) -> boo
     }
 }
 
-/// Problems of a replica.
-fn problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> {
+/// The problems of a replica, each worded to follow the node's name.
+fn replica_problems(replica: &GroupStatus, leader: Option<&GroupStatus>) -> Vec<String> {
     let mut problems = Vec::new();
     if !replica.halted.is_empty() {
         problems.push(format!("has halted: {}", replica.halted));

@@ -13,7 +13,7 @@ pub mod placement;
 pub mod replica_check;
 pub mod traces;
 
-/// Encodes and decodes messages.
+/// The trait that encodes and decodes protobuf messages.
 pub use prost::Message;
 
 /// Queues, topics and messages.

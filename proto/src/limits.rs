@@ -1,17 +1,19 @@
 //! Limits that clients and servers must agree on. They must not be lowered in a rolling upgrade.
 
-/// Messages in one Send or Receive, and receipts in one Ack, Extend or Release.
+/// Maximum number of messages in one Send or Receive, and of receipts in one Ack, Extend or
+/// Release.
 pub const MAX_MESSAGES_PER_CALL: usize = 128;
-/// Bytes of all message bodies in one Send or Receive.
+/// Maximum total size of the message bodies in one Send or Receive.
 pub const MAX_BODY_BYTES_PER_CALL: usize = 16 * 1024 * 1024;
-/// Size of an encoded gRPC message. tonic's default is 4 MiB.
+/// Maximum size of an encoded gRPC message. tonic's default is 4 MiB.
 pub const MAX_WIRE_BYTES: usize = 20 * 1024 * 1024;
-/// Size of an HTTP/2 frame. With the default of 16 KiB, a batch would need eight writes.
+/// Maximum size of an HTTP/2 frame. With the default of 16 KiB, a batch of 128 KiB would need eight
+/// writes.
 pub const MAX_FRAME_BYTES: u32 = 128 * 1024;
 /// Longest wait of a Receive, in milliseconds.
 pub const MAX_WAIT_MS: u32 = 30_000;
-/// Replies that a session remembers. While request N has no reply, a client must not send request
-/// `N + SESSION_WINDOW` or a later one.
+/// The number of replies that the server keeps for each session, to answer retries. While request N
+/// has no reply, a client must not send request `N + SESSION_WINDOW` or a later one.
 pub const SESSION_WINDOW: usize = 1024;
 
 /// Entries that a replica may lag behind its leader and still count as up to date. Some lag is

@@ -1,4 +1,6 @@
-//! The outcome of a failed call: refused, not applied, or unknown.
+//! The outcome of a failed call, and its encoding in gRPC trailers. A call is *refused* if it was
+//! rejected and a retry would not help, *not applied* if it changed nothing and can be retried, and
+//! *unknown* if it may have been applied.
 //!
 //! ```text
 //!  trailer                value
@@ -48,9 +50,10 @@ pub const NAME_UNKNOWN: u16 = API_REFUSALS + 2;
 pub const REQUEST_TOO_OLD: u16 = SESSION_REFUSALS + 1;
 /// The queue has migrated to another group. No attempt under this request id was applied.
 pub const QUEUE_MIGRATED: u16 = 80;
-/// Too many messages are leased. Temporary.
+/// Too many messages of the queue are leased. A receive can succeed again once some leases have
+/// ended.
 pub const TOO_MANY_LEASED: u16 = 23;
-/// The refusal of a dead-letter queue that does not exist.
+/// The dead-letter queue named in the request does not exist.
 pub const DEAD_LETTER_QUEUE_MISSING: u16 = 13;
 /// The key pair lacks the permission for this call.
 pub const PERMISSION_DENIED: u16 = API_REFUSALS + 31;
@@ -96,7 +99,7 @@ pub struct Hint {
     pub group: Option<u32>,
 }
 
-/// The status of a refusal. `code`: the closest gRPC code.
+/// The status of the refusal `number`. `code` is the gRPC code that describes it best.
 #[must_use]
 pub fn refused(code: Code, number: u16, text: &str) -> Status {
     with_outcome(code, text, &Outcome::Refused { number })
@@ -136,8 +139,8 @@ impl Hint {
         {
             trailers.insert(LEADER, leader);
         }
-        if let Some(after) = self.retry_after {
-            trailers.insert(RETRY_AFTER_MS, MetadataValue::from(millis(after)));
+        if let Some(retry_after) = self.retry_after {
+            trailers.insert(RETRY_AFTER_MS, MetadataValue::from(millis(retry_after)));
         }
         if let Some(group) = self.group {
             trailers.insert(GROUP, MetadataValue::from(group));
@@ -146,9 +149,9 @@ impl Hint {
 
     fn read(trailers: &MetadataMap) -> Self {
         Self {
-            leader: text(trailers, LEADER).map(str::to_owned),
-            retry_after: number(trailers, RETRY_AFTER_MS).map(Duration::from_millis),
-            group: number(trailers, GROUP),
+            leader: trailer_text(trailers, LEADER).map(str::to_owned),
+            retry_after: trailer_number(trailers, RETRY_AFTER_MS).map(Duration::from_millis),
+            group: trailer_number(trailers, GROUP),
         }
     }
 }
@@ -157,7 +160,7 @@ impl Hint {
 #[must_use]
 pub fn outcome_of(status: &Status) -> Outcome {
     let trailers = status.metadata();
-    match (text(trailers, OUTCOME), number(trailers, REFUSAL)) {
+    match (trailer_text(trailers, OUTCOME), trailer_number(trailers, REFUSAL)) {
         (Some("refused"), Some(number)) => Outcome::Refused { number },
         (Some("not-applied"), _) => Outcome::NotApplied(Hint::read(trailers)),
         (None, _) if status.code() == Code::Unimplemented || is_unsent(status) => {
@@ -215,12 +218,12 @@ pub fn status_of(failure: &Failure) -> Status {
     with_outcome(code, &failure.text, &outcome)
 }
 
-fn text<'a>(trailers: &'a MetadataMap, name: &str) -> Option<&'a str> {
+fn trailer_text<'a>(trailers: &'a MetadataMap, name: &str) -> Option<&'a str> {
     trailers.get(name).and_then(|value: &MetadataValue<Ascii>| value.to_str().ok())
 }
 
-fn number<N: FromStr>(trailers: &MetadataMap, name: &str) -> Option<N> {
-    text(trailers, name).and_then(|digits| digits.parse().ok())
+fn trailer_number<N: FromStr>(trailers: &MetadataMap, name: &str) -> Option<N> {
+    trailer_text(trailers, name).and_then(|digits| digits.parse().ok())
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -229,5 +232,5 @@ fn millis(duration: Duration) -> u64 {
 
 /// gRPC codes range from 0 to 16.
 fn code_number(code: Code) -> u8 {
-    u8::try_from(code as i32).unwrap_or(2)
+    u8::try_from(code as i32).unwrap_or(Code::Unknown as u8)
 }

@@ -1,5 +1,6 @@
 //! Maps messages and receipts to the partitions of a queue, in the same way for clients and
-//! servers.
+//! servers. A partitioned queue consists of ordinary queues, its partitions. A receipt is the
+//! number that identifies one delivery of a message.
 //!
 //! | | partition |
 //! |---|---|
@@ -7,8 +8,8 @@
 //! | other message | round-robin |
 //! | receipt | encoded in the receipt |
 //!
-//! Invariant: the hash never changes. Otherwise a message group would exist in two partitions, and
-//! a repeated send would not be detected.
+//! The hash must never change. Otherwise the messages of one message group could be split over two
+//! partitions, and a duplicate could go to a partition that has not seen its deduplication id.
 
 use std::collections::BTreeMap;
 
@@ -27,19 +28,16 @@ fn queue_of(name: &str) -> &str {
     partition.map_or(name, |(queue, _)| queue)
 }
 
-/// The partition that issued a receipt. If bit 63 is set, it is in bits 62 to 57. The result is 0
-/// if bit 63 is clear or that partition does not exist.
+/// The partition that issued a receipt. If bit 63 of the receipt is set, bits 62 to 57 hold the
+/// partition. The result is 0 if bit 63 is clear or that partition does not exist.
 #[must_use]
 pub fn partition_of_receipt(receipt: u64, partitions: u32) -> u32 {
     let partition = if receipt >> 63 == 1 { (receipt >> 57 & 0x3f) as u32 } else { 0 };
     if partition < partitions { partition } else { 0 }
 }
 
-/// The partition required by a message; `None`: any. Message groups take precedence over
-/// deduplication ids, since the messages of a group must stay together.
-///
-/// Uses rendezvous hashing with FNV-1a: when partitions are added, a key keeps its partition or
-/// moves to a new one.
+/// The partition that a message must go to, or `None` if it may go to any. The message group takes
+/// precedence over the deduplication id, since the messages of a group must stay together.
 #[must_use]
 pub fn partition_of_message(message: &NewMessage, partitions: u32) -> Option<u32> {
     let key = [&message.group, &message.dedup_id].into_iter().find(|key| !key.is_empty())?;
@@ -47,12 +45,18 @@ pub fn partition_of_message(message: &NewMessage, partitions: u32) -> Option<u32
 }
 
 /// The partition of a message group, a deduplication id or an idempotency key.
+///
+/// Uses rendezvous hashing with FNV-1a: when partitions are added, a key keeps its partition or
+/// moves to a new one. Returns `None` only if `partitions` is 0.
 #[must_use]
 pub fn partition_of_key(key: &str, partitions: u32) -> Option<u32> {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    let hash = key.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, step);
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
+    const SPLITMIX_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
+    let add_byte = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
+    let hash = key.as_bytes().iter().fold(FNV_OFFSET_BASIS, add_byte);
     (0..partitions).max_by_key(|partition| {
-        mix_bits(hash.wrapping_add(u64::from(*partition).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+        mix_bits(hash.wrapping_add(u64::from(*partition).wrapping_mul(SPLITMIX_INCREMENT)))
     })
 }
 
@@ -65,29 +69,36 @@ const fn mix_bits(bits: u64) -> u64 {
 
 /// Groups the indexes of `messages` by partition. The key of a message is its message group or its
 /// deduplication id. Messages without a key go to the partition of the first message with a key, so
-/// that a send is split as rarely as possible. If no message has a key, all go to partition `next`.
+/// that a send is split as rarely as possible. If no message has a key, all go to partition
+/// `round_robin % partitions`.
 #[must_use]
 pub fn messages_by_partition(
     messages: &[NewMessage],
     partitions: u32,
-    next: u32,
+    round_robin: u32,
 ) -> BTreeMap<u32, Vec<usize>> {
-    let keyed: Vec<Option<u32>> =
+    let required_partitions: Vec<Option<u32>> =
         messages.iter().map(|message| partition_of_message(message, partitions)).collect();
-    let fallback = keyed.iter().flatten().next().copied().unwrap_or(next % partitions.max(1));
+    let fallback = required_partitions
+        .iter()
+        .flatten()
+        .next()
+        .copied()
+        .unwrap_or(round_robin % partitions.max(1));
     if messages.is_empty() {
         // An empty send is still sent to one partition, so that the caller gets the server's
         // refusal.
         return BTreeMap::from([(fallback, Vec::new())]);
     }
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    for (index, partition) in keyed.into_iter().enumerate() {
+    for (index, partition) in required_partitions.into_iter().enumerate() {
         indexes.entry(partition.unwrap_or(fallback)).or_default().push(index);
     }
     indexes
 }
 
-/// Indexes of receipts by partition.
+/// Groups the indexes of `receipts` by partition. An empty list is assigned to partition 0, so that
+/// the caller gets the server's refusal.
 #[must_use]
 pub fn receipts_by_partition(receipts: &[u64], partitions: u32) -> BTreeMap<u32, Vec<usize>> {
     if receipts.is_empty() {
@@ -113,6 +124,7 @@ pub fn sum_partitions(overviews: Vec<QueueOverview>) -> Vec<QueueOverview> {
             sums.push(QueueOverview { queue: queue_of(&overview.queue).to_owned(), ..overview });
             continue;
         };
+        // The overview of a single partition has 0 in this field.
         sum.partitions = sum.partitions.max(1) + 1;
         sum.visible += overview.visible;
         sum.leased += overview.leased;
@@ -156,7 +168,7 @@ mod tests {
             assert_eq!(
                 partition_of_message(&message(key, "other"), partitions),
                 Some(partition),
-                "the group decides"
+                "the message group takes precedence"
             );
         }
         assert_eq!(partition_of_message(&message("", ""), 3), None);
@@ -200,10 +212,14 @@ mod tests {
 
     #[test]
     fn a_receipt_names_its_partition() {
-        let (second, last) = (1 << 63 | 2 << 57 | 99, u64::MAX);
-        for (receipt, partitions, partition) in
-            [(99, 3, 0), (second, 3, 2), (second, 2, 0), (last, 64, 63), (last, 1, 0)]
-        {
+        let (of_partition_2, of_partition_63) = (1 << 63 | 2 << 57 | 99, u64::MAX);
+        for (receipt, partitions, partition) in [
+            (99, 3, 0),
+            (of_partition_2, 3, 2),
+            (of_partition_2, 2, 0),
+            (of_partition_63, 64, 63),
+            (of_partition_63, 1, 0),
+        ] {
             assert_eq!(
                 partition_of_receipt(receipt, partitions),
                 partition,
@@ -211,7 +227,7 @@ mod tests {
             );
         }
         assert_eq!(
-            receipts_by_partition(&[second, 1, second], 3),
+            receipts_by_partition(&[of_partition_2, 1, of_partition_2], 3),
             BTreeMap::from([(0, vec![1]), (2, vec![0, 2])])
         );
     }

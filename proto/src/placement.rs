@@ -1,7 +1,8 @@
-//! Plans on which nodes the replicas of the queue groups are placed.
+//! Plans which nodes hold the replicas of the Raft groups that store queues. The *load* of a node
+//! is the number of groups in which it votes.
 //!
 //! ```text
-//!  status of the nodes ─> Placement ─┬─ rebalance ─> moves that give all nodes an equal share
+//!  status of the nodes ─> Placement ─┬─ rebalance ─> moves that give all nodes an equal load
 //!                                    └─ evacuate ──> moves that take all replicas off one node
 //! ```
 //!
@@ -24,12 +25,12 @@ pub const REPLICAS: usize = 3;
 /// differ by at most one.
 #[must_use]
 pub fn initial_members(nodes: &BTreeSet<u64>, group: u32, replicas: usize) -> BTreeSet<u64> {
-    let assigned = (group as usize).saturating_sub(1).saturating_mul(replicas);
+    let replicas_of_earlier_groups = (group as usize).saturating_sub(1).saturating_mul(replicas);
     nodes
         .iter()
         .copied()
         .cycle()
-        .skip(assigned % nodes.len().max(1))
+        .skip(replicas_of_earlier_groups % nodes.len().max(1))
         .take(replicas.min(nodes.len()))
         .collect()
 }
@@ -59,7 +60,7 @@ pub enum MembershipChange<'a> {
 }
 
 impl ReplicaMove {
-    /// The next change for a group with these members. `None`: the move is complete.
+    /// The next change for a group with these members, or `None` if the move is complete.
     #[must_use]
     pub fn next_change(&self, members: &GroupMembers) -> Option<MembershipChange<'_>> {
         match (self.add.as_deref(), self.remove.as_deref()) {
@@ -145,11 +146,12 @@ impl Placement {
     /// Chooses one of `nodes` for a new replica. A learner of the group comes first, because that
     /// completes an interrupted move. Otherwise the node with the lowest load is chosen.
     fn node_to_add(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
-        let others = nodes.iter().filter(|node| !members.voters.contains(*node));
-        others.min_by_key(|node| (!members.learners.contains(*node), self.load(node))).cloned()
+        let non_voters = nodes.iter().filter(|node| !members.voters.contains(*node));
+        non_voters.min_by_key(|node| (!members.learners.contains(*node), self.load(node))).cloned()
     }
 
-    /// The voter among `nodes` with the highest load, preferably not the leader.
+    /// The voter among `nodes` with the highest load. If several have that load, a follower is
+    /// preferred.
     fn node_to_remove(&self, members: &GroupMembers, nodes: &BTreeSet<String>) -> Option<String> {
         let voters = members.voters.intersection(nodes);
         voters
@@ -158,18 +160,18 @@ impl Placement {
     }
 
     /// Appends a move to the plan, and updates this placement as if the move were complete.
-    fn apply(&mut self, plan: &mut Vec<ReplicaMove>, step: ReplicaMove) {
-        if let Some(members) = self.0.get_mut(&step.group) {
-            if let Some(node) = &step.remove {
+    fn add_to_plan(&mut self, plan: &mut Vec<ReplicaMove>, replica_move: ReplicaMove) {
+        if let Some(members) = self.0.get_mut(&replica_move.group) {
+            if let Some(node) = &replica_move.remove {
                 members.voters.remove(node);
                 members.learners.remove(node);
             }
-            if let Some(node) = &step.add {
+            if let Some(node) = &replica_move.add {
                 members.learners.remove(node);
                 members.voters.insert(node.clone());
             }
         }
-        plan.push(step);
+        plan.push(replica_move);
     }
 
     /// The moves that balance the replicas over `nodes` and give each group `replicas` replicas. If
@@ -196,11 +198,11 @@ impl Placement {
                 if add.is_none() && remove.is_none() {
                     break;
                 }
-                self.apply(&mut plan, ReplicaMove { group, add, remove });
+                self.add_to_plan(&mut plan, ReplicaMove { group, add, remove });
             }
         }
-        while let Some(step) = self.balancing_move(nodes) {
-            self.apply(&mut plan, step);
+        while let Some(replica_move) = self.balancing_move(nodes) {
+            self.add_to_plan(&mut plan, replica_move);
         }
         // The remaining learners are left over from moves that are no longer needed.
         for (group, members) in self.0 {
@@ -210,9 +212,9 @@ impl Placement {
         plan
     }
 
-    /// A move to the least loaded node from a node with at least two more replicas. Since the
-    /// source has more replicas, one of them always belongs to a group that has no voter on the
-    /// target.
+    /// A move to the least loaded node from a node with at least two more replicas, or `None` if
+    /// the loads are balanced. Such a source always has a replica of a group in which the target
+    /// does not vote yet.
     fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
         let candidates = self
@@ -247,7 +249,7 @@ impl Placement {
             let remaining = members.voters.iter().filter(|voter| *voter != node).count();
             let is_under_replicated = remaining < members.target_replicas();
             let add = if is_under_replicated { self.node_to_add(members, &targets) } else { None };
-            self.apply(&mut plan, ReplicaMove { group, add, remove: Some(node.to_owned()) });
+            self.add_to_plan(&mut plan, ReplicaMove { group, add, remove: Some(node.to_owned()) });
         }
         plan
     }
@@ -272,23 +274,25 @@ mod tests {
         Placement((1..).zip(groups.iter().map(members)).collect())
     }
 
-    fn describe(steps: &[ReplicaMove]) -> String {
-        let step = |ReplicaMove { group, add, remove }: &ReplicaMove| {
-            let sign =
-                |sign, node: &Option<String>| node.as_ref().map(|node| format!(" {sign}{node}"));
+    fn describe(moves: &[ReplicaMove]) -> String {
+        let describe_move = |ReplicaMove { group, add, remove }: &ReplicaMove| {
+            let with_sign = |prefix, node: &Option<String>| {
+                node.as_ref().map(|node| format!(" {prefix}{node}"))
+            };
             format!(
                 "{group}:{}{}",
-                sign('+', add).unwrap_or_default(),
-                sign('-', remove).unwrap_or_default()
+                with_sign('+', add).unwrap_or_default(),
+                with_sign('-', remove).unwrap_or_default()
             )
         };
-        steps.iter().map(step).collect::<Vec<_>>().join(", ")
+        moves.iter().map(describe_move).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
-    fn rebalancing_gives_all_nodes_an_equal_share() {
+    fn rebalancing_gives_all_nodes_an_equal_load() {
         let table: [(&[&str], &str, Option<usize>, &str); 12] = [
-            // A fourth node, a fifth.
+            // Columns: the groups, the nodes, the wanted number of replicas, the expected moves.
+            // First a fourth node joins, then a fifth.
             (&["1 2 3", "2 1 3"], "1 2 3 4", None, "1: +4 -2"),
             (&["1 3 4", "2 1 3"], "1 2 3 4 5", None, "1: +5 -3"),
             (&["1 3 4", "2 3 5"], "1 2 3 4 5", None, ""),
@@ -307,14 +311,14 @@ mod tests {
             (&["1 2 3|4"], "1 2 3 4", None, "1: -4"),
         ];
         for (groups, nodes, replicas, expected) in table {
-            let steps = placement(groups).rebalance(&names(nodes), replicas);
-            assert_eq!(describe(&steps), expected, "{groups:?} on {nodes}");
+            let moves = placement(groups).rebalance(&names(nodes), replicas);
+            assert_eq!(describe(&moves), expected, "{groups:?} on {nodes}");
         }
     }
 
     #[test]
     fn an_interrupted_move_is_resumed() {
-        let step =
+        let replica_move =
             ReplicaMove { group: 1, add: Some("4".to_owned()), remove: Some("1".to_owned()) };
         let table = [
             ("1 2 3", Some(MembershipChange::Add("4"))),
@@ -324,7 +328,11 @@ mod tests {
             ("2 3 4", None),
         ];
         for (members, expected) in table {
-            assert_eq!(step.next_change(&placement(&[members]).0[&1]), expected, "{members}");
+            assert_eq!(
+                replica_move.next_change(&placement(&[members]).0[&1]),
+                expected,
+                "{members}"
+            );
         }
         let remove = ReplicaMove { group: 1, add: None, remove: Some("3".to_owned()) };
         assert_eq!(
@@ -339,7 +347,7 @@ mod tests {
             (&["1 2 3", "2 1 3"], "3", "1 2 4", "1: +4 -3, 2: +4 -3"),
             (&["1 2 3", "3 4 5"], "3", "1 2 4 5 6", "1: +6 -3, 2: +1 -3"),
             (&["1 2 3"], "4", "1 2 3", ""),
-            // No target: the leader will refuse.
+            // No node can take the replica, so it is only removed. The leader will refuse that.
             (&["1 2 3"], "3", "1 2", "1: -3"),
             // Interrupted after the promotion, and before it.
             (&["1 2 3 4"], "3", "1 2 4 5", "1: -3"),
@@ -347,8 +355,8 @@ mod tests {
             (&["1 2 3 4 5"], "3", "1 2 4 5", "1: -3"),
         ];
         for (groups, node, nodes, expected) in table {
-            let steps = placement(groups).evacuate(node, &names(nodes));
-            assert_eq!(describe(&steps), expected, "{node} leaves {groups:?}");
+            let moves = placement(groups).evacuate(node, &names(nodes));
+            assert_eq!(describe(&moves), expected, "{node} leaves {groups:?}");
         }
     }
 
@@ -377,15 +385,19 @@ mod tests {
     fn rebalancing_ends_balanced_and_never_lowers_the_number_of_replicas() {
         let nodes = names("1 2 3 4 5 6 7");
         for shift in 0..7_usize {
-            let all: Vec<&str> =
+            let members: Vec<&str> =
                 nodes.iter().map(String::as_str).cycle().skip(shift).take(4).collect();
-            let groups =
-                [all[..3].join(" "), all[1..4].join(" "), all[..3].join(" "), all[..3].join(" ")];
+            let groups = [
+                members[..3].join(" "),
+                members[1..4].join(" "),
+                members[..3].join(" "),
+                members[..3].join(" "),
+            ];
             let mut after = placement(&groups.iter().map(String::as_str).collect::<Vec<_>>());
-            for step in after.clone().rebalance(&nodes, None) {
-                let replicas = after.0[&step.group].voters.len();
-                after.apply(&mut Vec::new(), step.clone());
-                assert!(after.0[&step.group].voters.len() >= replicas, "{step:?}");
+            for replica_move in after.clone().rebalance(&nodes, None) {
+                let replicas = after.0[&replica_move.group].voters.len();
+                after.add_to_plan(&mut Vec::new(), replica_move.clone());
+                assert!(after.0[&replica_move.group].voters.len() >= replicas, "{replica_move:?}");
             }
             let loads: BTreeSet<usize> = nodes.iter().map(|node| after.load(node)).collect();
             assert!(loads.last() <= loads.first().map(|least| least + 1).as_ref(), "{after:?}");

@@ -48,14 +48,14 @@ pub type Nodes = BTreeMap<String, Authorized>;
 /// The status of each node, or the error.
 type NodeStates = BTreeMap<String, Result<StatusReply, String>>;
 
-/// The result for one replica.
+/// The hash of one replica, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaHash {
     /// The hash of its rows.
     Hash(Bytes),
-    /// It did not reach the index in time, or returned no hash, for this reason.
+    /// The replica did not reach the index in time, or returned no hash. The text is the reason.
     NotCompared(String),
-    /// Its node does not respond, for this reason.
+    /// The replica's node does not respond. The text is the reason.
     Unreachable(String),
 }
 
@@ -64,7 +64,7 @@ pub enum ReplicaHash {
 pub struct GroupHashes {
     /// The log index of all hashes.
     pub index: u64,
-    /// By node, for every member of the group.
+    /// The result for every member of the group, by node.
     pub replicas: BTreeMap<String, ReplicaHash>,
 }
 
@@ -77,14 +77,14 @@ impl GroupHashes {
         })
     }
 
-    /// Two nodes with different replicas.
+    /// Two nodes that returned different hashes, if there are any.
     #[must_use]
     pub fn difference(&self) -> Option<(&str, &str)> {
         let (first, expected) = self.hashes().next()?;
         self.hashes().find(|(_, hash)| *hash != expected).map(|(other, _)| (first, other))
     }
 
-    /// Why some replicas were not compared; `None`: all were.
+    /// Why a replica was not compared, or `None` if all were.
     #[must_use]
     pub fn missing(&self) -> Option<String> {
         let missing = self.replicas.iter().find_map(|(node, outcome)| match outcome {
@@ -104,8 +104,8 @@ impl GroupHashes {
     }
 }
 
-/// Compares the replicas of all groups on these nodes. Errors: no node responds, or permission is
-/// denied.
+/// Compares the replicas of all groups on these nodes, and gives up after the time `within`. Fails
+/// if no node responds, or if permission is denied.
 pub async fn compare(
     nodes: &Nodes,
     within: Duration,
@@ -114,23 +114,23 @@ pub async fn compare(
     // A group with a mismatch is not compared again. A later attempt might not reach the diverged
     // replica, and would then hide the mismatch.
     let is_done = |result: &GroupHashes| result.is_complete() || result.difference().is_some();
-    let mut found: BTreeMap<u32, GroupHashes> = BTreeMap::new();
+    let mut results: BTreeMap<u32, GroupHashes> = BTreeMap::new();
     for pause_timeout in WRITE_PAUSE_TIMEOUTS {
         let states = read_states(nodes).await;
         for group in groups(&states)? {
-            if !found.get(&group).is_some_and(is_done) {
-                found.insert(
+            if !results.get(&group).is_some_and(is_done) {
+                results.insert(
                     group,
                     compare_group(nodes, &states, group, (pause_timeout, until)).await?,
                 );
             }
         }
-        if found.values().all(is_done) || Instant::now() + RETRY_INTERVAL > until {
+        if results.values().all(is_done) || Instant::now() + RETRY_INTERVAL > until {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// Runs `work` for many nodes concurrently.
@@ -173,21 +173,22 @@ fn message_of(status: &Status) -> String {
 
 /// The groups of all nodes. Errors: no node responds.
 fn groups(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
-    let up = || states.values().filter_map(|state| state.as_ref().ok());
-    if up().next().is_none() {
+    let responding = || states.values().filter_map(|state| state.as_ref().ok());
+    if responding().next().is_none() {
         let reason = states
             .iter()
             .find_map(|(node, state)| Some(format!("node {node}: {}", state.as_ref().err()?)));
         return Err(reason.unwrap_or_else(|| "no nodes given".to_owned()));
     }
-    let local = up().flat_map(|status| &status.groups).map(|replica| replica.group);
-    Ok(local.chain(up().flat_map(|status| &status.remote_groups).copied()).collect())
+    let local = responding().flat_map(|status| &status.groups).map(|replica| replica.group);
+    Ok(local.chain(responding().flat_map(|status| &status.remote_groups).copied()).collect())
 }
 
 /// The replicas of a group.
 fn replicas(states: &NodeStates, group: u32) -> impl Iterator<Item = (&str, &GroupStatus)> {
-    let up = states.iter().filter_map(|(node, state)| Some((node.as_str(), state.as_ref().ok()?)));
-    up.filter_map(move |(node, status)| {
+    let responding =
+        states.iter().filter_map(|(node, state)| Some((node.as_str(), state.as_ref().ok()?)));
+    responding.filter_map(move |(node, status)| {
         Some((node, status.groups.iter().find(|replica| replica.group == group)?))
     })
 }
@@ -201,13 +202,13 @@ async fn compare_group(
 ) -> Result<GroupHashes, String> {
     let leader = health::leader(replicas(states, group));
     // Without a leader, any replica has the list of members.
-    let known = leader.or_else(|| replicas(states, group).next());
-    let (mut result, mut up) = (GroupHashes::default(), Nodes::new());
-    for member in known.iter().flat_map(|(_, replica)| &replica.members) {
+    let replica_with_members = leader.or_else(|| replicas(states, group).next());
+    let (mut result, mut responding) = (GroupHashes::default(), Nodes::new());
+    for member in replica_with_members.iter().flat_map(|(_, replica)| &replica.members) {
         let name = member.node.clone();
         let reason = match (nodes.get(&name), states.get(&name)) {
             (Some(node), Some(Ok(_))) => {
-                up.insert(name, node.clone());
+                responding.insert(name, node.clone());
                 continue;
             }
             (_, Some(Err(reason))) => reason.clone(),
@@ -215,13 +216,18 @@ async fn compare_group(
         };
         result.replicas.insert(name, ReplicaHash::Unreachable(reason));
     }
-    let names: Vec<String> = up.keys().cloned().collect();
+    let responding_names: Vec<String> = responding.keys().cloned().collect();
     let reason = match leader.and_then(|(node, _)| nodes.get(node)) {
         None => "the group has no leader".to_owned(),
         Some(leader) => {
             match timeout_at(
                 until,
-                hashes(BackupsClient::new(leader.clone()), up, group, pause_timeout),
+                collect_hashes(
+                    BackupsClient::new(leader.clone()),
+                    responding,
+                    group,
+                    pause_timeout,
+                ),
             )
             .await
             {
@@ -240,14 +246,15 @@ async fn compare_group(
             }
         }
     };
-    result
-        .replicas
-        .extend(names.into_iter().map(|name| (name, ReplicaHash::NotCompared(reason.clone()))));
+    result.replicas.extend(
+        responding_names.into_iter().map(|name| (name, ReplicaHash::NotCompared(reason.clone()))),
+    );
     Ok(result)
 }
 
-/// The hashes of these members and their index. Errors: writes cannot be paused.
-async fn hashes(
+/// Pauses writes, has each member take a snapshot, and resumes writes. Returns the log index of the
+/// snapshots and their hashes. Fails if writes cannot be paused.
+async fn collect_hashes(
     mut leader: BackupsClient<Authorized>,
     members: Nodes,
     group: u32,
@@ -267,7 +274,9 @@ async fn hashes(
     let _ = leader.resume_writes(ResumeWritesRequest { group }).await;
     let result = for_each_node(streams, |parts| async move {
         match parts {
-            Ok(parts) => hash(parts).await.map_or_else(ReplicaHash::NotCompared, ReplicaHash::Hash),
+            Ok(parts) => {
+                receive_hash(parts).await.map_or_else(ReplicaHash::NotCompared, ReplicaHash::Hash)
+            }
             Err(reason) => ReplicaHash::NotCompared(reason),
         }
     });
@@ -291,7 +300,7 @@ async fn start_hash(
 }
 
 /// Waits for the hash.
-async fn hash(mut parts: Streaming<BackupPart>) -> Result<Bytes, String> {
+async fn receive_hash(mut parts: Streaming<BackupPart>) -> Result<Bytes, String> {
     while let Some(part) = parts.message().await.map_err(|status| message_of(&status))? {
         if !part.hash.is_empty() {
             return Ok(part.hash);
@@ -307,7 +316,7 @@ mod tests {
     #[test]
     fn differences_and_missing_replicas_are_reported() {
         let hash = |byte: u8| ReplicaHash::Hash(Bytes::from(vec![byte; 32]));
-        let missed = || ReplicaHash::NotCompared("late".to_owned());
+        let not_compared = || ReplicaHash::NotCompared("late".to_owned());
         let unreachable = || ReplicaHash::Unreachable("down".to_owned());
         // Columns: hashes, two nodes that differ, a replica is missing, the result is complete.
         let table = [
@@ -315,17 +324,17 @@ mod tests {
             (vec![hash(1), hash(1), hash(2)], Some(("1", "3")), false, true),
             (vec![hash(1), hash(1), unreachable()], None, true, true),
             (vec![hash(1), hash(2), unreachable()], Some(("1", "2")), true, true),
-            (vec![missed(), hash(1), hash(1)], None, true, false),
+            (vec![not_compared(), hash(1), hash(1)], None, true, false),
             (vec![unreachable(), unreachable()], None, true, false),
             (vec![], None, true, false),
         ];
-        for (replicas, difference, has_gap, is_complete) in table {
+        for (replicas, difference, is_replica_missing, is_complete) in table {
             let replicas = (1..).map(|node: u32| node.to_string()).zip(replicas).collect();
             let result = GroupHashes { index: 7, replicas };
             assert_eq!(result.difference(), difference, "{result:?}");
             assert_eq!(
                 (result.missing().is_some(), result.is_complete()),
-                (has_gap, is_complete),
+                (is_replica_missing, is_complete),
                 "{result:?}"
             );
         }

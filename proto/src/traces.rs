@@ -21,7 +21,8 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 pub const TRACEPARENT: &str = "traceparent";
 /// The `tracing` target of all spans that are meant for export.
 pub const TARGET: &str = "tercet_trace";
-/// Longer headers are ignored. Version 0 has 55 bytes; later versions may append fields.
+/// A longer `traceparent` is ignored. Version 0 of the format has 55 bytes, and later versions may
+/// append fields.
 const MAX_TRACEPARENT_BYTES: usize = 256;
 
 /// A span for an incoming request with an optional `traceparent`. The span continues the trace of
@@ -81,7 +82,7 @@ pub fn header(headers: &HeaderMap) -> Option<&str> {
     headers.get(TRACEPARENT)?.to_str().ok()
 }
 
-/// The context in a `traceparent`. `None`: the header is absent or invalid.
+/// The context in a `traceparent`, or `None` if the header is absent or invalid.
 fn parse(traceparent: Option<&str>) -> Option<Context> {
     let value = traceparent.filter(|value| (1..=MAX_TRACEPARENT_BYTES).contains(&value.len()))?;
     let headers = HashMap::from([(TRACEPARENT.to_owned(), value.to_owned())]);
@@ -89,8 +90,7 @@ fn parse(traceparent: Option<&str>) -> Option<Context> {
     context.has_active_span().then_some(context)
 }
 
-/// The context in a `traceparent`. `None`: the header is absent or invalid, or its trace is not
-/// sampled.
+/// The context in a `traceparent`, if the header is valid and its trace is sampled.
 #[must_use]
 pub fn sampled_parent(traceparent: Option<&str>) -> Option<Context> {
     parse(traceparent).filter(is_context_sampled)
@@ -113,13 +113,13 @@ fn to_traceparent(context: &Context) -> Option<String> {
     headers.remove(TRACEPARENT)
 }
 
-/// The `traceparent` for calls from the current span. `None`: there is no sampled trace.
+/// The `traceparent` for calls from the current span, if that span belongs to a sampled trace.
 #[must_use]
 pub fn traceparent() -> Option<String> {
     Context::map_current(to_traceparent)
 }
 
-/// The `traceparent` for calls from `span`. `None`: its trace is not sampled.
+/// The `traceparent` for calls from `span`, if its trace is sampled.
 #[must_use]
 pub fn traceparent_of(span: &Span) -> Option<String> {
     to_traceparent(&span.context())

@@ -42,9 +42,9 @@ fn trailers_round_trip() {
 fn stream_failures_round_trip() {
     for expected in outcomes() {
         let status = outcome::with_outcome(Code::NotFound, "no such queue", &expected);
-        let back = outcome::status_of(&outcome::failure_of(&status));
-        assert_eq!(outcome::outcome_of(&back), expected);
-        assert_eq!((back.code(), back.message()), (Code::NotFound, "no such queue"));
+        let decoded = outcome::status_of(&outcome::failure_of(&status));
+        assert_eq!(outcome::outcome_of(&decoded), expected);
+        assert_eq!((decoded.code(), decoded.message()), (Code::NotFound, "no such queue"));
     }
 }
 
@@ -86,11 +86,11 @@ fn trailers_are_pinned() {
 }
 
 #[test]
-fn status_without_trailers_is_unknown() {
+fn status_without_a_valid_outcome_is_unknown_unless_the_call_cannot_have_run() {
     let mut refusal_without_number = MetadataMap::new();
     refusal_without_number.insert(outcome::OUTCOME, MetadataValue::from_static("refused"));
-    let mut future_outcome = MetadataMap::new();
-    future_outcome.insert(outcome::OUTCOME, MetadataValue::from_static("postponed"));
+    let mut outcome_of_a_later_release = MetadataMap::new();
+    outcome_of_a_later_release.insert(outcome::OUTCOME, MetadataValue::from_static("postponed"));
     let cases = [
         (Status::unavailable("connection reset"), Outcome::Unknown(Hint::default())),
         (Status::deadline_exceeded("too late"), Outcome::Unknown(Hint::default())),
@@ -100,7 +100,7 @@ fn status_without_trailers_is_unknown() {
             Outcome::Unknown(Hint::default()),
         ),
         (
-            Status::with_metadata(Code::Unimplemented, "", future_outcome),
+            Status::with_metadata(Code::Unimplemented, "", outcome_of_a_later_release),
             Outcome::Unknown(Hint::default()),
         ),
         (Status::unimplemented("no such call"), Outcome::NotApplied(Hint::default())),
@@ -134,7 +134,7 @@ fn failure_without_outcome_is_unknown() {
 }
 
 #[test]
-fn leader_that_cannot_be_a_header_is_left_out() {
+fn a_leader_address_that_is_invalid_in_a_trailer_is_left_out() {
     let status =
         outcome::not_applied("no", Hint { leader: Some("\n".to_owned()), ..Hint::default() });
     assert_eq!(outcome::outcome_of(&status), Outcome::NotApplied(Hint::default()));

@@ -14,13 +14,14 @@ use tokio::sync::watch;
 
 const QUEUE: &str = "quick-start";
 const MESSAGES: usize = 10;
+const CONCURRENCY: usize = 4;
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let addresses: Vec<String> = std::env::args().skip(1).collect();
     let client = Client::connect(ClientConfig::new(addresses)).await?;
 
-    // An existing queue is fine.
+    // The call is refused if the queue exists already, for example from an earlier run.
     match client.create_queue(QUEUE, QueueAttributes::default()).await {
         Ok(_) | Err(Error::Refused { .. }) => {}
         Err(error) => return Err(error),
@@ -37,16 +38,18 @@ async fn main() -> Result<(), Error> {
     // The consumer extends leases while handlers run. `Ok` acknowledges a message; `Err` returns it
     // to the queue as failed.
     let (stop, stopped) = watch::channel(false);
-    let (done, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(stop));
-    let work = move |delivery: queue_client::Delivery| {
-        let (done, stop) = (Arc::clone(&done), Arc::clone(&stop));
+    let (processed, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(stop));
+    let handler = move |delivery: queue_client::Delivery| {
+        let (processed, stop) = (Arc::clone(&processed), Arc::clone(&stop));
         async move {
             eprintln!("got {}", String::from_utf8_lossy(&delivery.message.body));
-            if done.fetch_add(1, Ordering::Relaxed) + 1 >= MESSAGES {
+            if processed.fetch_add(1, Ordering::Relaxed) + 1 >= MESSAGES {
                 stop.send_replace(true);
             }
             Ok::<(), std::convert::Infallible>(())
         }
     };
-    Consumer::new(&client, QUEUE, ConsumerConfig::default()).run(work, 4, stopped).await
+    Consumer::new(&client, QUEUE, ConsumerConfig::default())
+        .run(handler, CONCURRENCY, stopped)
+        .await
 }

@@ -17,20 +17,22 @@ impl Backoff {
         Self { first, cap, tries: 0 }
     }
 
-    /// The backoff after `tries` tries.
+    /// The same backoff, as if `tries` tries had already failed.
     #[must_use]
     pub const fn after(mut self, tries: u32) -> Self {
         self.tries = tries;
         self
     }
 
-    /// The next pause. `random`: 64 random bits, passed in so that pauses can be tested.
+    /// Returns the next pause and counts the try. The caller passes in 64 `random` bits, so that
+    /// tests can choose the jitter.
     pub fn pause(&mut self, random: u64) -> Duration {
-        let doubled = 1_u32.checked_shl(self.tries).and_then(|times| self.first.checked_mul(times));
-        let full = micros(doubled.map_or(self.cap, |pause| pause.min(self.cap)));
+        let doubled =
+            1_u32.checked_shl(self.tries).and_then(|factor| self.first.checked_mul(factor));
+        let longest = micros(doubled.map_or(self.cap, |pause| pause.min(self.cap)));
         self.tries = self.tries.saturating_add(1);
-        let half = full / 2;
-        Duration::from_micros(half + random % (full - half + 1))
+        let half = longest / 2;
+        Duration::from_micros(half + random % (longest - half + 1))
     }
 
     /// Starts again, after a success.
@@ -54,12 +56,15 @@ mod tests {
 
     #[test]
     fn pause_doubles_up_to_the_cap_and_keeps_within_its_jitter() {
-        let full = [10, 20, 40, 80, 100, 100, 100];
+        let longest = [10, 20, 40, 80, 100, 100, 100];
         for random in [0, 1, 12_345, u64::MAX / 3, u64::MAX] {
             let mut backoff = Backoff::new(ms(10), ms(100));
-            for full in full {
+            for longest in longest {
                 let pause = backoff.pause(random);
-                assert!(ms(full) / 2 <= pause && pause <= ms(full), "{pause:?} of {full} ms");
+                assert!(
+                    ms(longest) / 2 <= pause && pause <= ms(longest),
+                    "{pause:?} of {longest} ms"
+                );
             }
         }
     }

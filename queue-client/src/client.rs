@@ -1,4 +1,8 @@
-//! The client's calls for messages.
+//! The [`Client`], and its calls that send, receive and acknowledge messages.
+//!
+//! Each call builds a request and runs it in a [`RetryLoop`], which finds the leader of the queue's
+//! Raft group. A received message is *leased*: it is hidden from other consumers for a time. Its
+//! *receipt* is the number that identifies the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +34,8 @@ use crate::state::ClientState;
 pub struct Client {
     state: Arc<ClientState>,
     timeout: Duration,
-    repeats: Option<RequestId>,
+    /// The request id of the earlier call that this client repeats. See [`Self::repeating`].
+    repeated_id: Option<RequestId>,
 }
 
 /// Options of [`Client::receive`].
@@ -40,10 +45,11 @@ pub struct Receive {
     pub max_messages: usize,
     /// Time to wait for the first message, at most 30 seconds.
     pub wait: Duration,
-    /// Lease time; `None`: that of the queue.
+    /// The duration of the leases. With `None`, the queue's setting applies.
     pub lease: Option<Duration>,
-    /// When it becomes true, or its sender is dropped, the wait ends at once. No received message
-    /// is lost, if a node answers within [`ClientConfig::attempt_timeout`].
+    /// Ends the wait at once when the value becomes true or the sender is dropped. Messages that
+    /// were already leased are still returned, if a node answers within
+    /// [`ClientConfig::attempt_timeout`].
     pub cancel: Option<watch::Receiver<bool>>,
 }
 
@@ -58,7 +64,7 @@ impl Default for Receive {
 pub struct Release {
     /// Time until the messages become visible again.
     pub delay: Duration,
-    /// Whether the attempt counts as failed.
+    /// Whether this delivery counts as a failure of the messages.
     pub failed: bool,
 }
 
@@ -67,7 +73,7 @@ impl Client {
     pub fn new(mut config: ClientConfig) -> Result<Self, Error> {
         config.attempt_timeout = config.attempt_timeout.min(MAX_CALL_TIMEOUT);
         let timeout = config.call_timeout.min(MAX_CALL_TIMEOUT);
-        Ok(Self { state: Arc::new(ClientState::new(config)?), timeout, repeats: None })
+        Ok(Self { state: Arc::new(ClientState::new(config)?), timeout, repeated_id: None })
     }
 
     /// Creates a client and checks that the cluster responds. Errors: `NotApplied`, if no node
@@ -98,13 +104,15 @@ impl Client {
         self.with_timeout(self.timeout.saturating_sub(began.elapsed()))
     }
 
-    /// A client for repeating a call that ended as `Unknown`: make the same call again with equal
-    /// arguments. It is applied at most once; if it already was, its reply is returned. A group
-    /// keeps the replies of a session's last 1024 requests. For an older request, or one without a
-    /// request id (session 0), the outcome stays unknown.
+    /// A client for repeating a call that ended as `Unknown`. Make the same call on it, with equal
+    /// arguments. The call is applied at most once. If it was already applied, the first reply is
+    /// returned.
+    ///
+    /// The server keeps the replies to the last 1024 requests of a session. For an older request,
+    /// or one without a request id (session 0), the outcome stays unknown.
     #[must_use]
     pub fn repeating(&self, request: RequestId) -> Self {
-        Self { repeats: Some(request), ..self.clone() }
+        Self { repeated_id: Some(request), ..self.clone() }
     }
 
     /// Sends messages, all or none. The reply means that a majority of replicas has fsynced them.
@@ -118,23 +126,23 @@ impl Client {
     ) -> Result<SendReply, Error> {
         let span =
             proto::child_span!("send", otel.kind = "producer", messaging.destination.name = queue);
-        let sent = async {
+        let sending = async {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
-            let partitions = self.partitions(queue).await?;
+            let partitions = self.partition_count(queue).await?;
             if partitions > 1 {
                 return self.send_partitioned((queue, partitions), messages).await;
             }
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             self.run(call, CallTarget::Queue(queue)).await
         };
-        traces::run(span, sent).await
+        traces::run(span, sending).await
     }
 
-    /// Receives messages under leases; none if the wait ended. The call timeout starts when the
-    /// wait ends.
+    /// Receives messages and leases them. The result is empty if no message arrived during the
+    /// wait. The call timeout starts when the wait ends.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
-        match self.partitions(queue).await? {
+        match self.partition_count(queue).await? {
             1 => self.receive_from(queue, receive).await,
             partitions => self.receive_partitioned((queue, partitions), receive).await,
         }
@@ -169,18 +177,19 @@ impl Client {
                 RetryLoop::new(&self.state, call.clone(), CallTarget::Queue(queue), options)
                     .run()
                     .await?;
-            let is_over = until.saturating_duration_since(Instant::now()) < POLL_SLACK
+            let is_wait_over = until.saturating_duration_since(Instant::now()) < POLL_SLACK
                 || is_cancelled(cancel.as_ref());
-            if !is_empty(&reply) || is_over || self.repeats.is_some() {
+            if !is_empty(&reply) || is_wait_over || self.repeated_id.is_some() {
                 return Ok(reply);
             }
         }
     }
 
-    /// Acknowledges messages. One result for each receipt, in order; expired ones are refused.
+    /// Acknowledges messages. Returns one result for each receipt, in order. The receipt of an
+    /// expired lease is refused.
     pub async fn ack(&self, queue: &str, receipts: &[u64]) -> Result<Vec<ReceiptResult>, Error> {
-        let make = |queue, receipts| AckRequest { request: None, queue, receipts };
-        self.settle(queue, receipts, make, |reply| reply.results).await
+        let build_request = |queue, receipts| AckRequest { request: None, queue, receipts };
+        self.settle(queue, receipts, build_request, |reply| reply.results).await
     }
 
     /// Sets leases to end `lease` from now. One result for each receipt, in order.
@@ -191,8 +200,9 @@ impl Client {
         lease: Duration,
     ) -> Result<Vec<ReceiptResult>, Error> {
         let lease_ms = millis(lease);
-        let make = |queue, receipts| ExtendRequest { request: None, queue, receipts, lease_ms };
-        self.settle(queue, receipts, make, |reply| reply.results).await
+        let build_request =
+            |queue, receipts| ExtendRequest { request: None, queue, receipts, lease_ms };
+        self.settle(queue, receipts, build_request, |reply| reply.results).await
     }
 
     /// Returns messages to the queue before their leases end. One result for each receipt, in
@@ -204,9 +214,9 @@ impl Client {
         options: Release,
     ) -> Result<Vec<ReceiptResult>, Error> {
         let (delay_ms, failed) = (millis(options.delay), options.failed);
-        let make =
+        let build_request =
             |queue, receipts| ReleaseRequest { request: None, queue, receipts, delay_ms, failed };
-        self.settle(queue, receipts, make, |reply| reply.results).await
+        self.settle(queue, receipts, build_request, |reply| reply.results).await
     }
 
     /// Shows messages without receiving them. `after`: the cursor of the previous page, empty for
@@ -227,23 +237,24 @@ impl Client {
         &self.state
     }
 
-    /// The number of partitions. Errors: the queue cannot be located. A client made by
-    /// [`Self::repeating`] ignores that error and assumes one partition. It needs no location,
-    /// because its call goes to the group of its request id.
-    pub(crate) async fn partitions(&self, queue: &str) -> Result<u32, Error> {
+    /// The number of partitions of `queue`. Fails if the queue cannot be located.
+    ///
+    /// A client made by [`Self::repeating`] ignores that error and assumes one partition. It needs
+    /// no location, because its call goes to the group named in the request id.
+    pub(crate) async fn partition_count(&self, queue: &str) -> Result<u32, Error> {
         let partitions =
             ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;
-        if self.repeats.is_some() { Ok(partitions.unwrap_or(1)) } else { partitions }
+        if self.repeated_id.is_some() { Ok(partitions.unwrap_or(1)) } else { partitions }
     }
 
     /// The request id that this client's calls repeat.
-    pub(crate) const fn repeats(&self) -> Option<RequestId> {
-        self.repeats
+    pub(crate) const fn repeated_id(&self) -> Option<RequestId> {
+        self.repeated_id
     }
 
     /// The same client without a request id to repeat.
     pub(crate) fn without_repeat(&self) -> Self {
-        Self { repeats: None, ..self.clone() }
+        Self { repeated_id: None, ..self.clone() }
     }
 
     /// Options of a call that waits. The call timeout starts when the wait ends.
@@ -252,17 +263,18 @@ impl Client {
             deadline: wait_until + self.timeout,
             wait_until,
             cancel: None,
-            repeats: self.repeats,
+            repeated_id: self.repeated_id,
         }
     }
 
+    /// Runs a call that does not wait for messages, with retries until the call timeout.
     pub(crate) async fn run<V: RetryableRequest>(
         &self,
         call: V,
         target: CallTarget<'_>,
     ) -> Result<V::Reply, Error> {
         let mut options = CallOptions::until(Instant::now() + self.timeout);
-        options.repeats = self.repeats;
+        options.repeated_id = self.repeated_id;
         RetryLoop::new(&self.state, call, target, options).run().await
     }
 }

@@ -1,5 +1,5 @@
-//! The nodes of the cluster, the leader of each group as far as it is known, and nodes that failed
-//! recently.
+//! The client's view of the cluster: its nodes, the last known leader of each Raft group, and the
+//! nodes that failed recently.
 //!
 //! ```text
 //!  leader known ──────────────────────────────────────────> use it
@@ -37,13 +37,15 @@ pub(crate) struct Cluster {
 struct Topology {
     /// The configured nodes, then those learned from redirects.
     nodes: Vec<Arc<Node>>,
-    configured: usize,
+    /// How many of `nodes` come from the configuration.
+    configured_count: usize,
     leaders: BTreeMap<u32, Arc<Node>>,
     /// Failed nodes by address, and until when they are skipped.
     suspects: BTreeMap<String, Instant>,
     /// For each group, a lock that serializes the search for its leader. The value in the lock is
     /// the earliest time of the next try.
     searches: BTreeMap<u32, Arc<tokio::sync::Mutex<Instant>>>,
+    /// The index in `nodes` at which the round-robin continues.
     next_index: usize,
 }
 
@@ -57,8 +59,14 @@ impl Cluster {
             return Err(Error::NotApplied { reason: "no node is configured".to_owned() });
         }
         let (leaders, suspects, searches) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let topology =
-            Topology { configured: nodes.len(), nodes, leaders, suspects, searches, next_index: 0 };
+        let topology = Topology {
+            configured_count: nodes.len(),
+            nodes,
+            leaders,
+            suspects,
+            searches,
+            next_index: 0,
+        };
         Ok(Self {
             config: config.clone(),
             topology: Mutex::new(topology),
@@ -74,7 +82,7 @@ impl Cluster {
     /// The leader of `group` if it is known. Otherwise waits for this call's turn to search, and
     /// returns the next node that has not failed.
     pub(crate) async fn pick(&self, group: Option<u32>) -> Arc<Node> {
-        let Some(group) = group else { return self.topology.lock().next() };
+        let Some(group) = group else { return self.topology.lock().next_node() };
         let search = {
             let mut topology = self.topology.lock();
             if let Some(leader) = topology.leader(group) {
@@ -83,16 +91,16 @@ impl Cluster {
             topology.search_lock(group)
         };
         let turn = async {
-            let mut next = search.lock().await;
-            sleep_until(*next).await;
-            *next = Instant::now() + LEADER_SEARCH_INTERVAL;
+            let mut next_try = search.lock().await;
+            sleep_until(*next_try).await;
+            *next_try = Instant::now() + LEADER_SEARCH_INTERVAL;
         };
         tokio::select! {
             () = turn => {}
             () = self.wait_for_leader(group) => {}
         }
         let mut topology = self.topology.lock();
-        topology.leader(group).unwrap_or_else(|| topology.next())
+        topology.leader(group).unwrap_or_else(|| topology.next_node())
     }
 
     /// Whether the leader of `group` is known.
@@ -103,13 +111,13 @@ impl Cluster {
     /// Waits until the leader of `group` is known.
     pub(crate) async fn wait_for_leader(&self, group: u32) {
         loop {
-            let mut found = std::pin::pin!(self.leader_found.notified());
+            let mut notified = std::pin::pin!(self.leader_found.notified());
             // Registers before the check, so that no notification is missed.
-            found.as_mut().enable();
+            notified.as_mut().enable();
             if self.has_leader(group) {
                 return;
             }
-            found.await;
+            notified.await;
         }
     }
 
@@ -137,7 +145,7 @@ impl Cluster {
         let mut topology = self.topology.lock();
         let is_suspected = leader.is_some_and(|leader| topology.is_suspected(leader));
         if let Some(leader) = leader.filter(|_| !is_suspected)
-            && let Some(leader) = topology.find(leader, &self.config)
+            && let Some(leader) = topology.get_or_add_node(leader, &self.config)
         {
             topology.leaders.insert(group, leader);
             topology.searches.remove(&group);
@@ -149,7 +157,8 @@ impl Cluster {
         !is_suspected
     }
 
-    /// `node` did not respond: it is skipped for a while, even if others name it as the leader.
+    /// Records that `node` did not respond. It is skipped for a while, even if other nodes redirect
+    /// to it.
     pub(crate) fn suspect(&self, node: &Node) {
         self.topology
             .lock()
@@ -170,8 +179,9 @@ impl Topology {
         self.suspects.get(address).is_some_and(|until| Instant::now() < *until)
     }
 
-    /// The next node in turn; a failed one only if all have failed.
-    fn next(&mut self) -> Arc<Node> {
+    /// The next node in round-robin order. Nodes that failed recently are skipped, unless all have
+    /// failed.
+    fn next_node(&mut self) -> Arc<Node> {
         let count = self.nodes.len();
         let is_available = |step: &usize| {
             !self.is_suspected(self.nodes[(self.next_index + step) % count].address())
@@ -188,18 +198,18 @@ impl Topology {
     }
 
     /// The node at `address`, which is added if it is new. If the list is full, the oldest node
-    /// that was learned from a redirect is dropped, since it may have left the cluster. `None`: the
-    /// address is invalid, or the configured nodes alone fill the list.
-    fn find(&mut self, address: &str, config: &ClientConfig) -> Option<Arc<Node>> {
+    /// that was learned from a redirect is dropped, since it may have left the cluster. Returns
+    /// `None` if the address is invalid, or if the configured nodes alone fill the list.
+    fn get_or_add_node(&mut self, address: &str, config: &ClientConfig) -> Option<Arc<Node>> {
         if let Some(node) = self.nodes.iter().find(|node| node.address() == address) {
             return Some(Arc::clone(node));
         }
-        if self.configured >= MAX_NODES {
+        if self.configured_count >= MAX_NODES {
             return None;
         }
         let node = Arc::new(Node::new(address, config).ok()?);
         if self.nodes.len() >= MAX_NODES {
-            self.nodes.remove(self.configured);
+            self.nodes.remove(self.configured_count);
         }
         self.nodes.push(Arc::clone(&node));
         Some(node)
@@ -211,7 +221,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_leader_is_found_after_many_other_nodes() {
+    async fn a_redirect_is_followed_when_the_list_of_nodes_is_full() {
         let cluster = Cluster::new(&ClientConfig::new(["first:1"])).expect("a valid address");
         let first = cluster.pick(None).await;
         for number in 0..2 * MAX_NODES {

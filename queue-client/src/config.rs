@@ -12,9 +12,9 @@ use crate::credentials::Credentials;
 pub struct ClientConfig {
     /// gRPC addresses of some nodes (`host:port` or a URL). One reachable node is enough.
     pub nodes: Vec<String>,
-    /// Timeout of a call. A receive adds its wait.
+    /// Timeout of a call, including its retries. For a receive it starts when the wait ends.
     pub call_timeout: Duration,
-    /// Timeout of one attempt; then another node is tried.
+    /// Timeout of one attempt. After it, the call is tried at another node.
     pub attempt_timeout: Duration,
     /// Timeout for connecting.
     pub connect_timeout: Duration,
@@ -25,8 +25,8 @@ pub struct ClientConfig {
     /// The key pair for all calls. A local cluster may accept calls without one. Without
     /// [`Self::tls`] it is sent to loopback addresses only.
     pub credentials: Option<Credentials>,
-    /// Certificates: trusted authorities, and optionally a client certificate. `None`: connections
-    /// are not encrypted. Changed files are reloaded.
+    /// The trusted certificate authorities, and optionally a client certificate. Their files are
+    /// reloaded when they change. With `None`, connections are not encrypted.
     pub tls: Option<Arc<CertReloader>>,
 }
 

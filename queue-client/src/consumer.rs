@@ -7,7 +7,9 @@
 //!                                              └──> Extend ── refused, or no answer until it expires ──> lease lost
 //! ```
 //!
-//! Only messages that have a free slot are received, since leases run while messages wait.
+//! A received message is *leased*: it is hidden from other consumers for a time. A *slot* is the
+//! capacity to process one message. The consumer receives no more messages than it has free slots,
+//! because the lease of a buffered message would run out while it waits.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -29,13 +31,15 @@ use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST, MAX_RECEIVE_MESSAGES, MIN_CONSUM
 /// Settings of a [`Consumer`].
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerConfig {
-    /// Lease time. The lease is extended at half of it while a message is processed.
+    /// The duration of a lease. While a message is processed, its lease is extended whenever half
+    /// of this time has passed.
     pub lease: Duration,
-    /// Wait of one receive call, 1 to 30 seconds.
+    /// How long one receive call waits for messages, 1 to 30 seconds.
     pub wait: Duration,
-    /// Delay of a message that failed once; doubled with each further failure.
+    /// The delay before a message is redelivered after its first failure. It doubles with each
+    /// further failure.
     pub retry_first: Duration,
-    /// Longest such delay.
+    /// The longest delay before a failed message is redelivered.
     pub retry_cap: Duration,
 }
 
@@ -72,7 +76,7 @@ impl Lease {
         *self.0.borrow()
     }
 
-    /// Returns when the lease is lost. Pending for ever if the work ends first.
+    /// Returns when the lease is lost. Never returns if the handler finishes first.
     pub async fn lost(&mut self) {
         if self.0.wait_for(|lost| *lost).await.is_err() {
             std::future::pending::<()>().await;
@@ -103,7 +107,8 @@ impl Consumer {
     /// handler continues and can check [`Lease`]. If the returned future is dropped, so are the
     /// handlers, and their messages are redelivered when their leases expire.
     ///
-    /// Errors: `Refused`, the queue does not exist or the key pair may not receive from it.
+    /// Fails with `Refused` if the queue does not exist, or if the key pair may not receive from
+    /// it.
     pub async fn run<H, W, E>(
         &self,
         handler: H,
@@ -117,24 +122,24 @@ impl Consumer {
     {
         let handler = Arc::new(handler);
         let slots = Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS)));
-        let mut work = JoinSet::new();
+        let mut tasks = JoinSet::new();
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
-        let end = loop {
-            let Some(mut free) = self.free_slots(&slots, stop.clone()).await else {
+        let result = loop {
+            let Some(mut free_slots) = self.acquire_free_slots(&slots, stop.clone()).await else {
                 break Ok(());
             };
-            let requested = Instant::now();
-            match self.poll(free.len(), stop.clone()).await {
+            let requested_at = Instant::now();
+            match self.poll(free_slots.len(), stop.clone()).await {
                 Ok(messages) if is_stopped(&stop) => {
                     self.release_unprocessed(&messages).await;
                     break Ok(());
                 }
                 Ok(messages) => {
                     backoff.reset();
-                    for (message, slot) in messages.into_iter().zip(free.drain(..)) {
+                    for (message, slot) in messages.into_iter().zip(free_slots.drain(..)) {
                         let (consumer, handler) = (self.clone(), Arc::clone(&handler));
-                        work.spawn(async move {
-                            consumer.process((message, requested), handler).await;
+                        tasks.spawn(async move {
+                            consumer.process(message, requested_at, handler).await;
                             drop(slot);
                         });
                     }
@@ -146,14 +151,15 @@ impl Consumer {
                     sleep_or_stop(pause, stop.clone()).await;
                 }
             }
-            while work.try_join_next().is_some() {}
+            while tasks.try_join_next().is_some() {}
         };
-        while work.join_next().await.is_some() {}
-        end
+        while tasks.join_next().await.is_some() {}
+        result
     }
 
-    /// Waits for a free slot and takes all that are free; `None` once stopped.
-    async fn free_slots(
+    /// Waits for a free slot and takes all that are free. Returns `None` if the consumer is
+    /// stopped.
+    async fn acquire_free_slots(
         &self,
         slots: &Arc<Semaphore>,
         mut stop: watch::Receiver<bool>,
@@ -163,13 +169,13 @@ impl Consumer {
             _ = stop.wait_for(|stopped| *stopped) => return None,
             slot = Arc::clone(slots).acquire_owned() => slot.ok()?,
         };
-        let mut free = vec![first];
-        while free.len() < MAX_RECEIVE_MESSAGES
+        let mut free_slots = vec![first];
+        while free_slots.len() < MAX_RECEIVE_MESSAGES
             && let Ok(slot) = Arc::clone(slots).try_acquire_owned()
         {
-            free.push(slot);
+            free_slots.push(slot);
         }
-        Some(free)
+        Some(free_slots)
     }
 
     async fn poll(
@@ -194,8 +200,10 @@ impl Consumer {
         }
     }
 
-    /// `requested`: when the receive call was made. The lease may have started at any time since.
-    async fn process<H, W, E>(&self, (message, requested): (Message, Instant), handler: Arc<H>)
+    /// Runs the handler on one message while extending its lease, and then acknowledges or releases
+    /// the message. `requested_at` is when the receive call was made. The lease may have started at
+    /// any time since.
+    async fn process<H, W, E>(&self, message: Message, requested_at: Instant, handler: Arc<H>)
     where
         H: Fn(Delivery) -> W + Send + Sync + 'static,
         W: Future<Output = Result<(), E>> + Send + 'static,
@@ -203,18 +211,18 @@ impl Consumer {
     {
         let (id, receipt, times_failed) = (message.id, message.receipt, message.times_failed);
         let span = self.span(&message);
-        let (lost, lease) = watch::channel(false);
-        let mut work = JoinSet::new();
+        let (lost_sender, lease) = watch::channel(false);
+        let mut handler_task = JoinSet::new();
         // In a task of its own, so that a panic ends only the work on this message.
-        let handled = async move { handler(Delivery { message, lease: Lease(lease) }).await };
-        work.spawn(handled.instrument(span.clone()));
+        let handling = async move { handler(Delivery { message, lease: Lease(lease) }).await };
+        handler_task.spawn(handling.instrument(span.clone()));
         let mut is_lease_refused = false;
         let result = tokio::select! {
-            result = work.join_next() => result,
-            end = self.keep_alive(receipt, requested) => {
-                is_lease_refused = end == LeaseLoss::Refused;
-                lost.send_replace(true);
-                work.join_next().await
+            result = handler_task.join_next() => result,
+            loss = self.keep_alive(receipt, requested_at) => {
+                is_lease_refused = loss == LeaseLoss::Refused;
+                lost_sender.send_replace(true);
+                handler_task.join_next().await
             }
         };
         if is_lease_refused {
@@ -230,7 +238,7 @@ impl Consumer {
         if failure.is_some() {
             traces::set_failed(&span);
         }
-        let answer = match &failure {
+        let reply = match &failure {
             None => self.client.ack(&self.queue, &[receipt]).instrument(span).await,
             Some(reason) => {
                 tracing::warn!(queue = %self.queue, id, receipt, reason, "the message handler failed");
@@ -238,7 +246,7 @@ impl Consumer {
                 self.client.release(&self.queue, &[receipt], options).instrument(span).await
             }
         };
-        match answer.as_deref().map(refusal) {
+        match reply.as_deref().map(refusal) {
             Ok(None) => {}
             Ok(Some(text)) => {
                 tracing::warn!(queue = %self.queue, id, receipt, text, "the lease had already expired");
@@ -267,31 +275,31 @@ impl Consumer {
             .pause(rand::random())
     }
 
-    /// Extends the lease at half of its time. Returns when it is lost.
+    /// Extends the lease whenever half of its time has passed. Returns when the lease is lost.
     ///
-    /// The time counts from the receive request: its reply may be a repeated one, or may have
-    /// waited while this process was suspended.
-    async fn keep_alive(&self, receipt: u64, requested: Instant) -> LeaseLoss {
+    /// The first extension is timed from the receive request, not from its reply. The reply can be
+    /// much younger than the lease: it may answer a retry, or this process may have been suspended.
+    async fn keep_alive(&self, receipt: u64, requested_at: Instant) -> LeaseLoss {
         let lease = self.config.lease;
-        let (mut due, mut over) = (requested + lease / 2, Instant::now() + lease);
+        let (mut extend_at, mut expires_at) = (requested_at + lease / 2, Instant::now() + lease);
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
         loop {
-            sleep_until(due).await;
+            sleep_until(extend_at).await;
             let now = Instant::now();
-            if now >= over {
+            if now >= expires_at {
                 return LeaseLoss::TimedOut;
             }
-            let client = self.client.with_timeout(over - now);
+            let client = self.client.with_timeout(expires_at - now);
             match client.extend(&self.queue, &[receipt], lease).await.as_deref().map(refusal) {
                 Ok(None) => {
-                    (due, over) = (now + lease / 2, now + lease);
+                    (extend_at, expires_at) = (now + lease / 2, now + lease);
                     backoff.reset();
                 }
                 Ok(Some(_)) => return LeaseLoss::Refused,
                 Err(error) if error.is_call_refused() => return LeaseLoss::Refused,
                 Err(error) => {
                     tracing::warn!(queue = %self.queue, receipt, %error, "a lease could not be extended");
-                    due = over.min(Instant::now() + backoff.pause(rand::random()));
+                    extend_at = expires_at.min(Instant::now() + backoff.pause(rand::random()));
                 }
             }
         }
@@ -303,12 +311,12 @@ impl Consumer {
 enum LeaseLoss {
     /// The queue refused to extend it.
     Refused,
-    /// The queue did not answer until the lease expired. The outcome is still reported, in case the
-    /// lease holds.
+    /// The queue did not answer before the lease was due to expire. The message is still
+    /// acknowledged or released, because an unanswered extension may have been applied.
     TimedOut,
 }
 
-/// The refusal for the only receipt of a call.
+/// The text of the refusal in the reply to a call with one receipt, if that receipt was refused.
 fn refusal(results: &[ReceiptResult]) -> Option<&str> {
     results.first().filter(|result| result.refusal != 0).map(|result| result.text.as_str())
 }

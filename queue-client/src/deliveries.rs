@@ -1,8 +1,9 @@
 //! A stream of messages with credit-based flow control.
 //!
-//! A consumer grants credits, and the server pushes that many messages without further calls. Small
-//! grants are batched while the server has enough credits left. The stream ends when its node stops
-//! leading the queue's group; open it again then.
+//! A credit allows the server to push one message. The consumer grants credits, and the server
+//! pushes that many messages without further calls. Small grants are batched while the server has
+//! enough credits left. The stream ends when its node stops leading the queue's Raft group. The
+//! consumer must then open a new stream.
 
 use std::time::Duration;
 
@@ -24,8 +25,9 @@ use crate::session::SessionKind;
 /// Grants that wait to be sent.
 const MAX_GRANTS_WAITING: usize = 16;
 
-/// An open stream of leased messages, which are acknowledged like received ones. After dropping it,
-/// undelivered messages become visible at once, and delivered ones when their leases expire.
+/// An open stream of leased messages, which are acknowledged like received ones. When the stream is
+/// dropped, undelivered messages become visible at once, and delivered ones when their leases
+/// expire.
 #[derive(Debug)]
 pub struct Deliveries {
     grants: mpsc::Sender<ConsumeRequest>,
@@ -35,12 +37,12 @@ pub struct Deliveries {
 
 /// Credits of a stream.
 ///
-/// Invariant: the credits that have not been sent are fewer than those the server has left, or
-/// none. So the server never runs out while credits are withheld.
+/// Invariant: `withheld` is 0 or less than `at_server`. So the server never runs out of credits
+/// while some are withheld.
 #[derive(Debug)]
 struct Credits {
     /// Credits that the server has left.
-    open: u32,
+    at_server: u32,
     /// Granted, but not sent yet.
     withheld: u32,
 }
@@ -48,46 +50,47 @@ struct Credits {
 impl Credits {
     /// Counts received messages. Returns the credits to send now.
     fn use_up(&mut self, messages: usize) -> u32 {
-        self.open = self.open.saturating_sub(u32::try_from(messages).unwrap_or(u32::MAX));
-        self.due()
+        self.at_server = self.at_server.saturating_sub(u32::try_from(messages).unwrap_or(u32::MAX));
+        self.take_due()
     }
 
     /// Adds credits. Returns the credits to send now.
     fn grant(&mut self, credits: u32) -> u32 {
         self.withheld = self.withheld.saturating_add(credits);
-        self.due()
+        self.take_due()
     }
 
-    fn due(&mut self) -> u32 {
-        if self.withheld < self.open {
+    /// Takes the withheld credits if it is time to send them. Otherwise returns 0.
+    fn take_due(&mut self) -> u32 {
+        if self.withheld < self.at_server {
             return 0;
         }
         let due = std::mem::take(&mut self.withheld);
-        self.open = self.open.saturating_add(due);
+        self.at_server = self.at_server.saturating_add(due);
         due
     }
 
-    /// The credits could not be sent.
+    /// Withholds credits again, after they could not be sent.
     fn take_back(&mut self, credits: u32) {
-        self.open = self.open.saturating_sub(credits);
+        self.at_server = self.at_server.saturating_sub(credits);
         self.withheld = self.withheld.saturating_add(credits);
     }
 }
 
-fn more(credits: u32) -> ConsumeRequest {
+fn grant_request(credits: u32) -> ConsumeRequest {
     ConsumeRequest { credits, ..ConsumeRequest::default() }
 }
 
 impl Deliveries {
-    /// The next messages. `None`: the server ended the stream. Cancel-safe.
+    /// The next messages, or `None` if the server has ended the stream. Cancel-safe.
     ///
-    /// Errors: `NotApplied`, the connection failed or the node is no longer the leader; `Refused`,
-    /// too many credits were granted. Open the stream again.
+    /// Fails with `NotApplied` if the connection failed or the node is no longer the leader, and
+    /// with `Refused` if too many credits were granted. In both cases, open a new stream.
     pub async fn next(&mut self) -> Result<Option<Vec<Message>>, Error> {
         match self.replies.message().await {
             Ok(reply) => {
                 let messages = reply.map(|reply| reply.messages);
-                self.count(messages.as_ref().map_or(0, Vec::len));
+                self.record_received(messages.as_ref().map_or(0, Vec::len));
                 Ok(messages)
             }
             Err(status) => Err(match outcome_of(&status) {
@@ -102,33 +105,35 @@ impl Deliveries {
         }
     }
 
-    /// Grants `credits` more messages. They are sent once the server has used half of its credits,
-    /// so granting single messages is cheap. Errors: `NotApplied`, the stream has ended.
+    /// Allows the server to push `credits` more messages. Grants are sent once the server has used
+    /// half of its credits, so granting single messages is cheap. Fails with `NotApplied` if the
+    /// stream has ended.
     pub async fn grant(&self, credits: u32) -> Result<(), Error> {
         let ended = |_| Error::NotApplied { reason: "the stream has ended".to_owned() };
         // Reserved first, so that a caller that gives up here loses no credits.
         let permit = self.grants.reserve().await.map_err(ended)?;
         let due = self.credits.lock().grant(credits);
         if due > 0 {
-            permit.send(more(due));
+            permit.send(grant_request(due));
         }
         Ok(())
     }
 
-    /// Counts received messages and sends withheld credits in time.
-    fn count(&self, messages: usize) {
+    /// Counts received messages, and sends the withheld credits if they are due.
+    fn record_received(&self, messages: usize) {
         let mut credits = self.credits.lock();
         let due = credits.use_up(messages);
-        // The channel is full: more messages will arrive, and this is tried again.
-        if due > 0 && self.grants.try_send(more(due)).is_err() {
+        // If the channel is full, the grants in it will bring more messages, and their arrival
+        // triggers another try.
+        if due > 0 && self.grants.try_send(grant_request(due)).is_err() {
             credits.take_back(due);
         }
     }
 }
 
 impl Client {
-    /// Opens a stream of messages with `credits` for the first ones. `lease`: `None` = that of the
-    /// queue.
+    /// Opens a stream of messages with an initial grant of `credits`. If `lease` is `None`, the
+    /// queue's lease time applies.
     pub async fn consume(
         &self,
         queue: &str,
@@ -136,16 +141,17 @@ impl Client {
         lease: Option<Duration>,
     ) -> Result<Deliveries, Error> {
         let lease_ms = lease.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
-        let open = Open(ConsumeRequest { queue: queue.to_owned(), credits, lease_ms });
+        let open = OpenStream(ConsumeRequest { queue: queue.to_owned(), credits, lease_ms });
         self.run(open, CallTarget::Queue(queue)).await
     }
 }
 
-/// The request that opens a stream. It can be tried at any node, since it receives nothing.
+/// The request that opens a stream. It needs no request id, because opening a stream leases no
+/// message by itself.
 #[derive(Clone, Debug)]
-struct Open(ConsumeRequest);
+struct OpenStream(ConsumeRequest);
 
-impl RetryableRequest for Open {
+impl RetryableRequest for OpenStream {
     type Reply = Deliveries;
     const SESSION: Option<SessionKind> = None;
 
@@ -153,12 +159,12 @@ impl RetryableRequest for Open {
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<Deliveries, Status> {
         let (grants, requests) = mpsc::channel(MAX_GRANTS_WAITING);
-        let gone = |_| outcome::not_applied("the stream ended before it began", Hint::default());
-        grants.try_send(self.0.clone()).map_err(gone)?;
+        let closed = |_| outcome::not_applied("the stream ended before it began", Hint::default());
+        grants.try_send(self.0.clone()).map_err(closed)?;
         // Without a deadline: the stream lasts as long as it is read.
         let mut queues = node.queues();
         let replies = reply_before(queues.consume(ReceiverStream::new(requests)), until).await?;
-        let credits = Mutex::new(Credits { open: self.0.credits, withheld: 0 });
+        let credits = Mutex::new(Credits { at_server: self.0.credits, withheld: 0 });
         Ok(Deliveries { grants, replies, credits })
     }
 }
@@ -167,19 +173,20 @@ impl RetryableRequest for Open {
 mod tests {
     use super::*;
 
-    /// Delivers messages one by one, granting the first `granted` again at once. Returns how often
+    /// Simulates a stream that starts with `window` credits and delivers `messages` one by one. The
+    /// consumer grants one credit after each of the first `granted` messages. Returns how often
     /// credits were sent.
     fn grants_sent(window: u32, messages: u32, granted: u32) -> u32 {
-        let (mut credits, mut server, mut grants_sent) =
-            (Credits { open: window, withheld: 0 }, window, 0);
+        let (mut credits, mut server_credits, mut grants_sent) =
+            (Credits { at_server: window, withheld: 0 }, window, 0);
         for number in 0..messages {
             assert!(
-                server > 0,
+                server_credits > 0,
                 "window {window}: the server waits at message {number} though credits were granted"
             );
-            server -= 1;
+            server_credits -= 1;
             for due in [credits.use_up(1), if number < granted { credits.grant(1) } else { 0 }] {
-                server += due;
+                server_credits += due;
                 grants_sent += u32::from(due > 0);
             }
         }

@@ -12,7 +12,7 @@ pub enum Error {
     Refused {
         /// The refusal's number; proto/README.md lists the ranges.
         number: u16,
-        /// Description.
+        /// The reason for the refusal, for people to read.
         text: String,
     },
     /// The call was not applied. It can be repeated.
@@ -27,7 +27,7 @@ pub enum Error {
     /// `dedup_id` can be sent again.
     #[error("unknown (request {} of session {} of group {}): {reason}", request.sequence, request.session, request.group)]
     Unknown {
-        /// The request id; session 0: none.
+        /// The id under which the call can be repeated. Its session is 0 if the call has no id.
         request: RequestId,
         /// The last failure.
         reason: String,
@@ -43,6 +43,7 @@ impl Error {
     #[must_use]
     pub const fn is_call_refused(&self) -> bool {
         let Self::Refused { number, .. } = self else { return false };
+        // The numbers below `SESSION_REFUSALS` are those of the queue's state machine.
         *number < SESSION_REFUSALS || matches!(*number, NAME_UNKNOWN | PERMISSION_DENIED)
     }
 }

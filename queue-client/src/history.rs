@@ -1,5 +1,8 @@
-//! Calls that search, trace, rewind and redrive messages, and calls for half messages. A half
-//! message is a transactional message: it becomes visible when its producer commits it.
+//! Calls that search, trace, rewind and redrive messages, and calls for half messages.
+//!
+//! A rewind makes acknowledged messages visible again. A redrive moves messages out of a queue,
+//! usually from a dead-letter queue back to their source. A half message is a transactional
+//! message: it becomes visible when its producer commits it.
 
 use std::time::Duration;
 
@@ -15,6 +18,9 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::Error;
 use crate::retry_loop::CallTarget;
+
+/// The page size for listing the sources of a dead-letter queue.
+const SOURCES_PER_PAGE: u32 = 1000;
 
 impl Client {
     /// Commits half messages or rolls them back. One result for each id, in order.
@@ -33,8 +39,9 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Takes half messages that were not confirmed in time; none if the wait ended. Each is
-    /// returned once per check interval.
+    /// Returns half messages that were neither committed nor rolled back in time, so that the
+    /// producer can decide them. The result is empty if none became due during the wait. Each
+    /// message is returned once per check interval.
     pub async fn take_transaction_checks(
         &self,
         queue: &str,
@@ -49,8 +56,8 @@ impl Client {
             max_messages,
             wait_ms,
         };
-        let options = (Instant::now() + wait, None);
-        Ok(self.poll(call, queue, options, |reply| reply.messages.is_empty()).await?.messages)
+        let until = Instant::now() + wait;
+        Ok(self.poll(call, queue, (until, None), |reply| reply.messages.is_empty()).await?.messages)
     }
 
     /// A page of matching messages. `request.after`: the cursor of the previous page, empty for the
@@ -80,19 +87,19 @@ impl Client {
 
     /// Names of the queues that send their dead letters to `queue`.
     pub async fn dead_letter_sources(&self, queue: &str) -> Result<Vec<String>, Error> {
-        let mut page = ListDeadLetterSourcesRequest {
+        let mut request = ListDeadLetterSourcesRequest {
             queue: queue.to_owned(),
             after: String::new(),
-            limit: 1000,
+            limit: SOURCES_PER_PAGE,
         };
         let mut sources = Vec::new();
         loop {
-            let reply = self.run(page.clone(), CallTarget::Queue(queue)).await?;
+            let reply = self.run(request.clone(), CallTarget::Queue(queue)).await?;
             sources.extend(reply.queues.into_iter().map(|source| source.queue));
             if reply.next.is_empty() {
                 return Ok(sources);
             }
-            page.after = reply.next;
+            request.after = reply.next;
         }
     }
 

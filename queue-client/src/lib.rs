@@ -6,8 +6,9 @@
 //!  your code ──────────┘                        └─ Node      one connection, one multiplexed stream
 //! ```
 //!
-//! Every [`Error`] shows whether the call may have been applied. A request that may have been
-//! applied is only repeated under the same id.
+//! The server stores each queue in a *group*: a Raft group of three replicas. Every [`Error`] shows
+//! whether the call may have been applied. A request that may have been applied is only repeated
+//! under the same request id, so the group applies it at most once.
 
 mod backoff;
 mod client;

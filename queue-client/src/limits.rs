@@ -9,21 +9,22 @@ use proto::limits as wire;
 pub const SESSION_SPAN: u64 = wire::SESSION_WINDOW as u64;
 /// Idle sessions for long polls that are kept for each group.
 pub const MAX_IDLE_POLL_SESSIONS: usize = 64;
-/// Nodes that a client remembers, configured ones included. Beyond it, new nodes replace old ones.
+/// Maximum number of nodes that a client remembers, configured ones included. When the list is
+/// full, a new node replaces the oldest one that was learned from a redirect.
 pub const MAX_NODES: usize = 64;
-/// Calls that wait to be sent on one stream.
+/// Maximum number of calls that wait to be sent on one multiplexed stream.
 pub const STREAM_BACKLOG: usize = 256;
-/// Size of an encoded call on a stream, without its framing.
+/// Maximum size of an encoded call on a multiplexed stream. 64 bytes are left for its framing.
 pub const MAX_CALL_BYTES: usize = wire::MAX_WIRE_BYTES - 64;
 
 /// Maximum number of messages in one send call.
 pub const MAX_SEND_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;
-/// A producer ends a batch before it exceeds this; larger messages are sent alone. The server
+/// A producer ends a batch before it exceeds this size. A larger message is sent alone. The server
 /// limits its log entries to the same size.
 pub const SOFT_MAX_BATCH_BYTES: usize = 1024 * 1024;
-/// Messages that may wait in a producer before `submit` waits.
+/// `Producer::submit` blocks while this many messages are buffered.
 pub const MAX_PRODUCER_MESSAGES: usize = 8192;
-/// Bytes of message bodies that may wait or be in flight in a producer before `submit` waits.
+/// `Producer::submit` blocks while this many bytes of message bodies are buffered or in flight.
 pub const MAX_PRODUCER_BYTES: u32 = 64 * 1024 * 1024;
 /// Maximum number of messages in one receive call.
 pub const MAX_RECEIVE_MESSAGES: usize = wire::MAX_MESSAGES_PER_CALL;

@@ -29,7 +29,7 @@ pub(crate) struct MultiplexedStream {
 }
 
 impl MultiplexedStream {
-    /// Opens the stream. Errors: it could not be opened, so no call was sent.
+    /// Opens the stream. If that fails, no call has been sent.
     pub(crate) async fn open(mut client: QueueClient<Authorized>) -> Result<Self, Status> {
         let (calls, backlog) = mpsc::channel(STREAM_BACKLOG);
         let replies = client.exchange(ReceiverStream::new(backlog)).await?.into_inner();
@@ -52,7 +52,7 @@ impl MultiplexedStream {
                 "the call is too large",
             ));
         }
-        let Some((correlation, answer)) = self.pending.register() else {
+        let Some((correlation, reply_receiver)) = self.pending.register() else {
             return Err(outcome::not_applied("the stream has ended", Hint::default()));
         };
         let _registration = Registration { pending: &self.pending, correlation };
@@ -73,7 +73,7 @@ impl MultiplexedStream {
                 ));
             }
         }
-        match timeout_at(until, answer).await {
+        match timeout_at(until, reply_receiver).await {
             Ok(Ok(Ok(Reply::Failure(failure)))) => Err(outcome::status_of(&failure)),
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(outcome::unknown("the stream has ended", Hint::default())),
@@ -89,12 +89,14 @@ struct PendingCalls(Mutex<CallTable>);
 #[derive(Debug, Default)]
 struct CallTable {
     last_correlation: u64,
-    open: HashMap<u64, oneshot::Sender<Result<Reply, Status>>>,
+    /// The callers that wait for a reply, by correlation id.
+    waiters: HashMap<u64, oneshot::Sender<Result<Reply, Status>>>,
     is_broken: bool,
 }
 
 impl PendingCalls {
-    /// Registers a call; `None` once the stream has ended.
+    /// Registers a call. Returns its correlation id and the receiver for its reply, or `None` if
+    /// the stream has ended.
     fn register(&self) -> Option<(u64, oneshot::Receiver<Result<Reply, Status>>)> {
         let mut calls = self.0.lock();
         if calls.is_broken {
@@ -103,25 +105,26 @@ impl PendingCalls {
         calls.last_correlation += 1;
         let correlation = calls.last_correlation;
         let (sender, receiver) = oneshot::channel();
-        calls.open.insert(correlation, sender);
+        calls.waiters.insert(correlation, sender);
         Some((correlation, receiver))
     }
 
     fn complete(&self, reply: ExchangeReply) {
-        let waiter = self.0.lock().open.remove(&reply.correlation);
-        let (Some(waiter), Some(answer)) = (waiter, reply.outcome) else { return };
+        let waiter = self.0.lock().waiters.remove(&reply.correlation);
+        let (Some(waiter), Some(outcome)) = (waiter, reply.outcome) else { return };
         // The caller may have given up.
-        let _ = waiter.send(Ok(answer));
+        let _ = waiter.send(Ok(outcome));
     }
 
-    /// The stream has ended. Calls that were sent may have been applied.
+    /// Marks the stream as ended and fails all pending calls. Their outcome is unknown, because
+    /// they may have been applied.
     fn fail_all(&self, reason: &str) {
-        let open = {
+        let waiters = {
             let mut calls = self.0.lock();
             calls.is_broken = true;
-            std::mem::take(&mut calls.open)
+            std::mem::take(&mut calls.waiters)
         };
-        for waiter in open.into_values() {
+        for waiter in waiters.into_values() {
             let _ = waiter.send(Err(outcome::unknown(reason, Hint::default())));
         }
     }
@@ -136,7 +139,7 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.pending.0.lock().open.remove(&self.correlation);
+        self.pending.0.lock().waiters.remove(&self.correlation);
     }
 }
 

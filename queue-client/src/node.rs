@@ -1,5 +1,6 @@
-//! The connection to one node, and the multiplexed stream on it. After a failure, the next call
-//! opens them again.
+//! The gRPC connection to one node, with a client for each service. Sends and acknowledgements
+//! share one [`MultiplexedStream`] on it. After a failure, the next call opens the connection and
+//! the stream again.
 
 use std::sync::Arc;
 
@@ -114,13 +115,13 @@ impl Node {
 
     /// Makes a call on the stream, which is opened if necessary.
     pub(crate) async fn exchange(&self, call: Call, until: Instant) -> Result<Reply, Status> {
-        let stream = timeout_at(until, self.stream()).await.unwrap_or_else(|_| {
+        let stream = timeout_at(until, self.get_or_open_stream()).await.unwrap_or_else(|_| {
             Err(outcome::not_applied("timed out while opening the stream", Hint::default()))
         })?;
         stream.call(call, until).await
     }
 
-    async fn stream(&self) -> Result<Arc<MultiplexedStream>, Status> {
+    async fn get_or_open_stream(&self) -> Result<Arc<MultiplexedStream>, Status> {
         let mut slot = self.stream.lock().await;
         if let Some(stream) = slot.as_ref().filter(|stream| !stream.is_broken()) {
             return Ok(Arc::clone(stream));
@@ -139,7 +140,7 @@ impl Node {
     }
 }
 
-/// A request with a deadline, which the server observes too.
+/// Wraps `message` in a request that carries the deadline to the server.
 pub(crate) fn with_deadline<T>(message: T, until: Instant) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(until.saturating_duration_since(Instant::now()));

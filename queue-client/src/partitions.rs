@@ -1,4 +1,5 @@
-//! Partitioned queues: each call goes to the leader of the partition concerned.
+//! Calls to partitioned queues. Such a queue consists of ordinary queues, its partitions, which are
+//! spread over the Raft groups. Each call goes to the leader of the partition concerned:
 //!
 //! | call | partition |
 //! |---|---|
@@ -30,8 +31,8 @@ use crate::retry_loop::{CallTarget, RetryLoop, is_cancelled};
 use crate::session::SessionKind;
 
 impl Client {
-    /// Sets the number of partitions, which can only grow. They are distributed over the groups;
-    /// existing messages stay where they are. Returns the group of each partition.
+    /// Sets the number of partitions, which can only grow. The partitions are distributed over the
+    /// Raft groups, and existing messages stay where they are. Returns the group of each partition.
     pub async fn scale_queue(&self, queue: &str, partitions: u32) -> Result<Vec<u32>, Error> {
         let reply =
             self.run(ScaleQueueRequest { queue: queue.to_owned(), partitions }, DIRECTORY).await?;
@@ -49,10 +50,12 @@ impl Client {
     ) -> Result<SendReply, Error> {
         let by_partition =
             messages_by_partition(&messages, partitions, self.state().next_round_robin());
-        let is_unkeyed = messages
+        let is_round_robin = messages
             .iter()
             .all(|message| proto::partitions::partition_of_message(message, partitions).is_none());
-        if let Some(request) = self.repeats().filter(|_| is_unkeyed || by_partition.len() > 1) {
+        if let Some(request) =
+            self.repeated_id().filter(|_| is_round_robin || by_partition.len() > 1)
+        {
             if by_partition.len() > 1 {
                 let reason =
                     "the messages were sent in several calls, each with its own request id"
@@ -78,7 +81,8 @@ impl Client {
         });
         let mut combined = SendReply { ids: vec![0; count], ..SendReply::default() };
         for (indexes, sent) in combine(join_all(sends).await)? {
-            let duplicates = sent.duplicates.iter().filter_map(|at| indexes.get(*at as usize));
+            let duplicates =
+                sent.duplicates.iter().filter_map(|position| indexes.get(*position as usize));
             combined.duplicates.extend(duplicates.filter_map(|index| u32::try_from(*index).ok()));
             for (index, id) in indexes.iter().zip(sent.ids) {
                 if let Some(slot) = combined.ids.get_mut(*index) {
@@ -91,36 +95,36 @@ impl Client {
         Ok(combined)
     }
 
-    /// Acknowledges, extends or releases receipts, each in its partition. `make` builds the request
-    /// for one partition from its name and its receipts. `results` extracts the results from a
-    /// reply.
+    /// Settles leases, that is, acknowledges, extends or releases them, each in the partition that
+    /// issued its receipt. `build_request` gets the name of one partition and its receipts.
     pub(crate) async fn settle<V: RetryableRequest>(
         &self,
         queue: &str,
         receipts: &[u64],
-        make: impl Fn(String, Vec<u64>) -> V + Send + Sync,
-        results: fn(V::Reply) -> Vec<ReceiptResult>,
+        build_request: impl Fn(String, Vec<u64>) -> V + Send + Sync,
+        extract_results: fn(V::Reply) -> Vec<ReceiptResult>,
     ) -> Result<Vec<ReceiptResult>, Error> {
-        let partitions = self.partitions(queue).await?;
+        let partitions = self.partition_count(queue).await?;
         if partitions == 1 {
             return self
-                .run(make(queue.to_owned(), receipts.to_vec()), CallTarget::Queue(queue))
+                .run(build_request(queue.to_owned(), receipts.to_vec()), CallTarget::Queue(queue))
                 .await
-                .map(results);
+                .map(extract_results);
         }
         let by_partition = receipts_by_partition(receipts, partitions);
         // A request id identifies one call, so a repeat can reuse it only if all receipts are in
         // one partition. Otherwise each call gets a new id, which is safe because settling is
         // idempotent.
         let client = if by_partition.len() == 1 { self.clone() } else { self.without_repeat() };
-        let (client, make) = (&client, &make);
+        let (client, build_request) = (&client, &build_request);
         let calls = by_partition.into_iter().map(|(partition, indexes)| async move {
             let address = partition_address(queue, partition);
             let receipts =
                 indexes.iter().filter_map(|index| receipts.get(*index).copied()).collect();
-            let settled =
-                client.run(make(address.clone(), receipts), CallTarget::Queue(&address)).await?;
-            Ok((indexes, results(settled)))
+            let settled = client
+                .run(build_request(address.clone(), receipts), CallTarget::Queue(&address))
+                .await?;
+            Ok((indexes, extract_results(settled)))
         });
         let mut combined = vec![ReceiptResult::default(); receipts.len()];
         for (indexes, results) in combine(join_all(calls).await)? {
@@ -141,7 +145,7 @@ impl Client {
         receive: Receive,
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + receive.wait;
-        if self.repeats().is_some() {
+        if self.repeated_id().is_some() {
             // A repeat goes to the group of its request id, because only that group has stored the
             // first reply.
             let (call, options) = (receive_request(queue, &receive), self.options(until));
@@ -150,7 +154,7 @@ impl Client {
                 .await?
                 .messages);
         }
-        let mut pause = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
+        let mut backoff = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
         let mut partition = self.state().next_round_robin() % partitions;
         while Instant::now() < until {
             match self.receive_from_partition((queue, partition), &receive).await {
@@ -158,15 +162,17 @@ impl Client {
                 Err(error @ Error::Refused { .. }) => return Err(error),
                 Ok(_) | Err(_) => {}
             }
-            let Some(next) = self.find_ready(queue, partition + 1, &receive, until).await else {
+            let Some(ready_partition) =
+                self.find_ready(queue, partition + 1, &receive, until).await
+            else {
                 break;
             };
-            if next == partition {
+            if ready_partition == partition {
                 // The reported partition is the one that just returned nothing: another client took
                 // its messages, or the reporting node lags behind. Pause to avoid a busy loop.
-                sleep(pause.pause(rand::random())).await;
+                sleep(backoff.pause(rand::random())).await;
             }
-            partition = next;
+            partition = ready_partition;
         }
         if is_cancelled(receive.cancel.as_ref()) {
             return Ok(Vec::new());
@@ -184,9 +190,9 @@ impl Client {
         first: u32,
         receive: &Receive,
     ) -> Result<Vec<Message>, Error> {
-        let mut pause = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
+        let mut backoff = Backoff::new(BACKOFF_FIRST, PARTITION_BACKOFF_CAP);
         let deadline = self.options(Instant::now()).deadline;
-        let is_late = || Instant::now() >= deadline || is_cancelled(receive.cancel.as_ref());
+        let must_give_up = || Instant::now() >= deadline || is_cancelled(receive.cancel.as_ref());
         loop {
             let mut have_all_replied = true;
             for step in 0..partitions {
@@ -196,14 +202,14 @@ impl Client {
                 {
                     Ok(messages) if !messages.is_empty() => return Ok(messages),
                     Err(error @ Error::Refused { .. }) => return Err(error),
-                    Err(error) if is_late() => return Err(error),
+                    Err(error) if must_give_up() => return Err(error),
                     result => have_all_replied &= result.is_ok(),
                 }
             }
             if have_all_replied {
                 return Ok(Vec::new());
             }
-            sleep(pause.pause(rand::random())).await;
+            sleep(backoff.pause(rand::random())).await;
         }
     }
 
@@ -241,8 +247,9 @@ impl Client {
         result
     }
 
-    /// Waits until a partition has messages, and returns it. Any node can answer, from its own
-    /// replicas. `None`: there is none, or no node answered.
+    /// Waits until a partition has messages, and returns its number. The search starts at partition
+    /// `first`. Any node can answer, from its own replicas. Returns `None` if no partition had
+    /// messages during the wait, or if no node answered.
     async fn find_ready(
         &self,
         queue: &str,
@@ -299,8 +306,8 @@ impl RetryableRequest for FindReadyRequest {
 
     fn set_request_id(&mut self, _: RequestId) {}
 
-    fn set_wait(&mut self, left: Duration) {
-        self.wait_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+    fn set_wait(&mut self, remaining: Duration) {
+        self.wait_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
     }
 
     async fn attempt(&self, node: &Node, until: Instant) -> Result<FindReadyReply, Status> {

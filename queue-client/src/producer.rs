@@ -44,9 +44,9 @@ impl Default for ProducerConfig {
 /// A message that is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// Its id.
+    /// The id of the message.
     pub id: u64,
-    /// Where it is stored, and in how many copies.
+    /// The position of the message in the Raft log, and the number of replicas that have it.
     pub durability: Durability,
 }
 
@@ -84,12 +84,12 @@ impl Producer {
     #[must_use]
     pub fn new(client: &Client, queue: &str, config: ProducerConfig) -> Self {
         let (pending, messages) = mpsc::channel(MAX_PRODUCER_MESSAGES);
-        let sends = Arc::new(Semaphore::new(config.max_sends.max(1)));
+        let send_slots = Arc::new(Semaphore::new(config.max_sends.max(1)));
         let queue: Arc<str> = Arc::from(queue);
         tokio::spawn(send_batches(
             BatchSender { client: client.clone(), queue: Arc::clone(&queue) },
             messages,
-            sends,
+            send_slots,
         ));
         Self { queue, pending, buffer_space: Arc::new(Semaphore::new(MAX_PRODUCER_BYTES as usize)) }
     }
@@ -108,38 +108,43 @@ impl Producer {
         traces::inject(&mut message.headers);
         // A body larger than the buffer takes all of it, and is then refused by the queue.
         let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(MAX_PRODUCER_BYTES);
-        let buffer_space =
-            Arc::clone(&self.buffer_space).acquire_many_owned(bytes).await.map_err(|_| ended())?;
+        let buffer_space = Arc::clone(&self.buffer_space)
+            .acquire_many_owned(bytes)
+            .await
+            .map_err(|_| producer_ended())?;
         let (reply, result) = oneshot::channel();
         self.pending
             .send(PendingMessage { message, reply, buffer_space })
             .await
-            .map_err(|_| ended())?;
+            .map_err(|_| producer_ended())?;
         Ok(SendResult(result))
     }
 }
 
-fn ended() -> Error {
+fn producer_ended() -> Error {
     Error::NotApplied { reason: "the producer has ended".to_owned() }
 }
 
 fn ended_without_reply() -> Error {
-    unknown("the producer ended before the reply arrived")
+    unknown_without_id("the producer ended before the reply arrived")
 }
 
-/// The outcome of a message in a batch, without a request id of its own.
-fn unknown(reason: &str) -> Error {
+/// An `Unknown` error for a message in a batch. Such a message has no request id of its own.
+fn unknown_without_id(reason: &str) -> Error {
     Error::Unknown { request: RequestId::default(), reason: reason.to_owned() }
 }
 
-/// Sends batches until the last producer is dropped and the buffer is empty.
+/// Sends batches until the last producer is dropped and the buffer is empty. Each call in flight
+/// holds one permit of `send_slots`.
 async fn send_batches(
     sender: BatchSender,
     mut messages: mpsc::Receiver<PendingMessage>,
-    sends: Arc<Semaphore>,
+    send_slots: Arc<Semaphore>,
 ) {
-    let ordered_sends = Arc::new(Semaphore::new(1));
+    let ordered_send_slot = Arc::new(Semaphore::new(1));
+    // A message that did not fit into the previous batch, and so starts the next one.
     let mut carried_over = None;
+    // Messages with the same message group id must be stored in the order of their submission.
     let is_ordered = |pending: &PendingMessage| !pending.message.group.is_empty();
     loop {
         let first = match carried_over.take() {
@@ -150,14 +155,14 @@ async fn send_batches(
             },
         };
         // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
-        let Ok(permit) = Arc::clone(&sends).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&send_slots).acquire_owned().await else { return };
         // tokio runs the most recently woken task first. Without this yield, the first of many
         // senders that one reply has woken would get a call of its own.
         tokio::task::yield_now().await;
         // Only one call with message groups is in flight at a time. Otherwise a later call could
         // overtake one that is being retried, and reorder the messages of a group.
         let ordered_permit = if is_ordered(&first) {
-            Arc::clone(&ordered_sends).acquire_owned().await.ok()
+            Arc::clone(&ordered_send_slot).acquire_owned().await.ok()
         } else {
             None
         };
@@ -166,7 +171,7 @@ async fn send_batches(
         while batch.len() < MAX_SEND_MESSAGES {
             let Ok(next) = messages.try_recv() else { break };
             bytes += next.message.body.len();
-            if bytes > SOFT_MAX_BATCH_BYTES || ordered_permit.is_none() && is_ordered(&next) {
+            if bytes > SOFT_MAX_BATCH_BYTES || (ordered_permit.is_none() && is_ordered(&next)) {
                 carried_over = Some(next);
                 break;
             }
@@ -180,7 +185,7 @@ async fn send_batches(
     }
 }
 
-/// Sends batches.
+/// Sends the batches of one producer to its queue.
 #[derive(Clone)]
 struct BatchSender {
     client: Client,
@@ -190,7 +195,7 @@ struct BatchSender {
 impl BatchSender {
     /// Sends a batch, split by partition. A refusal by one partition does not delay the others.
     async fn send(&self, batch: Vec<PendingMessage>) {
-        let partitions = match self.client.partitions(&self.queue).await {
+        let partitions = match self.client.partition_count(&self.queue).await {
             // If the queue cannot be located, `send_to_partition` gets the same error and reports
             // it.
             Ok(1) | Err(_) => return self.send_to_partition(batch).await,
@@ -216,16 +221,16 @@ impl BatchSender {
                 for pending in batch {
                     let client = self.client.with_remaining_timeout(began);
                     let result = client.send(&self.queue, vec![pending.message.clone()]).await;
-                    send_results(vec![pending], &result);
+                    complete_batch(vec![pending], &result);
                 }
             }
-            result => send_results(batch, &result),
+            result => complete_batch(batch, &result),
         }
     }
 }
 
 /// Completes the `SendResult` of each message in the batch.
-fn send_results(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
+fn complete_batch(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
     let durability = result.as_ref().ok().and_then(|reply| reply.durability).unwrap_or_default();
     let is_batched = batch.len() > 1;
     for (index, pending) in batch.into_iter().enumerate() {
@@ -235,7 +240,7 @@ fn send_results(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
                 .get(index)
                 .map(|id| Sent { id: *id, durability })
                 .ok_or_else(ended_without_reply),
-            Err(Error::Unknown { reason, .. }) if is_batched => Err(unknown(reason)),
+            Err(Error::Unknown { reason, .. }) if is_batched => Err(unknown_without_id(reason)),
             Err(error) => Err(error.clone()),
         };
         // The buffer space is freed first, so that the caller can use it as soon as it has the

@@ -1,4 +1,5 @@
-//! Creating, listing, changing and deleting queues.
+//! The client's calls that create, list, change, migrate and delete queues. Each queue is stored in
+//! one Raft group, and a migration moves it to another group while it is in use.
 
 use proto::queue::v1::{
     CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest,
@@ -39,8 +40,8 @@ impl Client {
             .await
     }
 
-    /// Lists queues with `search` in their name, in order. `after`: `next` of the previous page,
-    /// empty for the first.
+    /// Lists the queues that have `search` in their name, sorted by name. `after` is the `next`
+    /// field of the previous page, or empty for the first page.
     pub async fn list_queues(
         &self,
         search: &str,
@@ -56,7 +57,7 @@ impl Client {
         self.run(GetQueueRequest { queue: queue.to_owned() }, CallTarget::Queue(queue)).await
     }
 
-    /// Changes the given attributes. Returns all of them.
+    /// Changes the attributes that are set in `attributes`. Returns all attributes of the queue.
     pub async fn set_queue_attributes(
         &self,
         queue: &str,

@@ -1,4 +1,6 @@
-//! The requests that a client can send, and how each is sent.
+//! The requests that a client can send, and how each is sent. One of four macros implements
+//! [`RetryableRequest`] for each of them. A request that changes state gets its id from a session
+//! (see [`SessionKind`]), so that a retry is not applied twice.
 //!
 //! | macro | session | sent as | requests |
 //! |---|---|---|---|
@@ -24,7 +26,7 @@ use crate::session::SessionKind;
 
 /// A request that can be sent to any node, any number of times.
 pub(crate) trait RetryableRequest: Clone + Send + Sync {
-    /// Its reply.
+    /// The type of the reply.
     type Reply: Send;
     /// The kind of session that provides its request id. `None`: the request is safe to repeat
     /// without an id.
@@ -36,11 +38,12 @@ pub(crate) trait RetryableRequest: Clone + Send + Sync {
     fn set_request_id(&mut self, request: RequestId);
 
     /// Sets the remaining long-poll time.
-    fn set_wait(&mut self, left: Duration) {
-        let _ = left;
+    fn set_wait(&mut self, remaining: Duration) {
+        let _ = remaining;
     }
 
-    /// Makes one attempt. Errors carry an outcome.
+    /// Sends the request to `node` once. [`outcome::outcome_of`] reads from an error whether the
+    /// request may have been applied.
     fn attempt(
         &self,
         node: &Node,
@@ -105,6 +108,8 @@ macro_rules! multiplexed {
     };
 }
 
+// Opening a session is a write, but it is safe to repeat: a session that is never used does no
+// harm.
 read!(OpenSessionRequest, queues.open_session, OpenSessionReply);
 read!(LocateRequest, queues.locate, LocateReply);
 read!(ListQueuesRequest, queues.list_queues, ListQueuesReply);
@@ -156,9 +161,9 @@ macro_rules! poll {
                 self.request = Some(request);
             }
 
-            fn set_wait(&mut self, left: Duration) {
+            fn set_wait(&mut self, remaining: Duration) {
                 let set_wait: fn(&mut Self, u32) = $wait;
-                set_wait(self, u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
+                set_wait(self, u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX));
             }
 
             async fn attempt(&self, node: &Node, until: Instant) -> Result<$reply, Status> {
@@ -168,10 +173,10 @@ macro_rules! poll {
     };
 }
 
-poll!(ReceiveRequest, receive, ReceiveReply, |call, left| call.wait_ms = Some(left));
+poll!(ReceiveRequest, receive, ReceiveReply, |call, remaining| call.wait_ms = Some(remaining));
 poll!(
     TakeTransactionChecksRequest,
     take_transaction_checks,
     TakeTransactionChecksReply,
-    |call, left| call.wait_ms = left
+    |call, remaining| call.wait_ms = remaining
 );

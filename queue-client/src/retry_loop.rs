@@ -1,5 +1,5 @@
-//! One call: retried at different nodes until it succeeds, fails permanently, or its deadline
-//! passes.
+//! The retry loop of one call. It tries different nodes until the call succeeds, fails permanently,
+//! or its deadline passes. A *group* is the Raft group that stores the queue or topic.
 //!
 //! ```text
 //!  locate the group ─> request id ─> choose a node ─> attempt ── reply ────────────────────────> Ok
@@ -9,7 +9,8 @@
 //!                                                               deadline ──> Unknown or NotApplied
 //! ```
 //!
-//! Invariant: while the outcome is unknown, the request id does not change.
+//! A group stores its reply under the request id, and answers a retry with that reply. So the
+//! request id must not change while an earlier attempt may have been applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST};
 use crate::node::Node;
 use crate::requests::RetryableRequest;
 use crate::session::{Permit, Session, SessionKind};
-use crate::state::{ClientState, NameKind, Route};
+use crate::state::{CachedPartitionCount, ClientState, NameKind, Route};
 
 /// Which node can answer a call.
 #[derive(Clone, Copy, Debug)]
@@ -66,13 +67,13 @@ pub(crate) struct CallOptions {
     /// Ends the wait when it becomes true.
     pub(crate) cancel: Option<watch::Receiver<bool>>,
     /// The request id of an earlier call that this one repeats.
-    pub(crate) repeats: Option<RequestId>,
+    pub(crate) repeated_id: Option<RequestId>,
 }
 
 impl CallOptions {
     /// A call without a wait.
     pub(crate) fn until(deadline: Instant) -> Self {
-        Self { deadline, wait_until: Instant::now(), cancel: None, repeats: None }
+        Self { deadline, wait_until: Instant::now(), cancel: None, repeated_id: None }
     }
 }
 
@@ -82,9 +83,9 @@ pub(crate) struct RetryLoop<'a, V> {
     call: V,
     target: CallTarget<'a>,
     options: CallOptions,
-    /// The request id, taken from `permit` or from `options.repeats`.
-    request: Option<RequestId>,
-    /// Reserves the sequence number of `request`. `None` if the call repeats an earlier one.
+    /// The request id, taken from `permit` or from `options.repeated_id`.
+    request_id: Option<RequestId>,
+    /// Reserves the sequence number of `request_id`. `None` if the call repeats an earlier one.
     permit: Option<Permit>,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
@@ -106,7 +107,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         options: CallOptions,
     ) -> Self {
         // A call that needs no request id is repeated without one.
-        let request = options.repeats.filter(|_| V::SESSION.is_some());
+        let request = options.repeated_id.filter(|_| V::SESSION.is_some());
         if let Some(request) = request {
             call.set_request_id(request);
         }
@@ -115,7 +116,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             call,
             target,
             options,
-            request,
+            request_id: request,
             permit: None,
             in_doubt: request.is_some(),
             reason: "the deadline passed before the first attempt".to_owned(),
@@ -129,12 +130,13 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         while Instant::now() < self.options.deadline {
             let group = self.find_group().await?;
             self.assign_request_id(group).await?;
-            let node = self.pick(group).await?;
+            let node = self.pick_node(group).await?;
             let Some(result) = self.attempt(&node).await else {
                 if !V::IS_WRITE {
                     break;
                 }
-                // The wait was cancelled; the node may still have applied the call.
+                // The wait was cancelled, but the node may already have leased messages. The next
+                // attempt fetches them.
                 self.in_doubt = true;
                 continue;
             };
@@ -147,8 +149,8 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 }
                 Err(status) => status,
             };
-            let hint = self.evaluate_failure(group, &node, &status)?;
-            let pause = self.pause(&hint);
+            let hint = self.handle_failure(group, &node, &status)?;
+            let pause = self.next_pause(&hint);
             if pause >= self.options.deadline.saturating_duration_since(Instant::now()) {
                 break;
             }
@@ -161,9 +163,10 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         Err(self.give_up_error())
     }
 
-    /// The group to call. Errors: it cannot be located, or the repeated call had no request id.
+    /// The group to call, or `None` if any node can answer. Fails if the queue or topic cannot be
+    /// located, or if the call repeats one that had no request id.
     async fn find_group(&mut self) -> Result<Option<u32>, Error> {
-        if let Some(request) = self.request.filter(|_| self.in_doubt) {
+        if let Some(request) = self.request_id.filter(|_| self.in_doubt) {
             if request.session == 0 {
                 // Without a request id, a node would apply the repeat as a new call.
                 self.reason =
@@ -182,19 +185,19 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     /// Gives the request an id from a session of `group`, unless it has one or needs none.
     async fn assign_request_id(&mut self, group: Option<u32>) -> Result<(), Error> {
         let (Some(kind), Some(group)) = (V::SESSION, group) else { return Ok(()) };
-        if self.request.is_some_and(|request| request.group == group) {
+        if self.request_id.is_some_and(|request| request.group == group) {
             return Ok(());
         }
-        let permit = self.state.permit(group, kind, self.options.deadline).await?;
+        let permit = self.state.acquire_permit(group, kind, self.options.deadline).await?;
         self.call.set_request_id(permit.request());
-        self.request = Some(permit.request());
+        self.request_id = Some(permit.request());
         self.permit = Some(permit);
         Ok(())
     }
 
     /// The node to try. Errors: the deadline passed while another call was searching for the
     /// leader.
-    async fn pick(&self, group: Option<u32>) -> Result<Arc<Node>, Error> {
+    async fn pick_node(&self, group: Option<u32>) -> Result<Arc<Node>, Error> {
         let picked = timeout_at(self.options.deadline, self.state.cluster.pick(group)).await;
         picked.map_err(|_| self.give_up_error())
     }
@@ -203,7 +206,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     /// soon as a leader is found.
     async fn sleep(&self, group: Option<u32>, hint: &Hint, pause: Duration) {
         let cluster = &self.state.cluster;
-        let found = async {
+        let leader_found = async {
             match group.filter(|group| hint.retry_after.is_none() && !cluster.has_leader(*group)) {
                 Some(group) => cluster.wait_for_leader(group).await,
                 None => std::future::pending().await,
@@ -211,11 +214,12 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         };
         if !pause.is_zero() {
             // The timeout is the normal end of the pause.
-            let _ = timeout(pause, found).await;
+            let _ = timeout(pause, leader_found).await;
         }
     }
 
-    /// Makes one attempt. `None`: the wait was cancelled.
+    /// Makes one attempt. If the caller cancels the wait meanwhile, shortens the deadline and
+    /// returns `None`.
     async fn attempt(&mut self, node: &Node) -> Option<Result<V::Reply, Status>> {
         let wait = self.options.wait_until.saturating_duration_since(Instant::now());
         self.call.set_wait(wait);
@@ -240,8 +244,9 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         result
     }
 
-    /// Evaluates a failure. Errors: the call fails permanently.
-    fn evaluate_failure(
+    /// Updates the state of the call and the cached routes and leaders after a failed attempt.
+    /// Returns the hint for the next attempt, or an error if the call must not be retried.
+    fn handle_failure(
         &mut self,
         group: Option<u32>,
         node: &Arc<Node>,
@@ -258,7 +263,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
                 // The old group confirms that no attempt under this id was applied. The call gets a
                 // new id in the new group.
-                (self.in_doubt, self.request, self.permit) = (false, None, None);
+                (self.in_doubt, self.request_id, self.permit) = (false, None, None);
                 if let Some((kind, name)) = self.target.name() {
                     self.state.invalidate_route(kind, name);
                 }
@@ -268,7 +273,9 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 if self.in_doubt {
                     return Err(self.give_up_error());
                 }
-                self.request = None;
+                // The group has evicted the session. The call was not applied, so it can get a new
+                // id from a new session.
+                self.request_id = None;
                 if let Some(permit) = self.permit.take() {
                     permit.forget_session();
                 }
@@ -305,6 +312,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         } else if let Some(group) = group
             && !self.state.cluster.record_failure(group, node, hint.leader.as_deref())
         {
+            // The redirect leads to a node that has just failed. Wait for the election.
             hint.retry_after = Some(BACKOFF_FIRST);
         }
         Ok(hint)
@@ -320,9 +328,9 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         }
     }
 
-    /// Time until the next try: none while there are nodes that have not been tried since the last
-    /// pause.
-    fn pause(&mut self, hint: &Hint) -> Duration {
+    /// Counts a failed attempt and returns the pause before the next one. Unless the hint sets a
+    /// time, there is no pause until every node has been tried.
+    fn next_pause(&mut self, hint: &Hint) -> Duration {
         self.tries_left = self.tries_left.saturating_sub(1);
         if let Some(pause) = hint.retry_after {
             return pause;
@@ -338,7 +346,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
     fn give_up_error(&self) -> Error {
         let reason = self.reason.clone();
         if self.in_doubt {
-            Error::Unknown { request: self.request.unwrap_or_default(), reason }
+            Error::Unknown { request: self.request_id.unwrap_or_default(), reason }
         } else {
             Error::NotApplied { reason }
         }
@@ -353,7 +361,7 @@ pub(crate) fn is_cancelled(cancel: Option<&watch::Receiver<bool>>) -> bool {
 /// Internal calls on which other calls depend: locating a name, opening a session. Their futures
 /// are boxed, because a `RetryLoop` calls them and they run another `RetryLoop`.
 impl ClientState {
-    /// The group of `name`; located if unknown.
+    /// The group of `name`, from the cache or else from a `Locate` call.
     async fn group_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
         match self.route(kind, name) {
             Some(route) => Ok(route.group),
@@ -380,10 +388,12 @@ impl ClientState {
         queue: &str,
         deadline: Instant,
     ) -> Result<u32, Error> {
-        let Some((partitions, is_stale)) = state.partitions(queue) else {
+        let Some(CachedPartitionCount { partitions, must_refresh }) =
+            state.cached_partition_count(queue)
+        else {
             return Ok(state.locate_and_cache(NameKind::Queue, queue, deadline).await?.partitions);
         };
-        if is_stale {
+        if must_refresh {
             let (state, queue) = (Arc::clone(state), queue.to_owned());
             tokio::spawn(async move {
                 if let Ok(route) = state.locate(NameKind::Queue, &queue, deadline).await {
@@ -396,14 +406,14 @@ impl ClientState {
 
     /// A new request id in `group`. Errors: no session could be opened, or no sequence number was
     /// free before the deadline.
-    async fn permit(
+    async fn acquire_permit(
         &self,
         group: u32,
         kind: SessionKind,
         deadline: Instant,
     ) -> Result<Permit, Error> {
-        let permit = async {
-            let sessions = self.sessions.of(group);
+        let acquiring = async {
+            let sessions = self.sessions.of_group(group);
             let session = match (sessions.take(kind), kind) {
                 (Some(session), _) => session,
                 (None, SessionKind::Poll) => self.open_session(group, deadline).await?,
@@ -413,7 +423,7 @@ impl ClientState {
                         Some(session) => session,
                         None => {
                             let session = self.open_session(group, deadline).await?;
-                            sessions.share(&session);
+                            sessions.set_shared(&session);
                             session
                         }
                     }
@@ -421,7 +431,7 @@ impl ClientState {
             };
             Ok(sessions.permit(kind, session).await)
         };
-        timeout_at(deadline, permit).await.unwrap_or_else(|_| {
+        timeout_at(deadline, acquiring).await.unwrap_or_else(|_| {
             Err(Error::NotApplied { reason: "no request id was free in time".to_owned() })
         })
     }

@@ -1,5 +1,6 @@
-//! Sessions, which make requests idempotent. A session belongs to a group and survives changes of
-//! its leader.
+//! Sessions, which make requests idempotent. A request id consists of a session and a sequence
+//! number, and the server answers a repeated id with its first reply. A session belongs to one Raft
+//! group and survives changes of its leader.
 //!
 //! ```text
 //!  SessionKind::Shared   one session for each group; many requests in flight, within one window
@@ -69,12 +70,13 @@ impl Session {
     }
 }
 
-/// Permission to use one sequence number; returned on drop.
+/// Reserves one sequence number of a session. When the permit is dropped, the window can advance
+/// past that number.
 #[derive(Debug)]
 pub(crate) struct Permit {
     session: Arc<Session>,
     sequence: u64,
-    group: Arc<GroupSessions>,
+    group_sessions: Arc<GroupSessions>,
     is_poll: bool,
 }
 
@@ -86,12 +88,13 @@ impl Permit {
 
     /// Discards the session, after the Raft group has evicted it on the server.
     pub(crate) fn forget_session(mut self) {
+        // Clearing `is_poll` keeps `drop` from returning the session to the idle list.
         if std::mem::take(&mut self.is_poll) {
             // The server evicts the least recently used sessions first, so it has also evicted the
             // idle poll sessions.
-            self.group.idle_polls.lock().clear();
+            self.group_sessions.idle_polls.lock().clear();
         }
-        let mut shared = self.group.shared.lock();
+        let mut shared = self.group_sessions.shared.lock();
         if shared.as_ref().is_some_and(|session| Arc::ptr_eq(session, &self.session)) {
             *shared = None;
         }
@@ -102,7 +105,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.session.release(self.sequence);
         if self.is_poll {
-            let mut idle = self.group.idle_polls.lock();
+            let mut idle = self.group_sessions.idle_polls.lock();
             if idle.len() < MAX_IDLE_POLL_SESSIONS {
                 idle.push(Arc::clone(&self.session));
             }
@@ -130,7 +133,7 @@ impl GroupSessions {
     }
 
     /// Uses `session` for all requests of kind `Shared`.
-    pub(crate) fn share(&self, session: &Arc<Session>) {
+    pub(crate) fn set_shared(&self, session: &Arc<Session>) {
         *self.shared.lock() = Some(Arc::clone(session));
     }
 
@@ -141,7 +144,12 @@ impl GroupSessions {
         session: Arc<Session>,
     ) -> Permit {
         let sequence = session.next_sequence().await;
-        Permit { session, sequence, group: Arc::clone(self), is_poll: kind == SessionKind::Poll }
+        Permit {
+            session,
+            sequence,
+            group_sessions: Arc::clone(self),
+            is_poll: kind == SessionKind::Poll,
+        }
     }
 }
 
@@ -150,7 +158,7 @@ impl GroupSessions {
 pub(crate) struct Sessions(Mutex<BTreeMap<u32, Arc<GroupSessions>>>);
 
 impl Sessions {
-    pub(crate) fn of(&self, group: u32) -> Arc<GroupSessions> {
+    pub(crate) fn of_group(&self, group: u32) -> Arc<GroupSessions> {
         Arc::clone(self.0.lock().entry(group).or_default())
     }
 }
@@ -178,12 +186,12 @@ mod tests {
         let (group, session) = (Arc::new(GroupSessions::default()), Arc::new(Session::new(1, 1)));
         let calls = 8 * SESSION_SPAN;
         let mut waiters = JoinSet::new();
-        for pauses in 0..calls {
+        for index in 0..calls {
             let permit = permit(&group, &session);
             waiters.spawn(async move {
                 let permit = permit.await;
                 // Replies arrive in any order.
-                for _ in 0..pauses % 7 {
+                for _ in 0..index % 7 {
                     yield_now().await;
                 }
                 permit.request().sequence

@@ -1,5 +1,5 @@
-//! State shared by all clones of a client: the cluster, sessions, and the groups of queues and
-//! topics.
+//! State shared by all clones of a client: the nodes and leaders of the cluster, the sessions, and
+//! a cache of routes. A route names the Raft group that stores a queue or topic.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -28,10 +28,17 @@ pub(crate) struct ClientState {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
     pub(crate) group: u32,
-    /// Partitions of a queue; 1: not partitioned.
+    /// The number of partitions. It is 1 for a queue that is not partitioned.
     pub(crate) partitions: u32,
     /// When the route was fetched, or its last refresh started.
     pub(crate) learned_at: Instant,
+}
+
+/// The result of [`ClientState::cached_partition_count`].
+pub(crate) struct CachedPartitionCount {
+    pub(crate) partitions: u32,
+    /// Whether the number is stale and this caller must start the refresh.
+    pub(crate) must_refresh: bool,
 }
 
 /// Queues and topics have separate namespaces.
@@ -67,8 +74,9 @@ impl ClientState {
         self.routes.lock().insert((kind, name.to_owned()), route);
     }
 
-    /// The cached number of partitions, and whether the caller should refresh it.
-    pub(crate) fn partitions(&self, queue: &str) -> Option<(u32, bool)> {
+    /// The cached number of partitions of `queue`. If it is stale, only the first caller is to
+    /// refresh it.
+    pub(crate) fn cached_partition_count(&self, queue: &str) -> Option<CachedPartitionCount> {
         let mut routes = self.routes.lock();
         let route = routes.get_mut(&(NameKind::Queue, queue.to_owned()))?;
         let is_stale = route.learned_at.elapsed() > PARTITION_COUNT_TTL;
@@ -76,7 +84,7 @@ impl ClientState {
             // Resetting the time ensures that only this caller starts a refresh.
             route.learned_at = Instant::now();
         }
-        Some((route.partitions, is_stale))
+        Some(CachedPartitionCount { partitions: route.partitions, must_refresh: is_stale })
     }
 
     /// Updates the number of partitions.

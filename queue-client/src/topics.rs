@@ -1,4 +1,5 @@
-//! Topics and subscriptions.
+//! The client's calls for topics and subscriptions. A message that is published to a topic is
+//! delivered to the queue or HTTP address of each subscription that matches it.
 
 use proto::queue::v1::{
     CreateTopicReply, CreateTopicRequest, DeleteTopicRequest, FilterKind, GetSubscriptionReply,
@@ -13,14 +14,16 @@ use crate::error::Error;
 use crate::queues::DIRECTORY;
 use crate::retry_loop::CallTarget;
 
-/// Changes to a subscription. `None` and absent fields of `subscription` stay unchanged.
+/// Changes to a subscription. A setting stays as it is if its field is `None` here or absent in
+/// `subscription`.
 #[derive(Clone, Debug, Default)]
 pub struct SubscriptionChange {
-    /// New endpoint, retry strategy and format. Its filters and dead-letter queue are ignored.
+    /// The new endpoint, retry strategy and format. The filters and the dead-letter queue in this
+    /// value are ignored, because the two fields below set them.
     pub subscription: Subscription,
     /// New filters; an empty list matches all messages.
     pub filters: Option<Vec<String>>,
-    /// New queue for undeliverable messages; empty: they are dropped.
+    /// The new queue for undeliverable messages. If the name is empty, such messages are dropped.
     pub dead_letter_queue: Option<String>,
 }
 
@@ -72,7 +75,7 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await.map(drop)
     }
 
-    /// Deletes a topic without subscriptions.
+    /// Deletes a topic. The call is refused while the topic has subscriptions.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
         self.run(DeleteTopicRequest { request: None, topic: topic.to_owned() }, DIRECTORY)
             .await
@@ -107,7 +110,7 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await
     }
 
-    /// A subscription.
+    /// The settings and counters of the subscription `name`.
     pub async fn get_subscription(
         &self,
         topic: &str,
@@ -140,8 +143,8 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await.map(drop)
     }
 
-    /// Creates and returns a new signing secret for webhooks. For one day they are also signed with
-    /// the previous secret.
+    /// Creates and returns a new secret for signing the subscription's webhooks. For one day, the
+    /// webhooks are also signed with the previous secret.
     pub async fn renew_secret(&self, topic: &str, name: &str) -> Result<String, Error> {
         let call = SetSubscriptionRequest {
             topic: topic.to_owned(),

@@ -9,21 +9,22 @@ use std::collections::BTreeSet;
 
 use crate::limits::SESSION_SPAN;
 
-/// Invariant: `next - first(unanswered) <= SESSION_SPAN`.
+/// The sequence numbers in flight. `next_sequence` is at most `SESSION_SPAN` above the lowest
+/// unanswered number.
 #[derive(Debug)]
 pub(crate) struct Window {
-    next: u64,
+    next_sequence: u64,
     unanswered: BTreeSet<u64>,
 }
 
 impl Window {
     pub(crate) const fn new() -> Self {
-        Self { next: 1, unanswered: BTreeSet::new() }
+        Self { next_sequence: 1, unanswered: BTreeSet::new() }
     }
 
-    /// Whether a number is free.
+    /// Whether the next sequence number is within the window.
     pub(crate) fn has_room(&self) -> bool {
-        self.unanswered.first().is_none_or(|lowest| self.next - lowest < SESSION_SPAN)
+        self.unanswered.first().is_none_or(|lowest| self.next_sequence - lowest < SESSION_SPAN)
     }
 
     /// Takes the next number; `None` while the window is full.
@@ -31,8 +32,8 @@ impl Window {
         if !self.has_room() {
             return None;
         }
-        let sequence = self.next;
-        self.next += 1;
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
         self.unanswered.insert(sequence);
         Some(sequence)
     }

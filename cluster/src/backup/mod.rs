@@ -1,4 +1,5 @@
-//! `tercet backup`: all groups of queue and app as they were at one instant.
+//! `tercet backup`: copies all Raft groups of the queue server and the payment server (the "app")
+//! as they were at one instant.
 //!
 //! ```text
 //!  snapshot  pause the writes of all groups ─> begin a copy of each ─> resume
@@ -78,8 +79,8 @@ async fn create(
     let older = since.map(|since| OlderBackup::read(since, &mut progress)).transpose()?;
     let (copies, pause) = snapshot::begin_copies(&cluster, older.as_ref(), &progress).await?;
     let store = Store::create(directory, older)?;
-    let (store, [queue, app]) = tokio::select! {
-        filled = fill(store, copies, progress) => filled?,
+    let (store, GroupCounts { queue, app }) = tokio::select! {
+        written = write_backup(store, copies, progress) => written?,
         interrupted = interruption() => return Err(interrupted),
     };
     let record = Record::default()
@@ -87,8 +88,8 @@ async fn create(
         .with_text("queue_groups", queue_groups(queue), queue_groups_text(queue))
         .with("app_groups", app)
         .with_duration("pause_ms", crate::units::millis(pause))
-        .with("received_bytes", store.copied)
-        .with("linked_bytes", store.linked);
+        .with("received_bytes", store.received_bytes)
+        .with("linked_bytes", store.linked_bytes);
     options.output.details(&record);
     if app == 0 {
         note("this backup has queue nodes only; to include app nodes, name one with --server");
@@ -96,8 +97,8 @@ async fn create(
     Ok(())
 }
 
-/// The value of `--groups`, from the number of groups that were copied from queue nodes. One of
-/// those is the directory group.
+/// The number of groups that hold queues, as the server's `--groups` counts them. `copies` is the
+/// number of groups copied from queue nodes, which includes the directory group.
 const fn queue_groups(copies: usize) -> usize {
     copies.saturating_sub(1)
 }
@@ -109,19 +110,25 @@ fn queue_groups_text(copies: usize) -> String {
     format!("{} and the directory group", queue_groups(copies))
 }
 
-/// Writes all copies, then the manifest. Returns the number of queue groups and of app groups, too.
-async fn fill(
+/// How many groups were copied from each kind of server.
+struct GroupCounts {
+    queue: usize,
+    app: usize,
+}
+
+/// Writes all copies, then the manifest.
+async fn write_backup(
     mut store: Store,
     copies: Vec<GroupCopy>,
     mut progress: Progress,
-) -> Result<(Store, [usize; 2]), Error> {
+) -> Result<(Store, GroupCounts), Error> {
     let mut manifest = Manifest::default();
     for copy in copies {
         let is_queue = copy.kind == BackupKind::Queue;
         let groups = if is_queue { &mut manifest.queue } else { &mut manifest.app };
         groups.push(store.receive(copy, &mut progress).await?);
     }
-    let counts = [manifest.queue.len(), manifest.app.len()];
+    let counts = GroupCounts { queue: manifest.queue.len(), app: manifest.app.len() };
     store.finish(manifest)?;
     Ok((store, counts))
 }

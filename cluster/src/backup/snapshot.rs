@@ -1,4 +1,5 @@
-//! Begins a copy of every group while the writes of all groups are paused.
+//! Makes a backup consistent across Raft groups: it begins a copy of every group while the writes
+//! of all groups are paused. The files are transferred later, after the pause.
 //!
 //! ```text
 //!  each leader: PauseWrites ─> index     the writes are paused
@@ -46,7 +47,8 @@ impl GroupSource<'_> {
     }
 }
 
-/// Begins a copy of every group. Returns how long the writes were paused, too.
+/// Begins a copy of every group. Returns the copies and how long the writes were paused. A failed
+/// attempt is repeated with a longer pause.
 pub(super) async fn begin_copies(
     cluster: &ClusterFile,
     older: Option<&OlderBackup>,
@@ -54,8 +56,8 @@ pub(super) async fn begin_copies(
 ) -> Result<(Vec<GroupCopy>, Duration), Error> {
     let mut max_pause = FIRST_PAUSE_TIMEOUT;
     for _ in 1..PAUSE_ATTEMPTS {
-        match attempt(cluster, older, max_pause).await {
-            Ok(begun) => return Ok(begun),
+        match try_begin_copies(cluster, older, max_pause).await {
+            Ok(result) => return Ok(result),
             // A group may have got a new leader, or the pause was too short.
             Err(error @ Error::Call { .. }) => progress.note(&format!("{error}; trying again")),
             Err(error) => return Err(error),
@@ -63,10 +65,10 @@ pub(super) async fn begin_copies(
         sleep(FIRST_PAUSE_TIMEOUT).await;
         max_pause *= 2;
     }
-    attempt(cluster, older, max_pause).await
+    try_begin_copies(cluster, older, max_pause).await
 }
 
-async fn attempt(
+async fn try_begin_copies(
     cluster: &ClusterFile,
     older: Option<&OlderBackup>,
     max_pause: Duration,
@@ -90,39 +92,41 @@ async fn attempt(
 
     let began = Instant::now();
     let timeout_ms = millis(max_pause);
-    let paused = join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
-        let reply =
-            leader.pause_writes(PauseWritesRequest { group: group.group, timeout_ms }).await;
-        reply.map(|reply| reply.into_inner().index).map_err(failed(group.name()))
-    }));
-    let paused: Result<Vec<u64>, Error> = paused.await.into_iter().collect();
-    let copies = match &paused {
-        Ok(paused) => {
-            let copies = groups.iter().zip(sources).zip(paused.iter().zip(known));
+    let pause_indexes =
+        join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
+            let reply =
+                leader.pause_writes(PauseWritesRequest { group: group.group, timeout_ms }).await;
+            reply.map(|reply| reply.into_inner().index).map_err(to_group_error(group.name()))
+        }));
+    let pause_indexes: Result<Vec<u64>, Error> = pause_indexes.await.into_iter().collect();
+    let copies = match &pause_indexes {
+        Ok(pause_indexes) => {
+            let copies = groups.iter().zip(sources).zip(pause_indexes.iter().zip(known));
             let copies = copies.map(|((group, source), (index, known))| {
                 let (index, hash_only) = (*index, false);
                 let request = BackupRequest { group: group.group, index, known, hash_only };
-                begin(group, source, request)
+                begin_copy(group, source, request)
             });
             timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(pause_expired()))
         }
         Err(_) => Ok(Vec::new()),
     };
     // The writes are resumed also after an error.
-    let resumed = join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
-        let reply = leader.resume_writes(ResumeWritesRequest { group: group.group }).await;
-        reply.map(|reply| reply.into_inner().index).map_err(failed(group.name()))
-    }));
-    let resumed: Result<Vec<u64>, Error> = resumed.await.into_iter().collect();
-    let (pause, paused, copies) = (began.elapsed(), paused?, copies?);
-    if paused == resumed? { Ok((copies, pause)) } else { Err(pause_expired()) }
+    let resume_indexes =
+        join_all(groups.iter().zip(&mut leaders).map(|(group, leader)| async move {
+            let reply = leader.resume_writes(ResumeWritesRequest { group: group.group }).await;
+            reply.map(|reply| reply.into_inner().index).map_err(to_group_error(group.name()))
+        }));
+    let resume_indexes: Result<Vec<u64>, Error> = resume_indexes.await.into_iter().collect();
+    let (pause, pause_indexes, copies) = (began.elapsed(), pause_indexes?, copies?);
+    if pause_indexes == resume_indexes? { Ok((copies, pause)) } else { Err(pause_expired()) }
 }
 
 fn pause_expired() -> Error {
     Error::call("backup")("a group resumed its writes before all copies had begun")
 }
 
-fn failed(group: String) -> impl FnOnce(Status) -> Error {
+fn to_group_error(group: String) -> impl FnOnce(Status) -> Error {
     move |status| match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => Error::Other(status.message().to_owned()),
         _ => Error::call::<&str>(&group)(status.message()),
@@ -130,24 +134,26 @@ fn failed(group: String) -> impl FnOnce(Status) -> Error {
 }
 
 /// Begins a copy. Returns when it is at the requested index.
-async fn begin(
+async fn begin_copy(
     group: &GroupSource<'_>,
     source: BackupsClient<Authorized>,
     request: BackupRequest,
 ) -> Result<GroupCopy, Error> {
     let mut source = source.max_decoding_message_size(MAX_PART_BYTES);
     let index = request.index;
-    let mut parts = source.backup(request).await.map_err(failed(group.name()))?.into_inner();
-    let first = parts.message().await.map_err(failed(group.name()))?;
+    let mut parts =
+        source.backup(request).await.map_err(to_group_error(group.name()))?.into_inner();
+    let first = parts.message().await.map_err(to_group_error(group.name()))?;
     if first.is_none_or(|part| part.index != index || !part.file.is_empty()) {
         let node = &group.source.node;
-        let what = format!("node {node} did not begin its copy at index {index}");
-        return Err(Error::call(&group.name())(what));
+        let reason = format!("node {node} did not begin its copy at index {index}");
+        return Err(Error::call(&group.name())(reason));
     }
     Ok(GroupCopy { kind: group.kind, group: group.group, node: group.source.node.clone(), parts })
 }
 
-/// Every group of a kind. Errors: no node responds, or a group has no leader.
+/// The leader and the source node of every group of one kind of server. Fails if no node responds,
+/// or if a group has no leader.
 fn group_sources<'a>(
     kind: BackupKind,
     cluster: &'a ClusterFile,
@@ -157,13 +163,13 @@ fn group_sources<'a>(
     let nodes = cluster.of(if kind == BackupKind::Queue { NodeKind::Queue } else { NodeKind::App });
     // Other nodes report a group even if all its nodes are down.
     let statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
-    let elsewhere = statuses.flat_map(|status| &status.remote_groups).copied();
+    let remote_groups = statuses.flat_map(|status| &status.remote_groups).copied();
     let groups: BTreeSet<u32> =
-        replicas(views).map(|(_, group, _)| group).chain(elsewhere).collect();
+        replicas(views).map(|(_, group, _)| group).chain(remote_groups).collect();
     if groups.is_empty() && !nodes.is_empty() {
         let addresses: Vec<&str> = nodes.iter().map(|entry| entry.grpc.as_str()).collect();
-        let what = format!("no {kind} node responds at {}", addresses.join(", "));
-        return Err(Error::Other(what));
+        let reason = format!("no {kind} node responds at {}", addresses.join(", "));
+        return Err(Error::Other(reason));
     }
     let entry = |name: &str| nodes.iter().find(|entry| entry.node == name);
     let source = |group| {
@@ -179,8 +185,7 @@ fn group_sources<'a>(
 
 /// Node, group and role of every replica.
 fn replicas(views: &[NodeView]) -> impl Iterator<Item = (&str, u32, Role)> {
-    let up = views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)));
-    up.flat_map(|(node, status)| {
+    admin::responding(views).flat_map(|(node, status)| {
         status.groups.iter().map(move |group| (node, group.group, group.role()))
     })
 }
@@ -197,8 +202,8 @@ fn source_node<'a>(
         found.map(|(node, _, _)| node)
     };
     let can_serve = |role| matches!(role, Role::Follower | Role::Leader);
-    let same = find(&|node, role| Some(node) == previous_node && can_serve(role));
-    same.or_else(|| find(&|_, role| role == Role::Follower))
+    let previous_source = find(&|node, role| Some(node) == previous_node && can_serve(role));
+    previous_source.or_else(|| find(&|_, role| role == Role::Follower))
 }
 
 #[cfg(test)]
@@ -207,7 +212,7 @@ mod tests {
     use crate::status::tests::view;
 
     #[test]
-    fn the_node_of_the_older_backup_is_copied_again_else_a_follower() {
+    fn the_source_is_the_node_of_the_older_backup_or_else_a_follower() {
         let mut views = vec![
             view("1", Role::Leader, 9),
             view("2", Role::Follower, 9),

@@ -1,5 +1,6 @@
-//! The files of a new backup. Each is linked from an older backup or received from a node, and its
-//! bytes match its name, a checksum.
+//! Writes the directory of a new backup. The database files of each Raft group arrive in chunks,
+//! and each chunk is stored under its SHA-256. A chunk that an older backup already has is not sent
+//! by the node, and is hard-linked from that backup instead.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,23 +22,23 @@ use crate::output::{Progress, note};
 pub(super) struct OlderBackup {
     directory: PathBuf,
     backup: Backup,
-    valid: BTreeSet<String>,
+    valid_chunks: BTreeSet<String>,
 }
 
 impl OlderBackup {
     /// Reads an older backup. Errors: the directory is not a backup.
     pub(super) fn read(directory: &Path, progress: &mut Progress) -> Result<Self, Error> {
         let backup = Backup::open(directory)?;
-        let (mut valid, mut bytes) = (BTreeSet::new(), 0);
+        let (mut valid_chunks, mut bytes) = (BTreeSet::new(), 0);
         for (name, chunk) in backup.chunks() {
             match backup.check(chunk) {
-                Ok(()) => drop(valid.insert(name.to_owned())),
+                Ok(()) => drop(valid_chunks.insert(name.to_owned())),
                 Err(error) => progress.note(&format!("{error}; it is copied again")),
             }
             bytes += chunk.bytes;
             progress.show(&format!("older backup: {bytes} bytes checked"));
         }
-        Ok(Self { directory: directory.to_owned(), backup, valid })
+        Ok(Self { directory: directory.to_owned(), backup, valid_chunks })
     }
 
     fn group(&self, kind: BackupKind, group: u32) -> Option<&BackupGroup> {
@@ -51,13 +52,14 @@ impl OlderBackup {
         self.group(kind, group).map(|entry| entry.node.as_str())
     }
 
-    /// Checksums of the chunks of a group, up to a limit. The others are copied again.
+    /// The checksums of the undamaged chunks of a group, which the node need not send. Chunks
+    /// beyond `MAX_KNOWN_CHUNKS` are left out, and so are sent again.
     pub(super) fn known_chunks(&self, kind: BackupKind, group: u32) -> Vec<Bytes> {
         let files = self.group(kind, group).into_iter().flat_map(|entry| &entry.files);
         let names: BTreeSet<&str> =
             files.flat_map(|file| &file.chunks).map(|chunk| chunk.sha256.as_str()).collect();
-        let valid = names.into_iter().filter(|name| self.valid.contains(*name));
-        valid.filter_map(from_hex).map(Bytes::from).take(MAX_KNOWN_CHUNKS).collect()
+        let valid_chunks = names.into_iter().filter(|name| self.valid_chunks.contains(*name));
+        valid_chunks.filter_map(from_hex).map(Bytes::from).take(MAX_KNOWN_CHUNKS).collect()
     }
 }
 
@@ -70,16 +72,16 @@ pub(super) struct GroupCopy {
     pub(super) parts: Streaming<BackupPart>,
 }
 
-/// The files of a new backup. Dropped before it is finished, it deletes its directory, so that the
-/// command can be repeated.
+/// A backup that is being written. If it is dropped before it is finished, it deletes its
+/// directory, so that the command can be repeated.
 pub(super) struct Store {
     directory: PathBuf,
     older: Option<OlderBackup>,
     is_finished: bool,
     /// Bytes received from nodes.
-    pub(super) copied: u64,
+    pub(super) received_bytes: u64,
     /// Bytes linked from the older backup.
-    pub(super) linked: u64,
+    pub(super) linked_bytes: u64,
 }
 
 impl Store {
@@ -90,7 +92,8 @@ impl Store {
         }
         fs::create_dir(directory).map_err(Error::on(directory))?;
         let directory = directory.to_owned();
-        let store = Self { directory, older, is_finished: false, copied: 0, linked: 0 };
+        let store =
+            Self { directory, older, is_finished: false, received_bytes: 0, linked_bytes: 0 };
         let chunks = chunk_path(&store.directory, "");
         fs::create_dir(&chunks).map_err(Error::on(&chunks))?;
         Ok(store)
@@ -112,27 +115,30 @@ impl Store {
         let GroupCopy { kind, group, node, mut parts } = copy;
         let name = format!("{kind} group {group}");
         let (mut files, mut writer): (Vec<BackupFile>, Option<ChunkWriter>) = (Vec::new(), None);
-        let (copied, linked) = (self.copied, self.linked);
+        let (received_before, linked_before) = (self.received_bytes, self.linked_bytes);
         loop {
             let part = parts.message().await;
             let part = part.map_err(|status| Error::call::<&str>(&name)(status.message()))?;
             let part = part.ok_or_else(|| {
                 Error::Other(format!("{name}: node {node} did not send all files"))
             })?;
-            if part.file.is_empty() || !part.chunk.is_empty() {
+            let (is_last_part, starts_chunk) = (part.file.is_empty(), !part.chunk.is_empty());
+            if is_last_part || starts_chunk {
                 writer.take().map_or(Ok(()), ChunkWriter::finish)?;
             }
-            if part.file.is_empty() {
-                let (copied, linked) = (self.copied - copied, self.linked - linked);
+            if is_last_part {
+                let received = self.received_bytes - received_before;
+                let linked = self.linked_bytes - linked_before;
                 let index = part.index;
                 progress.note(&format!(
-                    "{name}: {copied} bytes received, {linked} linked, at index {index} of node \
+                    "{name}: {received} bytes received, {linked} linked, at index {index} of node \
                      {node}"
                 ));
                 return Ok(BackupGroup { group, index, hash: to_hex(&part.hash), node, files });
             }
-            if !part.chunk.is_empty() {
+            if starts_chunk {
                 let chunk = Chunk { sha256: to_hex(&part.chunk), bytes: part.chunk_bytes };
+                // The node omits the data of a chunk that the older backup has.
                 if part.data.is_empty() && chunk.bytes > 0 {
                     self.link(&chunk)?;
                 } else {
@@ -145,16 +151,17 @@ impl Store {
             }
             if let Some(writer) = &mut writer {
                 writer.write(&part.data)?;
-                self.copied += part.data.len() as u64;
-                progress.show(&format!("{name}: {} bytes", self.copied - copied));
+                self.received_bytes += part.data.len() as u64;
+                progress.show(&format!("{name}: {} bytes", self.received_bytes - received_before));
             }
         }
     }
 
-    /// Links a chunk of the older backup, or copies it from another file system.
+    /// Hard-links a chunk of the older backup. If that fails, as it does across file systems,
+    /// copies the chunk.
     fn link(&mut self, chunk: &Chunk) -> Result<(), Error> {
         let target = chunk_path(&self.directory, &chunk.sha256);
-        let older = self.older.as_ref().filter(|older| older.valid.contains(&chunk.sha256));
+        let older = self.older.as_ref().filter(|older| older.valid_chunks.contains(&chunk.sha256));
         let older = older.ok_or_else(|| {
             Error::Other(format!("a node did not send the chunk {}", chunk.sha256))
         })?;
@@ -163,7 +170,7 @@ impl Store {
             fs::copy(&source, &target).map_err(Error::on(&target))?;
             fs::File::open(&target).and_then(|file| file.sync_all()).map_err(Error::on(&target))?;
         }
-        self.linked += chunk.bytes;
+        self.linked_bytes += chunk.bytes;
         Ok(())
     }
 }

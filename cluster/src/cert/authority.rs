@@ -1,5 +1,5 @@
-//! Certificate authorities, and the certificates that they issue. Only their owner can read the
-//! files.
+//! Creates a certificate authority and issues certificates with it. Files are replaced by rename,
+//! so that a running node never reads half of one. Only the owner of the files can read them.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{ErrorKind, Write as _};
@@ -40,7 +40,8 @@ pub(super) fn node_name(kind: NodeKind, number: u64) -> CertName {
 /// A certificate authority.
 pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate, and other trusted ones (PEM).
+    /// The content of ca.crt: the certificate of this authority, and possibly those of other
+    /// trusted authorities (PEM).
     trusted: String,
 }
 
@@ -57,17 +58,17 @@ impl Authority {
     pub(super) fn init(directory: &Path, days: u32) -> Result<(), Error> {
         if is_complete(directory) {
             let name = directory.display();
-            let what = format!("{name} has a certificate authority; choose another directory");
-            return Err(Error::Other(what));
+            let reason = format!("{name} has a certificate authority; choose another directory");
+            return Err(Error::Other(reason));
         }
-        let key = KeyPair::generate().map_err(|error| failed(&error))?;
+        let key = KeyPair::generate().map_err(|error| to_error(&error))?;
         let mut params = authority_params(&key);
         set_validity(&mut params, days);
-        let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
+        let certificate = params.self_signed(&key).map_err(|error| to_error(&error))?;
         create_directory(directory)?;
         // The key is written last, so that an interrupted `init` can be repeated.
-        replace(directory, AUTHORITY_FILE, &certificate.pem())?;
-        replace(directory, AUTHORITY_KEY_FILE, &key.serialize_pem())
+        replace_file(directory, AUTHORITY_FILE, &certificate.pem())?;
+        replace_file(directory, AUTHORITY_KEY_FILE, &key.serialize_pem())
     }
 
     /// Opens an authority. Errors: a file cannot be read, or the key is invalid.
@@ -76,7 +77,8 @@ impl Authority {
             let path = directory.join(name);
             fs::read_to_string(&path).map_err(Error::on(&path))
         };
-        let key = KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?).map_err(|error| failed(&error))?;
+        let key =
+            KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?).map_err(|error| to_error(&error))?;
         let trusted = read(AUTHORITY_FILE)?;
         Ok(Self { issuer: Issuer::new(authority_params(&key), key), trusted })
     }
@@ -89,22 +91,22 @@ impl Authority {
     ) -> Result<(), Error> {
         let CertificateRequest { subject, hosts, days } = request;
         if !subject.is_valid() {
-            let what = "the name of a client can have lower-case letters, digits and hyphens";
-            return Err(Error::Other(what.to_owned()));
+            let reason = "the name of a client can have lower-case letters, digits and hyphens";
+            return Err(Error::Other(reason.to_owned()));
         }
         let is_reserved =
             |host: &&String| host.trim_end_matches('.').to_ascii_lowercase().ends_with(".tercet");
         if let Some(host) = hosts.iter().find(is_reserved) {
-            let what = "names in .tercet are reserved; use --node, --app or --client";
-            return Err(Error::Other(format!("{host}: {what}")));
+            let reason = "names in .tercet are reserved; use --node, --app or --client";
+            return Err(Error::Other(format!("{host}: {reason}")));
         }
-        let key = KeyPair::generate().map_err(|error| failed(&error))?;
+        let key = KeyPair::generate().map_err(|error| to_error(&error))?;
         let names: Vec<String> =
             std::iter::once(subject.dns()).chain(hosts.iter().cloned()).collect();
         let names_text = names.join("\n") + "\n";
-        let mut params = CertificateParams::new(names).map_err(|error| failed(&error))?;
+        let mut params = CertificateParams::new(names).map_err(|error| to_error(&error))?;
         params.distinguished_name.push(DnType::CommonName, subject.to_string());
-        // Strict verifiers require it, such as Python's since 3.13.
+        // Strict verifiers require this extension, for example that of Python since 3.13.
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -112,7 +114,7 @@ impl Authority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         set_validity(&mut params, *days);
-        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| failed(&error))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| to_error(&error))?;
         let files = [
             (AUTHORITY_FILE, self.trusted.clone()),
             (NAMES_FILE, names_text),
@@ -123,7 +125,8 @@ impl Authority {
     }
 }
 
-/// The name of an authority follows from its key, so the key alone is enough to open it.
+/// The parameters of an authority's certificate. Its name is derived from its key, so `open` can
+/// rebuild the issuer from the key alone.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     // The first byte of every key is the same.
     let id = key.der_bytes().iter().skip(1).take(KEY_ID_BYTES);
@@ -142,7 +145,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) {
     params.not_after = epoch + now + Duration::from_secs(u64::from(days) * SECONDS_PER_DAY);
 }
 
-fn failed(error: &rcgen::Error) -> Error {
+fn to_error(error: &rcgen::Error) -> Error {
     Error::Other(error.to_string())
 }
 
@@ -150,42 +153,43 @@ fn create_directory(directory: &Path) -> Result<(), Error> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(Error::on(directory))
 }
 
-/// Installs the files of a certificate. A new directory is renamed as a whole. In an existing one
-/// all files are written before the first is renamed: between the renames the key may not fit the
-/// certificate. Running processes ignore that state, and the next `issue` repairs it.
+/// Installs the files of a certificate. A new directory is filled under a temporary name and then
+/// renamed. In an existing directory, all files are written before the first is renamed. Between
+/// those renames the key may not match the certificate. Running processes keep their old
+/// certificate in that state, and the next `issue` repairs it.
 fn install(directory: &Path, files: &[(&str, String)]) -> Result<(), Error> {
     if directory.exists() {
         for (name, text) in files {
-            write_new(directory, name, text)?;
+            write_temporary(directory, name, text)?;
         }
-        return files.iter().try_for_each(|(name, _)| rename_new(directory, name));
+        return files.iter().try_for_each(|(name, _)| commit_temporary(directory, name));
     }
-    let mut new = directory.as_os_str().to_owned();
-    new.push(".new");
-    let new = Path::new(&new);
-    // An interrupted `issue` may have left one.
-    ignore_missing(fs::remove_dir_all(new)).map_err(Error::on(new))?;
-    create_directory(new)?;
-    files.iter().try_for_each(|(name, text)| replace(new, name, text))?;
-    fs::rename(new, directory).map_err(Error::on(directory))
+    let mut temporary = directory.as_os_str().to_owned();
+    temporary.push(".new");
+    let temporary = Path::new(&temporary);
+    // An interrupted `issue` may have left this directory behind.
+    ignore_missing(fs::remove_dir_all(temporary)).map_err(Error::on(temporary))?;
+    create_directory(temporary)?;
+    files.iter().try_for_each(|(name, text)| replace_file(temporary, name, text))?;
+    fs::rename(temporary, directory).map_err(Error::on(directory))
 }
 
 /// Replaces a file as a whole.
-fn replace(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
-    write_new(directory, name, text)?;
-    rename_new(directory, name)
+fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
+    write_temporary(directory, name, text)?;
+    commit_temporary(directory, name)
 }
 
 /// Writes a file under its name with the suffix `.new`.
-fn write_new(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
-    let new = directory.join(format!("{name}.new"));
-    ignore_missing(fs::remove_file(&new)).map_err(Error::on(&new))?;
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&new);
-    let mut file = file.map_err(Error::on(&new))?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(Error::on(&new))
+fn write_temporary(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
+    let temporary = directory.join(format!("{name}.new"));
+    ignore_missing(fs::remove_file(&temporary)).map_err(Error::on(&temporary))?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&temporary);
+    let mut file = file.map_err(Error::on(&temporary))?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(Error::on(&temporary))
 }
 
-fn rename_new(directory: &Path, name: &str) -> Result<(), Error> {
+fn commit_temporary(directory: &Path, name: &str) -> Result<(), Error> {
     let path = directory.join(name);
     fs::rename(directory.join(format!("{name}.new")), &path).map_err(Error::on(&path))
 }
@@ -212,55 +216,56 @@ mod tests {
     #[test]
     fn a_certificate_is_valid_for_its_subject_only() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (ca, out) = (directory.path().join("ca"), directory.path().join("q2"));
+        let (ca, certs) = (directory.path().join("ca"), directory.path().join("q2"));
         Authority::init(&ca, 30).expect("an authority");
-        assert!(Authority::init(&ca, 30).is_err(), "its key is not replaced");
+        assert!(Authority::init(&ca, 30).is_err(), "an existing authority must not be overwritten");
         let authority = Authority::open(&ca).expect("the authority");
-        let two = CertName::node("queue", 2);
+        let node_2 = CertName::node("queue", 2);
         let hosts = ["127.0.0.1".to_owned(), "queue-2.example".to_owned()];
-        let with_hosts = CertificateRequest { hosts: &hosts, ..request(&two, 10) };
-        authority.issue(&out, &with_hosts).expect("a certificate");
-        let certificate = CertReloader::open(&out, Some(two.clone())).expect("it is valid");
+        let with_hosts = CertificateRequest { hosts: &hosts, ..request(&node_2, 10) };
+        authority.issue(&certs, &with_hosts).expect("a certificate");
+        let certificate = CertReloader::open(&certs, Some(node_2.clone())).expect("it is valid");
         let seconds_left = certificate.status().seconds_left;
         assert!((9 * 86_400..=10 * 86_400).contains(&seconds_left), "{seconds_left}");
-        assert!(CertReloader::open(&out, Some(CertName::node("queue", 3))).is_err());
-        assert!(CertReloader::open(&out, Some(CertName::node("app", 2))).is_err());
-        for file in [ca.join(AUTHORITY_KEY_FILE), out.join(KEY_FILE)] {
+        assert!(CertReloader::open(&certs, Some(CertName::node("queue", 3))).is_err());
+        assert!(CertReloader::open(&certs, Some(CertName::node("app", 2))).is_err());
+        for file in [ca.join(AUTHORITY_KEY_FILE), certs.join(KEY_FILE)] {
             let mode = fs::metadata(&file).expect("a file").permissions().mode() & 0o777;
             assert_eq!(mode, 0o600, "{}", file.display());
         }
         // A certificate expires with its authority at the latest.
-        authority.issue(&out, &request(&two, 90)).expect("a certificate");
-        let left = CertReloader::open(&out, Some(two)).expect("it is valid").status().seconds_left;
+        authority.issue(&certs, &request(&node_2, 90)).expect("a certificate");
+        let left =
+            CertReloader::open(&certs, Some(node_2)).expect("it is valid").status().seconds_left;
         assert!(left <= 30 * 86_400, "{left}");
     }
 
     #[test]
     fn an_interrupted_issue_is_repeated() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let [ca, out, new] = ["ca", "q3", "q3.new"].map(|name| directory.path().join(name));
+        let [ca, certs, temporary] = ["ca", "q3", "q3.new"].map(|name| directory.path().join(name));
         Authority::init(&ca, 30).expect("an authority");
-        fs::create_dir(&new).expect("a directory");
-        fs::write(new.join(KEY_FILE), "half").expect("half a key");
+        fs::create_dir(&temporary).expect("a directory");
+        fs::write(temporary.join(KEY_FILE), "half").expect("half a key");
         let subject = CertName::node("queue", 3);
         let authority = Authority::open(&ca).expect("the authority");
-        authority.issue(&out, &request(&subject, 10)).expect("a certificate");
-        assert!(CertReloader::open(&out, Some(subject)).is_ok() && !new.exists());
+        authority.issue(&certs, &request(&subject, 10)).expect("a certificate");
+        assert!(CertReloader::open(&certs, Some(subject)).is_ok() && !temporary.exists());
     }
 
     #[test]
     fn a_client_has_a_plain_name_and_cannot_act_as_a_node() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (ca, out) = (directory.path().join("ca"), directory.path().join("ops"));
+        let (ca, certs) = (directory.path().join("ca"), directory.path().join("ops"));
         Authority::init(&ca, 30).expect("an authority");
         let authority = Authority::open(&ca).expect("the authority");
         for (name, is_valid) in
             [("ops", true), ("Ops", false), ("", false), ("1.queue.node", false), ("a b", false)]
         {
             let subject = CertName::Client(name.to_owned());
-            assert_eq!(authority.issue(&out, &request(&subject, 1)).is_ok(), is_valid, "{name}");
+            assert_eq!(authority.issue(&certs, &request(&subject, 1)).is_ok(), is_valid, "{name}");
         }
-        assert!(CertReloader::open(&out, None).is_ok());
-        assert!(CertReloader::open(&out, Some(CertName::node("queue", 1))).is_err());
+        assert!(CertReloader::open(&certs, None).is_ok());
+        assert!(CertReloader::open(&certs, Some(CertName::node("queue", 1))).is_err());
     }
 }

@@ -17,13 +17,12 @@ use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::output::Record;
 use crate::target::CommonOptions;
-use crate::units;
+use crate::units::{self, SECONDS_PER_DAY};
 
 const AUTHORITY_DAYS: u32 = 3650;
-/// A stolen certificate is valid for up to this time.
+/// The longest validity of a certificate. It limits how long a stolen one can be used.
 const MAX_CERTIFICATE_DAYS: u32 = 825;
 const MAX_AUTHORITY_DAYS: u32 = 7300;
-const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Commands of `tercet cert`.
 #[derive(Debug, Subcommand)]
@@ -35,7 +34,7 @@ pub(crate) enum CertCommand {
         directory: PathBuf,
         /// Time for which it is valid.
         #[arg(long, default_value = "3650d", value_name = "DURATION")]
-        #[arg(value_parser = |text: &str| days(text, MAX_AUTHORITY_DAYS))]
+        #[arg(value_parser = |text: &str| parse_days(text, MAX_AUTHORITY_DAYS))]
         valid_for: u32,
     },
     /// Issue a certificate for a node or a client. A running process loads a replaced one by
@@ -56,7 +55,7 @@ pub(crate) enum CertCommand {
         hosts: Vec<String>,
         /// Time for which it is valid.
         #[arg(long, default_value = "365d", value_name = "DURATION")]
-        #[arg(value_parser = |text: &str| days(text, MAX_CERTIFICATE_DAYS))]
+        #[arg(value_parser = |text: &str| parse_days(text, MAX_CERTIFICATE_DAYS))]
         valid_for: u32,
     },
     /// Renew certificates that expire soon, under the same names. Without directories, all of the
@@ -73,7 +72,7 @@ pub(crate) enum CertCommand {
         ca: Option<PathBuf>,
         /// Only certificates that expire within this time.
         #[arg(long, default_value = "30d", value_name = "DURATION")]
-        #[arg(value_parser = |text: &str| days(text, u32::MAX))]
+        #[arg(value_parser = |text: &str| parse_days(text, u32::MAX))]
         within: u32,
     },
     /// Show when the certificates of all nodes expire. Exits with 1 if one expires soon.
@@ -81,7 +80,7 @@ pub(crate) enum CertCommand {
     Status {
         /// Exit with 1 if a certificate expires within this time.
         #[arg(long, default_value = "30d", value_name = "DURATION")]
-        #[arg(value_parser = |text: &str| days(text, u32::MAX))]
+        #[arg(value_parser = |text: &str| parse_days(text, u32::MAX))]
         within: u32,
     },
     /// Check a directory of a certificate and show when it expires.
@@ -92,8 +91,8 @@ pub(crate) enum CertCommand {
     },
 }
 
-/// Parses a duration of whole days.
-fn days(text: &str, max: u32) -> Result<u32, String> {
+/// Parses a duration and rounds it down to days, of which there must be 1 to `max`.
+fn parse_days(text: &str, max: u32) -> Result<u32, String> {
     let days = units::duration(text)?.as_secs() / SECONDS_PER_DAY;
     let days = u32::try_from(days).ok().filter(|days| (1..=max).contains(days));
     days.ok_or_else(|| format!("write a duration of 1d to {max}d"))
@@ -182,8 +181,8 @@ pub(crate) fn init_local(directory: &ClusterDir) -> Result<(), Error> {
     renewal::issue_local(directory, &directory.operator_certs(), &operator)
 }
 
-/// The certificates of a node of a local cluster, issued now if it has none. `None` if the cluster
-/// does not use TLS.
+/// The certificate directory of a node of a local cluster. The certificate is issued now if it is
+/// missing or expires soon. Returns `None` if the cluster does not use TLS.
 pub(crate) fn node_certificates(
     directory: &ClusterDir,
     kind: NodeKind,

@@ -1,10 +1,11 @@
-//! Calls to the ledger.
+//! Calls to the ledger, which the nodes of the payment server (app nodes) serve. A cluster may
+//! require the credential of a trusted program for these calls.
 //!
 //! ```text
 //!  call ──> app node ──"no credential"──> the same call with TERCET_PROGRAM_KEY
-//! ```
-//! The credential gives access to every account. It is sent only where the ledger demands it, and
-//! read from the environment because every user of a machine can read command lines.
+//! The credential gives access to every account. So it is sent only after the ledger has refused a
+//! call without it. It is read from the environment, because every user of a machine can read
+//! command lines.
 
 use bytes::Bytes;
 use proto::credentials::AUTHORIZATION;
@@ -30,9 +31,9 @@ type BearerToken = MetadataValue<Ascii>;
 /// Why a call to the ledger has no result.
 #[derive(Debug)]
 pub(crate) enum LedgerError {
-    /// The ledger refused it, with this reason.
+    /// The ledger refused the call, with this reason.
     Refused(String),
-    /// It could not be made.
+    /// The call failed for another reason.
     Failed(Error),
 }
 
@@ -63,7 +64,7 @@ impl LedgerCalls {
     /// credential is malformed.
     pub(crate) fn new(cluster: &ClusterFile) -> Result<Self, Error> {
         let credential = std::env::var(CREDENTIAL_VARIABLE).ok().filter(|key| !key.is_empty());
-        let credential = credential.map(|credential| bearer(&credential)).transpose()?;
+        let credential = credential.map(|credential| bearer_token(&credential)).transpose()?;
         Ok(Self { nodes: app_endpoints(cluster.addresses(NodeKind::App), 0)?, credential })
     }
 
@@ -80,16 +81,16 @@ impl LedgerCalls {
     {
         let (nodes, call) = (&self.nodes, &call);
         let attempt = move |credential: Option<BearerToken>| {
-            let attempt = move |channel| {
+            let call_node = move |channel| {
                 let request = with_credential(request.clone(), credential.as_ref());
                 call(LedgerClient::new(channel), request)
             };
-            Box::pin(nodes.call(CALL_TIMEOUT, attempt))
+            Box::pin(nodes.call(CALL_TIMEOUT, call_node))
         };
         match with_credential_if_required(self.credential.clone(), attempt).await {
             Ok(reply) => Ok(reply),
             Err(CallError::Refused { number: CREDENTIAL_REQUIRED, .. }) => {
-                Err(LedgerError::Failed(credential_required(self.credential.is_some())))
+                Err(LedgerError::Failed(credential_error(self.credential.is_some())))
             }
             Err(CallError::Refused { text, .. }) => Err(LedgerError::Refused(text)),
             Err(error) => Err(LedgerError::Failed(Error::call(name)(error))),
@@ -112,7 +113,7 @@ where
     }
 }
 
-fn credential_required(was_sent: bool) -> Error {
+fn credential_error(was_sent: bool) -> Error {
     Error::Other(if was_sent {
         format!(
             "the app nodes do not know the credential in {CREDENTIAL_VARIABLE}; start \
@@ -123,7 +124,7 @@ fn credential_required(was_sent: bool) -> Error {
     })
 }
 
-fn bearer(credential: &str) -> Result<BearerToken, Error> {
+fn bearer_token(credential: &str) -> Result<BearerToken, Error> {
     let invalid = |_| {
         let what = "has characters that cannot be sent in a header";
         Error::Other(format!("the credential in {CREDENTIAL_VARIABLE} {what}"))
@@ -153,11 +154,6 @@ pub(crate) fn id_bytes(number: u128) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// Formats bytes as hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
@@ -168,7 +164,7 @@ mod tests {
     #[test]
     fn an_account_number_has_32_digits() {
         assert_eq!(account_number("0000000000000000000000000000000a"), Ok(10));
-        assert_eq!(hex(&id_bytes(10)), "0000000000000000000000000000000a");
+        assert_eq!(proto::backup::to_hex(&id_bytes(10)), "0000000000000000000000000000000a");
         for text in ["a", "", "g0000000000000000000000000000000"] {
             assert!(account_number(text).is_err(), "{text:?}");
         }
@@ -176,9 +172,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_credential_is_sent_only_where_it_is_required() {
-        let credential = || Some(bearer("secret").expect("it can be sent"));
+        let credential = || Some(bearer_token("secret").expect("a valid header value"));
         let table = [
-            // refusal of the first attempt, credential, whether each attempt sent it
+            // Columns: the refusal of the first attempt, the credential, and for each attempt
+            // whether it sent the credential.
             (None, credential(), vec![false]),
             (Some(CREDENTIAL_REQUIRED), credential(), vec![false, true]),
             (Some(CREDENTIAL_REQUIRED), None, vec![false]),
@@ -204,11 +201,11 @@ mod tests {
 
     #[test]
     fn the_credential_is_a_bearer_token_and_is_not_printed() {
-        let credential = bearer("secret").expect("it can be sent");
+        let credential = bearer_token("secret").expect("a valid header value");
         let request = with_credential((), Some(&credential));
         let header = request.metadata().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         assert_eq!(header, Some("Bearer secret"));
         assert!(!format!("{request:?}").contains("secret"), "{request:?}");
-        assert!(bearer("line\nbreak").is_err());
+        assert!(bearer_token("line\nbreak").is_err());
     }
 }

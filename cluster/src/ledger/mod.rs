@@ -1,5 +1,8 @@
-//! `tercet ledger`: the audit, and credits in suspense: money that could not be booked because the
-//! account is closed, full or unknown.
+//! `tercet ledger`: runs the audit, and lists and retries credits in suspense.
+//!
+//! A credit is in suspense if it could not be booked, because the recipient's account is closed,
+//! unknown or at its maximum balance. The money waits in the suspense account of a Raft group until
+//! an operator retries the credit.
 
 mod client;
 
@@ -7,9 +10,10 @@ use std::collections::BTreeSet;
 
 use clap::Subcommand;
 use proto::admin::v1::GroupKind;
+use proto::backup::to_hex;
 use proto::ledger::v1::{ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem};
 
-pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, hex, id_bytes};
+pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, id_bytes};
 use crate::admin;
 use crate::audit;
 use crate::cluster_dir::{ClusterFile, NodeKind};
@@ -18,8 +22,8 @@ use crate::output::Record;
 use crate::target::CommonOptions;
 
 const PAGE_SIZE: u32 = 1000;
-/// High bits of the ids of retries: "parked" in ASCII.
-const RETRY_IDS: u128 = 0x7061_726b_6564 << 80;
+/// Sets the ids of retries apart from other transfer ids. The bytes are "parked" in ASCII.
+const RETRY_ID_PREFIX: u128 = 0x7061_726b_6564 << 80;
 
 /// Commands of `tercet ledger`.
 #[derive(Debug, Subcommand)]
@@ -56,7 +60,7 @@ pub(crate) async fn run(options: &CommonOptions, command: LedgerCommand) -> Resu
     match command {
         LedgerCommand::Audit => audit::run(options).await,
         LedgerCommand::Suspense(SuspenseCommand::List) => {
-            let records = suspense(&options.cluster.nodes().await?).await?;
+            let records = list_suspense(&options.cluster.nodes().await?).await?;
             options.output.list(&records);
             Ok(records.is_empty())
         }
@@ -66,7 +70,7 @@ pub(crate) async fn run(options: &CommonOptions, command: LedgerCommand) -> Resu
     }
 }
 
-/// Books a credit again; `false` if it was refused.
+/// Retries a credit and prints the result. Returns `false` if the ledger refused it.
 async fn retry(options: &CommonOptions, request: &RetrySuspenseItemRequest) -> Result<bool, Error> {
     let ledger = LedgerCalls::new(&options.cluster.nodes().await?)?;
     let reply = ledger.call("suspense retry", request, |mut client, request| async move {
@@ -83,11 +87,13 @@ async fn retry(options: &CommonOptions, request: &RetrySuspenseItemRequest) -> R
     Ok(is_booked)
 }
 
-/// The id follows from the credit and the account, so that a repeated retry books it once.
+/// The request that retries a credit. Its id is derived from the credit and the account, so that
+/// running the command twice books the credit once.
 fn retry_request(group: u32, number: u64, account: Option<u128>) -> RetrySuspenseItemRequest {
-    let folded = account.map_or(0, |account| (account >> 64) ^ (account & u128::from(u64::MAX)));
-    let credit = (u128::from(group) << 64) | u128::from(number);
-    let id = RETRY_IDS ^ credit ^ (folded << 16);
+    let account_bits =
+        account.map_or(0, |account| (account >> 64) ^ (account & u128::from(u64::MAX)));
+    let credit_bits = (u128::from(group) << 64) | u128::from(number);
+    let id = RETRY_ID_PREFIX ^ credit_bits ^ (account_bits << 16);
     RetrySuspenseItemRequest {
         id: id_bytes(id),
         group,
@@ -96,7 +102,7 @@ fn retry_request(group: u32, number: u64, account: Option<u128>) -> RetrySuspens
     }
 }
 
-async fn suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
+async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     let ledger = LedgerCalls::new(cluster)?;
     let mut records = Vec::new();
     for group in ledger_groups(cluster).await? {
@@ -133,13 +139,13 @@ fn credit_record(group: u32, credit: &SuspenseItem) -> Record {
         .with("group", group)
         .with("number", credit.number)
         .with_money("amount_fen", credit.amount_fen)
-        .with("account", hex(&credit.account))
+        .with("account", to_hex(&credit.account))
         .with("reason", credit.text.as_str())
         .with("refusal", credit.refusal)
         .wide()
         .with("source_group", credit.source)
         .wide()
-        .with("transfer", hex(&credit.transfer))
+        .with("transfer", to_hex(&credit.transfer))
         .wide()
 }
 

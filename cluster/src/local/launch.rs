@@ -1,4 +1,5 @@
-//! Starts a node in the background, with the data and addresses of the cluster's file.
+//! Starts a node of a local cluster as a background process. Its command line is built from
+//! cluster.json, and its output goes to a log file in the cluster's directory.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -15,9 +16,9 @@ use crate::error::Error;
 use crate::limits::{GROUPS, LOG_TAIL_BYTES, LOG_TAIL_LINES};
 
 /// Environment variable with the directory of a backup, which a new node loads.
-const RESTORE: &str = "TERCET_RESTORE";
+const RESTORE_VARIABLE: &str = "TERCET_RESTORE";
 /// The first file descriptor after standard input, output and error.
-const FIRST_INHERITED: RawFd = 3;
+const FIRST_INHERITED_FD: RawFd = 3;
 
 /// Starts a node and returns its process id. The node outlives this command.
 pub(super) fn launch(
@@ -32,9 +33,12 @@ pub(super) fn launch(
     let key = Some(directory.operator_key()).filter(|key| key.exists());
     let security = Security { certs: cert::node_certificates(directory, kind, entry)?, key };
     let mut command = Command::new(&binary);
-    // The node runs in another directory than this command.
-    if let Some(backup) = std::env::var_os(RESTORE).filter(|backup| !backup.is_empty()) {
-        command.env(RESTORE, std::path::absolute(&backup).map_err(Error::on(Path::new(&backup)))?);
+    // The path is made absolute, because the node has another working directory than this command.
+    if let Some(backup) = std::env::var_os(RESTORE_VARIABLE).filter(|backup| !backup.is_empty()) {
+        command.env(
+            RESTORE_VARIABLE,
+            std::path::absolute(&backup).map_err(Error::on(Path::new(&backup)))?,
+        );
     }
     command.args(arguments(cluster, kind, entry, &security)).arg("--data").arg(&data);
     let child = spawn(&mut command, directory, &log)?;
@@ -65,12 +69,12 @@ pub(super) fn spawn(
         .map_err(Error::on(&program))
 }
 
-/// Closes the inherited file descriptors of this command in new processes. Otherwise a node
-/// would hold the lock of `flock LOCK tercet dev up` until it stops.
+/// Marks all file descriptors of this process as close-on-exec. Otherwise a node that is started by
+/// `flock LOCK tercet dev up` would inherit the lock and hold it until it stops.
 fn close_inherited_on_exec() -> std::io::Result<()> {
     for entry in fs::read_dir("/proc/self/fd")? {
         let number = entry?.file_name().to_str().and_then(|name| name.parse::<RawFd>().ok());
-        if let Some(number) = number.filter(|number| *number >= FIRST_INHERITED) {
+        if let Some(number) = number.filter(|number| *number >= FIRST_INHERITED_FD) {
             #[expect(unsafe_code, reason = "inherited descriptors are known by number only")]
             // SAFETY: the descriptor is used for this call only, which fails if it was closed
             // meanwhile.
@@ -134,24 +138,24 @@ fn arguments(
             if let Some(key) = &security.key {
                 add("--queue-key", &key.display().to_string());
             }
-            // Users of a local cluster register themselves, and get money.
+            // Users of a local cluster may register themselves and choose an initial balance.
             arguments.push("--open-registration".to_owned());
         }
     }
     arguments
 }
 
-/// The server's binary, in the directory of this one.
+/// The path of the server's binary, which must be in the same directory as this program.
 pub(crate) fn binary(kind: NodeKind) -> Result<PathBuf, Error> {
-    let own = std::env::current_exe()
+    let this_program = std::env::current_exe()
         .map_err(|source| Error::Io { what: "path of this program".to_owned(), source })?;
-    let path = own.with_file_name(kind.binary());
+    let path = this_program.with_file_name(kind.binary());
     if path.is_file() {
         return Ok(path);
     }
     let (path, name) = (path.display(), kind.binary());
-    let what = format!("{path} not found; build it with: cargo build --release -p {name}");
-    Err(Error::Other(what))
+    let reason = format!("{path} not found; build it with: cargo build --release -p {name}");
+    Err(Error::Other(reason))
 }
 
 /// The last lines of a log.
@@ -166,8 +170,8 @@ pub(crate) fn tail(log: &Path) -> String {
     };
     let text = read().unwrap_or_else(|error| format!("{}: {error}", log.display()));
     let lines: Vec<&str> = text.lines().collect();
-    let last = lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default();
-    last.iter().map(|line| format!("  {line}")).collect::<Vec<_>>().join("\n")
+    let last_lines = lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default();
+    last_lines.iter().map(|line| format!("  {line}")).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Local clusters: nodes as processes of this machine.
+//! Starts and stops local clusters: clusters with nodes that are background processes on this
+//! machine. Queue nodes run the queue server, and app nodes run the payment server. The cluster's
+//! directory ([`ClusterDir`]) holds the list of nodes, their data and their logs.
 //!
 //! ```text
 //!  up, start ──> launch ──> process ──> wait until /readyz succeeds
@@ -28,6 +30,11 @@ use crate::error::Error;
 use crate::limits::{
     DEFAULT_NODES, FIRST_GROUP, GROUPS, KILL_TIMEOUT, MAX_NODES, POLL_INTERVAL, READY_TIMEOUT,
 };
+
+/// gRPC, HTTP, and the TCP protocol of CMQ (Tencent's queue API).
+const PORTS_PER_QUEUE_NODE: usize = 3;
+/// gRPC and HTTP.
+const PORTS_PER_APP_NODE: usize = 2;
 
 /// Size and addresses of a local cluster.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -78,19 +85,19 @@ pub async fn up(
     let _lock = directory.lock()?;
     directory.use_credentials()?;
     let mut cluster = directory.read()?.unwrap_or_default();
-    if let Some((_, node)) = running(directory, &cluster, None).next() {
+    if let Some((_, node)) = running_processes(directory, &cluster, None).next() {
         return Err(Error::ClusterRunning {
             dir: directory.path().to_owned(),
             node: node.node.clone(),
             pid: node.pid,
         });
     }
-    add_missing(&mut cluster, options)?;
-    let started = match launch_all(directory, &mut cluster) {
-        Ok(()) => ready::all_ready(directory, &cluster).await,
+    add_missing_nodes(&mut cluster, options)?;
+    let result = match launch_all(directory, &mut cluster) {
+        Ok(()) => ready::wait_until_all_ready(directory, &cluster).await,
         Err(error) => Err(error),
     };
-    if let Err(error) = started {
+    if let Err(error) = result {
         stop_nodes(directory, &cluster, Signal::KILL).await;
         return Err(error);
     }
@@ -98,26 +105,30 @@ pub async fn up(
 }
 
 /// Adds the nodes that the cluster lacks. Errors: the options contradict the nodes that exist.
-fn add_missing(cluster: &mut ClusterFile, options: &LocalClusterOptions) -> Result<(), Error> {
-    let existing = u64::try_from(cluster.queue.len()).unwrap_or(u64::MAX);
-    let is_new = existing == 0;
-    let nodes = options.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { existing });
+fn add_missing_nodes(
+    cluster: &mut ClusterFile,
+    options: &LocalClusterOptions,
+) -> Result<(), Error> {
+    let existing_nodes = u64::try_from(cluster.queue.len()).unwrap_or(u64::MAX);
+    let is_new = existing_nodes == 0;
+    let nodes = options.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { existing_nodes });
     let groups = cluster.queue_groups.unwrap_or(GROUPS);
     let adds_app = options.app && cluster.app.is_empty();
     let changes = [
-        (nodes != existing, "number of nodes"),
+        (nodes != existing_nodes, "number of nodes"),
         (options.queue_groups.is_some_and(|wanted| wanted != groups), "number of groups"),
         (options.base_port.is_some() && !adds_app, "ports"),
     ];
     if let Some((_, what)) = changes.iter().find(|(is_changed, _)| *is_changed && !is_new) {
-        let next = "use another --dir for a new cluster";
+        let advice = "use another --dir for a new cluster";
         return Err(Error::Other(format!(
-            "the {what} of an existing cluster cannot change; {next}"
+            "the {what} of an existing cluster cannot change; {advice}"
         )));
     }
     let count = usize::try_from(nodes).unwrap_or(usize::MAX);
-    let ports = if is_new { 3 * count } else { 0 } + if adds_app { 2 * count } else { 0 };
-    let mut ports = ports::find(options.base_port, ports)?.into_iter();
+    let queue_ports = if is_new { PORTS_PER_QUEUE_NODE * count } else { 0 };
+    let app_ports = if adds_app { PORTS_PER_APP_NODE * count } else { 0 };
+    let mut ports = ports::find(options.base_port, queue_ports + app_ports)?.into_iter();
     let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
     let mut node = |node: String, kind: NodeKind| NodeEntry {
         node,
@@ -186,7 +197,7 @@ async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String
     admin::leader_of(&views, FIRST_GROUP).ok_or(Error::NoLeader { group })
 }
 
-/// The name of the target, as soon as its group has a leader.
+/// The name of the node that the selector matches. Waits until the selected group has a leader.
 pub async fn wait_for_leader(
     directory: &ClusterDir,
     target: &NodeSelector,
@@ -219,7 +230,7 @@ pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntr
         directory.write(&cluster)?;
         (kind, NodeEntry { pid, ..entry })
     };
-    ready::ready(directory, kind, &entry).await?;
+    ready::wait_until_ready(directory, kind, &entry).await?;
     Ok(entry)
 }
 
@@ -260,7 +271,7 @@ async fn stop_nodes(directory: &ClusterDir, cluster: &ClusterFile, signal: Signa
     let mut count = 0;
     for kind in [NodeKind::App, NodeKind::Queue] {
         let processes: Vec<Process> =
-            running(directory, cluster, Some(kind)).map(|(process, _)| process).collect();
+            running_processes(directory, cluster, Some(kind)).map(|(process, _)| process).collect();
         join_all(processes.iter().map(|process| process.end(signal))).await;
         count += processes.len();
     }
@@ -273,16 +284,17 @@ pub(crate) fn running_nodes(
     cluster: &ClusterFile,
     kind: NodeKind,
 ) -> Vec<String> {
-    running(directory, cluster, Some(kind)).map(|(_, entry)| entry.node.clone()).collect()
+    running_processes(directory, cluster, Some(kind)).map(|(_, entry)| entry.node.clone()).collect()
 }
 
-/// The running nodes of a kind, or of both.
-fn running<'a>(
+/// The processes of the running nodes of one kind, or of all nodes if `kind` is `None`.
+fn running_processes<'a>(
     directory: &'a ClusterDir,
     cluster: &'a ClusterFile,
     kind: Option<NodeKind>,
 ) -> impl Iterator<Item = (Process, &'a NodeEntry)> + 'a {
-    let nodes = cluster.nodes().filter(move |(own, _)| kind.is_none_or(|kind| kind == *own));
+    let nodes =
+        cluster.nodes().filter(move |(node_kind, _)| kind.is_none_or(|kind| kind == *node_kind));
     let processes = nodes.map(|(kind, entry)| (Process::of(directory, kind, entry), entry));
     processes.filter(|(process, _)| process.is_running())
 }
@@ -304,7 +316,9 @@ pub(crate) async fn start_new_node(
         let names = cluster.of(kind).iter().map(|node| node.node.clone()).chain(files);
         let numbers = names.filter_map(|name| name.strip_prefix(prefix)?.parse::<u64>().ok());
         let node = format!("{prefix}{}", numbers.max().unwrap_or(0) + 1);
-        let mut ports = ports::find(None, 3)?.into_iter().map(|port| format!("127.0.0.1:{port}"));
+        let mut ports = ports::find(None, PORTS_PER_QUEUE_NODE)?
+            .into_iter()
+            .map(|port| format!("127.0.0.1:{port}"));
         let mut address = || ports.next().unwrap_or_default();
         let (grpc, http, tcp) = (address(), address(), (kind == NodeKind::Queue).then(address));
         let mut entry = NodeEntry { node, pid: 0, grpc, http, tcp };
@@ -314,12 +328,13 @@ pub(crate) async fn start_new_node(
         directory.write(&cluster)?;
         (entry, groups)
     };
-    // A node that is not a member has no leader, so it is not ready yet.
+    // The readiness probe cannot be used here: it fails until the node is a member and has a
+    // leader.
     let until = Instant::now() + READY_TIMEOUT;
     loop {
         let views = admin::fetch_statuses(std::slice::from_ref(&entry)).await;
-        let mut answers = views.iter().filter_map(|view| view.reply.as_ref().ok());
-        if answers.any(|status| status.groups.len() + status.remote_groups.len() >= groups) {
+        let mut statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
+        if statuses.any(|status| status.groups.len() + status.remote_groups.len() >= groups) {
             return Ok(entry);
         }
         if Instant::now() >= until {
@@ -366,9 +381,9 @@ mod tests {
     async fn a_killed_node_starts_when_its_process_has_ended() {
         let table = [(Duration::ZERO, true), (READY_TIMEOUT / 2, true), (READY_TIMEOUT * 2, false)];
         for (delay, is_started) in table {
-            let end = Instant::now() + delay;
+            let exit_at = Instant::now() + delay;
             let start = || async move {
-                let is_alive = Instant::now() < end;
+                let is_alive = Instant::now() < exit_at;
                 if is_alive {
                     Err(Error::NodeRunning { node: "1".to_owned(), pid: 7 })
                 } else {
@@ -390,7 +405,7 @@ mod tests {
     #[test]
     fn a_new_cluster_gets_nodes_and_ports() {
         let mut cluster = ClusterFile::default();
-        add_missing(
+        add_missing_nodes(
             &mut cluster,
             &LocalClusterOptions { app: true, ..LocalClusterOptions::default() },
         )
@@ -404,19 +419,20 @@ mod tests {
     #[test]
     fn an_existing_cluster_keeps_its_nodes_groups_and_ports() {
         let mut cluster = sample();
-        add_missing(&mut cluster, &LocalClusterOptions::default()).expect("nothing is missing");
+        add_missing_nodes(&mut cluster, &LocalClusterOptions::default())
+            .expect("nothing is missing");
         assert_eq!(cluster, sample());
         for options in [
             LocalClusterOptions { nodes: Some(3), ..LocalClusterOptions::default() },
             LocalClusterOptions { queue_groups: Some(5), ..LocalClusterOptions::default() },
             LocalClusterOptions { base_port: Some(7000), ..LocalClusterOptions::default() },
         ] {
-            assert!(add_missing(&mut cluster, &options).is_err(), "{options:?}");
+            assert!(add_missing_nodes(&mut cluster, &options).is_err(), "{options:?}");
         }
     }
 
     #[test]
-    fn an_extra_node_opens_all_groups() {
+    fn a_node_opens_all_groups_of_its_kind() {
         for (queue_groups, expected) in [(None, 3), (Some(1), 2), (Some(5), 6)] {
             let cluster = ClusterFile { queue_groups, ..ClusterFile::default() };
             let groups = [NodeKind::Queue, NodeKind::App].map(|kind| group_count(&cluster, kind));

@@ -1,7 +1,8 @@
-//! Ports for the nodes of a new cluster.
+//! Chooses ports for the nodes of a local cluster.
 //!
-//! They lie below the ephemeral port range. While a node is down, its clients keep connecting to
-//! it, and such a connection could get the port of the node itself.
+//! Unless a base port is given, they lie below the ephemeral port range. While a node is down, its
+//! clients keep connecting to it. If the node's port were in that range, the kernel could give it
+//! to one of those connections as its source port, and the node could not start again.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -11,16 +12,16 @@ use rand::Rng as _;
 use crate::error::Error;
 use crate::limits::{MAX_PORT, MIN_PORT};
 
-/// `count` free ports, consecutive from `base` on if it is given. Errors: one of these is taken, or
-/// too few are free.
+/// Finds `count` free ports. If `base` is given, they are the consecutive ports from `base` on, and
+/// it is an error if one of them is in use.
 pub(super) fn find(base: Option<u16>, count: usize) -> Result<Vec<u16>, Error> {
     match base {
-        Some(base) => consecutive(base, count),
-        None => free(count, lowest_ephemeral_port()),
+        Some(base) => consecutive_ports(base, count),
+        None => random_free_ports(count, lowest_ephemeral_port()),
     }
 }
 
-fn consecutive(base: u16, count: usize) -> Result<Vec<u16>, Error> {
+fn consecutive_ports(base: u16, count: usize) -> Result<Vec<u16>, Error> {
     let ports: Vec<u16> = (base..=u16::MAX).take(count).collect();
     if ports.len() < count {
         return Err(Error::Other(format!("{count} ports from {base} on exceed 65535")));
@@ -33,16 +34,16 @@ fn consecutive(base: u16, count: usize) -> Result<Vec<u16>, Error> {
     }
 }
 
-/// Free ports below `limit`, from a random one on, so that concurrent commands seldom choose the
-/// same.
-fn free(count: usize, limit: u16) -> Result<Vec<u16>, Error> {
+/// Finds `count` free ports below `limit`. The search starts at a random port, so that concurrent
+/// commands seldom choose the same ones.
+fn random_free_ports(count: usize, limit: u16) -> Result<Vec<u16>, Error> {
     let range = MIN_PORT..limit.max(MIN_PORT + 1);
     let first = rand::rng().random_range(range.clone());
     let candidates = (first..range.end).chain(range.start..first);
     let ports: Vec<u16> = candidates.filter(|port| is_free(*port)).take(count).collect();
     if ports.len() < count {
-        let what = format!("fewer than {count} ports are free between {MIN_PORT} and {limit}");
-        return Err(Error::Other(what));
+        let reason = format!("fewer than {count} ports are free between {MIN_PORT} and {limit}");
+        return Err(Error::Other(reason));
     }
     Ok(ports)
 }
@@ -54,6 +55,7 @@ fn is_free(port: u16) -> bool {
 fn lowest_ephemeral_port() -> u16 {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok();
     let lowest = range.as_deref().and_then(|range| range.split_whitespace().next()?.parse().ok());
+    // The range is ignored if it would leave too few ports below it.
     lowest.filter(|lowest| *lowest > MIN_PORT + 1000).unwrap_or(MAX_PORT)
 }
 
@@ -71,11 +73,11 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_named() {
-        assert!(consecutive(u16::MAX, 2).is_err());
+    fn the_error_names_the_port_that_is_in_use() {
+        assert!(consecutive_ports(u16::MAX, 2).is_err());
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("its address").port();
-        let error = consecutive(port, 1).expect_err("the port is in use");
+        let error = consecutive_ports(port, 1).expect_err("the port is in use");
         assert!(error.to_string().contains(&port.to_string()));
     }
 }

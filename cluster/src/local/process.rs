@@ -1,6 +1,8 @@
-//! The process of a node. A process id is reused after the process has ended, so a process is the
-//! node only if its command line has the server's binary and the node's data directory. No other
-//! process gets a signal. The example shop is recognized by the path of its script instead.
+//! Watches and signals the process of a node of a local cluster, through `/proc`.
+//!
+//! The kernel reuses the id of a process that has ended. So a process counts as the node only if
+//! its command line has the server's binary and the node's data directory, and no other process
+//! gets a signal. The example shop is recognized in the same way, by the path of its script.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,7 +20,7 @@ use crate::limits::{KILL_TIMEOUT, POLL_INTERVAL, STOP_TIMEOUT};
 /// Linux truncates the name of a process to this length.
 const MAX_NAME_BYTES: usize = 15;
 /// Position of the number of threads in `/proc/PID/stat`, after the name.
-const STAT_THREADS: usize = 17;
+const STAT_THREAD_COUNT_FIELD: usize = 17;
 
 /// The process of a node.
 #[derive(Clone, Debug)]
@@ -46,13 +48,13 @@ impl Process {
             .is_ok_and(|line| is_node(&line, self.binary, &self.data))
     }
 
-    /// Whether its program is being loaded. Until then it has no command line.
+    /// Whether the process is still loading its program. During that time it has no command line.
     pub(super) fn is_starting(&self) -> bool {
         self.has_empty_command_line(|stat| live_process_name(stat).is_some())
     }
 
-    /// Whether it was killed and still holds its files and ports. Its command line disappears
-    /// first.
+    /// Whether the process was killed but still holds its files and ports. The kernel clears the
+    /// command line before it releases them.
     fn is_exiting(&self) -> bool {
         self.has_empty_command_line(|stat| holds_files(stat, self.binary))
     }
@@ -65,13 +67,13 @@ impl Process {
 
     /// Sends a signal. Errors: the node is not running.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Error> {
-        let dead = || Error::NodeNotRunning { node: self.node.clone() };
-        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or_else(dead)?;
+        let not_running = || Error::NodeNotRunning { node: self.node.clone() };
+        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or_else(not_running)?;
         if !self.is_running() {
-            return Err(dead());
+            return Err(not_running());
         }
         kill_process(pid, signal).map_err(|errno| match errno {
-            rustix::io::Errno::SRCH => dead(),
+            rustix::io::Errno::SRCH => not_running(),
             errno => Error::Io {
                 what: format!("signal to node {} (pid {})", self.node, self.pid),
                 source: errno.into(),
@@ -79,10 +81,10 @@ impl Process {
         })
     }
 
-    /// Ends it with `signal`, and with SIGKILL if that takes too long.
+    /// Ends the process with `signal`, and with SIGKILL if that takes too long.
     pub(super) async fn end(&self, signal: Signal) {
-        // A process that has ended already needs no signal. A stopped one handles SIGTERM after
-        // SIGCONT.
+        // Errors are ignored, because they mean that the process has already ended. SIGCONT
+        // follows, because a suspended process handles SIGTERM only once it continues.
         let _ = self.signal(signal);
         let _ = self.signal(Signal::CONT);
         if !self.wait_for_exit(STOP_TIMEOUT).await {
@@ -91,8 +93,8 @@ impl Process {
         }
     }
 
-    /// Waits until it has ended and released its files and ports; `false` if that takes longer than
-    /// `within`.
+    /// Waits until the process has ended and released its files and ports. Returns `false` if that
+    /// takes longer than `within`.
     pub(super) async fn wait_for_exit(&self, within: Duration) -> bool {
         let until = Instant::now() + within;
         while self.is_running() || self.is_exiting() {
@@ -119,19 +121,21 @@ fn holds_files(stat: &str, binary: &str) -> bool {
     live_process_name(stat) == Some(name)
 }
 
-/// The name in a line of `/proc/PID/stat`, `pid (name) state …`. `None` if the process has ended.
-/// If only its first thread is a zombie, other threads may still write to files.
+/// The name in a line of `/proc/PID/stat`, which reads `pid (name) state …`. Returns `None` if the
+/// process has ended. A zombie with more than one thread has not ended: its other threads may still
+/// write to files.
 fn live_process_name(stat: &str) -> Option<&str> {
     let (head, tail) = stat.rsplit_once(") ")?;
     let (_, name) = head.split_once(" (")?;
-    let threads = tail.split(' ').nth(STAT_THREADS).and_then(|count| count.parse::<u32>().ok());
+    let threads =
+        tail.split(' ').nth(STAT_THREAD_COUNT_FIELD).and_then(|count| count.parse::<u32>().ok());
     let has_ended = tail.starts_with(['Z', 'X']) && threads.unwrap_or(0) < 2;
     (!has_ended).then_some(name)
 }
 
 /// Parses a signal by number or name, with or without SIG.
 pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
-    let named = match text.trim_start_matches("SIG") {
+    let signal = match text.trim_start_matches("SIG") {
         "HUP" => Some(Signal::HUP),
         "INT" => Some(Signal::INT),
         "QUIT" => Some(Signal::QUIT),
@@ -141,7 +145,7 @@ pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
         "STOP" => Some(Signal::STOP),
         number => number.parse().ok().and_then(Signal::from_named_raw),
     };
-    named.ok_or_else(|| "write KILL, TERM, STOP, CONT, INT, HUP, QUIT or a number".to_owned())
+    signal.ok_or_else(|| "write KILL, TERM, STOP, CONT, INT, HUP, QUIT or a number".to_owned())
 }
 
 #[cfg(test)]
@@ -149,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_is_its_binary_with_its_data() {
+    fn a_node_is_recognized_by_its_binary_and_its_data_directory() {
         let table: [(&str, bool); 7] = [
             ("/x/release/queue-server\0--node\x001\0--data\0/c/1\0--grpc\0h:1\0", true),
             ("queue-server\0--data\0/c/1", true),

@@ -15,21 +15,25 @@ use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 const EXITED_AFTER_MISSED_POLLS: u32 = 3;
 
 /// Waits until every node is ready. Errors: one ended, or took too long.
-pub(super) async fn all_ready(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
-    try_join_all(cluster.nodes().map(|(kind, entry)| ready(directory, kind, entry))).await?;
+pub(super) async fn wait_until_all_ready(
+    directory: &ClusterDir,
+    cluster: &ClusterFile,
+) -> Result<(), Error> {
+    try_join_all(cluster.nodes().map(|(kind, entry)| wait_until_ready(directory, kind, entry)))
+        .await?;
     Ok(())
 }
 
 /// Waits until a node is ready. Errors: it ended, or took too long.
-pub(super) async fn ready(
+pub(super) async fn wait_until_ready(
     directory: &ClusterDir,
     kind: NodeKind,
     entry: &NodeEntry,
 ) -> Result<(), Error> {
     let process = Process::of(directory, kind, entry);
     let until = Instant::now() + READY_TIMEOUT;
-    let mut missing = 0;
-    let failed = |what: String| Error::NotReady {
+    let mut missed_polls = 0;
+    let not_ready = |what: String| Error::NotReady {
         node: entry.node.clone(),
         what,
         tail: tail(&directory.log(&entry.node)),
@@ -40,12 +44,12 @@ pub(super) async fn ready(
         }
         // While its program is being loaded, a process can briefly appear to be missing.
         let is_alive = process.is_running() || process.is_starting();
-        missing = if is_alive { 0 } else { missing + 1 };
-        if missing >= EXITED_AFTER_MISSED_POLLS {
-            return Err(failed("has ended".to_owned()));
+        missed_polls = if is_alive { 0 } else { missed_polls + 1 };
+        if missed_polls >= EXITED_AFTER_MISSED_POLLS {
+            return Err(not_ready("has ended".to_owned()));
         }
         if Instant::now() >= until {
-            return Err(failed(format!("was not ready within {} s", READY_TIMEOUT.as_secs())));
+            return Err(not_ready(format!("was not ready within {} s", READY_TIMEOUT.as_secs())));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -59,9 +63,9 @@ async fn is_ready(address: &str) -> bool {
             format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
-        let mut head = [0; 12];
-        stream.read_exact(&mut head).await?;
-        Ok::<_, std::io::Error>(head)
+        let mut status_line = [0; 12];
+        stream.read_exact(&mut status_line).await?;
+        Ok::<_, std::io::Error>(status_line)
     };
-    probe.await.is_ok_and(|head| &head == b"HTTP/1.1 200")
+    probe.await.is_ok_and(|status_line| &status_line == b"HTTP/1.1 200")
 }

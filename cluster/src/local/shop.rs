@@ -1,4 +1,5 @@
-//! The example shop beside a local cluster: a script that Node.js runs in the background.
+//! Runs the demo's example shop beside a local cluster. The shop is a Node.js script that acts as a
+//! merchant of the payment server.
 
 use std::fs;
 use std::path::PathBuf;
@@ -34,7 +35,8 @@ pub async fn start_shop(directory: &ClusterDir, script: &str) -> Result<String, 
     stop_shop(directory).await;
     let (file, pid_file, log) = (script_file(directory), pid_file(directory), directory.log(NAME));
     fs::write(&file, script).map_err(Error::on(&file))?;
-    // The log of an earlier shop has that shop's address.
+    // The log is emptied first, so that the address of an earlier shop is not taken for the new
+    // one.
     fs::write(&log, "").map_err(Error::on(&log))?;
     let mut command = Command::new(INTERPRETER);
     command.arg(&file).arg(format!("http://{}", app.http));

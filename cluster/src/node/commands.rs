@@ -1,4 +1,10 @@
-//! The commands over all groups of a cluster, one group after another.
+//! The implementation of `tercet node` and `tercet group`. A command changes the Raft groups one
+//! after another.
+//!
+//! An app node (payment server) replicates every group of its kind. A queue node replicates the
+//! directory, which is the group that maps names to groups, and only some of the queue groups. A
+//! standby is a node that was added but holds no queue group, or for an app node, does not vote. A
+//! drained node leads no group.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,31 +16,31 @@ use tokio::time::{Instant, sleep};
 use super::members::{GroupChange, Members, client, led_by};
 use super::new_node::NewNode;
 use super::placement::{
-    apply_moves, complete_placement, join_directory, leave_directory, placement, replacement_moves,
-    responding_nodes,
+    apply_moves, join_directory, leave_directory, placement, replacement_moves, responding_nodes,
+    wait_for_placement,
 };
 use super::plan;
 use crate::admin::NodeView;
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL};
+use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL, STATUS_POLL_INTERVAL};
 use crate::local;
 use crate::output::{Output, Progress, Record, note};
 use crate::target::CommonOptions;
 
 /// Prints the result of a command about a node.
-fn print(output: Output, node: &str, text: &str) {
+fn print_result(output: Output, node: &str, text: &str) {
     output.result(text, &Record::default().with("node", node).with("result", text));
 }
 
 pub(super) async fn add(
     options: &CommonOptions,
-    new: &NewNode,
+    new_node: &NewNode,
     is_standby: bool,
 ) -> Result<bool, Error> {
-    let (cluster, entry) = new.start(options, new.kind()).await?;
+    let (cluster, entry) = new_node.start(options, new_node.kind()).await?;
     let node = entry.node.as_str();
-    let text = if new.kind() == NodeKind::App {
+    let text = if new_node.kind() == NodeKind::App {
         join_all_groups(&cluster, &entry, is_standby).await?;
         format!("node {node} {} all groups", if is_standby { "replicates" } else { "votes in" })
     } else {
@@ -45,7 +51,7 @@ pub(super) async fn add(
         }
         describe_groups(&members.statuses().await, node)
     };
-    print(options.output, node, &text);
+    print_result(options.output, node, &text);
     Ok(true)
 }
 
@@ -91,15 +97,15 @@ async fn join_all_groups(
     let members = Members::of_node(cluster, node)?;
     let mut progress = Progress::default();
     let groups = members.groups().await?;
-    for (done, group) in groups.iter().enumerate() {
+    for (index, group) in groups.iter().enumerate() {
         members.change(*group, GroupChange::Add { node, grpc }).await?;
-        members.catch_up(*group, node, &mut progress).await?;
+        members.wait_for_catch_up(*group, node, &mut progress).await?;
         if !is_standby {
             members.change(*group, GroupChange::Promote { node }).await?;
         }
         progress.note(&format!(
             "group {group}: node {node} joined ({} of {})",
-            done + 1,
+            index + 1,
             groups.len()
         ));
     }
@@ -110,25 +116,26 @@ pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool,
     let cluster = options.cluster.nodes().await?;
     let members = Members::of_node(&cluster, node)?;
     let text = if NodeEntry::kind_of(node) == NodeKind::Queue {
+        // Fails early if no leader responds.
         known_placement(&members.statuses().await)?;
         rebalance_onto(&members, node).await?;
         describe_groups(&members.statuses().await, node)
     } else {
         let mut progress = Progress::default();
         for group in members.groups().await? {
-            members.catch_up(group, node, &mut progress).await?;
+            members.wait_for_catch_up(group, node, &mut progress).await?;
             members.change(group, GroupChange::Promote { node }).await?;
         }
         format!("node {node} votes in all groups")
     };
-    print(options.output, node, &text);
+    print_result(options.output, node, &text);
     Ok(true)
 }
 
 pub(super) async fn remove(options: &CommonOptions, node: &str) -> Result<bool, Error> {
-    leave(&options.cluster.nodes().await?, node, None).await?;
+    leave_all_groups(&options.cluster.nodes().await?, node, None).await?;
     stop_local(options, node).await?;
-    print(options.output, node, &format!("node {node} removed"));
+    print_result(options.output, node, &format!("node {node} removed"));
     Ok(true)
 }
 
@@ -140,23 +147,27 @@ async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     }
 }
 
-/// Removes a node from every group. Its replicas go to `successor`, or to the nodes with the
-/// fewest.
-async fn leave(cluster: &ClusterFile, node: &str, successor: Option<&str>) -> Result<(), Error> {
+/// Removes a node from every group. The replicas of a queue node go to `successor`, or else to the
+/// nodes with the fewest replicas.
+async fn leave_all_groups(
+    cluster: &ClusterFile,
+    node: &str,
+    successor: Option<&str>,
+) -> Result<(), Error> {
     let members = Members::of_node(cluster, node)?;
     if NodeEntry::kind_of(node) == NodeKind::Queue {
-        let (views, placement) = complete_placement(&members).await?;
-        let steps = match successor {
+        let (views, placement) = wait_for_placement(&members).await?;
+        let moves = match successor {
             Some(successor) => replacement_moves(&placement, node, successor),
             None => placement.evacuate(node, &responding_nodes(&views)),
         };
-        apply_moves(&members, &steps, &mut Progress::default()).await?;
+        apply_moves(&members, &moves, &mut Progress::default()).await?;
         return leave_directory(&members, node, successor).await;
     }
     let groups = members.groups().await?;
-    for (done, group) in groups.iter().enumerate() {
+    for (index, group) in groups.iter().enumerate() {
         members.remove(*group, node).await?;
-        note(&format!("group {group}: removed node {node} ({} of {})", done + 1, groups.len()));
+        note(&format!("group {group}: removed node {node} ({} of {})", index + 1, groups.len()));
     }
     Ok(())
 }
@@ -164,21 +175,23 @@ async fn leave(cluster: &ClusterFile, node: &str, successor: Option<&str>) -> Re
 pub(super) async fn replace(
     options: &CommonOptions,
     node: &str,
-    new: &NewNode,
+    new_node: &NewNode,
 ) -> Result<bool, Error> {
+    // Checks that the node exists, before a new one is started.
     Members::of_node(&options.cluster.nodes().await?, node)?;
     let kind = NodeEntry::kind_of(node);
-    let (cluster, entry) = new.start(options, kind).await?;
+    let (cluster, entry) = new_node.start(options, kind).await?;
     if kind == NodeKind::Queue {
         let members = Members::of_node(&cluster, node)?;
         join_directory(&members, &entry, &mut Progress::default()).await?;
     } else {
-        join_all_groups(&cluster, &entry, false).await?;
+        let is_standby = false;
+        join_all_groups(&cluster, &entry, is_standby).await?;
     }
-    leave(&cluster, node, Some(&entry.node)).await?;
+    leave_all_groups(&cluster, node, Some(&entry.node)).await?;
     stop_local(options, node).await?;
     let text = format!("node {} ({}) replaced node {node}", entry.node, entry.grpc);
-    print(options.output, &entry.node, &text);
+    print_result(options.output, &entry.node, &text);
     Ok(true)
 }
 
@@ -194,8 +207,8 @@ pub(super) async fn transfer_leader(
         Some(to) => Members::of_node(&cluster, to)?,
         None => Members::of_kind(&cluster, if is_app { NodeKind::App } else { NodeKind::Queue }),
     };
-    let leader = members.transfer(group, to).await?;
-    print(options.output, &leader, &format!("node {leader} leads group {group}"));
+    let leader = members.transfer_leader(group, to).await?;
+    print_result(options.output, &leader, &format!("node {leader} leads group {group}"));
     Ok(true)
 }
 
@@ -223,25 +236,25 @@ pub(super) async fn rebalance(
     let members = Members::of_kind(&cluster, NodeKind::Queue);
     let views = members.statuses().await;
     let placement = known_placement(&views)?;
-    let (mut nodes, up) = (placement.voters(), responding_nodes(&views));
+    let (mut nodes, responding) = (placement.voters(), responding_nodes(&views));
     if let Some(replicas) = replicas {
         if replicas > nodes.len() {
-            let what = "promote a standby with: tercet node promote NODE";
+            let advice = "promote a standby with: tercet node promote NODE";
             let count = nodes.len();
             return Err(Error::Other(format!(
-                "{replicas} replicas need {replicas} nodes, but only {count} hold groups; {what}"
+                "{replicas} replicas need {replicas} nodes, but only {count} hold groups; {advice}"
             )));
         }
-        if let Some(down) = nodes.iter().find(|node| !up.contains(*node)) {
-            let what = format!("start it, or run: tercet node replace {down}");
-            return Err(Error::Other(format!("node {down} is down; {what}")));
+        if let Some(down) = nodes.iter().find(|node| !responding.contains(*node)) {
+            let advice = format!("start it, or run: tercet node replace {down}");
+            return Err(Error::Other(format!("node {down} is down; {advice}")));
         }
     }
-    // The replicas of a node that is down stay: `node replace` moves them.
-    nodes.retain(|node| up.contains(node));
-    let steps = placement.rebalance(&nodes, replicas);
-    apply_moves(&members, &steps, &mut Progress::default()).await?;
-    let (replicas, leaders) = (steps.len(), spread_leaders(&members).await?);
+    // Replicas on a node that is down are not moved. That is the task of `node replace`.
+    nodes.retain(|node| responding.contains(node));
+    let moves = placement.rebalance(&nodes, replicas);
+    apply_moves(&members, &moves, &mut Progress::default()).await?;
+    let (replicas, leaders) = (moves.len(), spread_leaders(&members).await?);
     let record = Record::default().with("replicas_moved", replicas).with("leaders_moved", leaders);
     options.output.result(&format!("{replicas} replicas and {leaders} leaders moved"), &record);
     Ok(true)
@@ -249,9 +262,9 @@ pub(super) async fn rebalance(
 
 /// Spreads the leaders over the nodes. Returns the number of transfers.
 async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
-    let transfers = plan::rebalance(&members.statuses().await);
-    for (group, from, to) in &transfers {
-        members.transfer(*group, Some(to)).await?;
+    let transfers = plan::leader_transfers(&members.statuses().await);
+    for plan::LeaderTransfer { group, from, to } in &transfers {
+        members.transfer_leader(*group, Some(to)).await?;
         note(&format!("group {group}: leader moved from node {from} to node {to}"));
     }
     Ok(transfers.len())
@@ -280,18 +293,18 @@ pub(super) async fn check_stop(
             options.output.result(&text, &record.with("reasons", reasons));
             return Ok(is_safe);
         }
-        sleep(POLL_INTERVAL * 4).await;
+        sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 
 pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
-    let next = match NodeEntry::kind_of(node) {
+    let advice = match NodeEntry::kind_of(node) {
         NodeKind::Queue => "; give it leaders with: tercet group rebalance",
         NodeKind::App => "",
     };
-    print(options.output, node, &format!("node {node} can lead groups again{next}"));
+    print_result(options.output, node, &format!("node {node} can lead groups again{advice}"));
     Ok(true)
 }
 
@@ -300,14 +313,15 @@ async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result
     call.map(drop).map_err(|status| Error::call::<&str>("drain")(status.message()))
 }
 
-/// Moves all leaders away from a node; `false` if the other nodes could not take them.
+/// Moves the leadership of all groups away from a node. Returns `false` if the other nodes could
+/// not take it over.
 pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let members = Members::of_node(&cluster, node)?;
     let reasons = plan::drain_blockers(&members.statuses().await, node);
     if !reasons.is_empty() {
         let text = format!("node {node} must not be drained now\n  {}", reasons.join("\n  "));
-        print(options.output, node, &text);
+        print_result(options.output, node, &text);
         return Ok(false);
     }
     set_drained(&members, node, true).await?;
@@ -316,21 +330,22 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
         let views = members.statuses().await;
         let groups = led_by(&views, node);
         if groups.is_empty() {
-            print(options.output, node, &format!("node {node} is drained"));
+            print_result(options.output, node, &format!("node {node} is drained"));
             return Ok(true);
         }
         if Instant::now() > until {
             return Err(Error::Other(format!("node {node} still leads groups {groups:?}")));
         }
         for group in groups {
-            // The drained node cannot see which other nodes are drained.
+            // This command chooses the new leader, because the drained node cannot see which other
+            // nodes are drained.
             let can_lead = |view: &&NodeView| {
                 let status = view.reply.as_ref().ok().filter(|status| !status.drained);
                 let replica = status.and_then(|status| plan::replica(status, group));
                 view.node != node && replica.is_some_and(|replica| replica.role() == Role::Follower)
             };
             if let Some(view) = views.iter().find(can_lead) {
-                members.transfer(group, Some(&view.node)).await?;
+                members.transfer_leader(group, Some(&view.node)).await?;
             }
         }
         sleep(POLL_INTERVAL).await;

@@ -1,6 +1,9 @@
-//! Changes of one group through its leader. A change is repeated until its outcome is known: it has
-//! no further effect when it was already made, and a leader may fail in the middle. A refused
-//! change is not repeated.
+//! Changes the members or the leader of one Raft group, by calls to its current leader.
+//!
+//! A leader may fail in the middle of a change, so the change is repeated until its outcome is
+//! known. That is safe because changes are idempotent. A refused change is not repeated.
+
+use std::time::Duration;
 
 use proto::admin::v1::members_client::MembersClient;
 use proto::admin::v1::{
@@ -19,8 +22,14 @@ use crate::admin::{self, NodeView};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::limits::{CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, POLL_INTERVAL};
+use crate::limits::{
+    CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, STATUS_POLL_INTERVAL,
+};
 use crate::output::Progress;
+
+/// The wait after a leader transfer was requested. It is about as long as an election takes, so
+/// that the transfer is not requested twice.
+const TRANSFER_WAIT: Duration = Duration::from_millis(250);
 
 /// A change of a group.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +44,8 @@ pub(super) enum GroupChange<'a> {
     Skip { index: u64 },
 }
 
-/// The nodes of the queue, or those of the app.
+/// All nodes of one kind of server, the queue server or the payment server. The members of its
+/// groups are among them.
 pub(super) struct Members<'a> {
     nodes: &'a [NodeEntry],
 }
@@ -80,7 +90,7 @@ impl<'a> Members<'a> {
         loop {
             let reason = match admin::leader_of(&self.statuses().await, group) {
                 None => "it has no leader".to_owned(),
-                Some(leader) => match self.attempt(&leader, group, change).await {
+                Some(leader) => match self.try_change(&leader, group, change).await {
                     Ok(()) => return Ok(()),
                     Err(status) => match outcome_of(&status) {
                         Outcome::Refused { .. } => {
@@ -94,11 +104,11 @@ impl<'a> Members<'a> {
             if Instant::now() > until {
                 return Err(Error::Other(format!("group {group}: {reason}")));
             }
-            sleep(POLL_INTERVAL * 4).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
-    async fn attempt(
+    async fn try_change(
         &self,
         leader: &str,
         group: u32,
@@ -126,8 +136,8 @@ impl<'a> Members<'a> {
                 }
             }
         };
-        let late = || Err(Status::unknown("the call timed out"));
-        timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| late())
+        let timed_out = || Err(Status::unknown("the call timed out"));
+        timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| timed_out())
     }
 
     /// The members of a group, according to its leader. Errors: it has no leader for a long time.
@@ -140,20 +150,20 @@ impl<'a> Members<'a> {
             if Instant::now() > until {
                 return Err(Error::Other(format!("group {group} has no leader")));
             }
-            sleep(POLL_INTERVAL * 4).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
     /// Removes a node from a group. If it is the leader, another node becomes leader first.
     pub(super) async fn remove(&self, group: u32, node: &str) -> Result<(), Error> {
         if led_by(&self.statuses().await, node).contains(&group) {
-            self.transfer(group, None).await?;
+            self.transfer_leader(group, None).await?;
         }
         self.change(group, GroupChange::Remove { node }).await
     }
 
-    /// Waits until a node has the committed entries of a group.
-    pub(super) async fn catch_up(
+    /// Waits until a node has applied the committed entries of a group, except for a small lag.
+    pub(super) async fn wait_for_catch_up(
         &self,
         group: u32,
         node: &str,
@@ -165,8 +175,9 @@ impl<'a> Members<'a> {
             let groups = plan::groups(&views);
             let leader = groups.get(&group).copied().flatten();
             let committed = leader.map_or(0, |leader| leader.status.committed_index);
-            let own = views.iter().find(|view| view.node == node);
-            let replica = own.and_then(|view| plan::replica(view.reply.as_ref().ok()?, group));
+            let node_view = views.iter().find(|view| view.node == node);
+            let replica =
+                node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, group));
             let applied = replica.map_or(0, |replica| replica.applied_index);
             if committed > 0 && applied > 0 && applied + MAX_LAG_ENTRIES >= committed {
                 return Ok(());
@@ -177,24 +188,28 @@ impl<'a> Members<'a> {
                 return Err(Error::Other(text));
             }
             progress.show(&text);
-            sleep(POLL_INTERVAL * 4).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
     /// Moves the leader of a group to `to`, or to the node with the most entries. Returns the new
     /// leader.
-    pub(super) async fn transfer(&self, group: u32, to: Option<&str>) -> Result<String, Error> {
+    pub(super) async fn transfer_leader(
+        &self,
+        group: u32,
+        to: Option<&str>,
+    ) -> Result<String, Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
         if let Some(reason) = plan::transfer_blocker(&self.statuses().await, group, to) {
             return Err(Error::Other(reason));
         }
-        let mut former: Option<String> = None;
+        let mut old_leader: Option<String> = None;
         let mut reason = format!("group {group} has no leader");
         loop {
             if let Some(leader) = admin::leader_of(&self.statuses().await, group) {
                 let is_done = match to {
                     Some(to) => leader == to,
-                    None => former.as_ref().is_some_and(|former| *former != leader),
+                    None => old_leader.as_ref().is_some_and(|old_leader| *old_leader != leader),
                 };
                 if is_done {
                     return Ok(leader);
@@ -205,22 +220,20 @@ impl<'a> Members<'a> {
                 if let Err(status) = call.await {
                     reason = format!("group {group}: {}", status.message());
                 }
-                former = former.or(Some(leader));
+                old_leader = old_leader.or(Some(leader));
             }
             if Instant::now() > until {
                 return Err(Error::Other(reason));
             }
-            // Waits about as long as an election takes, so that the transfer is not requested
-            // twice.
-            sleep(POLL_INTERVAL * 10).await;
+            sleep(TRANSFER_WAIT).await;
         }
     }
 }
 
 /// The groups that a node leads.
 pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
-    let own = views.iter().find(|view| view.node == node);
-    let groups = own.and_then(|view| view.reply.as_ref().ok()).into_iter();
+    let node_view = views.iter().find(|view| view.node == node);
+    let groups = node_view.and_then(|view| view.reply.as_ref().ok()).into_iter();
     let groups = groups.flat_map(|status| &status.groups);
     groups.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.group).collect()
 }

@@ -1,4 +1,5 @@
-//! `tercet node` and `tercet group`: membership of nodes in groups, and the leaders of groups.
+//! `tercet node` and `tercet group`: the command lines that change which nodes are members of the
+//! Raft groups, and which lead them. `commands` implements them with these modules:
 //!
 //! ```text
 //!  command ──> members    one change of one group, repeated until its outcome is known
@@ -141,7 +142,7 @@ pub(crate) enum GroupCommand {
     #[command(after_help = "Example: tercet group rebalance --replicas 5")]
     Rebalance {
         /// New number of replicas of each queue group, 3 or 5.
-        #[arg(long, value_name = "REPLICAS", value_parser = replicas)]
+        #[arg(long, value_name = "REPLICAS", value_parser = parse_replicas)]
         replicas: Option<usize>,
     },
     /// Skip the log entry at which a group has halted. Its commands have no effect. Refused if a
@@ -160,7 +161,7 @@ pub(crate) enum GroupCommand {
     },
 }
 
-fn replicas(text: &str) -> Result<usize, String> {
+fn parse_replicas(text: &str) -> Result<usize, String> {
     let replicas = text.parse().ok().filter(|replicas| [3, 5].contains(replicas));
     replicas.ok_or_else(|| "a group has 3 or 5 replicas".to_owned())
 }

@@ -1,5 +1,6 @@
-//! A node to be added. A local cluster starts it; elsewhere the operator has started it and names
-//! its address.
+//! The node that `tercet node add` or `replace` brings into the cluster. In a local cluster
+//! (processes on this machine), this command starts the node. In any other cluster, the operator
+//! has started it and gives its name and address.
 
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
@@ -31,7 +32,8 @@ impl NewNode {
         }
     }
 
-    /// The cluster with the new node. A local cluster starts it now.
+    /// Starts the node if the cluster is local. Returns all nodes of the cluster including the new
+    /// one, and the entry of the new one.
     pub(super) async fn start(
         &self,
         options: &CommonOptions,
@@ -52,6 +54,8 @@ impl NewNode {
     }
 }
 
+/// Adds a running node to the list of nodes. It may be listed already under the same address, if an
+/// interrupted command is repeated.
 fn with_node(
     mut cluster: ClusterFile,
     kind: NodeKind,
@@ -63,15 +67,15 @@ fn with_node(
     let nodes = cluster.of_mut(kind);
     if nodes.is_empty() {
         let kind = if kind == NodeKind::App { "app" } else { "queue" };
-        let what =
+        let reason =
             format!("no {kind} node is known that node {name} can join; name one with --server");
-        return Err(Error::Other(what));
+        return Err(Error::Other(reason));
     }
     match nodes.iter().find(|node| node.node == name) {
         Some(known) if known.grpc != address => {
-            let what =
+            let reason =
                 format!("the name {name} belongs to the node at {}; use a new one", known.grpc);
-            return Err(Error::Other(what));
+            return Err(Error::Other(reason));
         }
         Some(_) => {}
         None => nodes.push(entry.clone()),

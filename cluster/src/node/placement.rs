@@ -1,12 +1,12 @@
-//! Moves replicas of queue groups between nodes.
+//! Moves replicas of the queue server's Raft groups between nodes. [`proto::placement`] plans the
+//! moves, and this module carries them out.
 //!
 //! ```text
-//!  views ─> placement ─> steps ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
-//! ```
-//! The directory is separate: every queue node replicates it, but it has only as many voters as a
-//! queue group.
+//!  statuses ─> placement ─> moves ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
+//! The directory, the group that maps names to groups, is handled separately. Every queue node
+//! replicates it, but it has only as many voters as a queue group.
 //!
-//! Invariant: a copy is removed only after its replacement votes.
+//! Invariant: a replica is removed only after its replacement has become a voter.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::members::{GroupChange, Members};
 use crate::admin::NodeView;
 use crate::cluster_dir::NodeEntry;
 use crate::error::Error;
-use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL};
+use crate::limits::{CHANGE_TIMEOUT, STATUS_POLL_INTERVAL};
 use crate::output::Progress;
 
 /// The directory's group.
@@ -25,19 +25,20 @@ const DIRECTORY: u32 = 0;
 
 /// The nodes that hold each queue group.
 pub(super) fn placement(views: &[NodeView]) -> Placement {
-    let answers: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
-    Placement::from_nodes(&answers)
+    let states: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
+    Placement::from_nodes(&states)
 }
 
-/// As [`placement`], once every queue group has a leader. Errors: a group has none for a long time.
-pub(super) async fn complete_placement(
+/// Waits until every queue group has a leader. Returns the statuses of the nodes and the placement.
+/// Fails if a group stays without a leader for `CHANGE_TIMEOUT`.
+pub(super) async fn wait_for_placement(
     members: &Members<'_>,
 ) -> Result<(Vec<NodeView>, Placement), Error> {
     let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let views = members.statuses().await;
         let placement = placement(&views);
-        let reason = match leaderless(&views, &placement) {
+        let reason = match leaderless_group(&views, &placement) {
             Some(group) => format!("group {group} has no leader"),
             None if placement.0.is_empty() => "no node responds".to_owned(),
             None => return Ok((views, placement)),
@@ -45,18 +46,18 @@ pub(super) async fn complete_placement(
         if Instant::now() > until {
             return Err(Error::Other(reason));
         }
-        sleep(POLL_INTERVAL * 4).await;
+        sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 
 /// A queue group without a leader.
-fn leaderless(views: &[NodeView], placement: &Placement) -> Option<u32> {
+fn leaderless_group(views: &[NodeView], placement: &Placement) -> Option<u32> {
     let statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
-    let mut known = statuses.flat_map(|status| {
-        let own = status.groups.iter().map(|group| group.group);
-        own.chain(status.remote_groups.iter().copied())
+    let mut all_groups = statuses.flat_map(|status| {
+        let local_groups = status.groups.iter().map(|group| group.group);
+        local_groups.chain(status.remote_groups.iter().copied())
     });
-    known.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
+    all_groups.find(|group| *group != DIRECTORY && !placement.0.contains_key(group))
 }
 
 pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
@@ -66,22 +67,24 @@ pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
 /// Applies the moves in order. After an error, repeating the command resumes them.
 pub(super) async fn apply_moves(
     members: &Members<'_>,
-    steps: &[ReplicaMove],
+    moves: &[ReplicaMove],
     progress: &mut Progress,
 ) -> Result<(), Error> {
-    for (done, step) in steps.iter().enumerate() {
-        let group = step.group;
-        while let Some(change) = step.next_change(&members.group_members(group).await?) {
+    for (index, replica_move) in moves.iter().enumerate() {
+        let group = replica_move.group;
+        while let Some(change) = replica_move.next_change(&members.group_members(group).await?) {
             match change {
                 MembershipChange::Add(node) => {
                     let grpc = members.address(node)?;
                     members.change(group, GroupChange::Add { node, grpc }).await?;
                 }
                 MembershipChange::Promote(node) => {
-                    members.catch_up(group, node, progress).await?;
+                    members.wait_for_catch_up(group, node, progress).await?;
                     members.change(group, GroupChange::Promote { node }).await?;
                 }
-                MembershipChange::TransferLeader => drop(members.transfer(group, None).await?),
+                MembershipChange::TransferLeader => {
+                    drop(members.transfer_leader(group, None).await?)
+                }
                 MembershipChange::Remove(node) => {
                     members.change(group, GroupChange::Remove { node }).await?;
                 }
@@ -90,8 +93,9 @@ pub(super) async fn apply_moves(
         let text = |verb: &str, node: &Option<String>| {
             node.as_ref().map(|node| format!(", {verb} node {node}")).unwrap_or_default()
         };
-        let (added, removed) = (text("added", &step.add), text("removed", &step.remove));
-        progress.note(&format!("group {group}{added}{removed} ({} of {})", done + 1, steps.len()));
+        let (added, removed) =
+            (text("added", &replica_move.add), text("removed", &replica_move.remove));
+        progress.note(&format!("group {group}{added}{removed} ({} of {})", index + 1, moves.len()));
     }
     Ok(())
 }
@@ -105,7 +109,7 @@ pub(super) async fn join_directory(
 ) -> Result<(), Error> {
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
     members.change(DIRECTORY, GroupChange::Add { node, grpc }).await?;
-    members.catch_up(DIRECTORY, node, progress).await?;
+    members.wait_for_catch_up(DIRECTORY, node, progress).await?;
     if members.group_members(DIRECTORY).await?.voters.len() < REPLICAS {
         members.change(DIRECTORY, GroupChange::Promote { node }).await?;
     }
@@ -124,11 +128,11 @@ pub(super) async fn leave_directory(
         Some(successor) => [successor.to_owned()].into(),
         None => responding_nodes(&members.statuses().await),
     };
-    let steps = directory.evacuate(node, &candidates);
-    apply_moves(members, &steps, &mut Progress::default()).await
+    let moves = directory.evacuate(node, &candidates);
+    apply_moves(members, &moves, &mut Progress::default()).await
 }
 
-/// The steps that move every copy of `node` to `successor`.
+/// The moves that take every replica of `node` to `successor`.
 pub(super) fn replacement_moves(
     placement: &Placement,
     node: &str,
@@ -137,9 +141,9 @@ pub(super) fn replacement_moves(
     let groups = placement.0.iter();
     let groups_on_node = groups
         .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
-    let step = |(group, members): (&u32, &GroupMembers)| {
+    let replica_move = |(group, members): (&u32, &GroupMembers)| {
         let add = (!members.voters.contains(successor)).then(|| successor.to_owned());
         ReplicaMove { group: *group, add, remove: Some(node.to_owned()) }
     };
-    groups_on_node.map(step).collect()
+    groups_on_node.map(replica_move).collect()
 }

@@ -1,5 +1,6 @@
-//! Decisions from the statuses of all nodes: whether a node may stop or be drained, and which
-//! leaders should move. Pure.
+//! Decides whether a node may stop or be drained, and which leaders of Raft groups should move. A
+//! drained node leads no group. The functions only read the statuses of the nodes and make no
+//! calls.
 //!
 //! Invariant: a node may stop only if every group keeps a majority of voters that are up and have
 //! the committed entries.
@@ -9,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::admin::v1::{GroupStatus, Role, StatusReply};
 use proto::limits::MAX_LAG_ENTRIES;
 
-use crate::admin::NodeView;
+use crate::admin::{NodeView, responding};
 
 /// The leader of a group, and its view of the group.
 #[derive(Clone, Copy, Debug)]
@@ -18,9 +19,12 @@ pub(super) struct GroupLeader<'a> {
     pub(super) status: &'a GroupStatus,
 }
 
-/// The nodes that responded.
-fn up(views: &[NodeView]) -> impl Iterator<Item = (&str, &StatusReply)> {
-    views.iter().filter_map(|view| Some((view.node.as_str(), view.reply.as_ref().ok()?)))
+/// A planned move of a group's leadership from one node to another.
+#[derive(Debug)]
+pub(super) struct LeaderTransfer {
+    pub(super) group: u32,
+    pub(super) from: String,
+    pub(super) to: String,
 }
 
 /// A node's replica of a group.
@@ -31,7 +35,7 @@ pub(super) fn replica(status: &StatusReply, group: u32) -> Option<&GroupStatus> 
 /// Every known group with its leader.
 pub(super) fn groups(views: &[NodeView]) -> BTreeMap<u32, Option<GroupLeader<'_>>> {
     let mut groups: BTreeMap<u32, Option<GroupLeader<'_>>> = BTreeMap::new();
-    for (node, status) in up(views) {
+    for (node, status) in responding(views) {
         for replica in &status.groups {
             let leader = groups.entry(replica.group).or_default();
             // If two nodes claim to lead, the one with the later term counts.
@@ -47,7 +51,7 @@ pub(super) fn groups(views: &[NodeView]) -> BTreeMap<u32, Option<GroupLeader<'_>
 /// The voters of a group that are up and have its committed entries.
 fn caught_up_voters<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTreeSet<&'a str> {
     let voters = voters(leader.status);
-    let serves = |status: &StatusReply| {
+    let is_caught_up = |status: &StatusReply| {
         replica(status, leader.status.group).is_some_and(|replica| {
             matches!(replica.role(), Role::Leader | Role::Follower)
                 && replica.halted.is_empty()
@@ -56,8 +60,9 @@ fn caught_up_voters<'a>(views: &'a [NodeView], leader: &GroupLeader<'_>) -> BTre
                     <= MAX_LAG_ENTRIES
         })
     };
-    let serving = up(views).filter(|(node, status)| voters.contains(node) && serves(status));
-    serving.map(|(node, _)| node).collect()
+    let caught_up =
+        responding(views).filter(|(node, status)| voters.contains(node) && is_caught_up(status));
+    caught_up.map(|(node, _)| node).collect()
 }
 
 fn voters(status: &GroupStatus) -> BTreeSet<&str> {
@@ -81,12 +86,12 @@ pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
         if !voters.contains(node) {
             continue;
         }
-        let left =
+        let remaining =
             caught_up_voters(views, &leader).into_iter().filter(|other| *other != node).count();
-        if left <= voters.len() / 2 {
-            let all = voters.len();
+        if remaining <= voters.len() / 2 {
+            let total = voters.len();
             reasons.push(format!(
-                "group {group}: only {left} of {all} voters would be up and caught up"
+                "group {group}: only {remaining} of {total} voters would be up and caught up"
             ));
         }
     }
@@ -102,7 +107,8 @@ pub(super) fn is_only_voter(views: &[NodeView], node: &str) -> bool {
 /// Reasons why a node must not be drained now: the other nodes must be able to lead its groups,
 /// also when one of them fails.
 pub(super) fn drain_blockers(views: &[NodeView], node: &str) -> Vec<String> {
-    let is_drained = |other: &str| up(views).any(|(name, status)| name == other && status.drained);
+    let is_drained =
+        |other: &str| responding(views).any(|(name, status)| name == other && status.drained);
     let mut reasons = Vec::new();
     for (group, leader) in groups(views) {
         let Some(leader) = leader else {
@@ -110,31 +116,31 @@ pub(super) fn drain_blockers(views: &[NodeView], node: &str) -> Vec<String> {
             continue;
         };
         let candidates = caught_up_voters(views, &leader).into_iter();
-        let left = candidates.filter(|other| *other != node && !is_drained(other)).count();
+        let remaining = candidates.filter(|other| *other != node && !is_drained(other)).count();
         let voters = voters(leader.status).len();
-        if left <= voters / 2 && voters > 1 {
-            reasons.push(format!("group {group}: only {left} voters would be able to lead"));
+        if remaining <= voters / 2 && voters > 1 {
+            reasons.push(format!("group {group}: only {remaining} voters would be able to lead"));
         }
     }
     reasons
 }
 
-/// Why a node, or any node, cannot become the leader of a group. `None` if it can, or if nothing is
-/// known.
+/// Why the leadership of a group cannot move to `node`. If `node` is `None`, it only checks that
+/// the group exists. Returns `None` if the statuses show no obstacle.
 pub(super) fn transfer_blocker(
     views: &[NodeView],
     group: u32,
     node: Option<&str>,
 ) -> Option<String> {
-    let mut known = up(views).flat_map(|(_, status)| {
-        let own = status.groups.iter().map(|replica| replica.group);
-        own.chain(status.remote_groups.iter().copied())
+    let mut all_groups = responding(views).flat_map(|(_, status)| {
+        let local_groups = status.groups.iter().map(|replica| replica.group);
+        local_groups.chain(status.remote_groups.iter().copied())
     });
-    if up(views).next().is_some() && !known.any(|known| known == group) {
+    if responding(views).next().is_some() && !all_groups.any(|other| other == group) {
         return Some(format!("group {group} not found"));
     }
     let node = node?;
-    let Some((_, status)) = up(views).find(|(name, _)| *name == node) else {
+    let Some((_, status)) = responding(views).find(|(name, _)| *name == node) else {
         return Some(format!("node {node} is not up"));
     };
     if status.drained {
@@ -145,38 +151,40 @@ pub(super) fn transfer_blocker(
         .then(|| format!("node {node} is not a voter of group {group}"))
 }
 
-/// Leader transfers, as (group, from, to), that even out the number of groups that each eligible
-/// node leads.
-pub(super) fn rebalance(views: &[NodeView]) -> Vec<(u32, String, String)> {
+/// The transfers that even out the number of groups that the nodes lead. Only voters that are
+/// caught up and not drained get a leadership.
+pub(super) fn leader_transfers(views: &[NodeView]) -> Vec<LeaderTransfer> {
     let drained: BTreeSet<&str> =
-        up(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect();
+        responding(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect();
+    // For each group, its leader and the nodes that could lead it.
     let mut leaders: BTreeMap<u32, (&str, BTreeSet<&str>)> = BTreeMap::new();
-    let mut counts: BTreeMap<&str, usize> = up(views).map(|(node, _)| (node, 0)).collect();
+    let mut groups_led: BTreeMap<&str, usize> =
+        responding(views).map(|(node, _)| (node, 0)).collect();
     for (group, leader) in groups(views) {
         let Some(leader) = leader else { continue };
         let candidates = caught_up_voters(views, &leader).into_iter();
         let candidates = candidates.filter(|node| !drained.contains(node)).collect();
-        *counts.entry(leader.node).or_default() += 1;
+        *groups_led.entry(leader.node).or_default() += 1;
         leaders.insert(group, (leader.node, candidates));
     }
     let mut transfers = Vec::new();
     // Each transfer makes the counts more even, so the loop ends long before this bound.
     for _ in 0..leaders.len().saturating_mul(leaders.len()) {
-        let count = |node: &str| counts.get(node).copied().unwrap_or(0);
-        let possible = leaders.iter().filter_map(|(group, (leader, candidates))| {
+        let count = |node: &str| groups_led.get(node).copied().unwrap_or(0);
+        let improvements = leaders.iter().filter_map(|(group, (leader, candidates))| {
             let to = candidates.iter().copied().min_by_key(|node| count(node))?;
             let is_better = drained.contains(leader) || count(to) + 1 < count(leader);
             is_better.then_some((*group, *leader, to))
         });
         // Taking from the node with the most leaderships keeps the number of transfers low.
-        let next = possible.max_by_key(|(_, from, _)| (drained.contains(from), count(from)));
-        let Some((group, from, to)) = next else { break };
-        *counts.entry(from).or_default() -= 1;
-        *counts.entry(to).or_default() += 1;
-        if let Some(leader) = leaders.get_mut(&group) {
-            leader.0 = to;
+        let best = improvements.max_by_key(|(_, from, _)| (drained.contains(from), count(from)));
+        let Some((group, from, to)) = best else { break };
+        *groups_led.entry(from).or_default() -= 1;
+        *groups_led.entry(to).or_default() += 1;
+        if let Some((leader, _)) = leaders.get_mut(&group) {
+            *leader = to;
         }
-        transfers.push((group, from.to_owned(), to.to_owned()));
+        transfers.push(LeaderTransfer { group, from: from.to_owned(), to: to.to_owned() });
     }
     transfers
 }
@@ -212,7 +220,7 @@ mod tests {
         nodes.iter().map(view).collect()
     }
 
-    fn without(mut views: Vec<NodeView>, dead: &str) -> Vec<NodeView> {
+    fn with_node_down(mut views: Vec<NodeView>, dead: &str) -> Vec<NodeView> {
         let view = views.iter_mut().find(|view| view.node == dead).expect("a known node");
         view.reply = Err("cannot be reached".to_owned());
         views
@@ -222,8 +230,8 @@ mod tests {
     fn a_node_may_stop_if_a_majority_of_caught_up_voters_remains() {
         let three = || views(&["1", "2", "3"], &["1", "2"], &[], &[]);
         assert!(stop_blockers(&three(), "1").is_empty());
-        assert_eq!(stop_blockers(&without(three(), "3"), "2").len(), 2);
-        assert!(stop_blockers(&without(three(), "3"), "3").is_empty(), "it is down already");
+        assert_eq!(stop_blockers(&with_node_down(three(), "3"), "2").len(), 2);
+        assert!(stop_blockers(&with_node_down(three(), "3"), "3").is_empty(), "it is down already");
         let reason = ["group 0: only 1 of 3 voters would be up and caught up"];
         let lagging = views(&["1", "2", "3"], &["1"], &["3"], &[]);
         assert_eq!(stop_blockers(&lagging, "2"), reason);
@@ -233,10 +241,10 @@ mod tests {
             status.groups[0].repairing = "a body".to_owned();
         }
         assert_eq!(stop_blockers(&damaged, "2"), reason);
-        assert_eq!(stop_blockers(&without(three(), "1"), "9")[0], "group 0 has no leader");
+        assert_eq!(stop_blockers(&with_node_down(three(), "1"), "9")[0], "group 0 has no leader");
         assert_eq!(stop_blockers(&[], "1"), ["no node responds"]);
         let five = views(&["1", "2", "3", "4", "5"], &["1"], &[], &[]);
-        assert!(stop_blockers(&without(five, "5"), "4").is_empty());
+        assert!(stop_blockers(&with_node_down(five, "5"), "4").is_empty());
     }
 
     #[test]
@@ -245,7 +253,10 @@ mod tests {
         assert!(is_only_voter(&one, "1") && !stop_blockers(&one, "1").is_empty());
         assert!(!is_only_voter(&one, "2"));
         let three = views(&["1", "2", "3"], &["1"], &[], &[]);
-        assert!(!is_only_voter(&without(without(three, "2"), "3"), "1"), "the others may return");
+        assert!(
+            !is_only_voter(&with_node_down(with_node_down(three, "2"), "3"), "1"),
+            "the others may return"
+        );
         assert!(!is_only_voter(&[], "1"));
     }
 
@@ -260,10 +271,10 @@ mod tests {
 
     #[test]
     fn a_leader_must_be_up_and_vote_and_not_be_drained() {
-        let mut views = without(views(&["1", "2", "3", "4"], &["1"], &[], &["3"]), "4");
+        let mut views = with_node_down(views(&["1", "2", "3", "4"], &["1"], &[], &["3"]), "4");
         let check = |views: &[NodeView], group, node, reason: &str| {
-            let unfit = transfer_blocker(views, group, node).unwrap_or_default();
-            assert_eq!(unfit, reason, "{group} {node:?}");
+            let blocker = transfer_blocker(views, group, node).unwrap_or_default();
+            assert_eq!(blocker, reason, "{group} {node:?}");
         };
         check(&views, 0, None, "");
         check(&views, 0, Some("2"), "");
@@ -282,9 +293,9 @@ mod tests {
     fn leaders_are_spread_over_the_nodes_that_may_lead() {
         let check = |leaders: &[&str], drained: &[&str], expected: usize| {
             let views = views(&["1", "2", "3"], leaders, &[], drained);
-            let transfers = rebalance(&views);
+            let transfers = leader_transfers(&views);
             assert_eq!(transfers.len(), expected, "{leaders:?} {drained:?}: {transfers:?}");
-            assert!(transfers.iter().all(|(_, _, to)| !drained.contains(&to.as_str())));
+            assert!(transfers.iter().all(|transfer| !drained.contains(&transfer.to.as_str())));
         };
         check(&["1", "2", "3"], &[], 0);
         check(&["1", "1", "1"], &[], 2);

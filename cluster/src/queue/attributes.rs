@@ -4,7 +4,7 @@
 use queue_client::{DeadLetterCount, DeadLetterPolicy, QueueAttributes};
 use serde_json::json;
 
-use super::messages::header;
+use super::messages::parse_name_value;
 use crate::output::Record;
 use crate::units;
 
@@ -60,7 +60,7 @@ pub(crate) struct AttributeOptions {
     #[arg(long, value_name = "BOOL")]
     group_batches: Option<bool>,
     /// Text that is stored with the queue. Repeatable.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     metadata: Vec<(String, String)>,
     /// Queue for messages that failed too often. It must exist already.
     #[arg(long, value_name = "QUEUE", requires = "dead_letter_after")]
@@ -122,13 +122,13 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         .with("dedup_per_group", attributes.dedup_per_group)
         .with_seconds("delay_s", attributes.delay_s)
         .with("group_batches", attributes.group_batches)
-        .with_text("metadata", json!(attributes.metadata), pairs_text(attributes.metadata.iter()))
+        .with_text("metadata", json!(attributes.metadata), format_pairs(attributes.metadata.iter()))
         .with("trace", attributes.trace)
         .with_text("dead_letter_queue", policy.map(|policy| policy.queue.as_str()), text)
 }
 
 /// `NAME=VALUE, NAME=VALUE`, or `-` if there are none.
-fn pairs_text<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+fn format_pairs<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={value}")).collect();
     if pairs.is_empty() { "-".to_owned() } else { pairs.join(", ") }
 }

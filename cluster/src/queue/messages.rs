@@ -1,4 +1,5 @@
-//! Messages: sending, receiving, acknowledging, and looking at them without receiving.
+//! The commands of `tercet queue` that send and receive messages, and those that show messages
+//! without receiving them: `peek`, `tail`, and `tercet message trace`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -70,9 +71,10 @@ impl Bodies {
             if !line.is_empty() {
                 batch.push(Bytes::from(line));
             }
-            // With an empty buffer the next read may block, so the batch is sent now.
-            let is_full = batch.len() == MAX_MESSAGES_PER_CALL || input.buffer().is_empty();
-            if !batch.is_empty() && (is_full || is_end) {
+            // If the input buffer is empty, the next read may block, so the batch is sent before it
+            // is full.
+            let should_send = batch.len() == MAX_MESSAGES_PER_CALL || input.buffer().is_empty();
+            if !batch.is_empty() && (should_send || is_end) {
                 let sent = send(std::mem::take(&mut batch)).await;
                 ids.extend(sent.map_err(|error| with_sent_count(ids.len(), error))?);
             }
@@ -91,15 +93,15 @@ fn with_sent_count(sent: usize, error: Error) -> Error {
     Error::Other(format!("{error}; {sent} messages were sent before this one"))
 }
 
-/// Parses a header, `NAME=VALUE`.
-pub(crate) fn header(text: &str) -> Result<(String, String), String> {
-    let header = text.split_once('=').ok_or("write it as NAME=VALUE")?;
-    Ok((header.0.to_owned(), header.1.to_owned()))
+/// Parses `NAME=VALUE`.
+pub(crate) fn parse_name_value(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Parses an attribute, `NAME=VALUE` or `NAME:TYPE=VALUE`.
-fn attribute(text: &str) -> Result<MessageAttribute, String> {
-    let (name, value) = header(text)?;
+fn parse_attribute(text: &str) -> Result<MessageAttribute, String> {
+    let (name, value) = parse_name_value(text)?;
     let (name, data_type) = name.split_once(':').unwrap_or((&name, "String"));
     Ok(MessageAttribute {
         name: name.to_owned(),
@@ -119,11 +121,11 @@ pub(crate) struct SendOptions {
     #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     delay: Option<Duration>,
     /// Header of the messages. Repeatable.
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     headers: Vec<(String, String)>,
     /// Attribute of the messages, as consumers of SQS see it. TYPE is String by default.
     /// Repeatable.
-    #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = attribute)]
+    #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = parse_attribute)]
     attributes: Vec<MessageAttribute>,
     /// Tenant of the messages. Tenants with the same priority are served round-robin.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -205,7 +207,7 @@ pub(crate) struct ReceiveOptions {
     raw: bool,
 }
 
-/// Receives and prints messages; `false` if there were none.
+/// Receives and prints messages. Returns `false` if there were none.
 pub(super) async fn receive(
     client: &Client,
     output: Output,
@@ -224,7 +226,7 @@ pub(super) async fn receive(
         };
         let messages = client.receive(queue, request).await.map_err(Error::queue(queue))?;
         if messages.is_empty() {
-            // One call waits 30 seconds at most.
+            // One call waits at most 30 seconds, so a longer `--wait` needs several calls.
             if received == 0 && Instant::now() < until {
                 continue;
             }
@@ -259,7 +261,7 @@ fn print_bodies(messages: &[Message]) {
     }
 }
 
-/// Adds what a message carries to a record.
+/// Adds the metadata and the body of a message to a record.
 fn with_message(record: Record, message: &Message) -> Record {
     let record = record
         .with_time("sent_ms", message.enqueued_ms)
@@ -274,13 +276,13 @@ fn with_message(record: Record, message: &Message) -> Record {
         .with("attributes", message.attributes.iter().map(attribute_json).collect::<Vec<_>>())
         .wide();
     let text = String::from_utf8_lossy(&message.body);
-    let mut shown: String = text.chars().take(BODY_CHARS_SHOWN).collect();
-    if shown.len() < text.len() {
-        shown += &format!("… ({} bytes)", message.body.len());
+    let mut body_preview: String = text.chars().take(BODY_CHARS_SHOWN).collect();
+    if body_preview.len() < text.len() {
+        body_preview += &format!("… ({} bytes)", message.body.len());
     }
     match std::str::from_utf8(&message.body) {
-        Ok(body) => record.with_text("body", body, shown),
-        Err(_) => record.with_text("body_base64", STANDARD.encode(&message.body), shown),
+        Ok(body) => record.with_text("body", body, body_preview),
+        Err(_) => record.with_text("body_base64", STANDARD.encode(&message.body), body_preview),
     }
 }
 
@@ -366,7 +368,8 @@ pub(crate) struct TailOptions {
     follow: bool,
 }
 
-/// Polls the queue for messages sent since the newest known one.
+/// Prints the visible and leased messages that were sent since `--since`. With `--follow`, keeps
+/// searching from the time of the newest printed message.
 pub(super) async fn tail(
     client: &Client,
     output: Output,
@@ -378,17 +381,17 @@ pub(super) async fn tail(
     let mut printed: BTreeMap<u64, u64> = BTreeMap::new();
     let mut is_first = true;
     loop {
-        let mut new = BTreeMap::new();
+        let mut new_messages = BTreeMap::new();
         for state in [MessageState::Visible, MessageState::Leased] {
             for message in search(client, queue, state, since).await? {
                 if !printed.contains_key(&message.id) {
-                    new.insert((message.enqueued_ms, message.id), message);
+                    new_messages.insert((message.enqueued_ms, message.id), message);
                 }
             }
         }
         let record =
             |message: &Message| with_message(Record::default().with("id", message.id), message);
-        let records: Vec<Record> = new.values().map(record).collect();
+        let records: Vec<Record> = new_messages.values().map(record).collect();
         if !records.is_empty() {
             output.stream(&records, is_first);
             is_first = false;
@@ -396,7 +399,7 @@ pub(super) async fn tail(
         if !options.follow {
             return Ok(());
         }
-        printed.extend(new.keys().map(|(sent_ms, id)| (*id, *sent_ms)));
+        printed.extend(new_messages.keys().map(|(sent_ms, id)| (*id, *sent_ms)));
         since = printed.values().copied().max().unwrap_or(since).max(since);
         printed.retain(|_, sent_ms| *sent_ms >= since);
         sleep(TAIL_INTERVAL).await;
@@ -411,7 +414,7 @@ async fn search(
     sent_from_ms: u64,
 ) -> Result<Vec<Message>, Error> {
     let filter = Some(MessageFilter { sent_from_ms, ..MessageFilter::default() });
-    let (mut found, mut after) = (Vec::new(), Bytes::new());
+    let (mut messages, mut after) = (Vec::new(), Bytes::new());
     loop {
         let request = SearchRequest {
             queue: queue.to_owned(),
@@ -421,24 +424,24 @@ async fn search(
             limit: LIST_PAGE_SIZE,
         };
         let page = client.search(request).await.map_err(Error::queue(queue))?;
-        found.extend(page.messages.into_iter().filter_map(|peeked| peeked.message));
+        messages.extend(page.messages.into_iter().filter_map(|peeked| peeked.message));
         if page.next.is_empty() {
-            return Ok(found);
+            return Ok(messages);
         }
         after = page.next;
     }
 }
 
-/// Prints where a message is and what happened to it; `false` if nothing is known of it.
+/// Prints where a message is and what happened to it. Returns `false` if nothing is known about it.
 pub(crate) async fn trace(
     client: &Client,
     output: Output,
     queue: &str,
     id: u64,
 ) -> Result<bool, Error> {
-    let found = client.explain(queue, id).await.map_err(Error::queue(queue))?;
-    let message = found.message.as_ref().map(peeked_record);
-    let events = found.events.iter().map(|event| {
+    let reply = client.explain(queue, id).await.map_err(Error::queue(queue))?;
+    let message = reply.message.as_ref().map(peeked_record);
+    let events = reply.events.iter().map(|event| {
         Record::default()
             .with_time("at_ms", event.at_ms)
             .with("event", event.kind.as_str())
@@ -452,7 +455,7 @@ pub(crate) async fn trace(
         out(&json!({
             "message": message.map(|message| message.json()),
             "events": events.iter().map(Record::json).collect::<Vec<_>>(),
-            "complete": found.complete,
+            "complete": reply.complete,
         })
         .to_string());
         return Ok(is_known);
@@ -467,7 +470,7 @@ pub(crate) async fn trace(
         out("");
         output.list(&events);
     }
-    if !found.complete {
+    if !reply.complete {
         out("the search was not complete: the message may be delayed, or have more events");
     }
     Ok(is_known)
@@ -505,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_are_whole_in_json_and_short_in_tables() {
+    fn bodies_are_complete_in_json_and_truncated_in_tables() {
         let record = |body: &[u8]| {
             let body = Bytes::copy_from_slice(body);
             with_message(Record::default(), &Message { body, ..Message::default() })
@@ -523,8 +526,8 @@ mod tests {
             ("n=a:b=c", json!({ "name": "n", "type": "String", "value": "a:b=c" })),
             ("n:Number.int=4", json!({ "name": "n", "type": "Number.int", "value": "4" })),
         ] {
-            assert_eq!(attribute(text).map(|parsed| attribute_json(&parsed)), Ok(expected));
+            assert_eq!(parse_attribute(text).map(|parsed| attribute_json(&parsed)), Ok(expected));
         }
-        assert!(attribute("n").is_err());
+        assert!(parse_attribute("n").is_err());
     }
 }

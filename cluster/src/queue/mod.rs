@@ -1,4 +1,5 @@
-//! `tercet queue`: queues and the messages in them, through the same calls that programs use.
+//! `tercet queue`: manages queues and their messages. It uses the same client library and the same
+//! calls as any other program. Each queue, or each of its partitions, is stored in one Raft group.
 
 mod attributes;
 mod messages;
@@ -10,7 +11,7 @@ use serde_json::json;
 
 pub(crate) use self::attributes::TraceOption;
 use self::attributes::{AttributeOptions, with_attributes};
-pub(crate) use self::messages::{Bodies, header, print_sent, trace};
+pub(crate) use self::messages::{Bodies, parse_name_value, print_sent, trace};
 use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
 use self::transfers::{MigrateCommand, RedriveCommand};
 use crate::error::Error;
@@ -128,10 +129,11 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
     let (client, output) = (options.cluster.queue_client().await?, options.output);
     match command {
         QueueCommand::Create { queue, partitions, attributes } => {
-            let made = client.create_partitioned_queue(&queue, partitions, attributes.into()).await;
-            made.map_err(Error::queue(&queue))?;
+            let created =
+                client.create_partitioned_queue(&queue, partitions, attributes.into()).await;
+            created.map_err(Error::queue(&queue))?;
             let groups = groups(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
-            let text = format!("queue {queue} created in {}", in_groups(&groups));
+            let text = format!("queue {queue} created in {}", describe_groups(&groups));
             output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
         }
         QueueCommand::List { search } => list(options, &client, &search).await?,
@@ -139,9 +141,9 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             output.details(&describe(&client, &queue).await?);
         }
         QueueCommand::Update { queue, attributes } => {
-            let set = client.set_queue_attributes(&queue, attributes.into()).await;
-            let set = set.map_err(Error::queue(&queue))?;
-            output.details(&with_attributes(Record::default().with("queue", queue), &set));
+            let updated = client.set_queue_attributes(&queue, attributes.into()).await;
+            let updated = updated.map_err(Error::queue(&queue))?;
+            output.details(&with_attributes(Record::default().with("queue", queue), &updated));
         }
         QueueCommand::Delete { queue, confirmation } => {
             confirmation.confirm(&format!("Delete queue {queue} with all its messages?"))?;
@@ -179,7 +181,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Scale { queue, partitions } => {
             let groups = client.scale_queue(&queue, partitions).await;
             let groups = groups.map_err(Error::queue(&queue))?;
-            let text = format!("queue {queue} is in {}", in_groups(&groups));
+            let text = format!("queue {queue} is in {}", describe_groups(&groups));
             output.result(&text, &Record::default().with("queue", queue).with("group_ids", groups));
         }
         QueueCommand::Migrate(command) => {
@@ -208,10 +210,11 @@ async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<
 /// Acknowledges receipts and reports each refusal. Returns how many were accepted.
 async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<usize, Error> {
     let results = client.ack(queue, receipts).await.map_err(Error::queue(queue))?;
-    let refused = results.iter().filter(|result| result.refusal != 0);
-    let refused =
-        refused.map(|result| note(&format!("receipt {}: {}", result.receipt, result.text)));
-    Ok(results.len() - refused.count())
+    let refused: Vec<_> = results.iter().filter(|result| result.refusal != 0).collect();
+    for result in &refused {
+        note(&format!("receipt {}: {}", result.receipt, result.text));
+    }
+    Ok(results.len() - refused.len())
 }
 
 /// The groups that hold the partitions of a queue.
@@ -222,7 +225,7 @@ fn groups(queue: &GetQueueReply) -> Vec<u32> {
     queue.partitions.iter().map(|partition| partition.group).collect()
 }
 
-fn in_groups(groups: &[u32]) -> String {
+fn describe_groups(groups: &[u32]) -> String {
     let names: Vec<String> = groups.iter().map(u32::to_string).collect();
     match names.len() {
         1 => format!("group {}", names.concat()),
@@ -231,8 +234,8 @@ fn in_groups(groups: &[u32]) -> String {
 }
 
 async fn describe(client: &Client, queue: &str) -> Result<Record, Error> {
-    let shown = client.get_queue(queue).await.map_err(Error::queue(queue))?;
-    Ok(queue_record(&shown))
+    let reply = client.get_queue(queue).await.map_err(Error::queue(queue))?;
+    Ok(queue_record(&reply))
 }
 
 fn queue_record(queue: &GetQueueReply) -> Record {
@@ -260,11 +263,10 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     }
     record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
     let partitions = queue.partitions.iter().map(|partition| {
-        let held = partition.counters.unwrap_or_default();
-        let json =
-            json!({"group": partition.group, "visible": held.visible, "leased": held.leased});
-        let text =
-            format!("group {}: {} visible, {} leased", partition.group, held.visible, held.leased);
+        let (group, counters) = (partition.group, partition.counters.unwrap_or_default());
+        let (visible, leased) = (counters.visible, counters.leased);
+        let json = json!({"group": group, "visible": visible, "leased": leased});
+        let text = format!("group {group}: {visible} visible, {leased} leased");
         (json, text)
     });
     let (json, texts): (Vec<_>, Vec<_>) = partitions.unzip();
@@ -292,6 +294,6 @@ mod tests {
         let json = queue_record(&queue).json();
         assert_eq!(json["group_ids"], json!([2]));
         assert_eq!((&json["visible"], &json["lease_s"]), (&json!(0), &json!(90)));
-        assert_eq!(in_groups(&[1, 2]), "2 partitions, in groups 1, 2");
+        assert_eq!(describe_groups(&[1, 2]), "2 partitions, in groups 1, 2");
     }
 }

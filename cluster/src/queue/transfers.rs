@@ -1,5 +1,7 @@
-//! `tercet queue redrive` and `tercet queue migrate`. The cluster does the work; these commands
-//! start, watch and cancel it.
+//! `tercet queue redrive` and `tercet queue migrate`. A redrive moves messages out of a queue,
+//! usually from a dead-letter queue back to their source. A migration moves a whole queue to
+//! another Raft group. The cluster does both in the background, and these commands only start,
+//! watch and cancel them.
 
 use std::time::Duration;
 
@@ -130,8 +132,8 @@ pub(crate) enum MigrateCommand {
     },
 }
 
-/// Runs a command of `tercet queue migrate` and shows the progress; `false` if it waited and the
-/// migration did not complete.
+/// Runs a command of `tercet queue migrate` and shows the progress. Returns `false` if it waited
+/// for the migration and that was declined or cancelled.
 pub(super) async fn migrate_queue(
     client: &Client,
     output: Output,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
-use queue_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES};
+use queue_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_SPAN};
 use queue_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::fake::{
-    GROUP, Node, RecordedCall, Scripted, TIMEOUT, client, in_time, message, unknown,
+    GROUP, Node, RecordedCall, Scripted, TIMEOUT, client, expect_unknown, message,
+    with_test_timeout,
 };
 
 /// Long enough for a call on loopback, short enough to wait out.
@@ -47,7 +48,7 @@ async fn unknown_is_repeated_under_the_same_id() {
         Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
     );
     node.script("Send", Scripted::Break);
-    let reply = in_time(client(&[&node]).send("q", vec![message(1)]))
+    let reply = with_test_timeout(client(&[&node]).send("q", vec![message(1)]))
         .await
         .expect("the third attempt succeeds");
     let sends = node.calls("Send");
@@ -65,7 +66,7 @@ async fn a_restarted_node_gets_the_same_request_id() {
     node.wait_for_calls("Send", 1).await;
     node.kill();
     node.restart();
-    in_time(send).await.expect("join the task").expect("the node is back");
+    with_test_timeout(send).await.expect("join the task").expect("the node is back");
     let sends = node.calls("Send");
     assert_eq!(sends[0].request, sends[1].request);
     assert_eq!(node.calls("OpenSession").len(), 1, "the session must be reused");
@@ -76,11 +77,11 @@ async fn redirects_are_followed() {
     let (follower, leader) = (Node::start(), Node::start());
     // The client is configured with the follower only.
     for call in ["OpenSession", "Send"] {
-        follower.script(call, Scripted::Fail(redirect_to(&leader.name())));
+        follower.script(call, Scripted::Fail(redirect_to(&leader.address_text())));
     }
     let client = client(&[&follower]);
     for _ in 0..3 {
-        in_time(client.send("q", vec![message(1)])).await.expect("send");
+        with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     }
     assert_eq!(leader.calls("Send").len(), 3);
     assert!(follower.calls("Send").len() <= 1, "the leader must be cached");
@@ -88,14 +89,14 @@ async fn redirects_are_followed() {
 
 #[tokio::test]
 async fn calls_go_to_the_next_node_when_the_leader_is_down() {
-    let (mut leader, next) = (Node::start(), Node::start());
-    let client = client(&[&leader, &next]);
-    next.script("OpenSession", Scripted::Fail(redirect_to(&leader.name())));
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    let (mut leader, other_node) = (Node::start(), Node::start());
+    let client = client(&[&leader, &other_node]);
+    other_node.script("OpenSession", Scripted::Fail(redirect_to(&leader.address_text())));
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     leader.kill();
-    in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to the other node");
     assert_eq!(
-        next.calls("Send").last().map(|send| send.request.session),
+        other_node.calls("Send").last().map(|send| send.request.session),
         Some(1),
         "the session belongs to the group, not the node"
     );
@@ -105,12 +106,13 @@ async fn calls_go_to_the_next_node_when_the_leader_is_down() {
 async fn a_refused_connection_means_not_applied() {
     let mut dead = Node::start();
     dead.kill();
-    let error =
-        in_time(client(&[&dead]).with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
-    assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
+    let result =
+        with_test_timeout(client(&[&dead]).with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)]))
+            .await;
+    assert!(matches!(result, Err(Error::NotApplied { .. })), "{result:?}");
 
     let node = Node::start();
-    in_time(client(&[&dead, &node]).send("q", vec![message(1)]))
+    with_test_timeout(client(&[&dead, &node]).send("q", vec![message(1)]))
         .await
         .expect("send to the other node");
 }
@@ -122,7 +124,7 @@ async fn a_leader_that_refuses_connections_means_not_applied() {
     // More redirects than a client can follow before the deadline.
     for call in ["PurgeQueue", "Send"] {
         for _ in 0..10_000 {
-            node.script(call, Scripted::Fail(redirect_to(&dead.name())));
+            node.script(call, Scripted::Fail(redirect_to(&dead.address_text())));
         }
     }
     let client = client(&[&node]).with_timeout(SHORT_TIMEOUT);
@@ -134,7 +136,7 @@ async fn a_leader_that_refuses_connections_means_not_applied() {
 /// a live node, the result is `Unknown`; the check then makes the call again.
 async fn assert_not_applied<F: Future<Output = Result<(), Error>>>(call: impl Fn() -> F) {
     for _ in 0..10 {
-        match in_time(call()).await {
+        match with_test_timeout(call()).await {
             Err(Error::NotApplied { .. }) => return,
             Err(Error::Unknown { reason, .. })
                 if reason.contains("no answer in time") || reason.contains("Timeout expired") => {}
@@ -148,8 +150,8 @@ async fn assert_not_applied<F: Future<Output = Result<(), Error>>>(call: impl Fn
 async fn refusals_are_not_retried() {
     let node = Node::start();
     node.script("Send", Scripted::Fail(outcome::refused(Code::NotFound, 4, "no such queue")));
-    let error = in_time(client(&[&node]).send("q", vec![message(1)])).await;
-    assert_eq!(error, Err(Error::Refused { number: 4, text: "no such queue".to_owned() }));
+    let result = with_test_timeout(client(&[&node]).send("q", vec![message(1)])).await;
+    assert_eq!(result, Err(Error::Refused { number: 4, text: "no such queue".to_owned() }));
     assert_eq!(node.calls("Send").len(), 1);
 }
 
@@ -157,20 +159,20 @@ async fn refusals_are_not_retried() {
 async fn a_too_large_call_is_refused_without_affecting_others() {
     let node = Node::start();
     let client = client(&[&node]);
-    let go = Arc::new(Notify::new());
-    node.script("Send", Scripted::After(Arc::clone(&go)));
+    let resume = Arc::new(Notify::new());
+    node.script("Send", Scripted::After(Arc::clone(&resume)));
     let delayed = tokio::spawn({
         let client = client.clone();
         async move { client.send("q", vec![message(1)]).await }
     });
     node.wait_for_calls("Send", 1).await;
-    let error = in_time(client.send("q", vec![message(MAX_CALL_BYTES)])).await;
+    let error = with_test_timeout(client.send("q", vec![message(MAX_CALL_BYTES)])).await;
     assert!(
         matches!(error, Err(Error::Refused { number: outcome::CALL_TOO_LARGE, .. })),
         "{error:?}"
     );
-    go.notify_one();
-    in_time(delayed).await.expect("join the task").expect("the stream survives");
+    resume.notify_one();
+    with_test_timeout(delayed).await.expect("join the task").expect("the stream survives");
     assert_eq!(node.calls("Send").len(), 1);
 }
 
@@ -179,14 +181,15 @@ async fn a_timeout_is_unknown_and_can_be_repeated() {
     let node = Node::start();
     node.script("Send", Scripted::Hang);
     let client = client(&[&node]);
-    let error = in_time(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
-    let request = unknown(error.expect_err("the call times out"));
+    let error =
+        with_test_timeout(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
+    let request = expect_unknown(error.expect_err("the call times out"));
     assert_eq!(node.calls("Send")[0].request, request);
 
-    in_time(client.repeating(request).send("q", vec![message(1)]))
+    with_test_timeout(client.repeating(request).send("q", vec![message(1)]))
         .await
         .expect("the retry succeeds");
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     assert_eq!(relative_sequences(&node.calls("Send")), [1, 1, 2]);
 }
 
@@ -195,39 +198,42 @@ async fn a_repeat_without_a_reachable_node_stays_unknown() {
     let mut node = Node::start();
     node.script("Send", Scripted::Hang);
     let client = client(&[&node]).with_timeout(SHORT_TIMEOUT);
-    let request =
-        unknown(in_time(client.send("q", vec![message(1)])).await.expect_err("the call times out"));
+    let request = expect_unknown(
+        with_test_timeout(client.send("q", vec![message(1)]))
+            .await
+            .expect_err("the call times out"),
+    );
     node.kill();
-    let error = in_time(client.repeating(request).send("q", vec![message(1)])).await;
-    assert_eq!(unknown(error.expect_err("the node is dead")), request);
+    let error = with_test_timeout(client.repeating(request).send("q", vec![message(1)])).await;
+    assert_eq!(expect_unknown(error.expect_err("the node is dead")), request);
 }
 
 #[tokio::test]
 async fn a_call_fails_over_after_the_attempt_timeout() {
-    let (silent, next) = (Node::start(), Node::start());
-    let mut config = ClientConfig::new([silent.name(), next.name()]);
+    let (silent, other_node) = (Node::start(), Node::start());
+    let mut config = ClientConfig::new([silent.address_text(), other_node.address_text()]);
     config.attempt_timeout = SHORT_TIMEOUT;
     let client = Client::new(config).expect("create the client");
     silent.script("Send", Scripted::Hang);
     silent.script("Send", Scripted::Hang);
-    next.script("OpenSession", Scripted::Fail(redirect_to(&silent.name())));
-    in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
-    assert_eq!(silent.calls("Send")[0].request, next.calls("Send")[0].request);
+    other_node.script("OpenSession", Scripted::Fail(redirect_to(&silent.address_text())));
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to the other node");
+    assert_eq!(silent.calls("Send")[0].request, other_node.calls("Send")[0].request);
 }
 
 #[tokio::test]
 async fn a_silent_node_is_skipped_despite_redirects_to_it() {
-    let (silent, next) = (Node::start(), Node::start());
-    let mut config = ClientConfig::new([silent.name(), next.name()]);
+    let (silent, other_node) = (Node::start(), Node::start());
+    let mut config = ClientConfig::new([silent.address_text(), other_node.address_text()]);
     config.attempt_timeout = SHORT_TIMEOUT;
     let client = Client::new(config).expect("create the client");
     silent.script("Send", Scripted::Hang);
-    next.script("OpenSession", Scripted::Fail(redirect_to(&silent.name())));
+    other_node.script("OpenSession", Scripted::Fail(redirect_to(&silent.address_text())));
     for _ in 0..3 {
-        next.script("Send", Scripted::Fail(redirect_to(&silent.name())));
+        other_node.script("Send", Scripted::Fail(redirect_to(&silent.address_text())));
     }
-    in_time(client.send("q", vec![message(1)])).await.expect("send to the other node");
-    assert_eq!((silent.calls("Send").len(), next.calls("Send").len()), (1, 4));
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to the other node");
+    assert_eq!((silent.calls("Send").len(), other_node.calls("Send").len()), (1, 4));
 }
 
 #[tokio::test]
@@ -235,7 +241,7 @@ async fn only_one_call_searches_for_a_leader() {
     const CALLS: usize = 64;
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     let retry_soon = Hint { retry_after: Some(Duration::from_millis(1)), ..Hint::default() };
     for _ in 0..CALLS * 1000 {
         node.script("Send", Scripted::Fail(outcome::not_applied("no leader", retry_soon.clone())));
@@ -245,16 +251,19 @@ async fn only_one_call_searches_for_a_leader() {
         let client = client.with_timeout(SHORT_TIMEOUT);
         calls.spawn(async move { client.send("q", vec![message(1)]).await });
     }
-    while let Some(call) = in_time(calls.join_next()).await {
+    while let Some(call) = with_test_timeout(calls.join_next()).await {
         // A call in flight at the deadline is unknown.
         call.expect("join the task").expect_err("there is no leader");
     }
     // Each call tries the old leader once; after that only one call at a time searches.
-    let limit = CALLS
+    let expected = CALLS
         + usize::try_from(SHORT_TIMEOUT.as_millis() / LEADER_SEARCH_INTERVAL.as_millis())
             .expect("fits");
-    let recorded = node.calls("Send").len() - 1;
-    assert!(recorded <= 2 * limit, "{recorded} attempts for {CALLS} calls, expected about {limit}");
+    let attempts = node.calls("Send").len() - 1;
+    assert!(
+        attempts <= 2 * expected,
+        "{attempts} attempts for {CALLS} calls, expected about {expected}"
+    );
 }
 
 #[tokio::test]
@@ -264,18 +273,18 @@ async fn a_refusal_by_the_api_layer_does_not_resolve_an_unknown_call() {
     for status in cases {
         let node = Node::start();
         let client = client(&[&node]);
-        in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
+        with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 1");
         *node.state.group.lock() = 2;
         node.script(
             "Send",
             Scripted::Fail(outcome::unknown("the leader has changed", Hint::default())),
         );
         node.script("Send", Scripted::Fail(status));
-        let error = in_time(client.send("q", vec![message(1)]))
+        let error = with_test_timeout(client.send("q", vec![message(1)]))
             .await
             .expect_err("the second error ends the call");
         let sends = node.calls("Send");
-        assert_eq!((unknown(error), sends.len()), (sends[1].request, 3));
+        assert_eq!((expect_unknown(error), sends.len()), (sends[1].request, 3));
         assert_eq!(sends[1].request, sends[2].request);
     }
 }
@@ -291,17 +300,17 @@ async fn a_refusal_by_the_state_machine_is_the_reply_to_a_repeat() {
         "Send",
         Scripted::Fail(outcome::refused(Code::ResourceExhausted, 6, "the queue is full")),
     );
-    let error = in_time(client(&[&node]).send("q", vec![message(1)])).await;
+    let error = with_test_timeout(client(&[&node]).send("q", vec![message(1)])).await;
     assert_eq!(error, Err(Error::Refused { number: 6, text: "the queue is full".to_owned() }));
 }
 
 #[tokio::test]
-async fn a_forgotten_session_is_replaced() {
+async fn an_evicted_session_is_replaced() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     node.script("Send", Scripted::Fail(too_old()));
-    in_time(client.send("q", vec![message(1)])).await.expect("a new session is opened");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("a new session is opened");
     let sends = node.calls("Send");
     assert_eq!(sends.iter().map(|send| send.request.session).collect::<Vec<_>>(), [1, 1, 2]);
     assert_eq!(relative_sequences(&sends), [1, 2, 1]);
@@ -311,13 +320,13 @@ async fn a_forgotten_session_is_replaced() {
 async fn a_migrated_queue_is_located_again() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 1");
     *node.state.group.lock() = 2;
     node.script(
         "Send",
         Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
     );
-    in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 2");
     let groups: Vec<u32> = node.calls("Send").iter().map(|send| send.request.group).collect();
     assert_eq!(groups, [1, 1, 2]);
     assert_eq!(
@@ -339,7 +348,7 @@ async fn a_deletion_with_an_unknown_outcome_is_repeated_in_the_same_group() {
         "DeleteQueue",
         Scripted::Fail(outcome::unknown("no majority answered in time", Hint::default())),
     );
-    in_time(client.delete_queue("q")).await.expect("the retry succeeds");
+    with_test_timeout(client.delete_queue("q")).await.expect("the retry succeeds");
     let requests: Vec<_> = node.calls("DeleteQueue").iter().map(|call| call.request).collect();
     assert_eq!(requests.iter().map(|request| request.group).collect::<Vec<_>>(), [0, 2, 2]);
     assert_eq!(requests[1], requests[2], "the retry must keep the request id");
@@ -349,7 +358,7 @@ async fn a_deletion_with_an_unknown_outcome_is_repeated_in_the_same_group() {
 async fn only_the_group_of_the_request_id_resolves_an_unknown_call() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send to group 1");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 1");
     *node.state.group.lock() = 2;
     node.script(
         "Send",
@@ -367,7 +376,7 @@ async fn only_the_group_of_the_request_id_resolves_an_unknown_call() {
             "the queue has migrated",
         )),
     );
-    in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 2");
     let requests: Vec<_> = node.calls("Send").iter().map(|send| send.request).collect();
     assert_eq!(
         (requests[1], requests[2]),
@@ -382,15 +391,16 @@ async fn a_repeat_goes_to_its_group_after_the_queue_has_migrated() {
     let node = Node::start();
     let client = client(&[&node]);
     node.script("Send", Scripted::Hang);
-    let error = in_time(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
-    let request = unknown(error.expect_err("the call times out"));
+    let error =
+        with_test_timeout(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)])).await;
+    let request = expect_unknown(error.expect_err("the call times out"));
     *node.state.group.lock() = 2;
     node.script(
         "Send",
         Scripted::Fail(outcome::not_applied("moved", Hint { group: Some(2), ..Hint::default() })),
     );
-    in_time(client.send("q", vec![message(1)])).await.expect("send to group 2");
-    in_time(client.repeating(request).send("q", vec![message(1)]))
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send to group 2");
+    with_test_timeout(client.repeating(request).send("q", vec![message(1)]))
         .await
         .expect("the retry in group 1 succeeds");
     assert_eq!(node.calls("Send").last().map(|send| send.request), Some(request));
@@ -406,9 +416,11 @@ async fn an_unanswered_deletion_can_be_repeated() {
     );
     node.script("DeleteQueue", Scripted::Fail(other_group));
     node.script("DeleteQueue", Scripted::Hang);
-    let error = in_time(client.with_timeout(4 * SHORT_TIMEOUT).delete_queue("q")).await;
-    let request = unknown(error.expect_err("the call times out"));
-    in_time(client.repeating(request).delete_queue("q")).await.expect("the retry succeeds");
+    let error = with_test_timeout(client.with_timeout(4 * SHORT_TIMEOUT).delete_queue("q")).await;
+    let request = expect_unknown(error.expect_err("the call times out"));
+    with_test_timeout(client.repeating(request).delete_queue("q"))
+        .await
+        .expect("the retry succeeds");
     assert_eq!(
         (request.group, node.calls("DeleteQueue").last().map(|call| call.request)),
         (2, Some(request))
@@ -419,9 +431,9 @@ async fn an_unanswered_deletion_can_be_repeated() {
 async fn a_call_waits_for_retry_after_even_if_other_calls_succeed() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
-    let later = Hint { retry_after: Some(SHORT_TIMEOUT), ..Hint::default() };
-    node.script("Send", Scripted::Fail(outcome::not_applied("overloaded", later)));
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
+    let retry_later = Hint { retry_after: Some(SHORT_TIMEOUT), ..Hint::default() };
+    node.script("Send", Scripted::Fail(outcome::not_applied("overloaded", retry_later)));
     let started = Instant::now();
     let rejected = tokio::spawn({
         let client = client.clone();
@@ -429,7 +441,7 @@ async fn a_call_waits_for_retry_after_even_if_other_calls_succeed() {
     });
     node.wait_for_calls("Send", 2).await;
     while !rejected.is_finished() {
-        in_time(client.send("q", vec![message(1)])).await.expect("send");
+        with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     }
     rejected.await.expect("join the task").expect("the retry succeeds");
     assert!(started.elapsed() >= SHORT_TIMEOUT);
@@ -441,27 +453,27 @@ async fn a_short_deadline_does_not_mark_the_leader_as_failed() {
     for call in ["OpenSession", "Send"] {
         // Enough redirects to outlast the time for which a failed node is skipped.
         for _ in 0..1000 {
-            follower.script(call, Scripted::Fail(redirect_to(&leader.name())));
+            follower.script(call, Scripted::Fail(redirect_to(&leader.address_text())));
         }
     }
     let client = client(&[&leader, &follower]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     leader.script("Send", Scripted::Hang);
-    in_time(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)]))
+    with_test_timeout(client.with_timeout(SHORT_TIMEOUT).send("q", vec![message(1)]))
         .await
         .expect_err("the call times out");
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
     assert!(follower.calls("Send").len() <= 1, "more than one call went to the follower");
 }
 
 #[tokio::test]
 async fn very_long_timeouts_are_accepted() {
     let node = Node::start();
-    let mut config = ClientConfig::new([node.name()]);
+    let mut config = ClientConfig::new([node.address_text()]);
     (config.call_timeout, config.attempt_timeout) = (Duration::MAX, Duration::MAX);
     let client = Client::new(config).expect("create the client");
     for client in [client.with_timeout(Duration::MAX), client] {
-        in_time(client.send("q", vec![message(1)])).await.expect("the call succeeds");
+        with_test_timeout(client.send("q", vec![message(1)])).await.expect("the call succeeds");
     }
 }
 
@@ -470,8 +482,8 @@ async fn window_waits_for_the_lowest_unanswered_number() {
     const CALLS: usize = 1500;
     let node = Node::start();
     let client = client(&[&node]);
-    let go = Arc::new(Notify::new());
-    node.script("Send", Scripted::After(Arc::clone(&go)));
+    let resume = Arc::new(Notify::new());
+    node.script("Send", Scripted::After(Arc::clone(&resume)));
     let mut calls = JoinSet::new();
     for _ in 0..CALLS {
         let client = client.clone();
@@ -479,8 +491,8 @@ async fn window_waits_for_the_lowest_unanswered_number() {
         // The first call is the one that is delayed.
         node.wait_for_calls("Send", 1).await;
     }
-    for _ in 0..1023 {
-        in_time(calls.join_next())
+    for _ in 1..SESSION_SPAN {
+        with_test_timeout(calls.join_next())
             .await
             .expect("a call ends")
             .expect("join the task")
@@ -488,9 +500,13 @@ async fn window_waits_for_the_lowest_unanswered_number() {
     }
     let mut sequences = relative_sequences(&node.calls("Send"));
     sequences.sort_unstable();
-    assert_eq!(sequences, (1..=1024).collect::<Vec<_>>(), "exactly the window must be in flight");
-    go.notify_one();
-    while let Some(call) = in_time(calls.join_next()).await {
+    assert_eq!(
+        sequences,
+        (1..=SESSION_SPAN).collect::<Vec<_>>(),
+        "exactly the window must be in flight"
+    );
+    resume.notify_one();
+    while let Some(call) = with_test_timeout(calls.join_next()).await {
         call.expect("join the task").expect("the call succeeds");
     }
     assert_eq!(node.calls("Send").len(), CALLS);
@@ -506,14 +522,15 @@ async fn long_polls_do_not_block_the_window() {
         async move { client.receive("q", Receive { wait: TIMEOUT, ..Receive::default() }).await }
     });
     let session = node.wait_for_calls("Receive", 1).await[0].request.session;
+    // More calls than fit into the window of one session.
     for _ in 0..1100 {
-        in_time(client.ack("q", &[1])).await.expect("ack");
+        with_test_timeout(client.ack("q", &[1])).await.expect("ack");
     }
     assert!(node.calls("Ack").iter().all(|ack| ack.request.session != session));
-    node.put(5, 0);
-    let messages = in_time(poll).await.expect("join the task").expect("receive");
+    node.add_message(5, 0);
+    let messages = with_test_timeout(poll).await.expect("join the task").expect("receive");
     assert_eq!(messages.len(), 1);
-    in_time(client.receive("q", Receive::default())).await.expect("receive");
+    with_test_timeout(client.receive("q", Receive::default())).await.expect("receive");
     assert_eq!(
         node.calls("Receive")[1].request.session,
         session,
@@ -533,20 +550,25 @@ async fn an_empty_early_reply_continues_the_wait() {
     });
     let polls = node.wait_for_calls("Receive", 3).await;
     assert_eq!(relative_sequences(&polls), [1, 2, 3]);
-    node.put(5, 0);
-    assert_eq!(in_time(poll).await.expect("join the task").expect("receive").len(), 1);
+    node.add_message(5, 0);
+    assert_eq!(with_test_timeout(poll).await.expect("join the task").expect("receive").len(), 1);
 
     *node.state.empty_polls.lock() = 1;
-    node.put(6, 0);
+    node.add_message(6, 0);
     assert_eq!(
-        in_time(client.take_transaction_checks("q", 1, TIMEOUT)).await.expect("receive").len(),
+        with_test_timeout(client.take_transaction_checks("q", 1, TIMEOUT))
+            .await
+            .expect("receive")
+            .len(),
         1
     );
 
     *node.state.empty_polls.lock() = 1;
-    let none = in_time(client.receive("q", Receive::default())).await.expect("the call succeeds");
+    let messages = with_test_timeout(client.receive("q", Receive::default()))
+        .await
+        .expect("the call succeeds");
     assert_eq!(
-        (none.len(), node.calls("Receive").len()),
+        (messages.len(), node.calls("Receive").len()),
         (0, 6),
         "a receive without a wait must return at once"
     );
@@ -555,8 +577,8 @@ async fn an_empty_early_reply_continues_the_wait() {
 #[tokio::test]
 async fn a_cancelled_receive_returns_leased_messages() {
     let node = Node::start();
-    node.put(5, 0);
-    node.script("Receive", Scripted::TakeAndHang);
+    node.add_message(5, 0);
+    node.script("Receive", Scripted::LeaseAndHang);
     let client = client(&[&node]);
     let (stop, cancel) = watch::channel(false);
     let poll = tokio::spawn(async move {
@@ -566,7 +588,8 @@ async fn a_cancelled_receive_returns_leased_messages() {
     });
     node.wait_for_calls("Receive", 1).await;
     stop.send_replace(true);
-    let messages = in_time(poll).await.expect("join the task").expect("the retry succeeds");
+    let messages =
+        with_test_timeout(poll).await.expect("join the task").expect("the retry succeeds");
     assert_eq!(messages.iter().map(|message| message.receipt).collect::<Vec<_>>(), [5]);
     let polls = node.calls("Receive");
     assert_eq!((polls[0].request, polls[1].delay_ms), (polls[1].request, 0));
@@ -577,20 +600,23 @@ async fn every_request_reaches_the_node() {
     let node = Node::start();
     let client = client(&[&node]);
     let attributes = QueueAttributes { lease_s: Some(9), ..QueueAttributes::default() };
-    in_time(client.create_queue("q", attributes.clone())).await.expect("create");
-    in_time(client.list_queues("", "", 10)).await.expect("list");
-    assert_eq!(in_time(client.get_queue("q")).await.expect("get").queue, "q");
-    assert_eq!(in_time(client.set_queue_attributes("q", attributes.clone())).await, Ok(attributes));
-    assert_eq!(in_time(client.purge_queue("q")).await, Ok(7));
-    in_time(client.peek("q", MessageState::Visible, b"", 1)).await.expect("peek");
-    let results = in_time(client.ack("q", &[1, 2])).await.expect("ack");
+    with_test_timeout(client.create_queue("q", attributes.clone())).await.expect("create");
+    with_test_timeout(client.list_queues("", "", 10)).await.expect("list");
+    assert_eq!(with_test_timeout(client.get_queue("q")).await.expect("get").queue, "q");
+    assert_eq!(
+        with_test_timeout(client.set_queue_attributes("q", attributes.clone())).await,
+        Ok(attributes)
+    );
+    assert_eq!(with_test_timeout(client.purge_queue("q")).await, Ok(7));
+    with_test_timeout(client.peek("q", MessageState::Visible, b"", 1)).await.expect("peek");
+    let results = with_test_timeout(client.ack("q", &[1, 2])).await.expect("ack");
     assert_eq!(results.iter().map(|result| result.receipt).collect::<Vec<_>>(), [1, 2]);
-    in_time(client.extend("q", &[3], SHORT_TIMEOUT)).await.expect("extend");
-    in_time(client.release("q", &[4], Release { delay: SHORT_TIMEOUT, failed: true }))
+    with_test_timeout(client.extend("q", &[3], SHORT_TIMEOUT)).await.expect("extend");
+    with_test_timeout(client.release("q", &[4], Release { delay: SHORT_TIMEOUT, failed: true }))
         .await
         .expect("release");
     assert_eq!(node.calls("Release")[0].delay_ms, 300);
-    in_time(client.delete_queue("q")).await.expect("delete");
+    with_test_timeout(client.delete_queue("q")).await.expect("delete");
     for (call, group) in [
         ("CreateQueue", 0),
         ("DeleteQueue", 0),
@@ -605,12 +631,12 @@ async fn every_request_reaches_the_node() {
 #[tokio::test]
 async fn connect_requires_a_responding_node() {
     let mut node = Node::start();
-    let mut config = ClientConfig::new([node.name()]);
-    in_time(Client::connect(config.clone())).await.expect("connect");
+    let mut config = ClientConfig::new([node.address_text()]);
+    with_test_timeout(Client::connect(config.clone())).await.expect("connect");
     node.kill();
     config.call_timeout = SHORT_TIMEOUT;
-    let error = in_time(Client::connect(config)).await;
-    assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
+    let result = with_test_timeout(Client::connect(config)).await;
+    assert!(matches!(result, Err(Error::NotApplied { .. })), "{result:?}");
     assert!(matches!(Client::new(ClientConfig::new([""; 0])), Err(Error::NotApplied { .. })));
     assert!(matches!(
         Client::new(ClientConfig::new(["no address"])),

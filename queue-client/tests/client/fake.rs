@@ -29,7 +29,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The group of all queues, unless a test changes it.
 pub(crate) const GROUP: u32 = 1;
 
-/// Scripted behaviour.
+/// What the node does with a call, instead of answering it at once.
 pub(crate) enum Scripted {
     /// Fails the call.
     Fail(Status),
@@ -40,7 +40,7 @@ pub(crate) enum Scripted {
     /// Closes the stream or connection without an answer.
     Break,
     /// Leases messages for the request and never answers.
-    TakeAndHang,
+    LeaseAndHang,
 }
 
 /// A call received by the node.
@@ -66,12 +66,15 @@ pub(crate) struct NodeState {
     pub(crate) recorded: watch::Sender<Vec<RecordedCall>>,
     pub(crate) script: Mutex<HashMap<&'static str, VecDeque<Scripted>>>,
     pub(crate) messages: Mutex<VecDeque<Message>>,
-    pub(crate) received: Mutex<BTreeMap<(u64, u64), Vec<Message>>>,
-    pub(crate) arrived: Notify,
+    /// The messages that each request has leased, by session and sequence number.
+    pub(crate) leased_by_request: Mutex<BTreeMap<(u64, u64), Vec<Message>>>,
+    pub(crate) message_added: Notify,
+    /// The Raft group that `Locate` reports for every queue.
     pub(crate) group: Mutex<u32>,
     /// Number of partitions of every queue.
     pub(crate) partitions: Mutex<u32>,
-    pub(crate) lost: Mutex<Vec<u64>>,
+    /// The receipts that the node refuses.
+    pub(crate) expired_receipts: Mutex<Vec<u64>>,
     /// This many polls end at once without messages, as if another client had received them.
     pub(crate) empty_polls: Mutex<u32>,
 }
@@ -92,11 +95,11 @@ impl Node {
             recorded: watch::Sender::new(Vec::new()),
             script: Mutex::default(),
             messages: Mutex::default(),
-            received: Mutex::default(),
-            arrived: Notify::new(),
+            leased_by_request: Mutex::default(),
+            message_added: Notify::new(),
             group: Mutex::new(GROUP),
             partitions: Mutex::new(1),
-            lost: Mutex::default(),
+            expired_receipts: Mutex::default(),
             empty_polls: Mutex::default(),
         };
         let mut node =
@@ -133,8 +136,8 @@ impl Node {
     pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             // A runtime must not be shut down on a test's own async thread.
-            let end = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
-            end.join().expect("stop the runtime");
+            let shutdown = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
+            shutdown.join().expect("stop the runtime");
         }
     }
 
@@ -144,14 +147,14 @@ impl Node {
     }
 
     /// Adds a message to the queue; its id equals its receipt.
-    pub(crate) fn put(&self, receipt: u64, times_failed: u32) {
+    pub(crate) fn add_message(&self, receipt: u64, times_failed: u32) {
         self.state.messages.lock().push_back(Message {
             id: receipt,
             receipt,
             times_failed,
             ..Message::default()
         });
-        self.state.arrived.notify_waiters();
+        self.state.message_added.notify_waiters();
     }
 
     /// Received calls of this method.
@@ -168,10 +171,10 @@ impl Node {
     /// Waits until this method was called `count` times.
     pub(crate) async fn wait_for_calls(&self, call: &str, count: usize) -> Vec<RecordedCall> {
         let mut recorded = self.state.recorded.subscribe();
-        let enough = |recorded: &Vec<RecordedCall>| {
+        let has_enough_calls = |recorded: &Vec<RecordedCall>| {
             recorded.iter().filter(|recorded| recorded.call == call).count() >= count
         };
-        timeout(TIMEOUT, recorded.wait_for(enough))
+        timeout(TIMEOUT, recorded.wait_for(has_enough_calls))
             .await
             .expect("the calls arrive in time")
             .expect("the node is running");
@@ -179,7 +182,7 @@ impl Node {
     }
 
     /// The address as text.
-    pub(crate) fn name(&self) -> String {
+    pub(crate) fn address_text(&self) -> String {
         self.address.to_string()
     }
 }
@@ -190,9 +193,9 @@ impl Drop for Node {
     }
 }
 
-/// A client of these nodes with short timeouts.
+/// A client of these nodes. Its calls and attempts time out after [`TIMEOUT`].
 pub(crate) fn client(nodes: &[&Node]) -> Client {
-    let mut config = ClientConfig::new(nodes.iter().map(|node| node.name()));
+    let mut config = ClientConfig::new(nodes.iter().map(|node| node.address_text()));
     config.call_timeout = TIMEOUT;
     config.attempt_timeout = TIMEOUT;
     Client::new(config).expect("create the client")
@@ -204,12 +207,12 @@ pub(crate) fn message(bytes: usize) -> NewMessage {
 }
 
 /// Waits for a result, with a timeout.
-pub(crate) async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    timeout(TIMEOUT, work).await.expect("no timeout")
+pub(crate) async fn with_test_timeout<T>(work: impl Future<Output = T>) -> T {
+    timeout(TIMEOUT, work).await.expect("the result arrives within the test's timeout")
 }
 
 /// The request id of an `Unknown` error.
-pub(crate) fn unknown(error: Error) -> RequestId {
+pub(crate) fn expect_unknown(error: Error) -> RequestId {
     match error {
         Error::Unknown { request, .. } => request,
         other => unreachable!("{other} must be unknown"),

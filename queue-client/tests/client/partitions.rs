@@ -1,4 +1,5 @@
-//! Partitioned queues.
+//! Calls to a queue with three partitions, `q.0` to `q.2`. The message groups `order-1`, `order-3`
+//! and `a` hash to partitions 0, 1 and 2.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,22 +9,23 @@ use proto::outcome::{self, Hint};
 use queue_client::{Client, Error, NewMessage, Producer, ProducerConfig, Receive, RequestId};
 use tokio::sync::Notify;
 
-use crate::fake::{Node, Scripted, client, in_time, message, unknown};
+use crate::fake::{Node, Scripted, client, expect_unknown, message, with_test_timeout};
 
 const PARTITIONS: u32 = 3;
 
-fn node() -> Node {
+fn partitioned_node() -> Node {
     let node = Node::start();
     *node.state.partitions.lock() = PARTITIONS;
     node
 }
 
-/// A receipt issued by a partition.
+/// The receipt number `count` of a partition. Except in partition 0, the top bit is set and the
+/// next six bits hold the partition.
 fn receipt(partition: u64, count: u64) -> u64 {
     if partition == 0 { count } else { 1 << 63 | partition << 57 | count }
 }
 
-fn queues(node: &Node, call: &str) -> Vec<String> {
+fn called_queues(node: &Node, call: &str) -> Vec<String> {
     node.calls(call).into_iter().map(|recorded| recorded.queue).collect()
 }
 
@@ -33,23 +35,23 @@ fn message_in_group(group: &str) -> NewMessage {
 
 #[tokio::test]
 async fn sends_go_round_robin_but_a_message_group_stays_in_one_partition() {
-    let node = node();
+    let node = partitioned_node();
     let client = client(&[&node]);
     for _ in 0..PARTITIONS {
-        in_time(client.send("q", vec![message(1), message(1)])).await.expect("send");
+        with_test_timeout(client.send("q", vec![message(1), message(1)])).await.expect("send");
     }
-    let used: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
+    let used: BTreeSet<String> = called_queues(&node, "Send").into_iter().collect();
     assert_eq!(used, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
     for _ in 0..3 {
-        in_time(client.send("q", vec![message_in_group("a")])).await.expect("send");
+        with_test_timeout(client.send("q", vec![message_in_group("a")])).await.expect("send");
     }
-    assert_eq!(queues(&node, "Send")[3..], ["q.2"; 3]);
+    assert_eq!(called_queues(&node, "Send")[3..], ["q.2"; 3]);
 }
 
 #[tokio::test]
 async fn messages_for_several_partitions_return_their_ids_in_order() {
-    let node = node();
-    let sent = in_time(client(&[&node]).send(
+    let node = partitioned_node();
+    let sent = with_test_timeout(client(&[&node]).send(
         "q",
         vec![message_in_group("order-1"), message_in_group("a"), message_in_group("order-1")],
     ))
@@ -72,12 +74,12 @@ async fn messages_for_several_partitions_return_their_ids_in_order() {
 
 #[tokio::test]
 async fn a_partly_applied_send_is_unknown() {
-    let node = node();
+    let node = partitioned_node();
     node.script(
         "Send",
         Scripted::Fail(outcome::refused(tonic::Code::InvalidArgument, 8, "a body is empty")),
     );
-    let sent = in_time(
+    let sent = with_test_timeout(
         client(&[&node]).send("q", vec![message_in_group("order-1"), message_in_group("a")]),
     )
     .await;
@@ -86,31 +88,33 @@ async fn a_partly_applied_send_is_unknown() {
         "Send",
         Scripted::Fail(outcome::refused(tonic::Code::InvalidArgument, 8, "a body is empty")),
     );
-    let sent = in_time(client(&[&node]).send("q", vec![message_in_group("a")])).await;
+    let sent = with_test_timeout(client(&[&node]).send("q", vec![message_in_group("a")])).await;
     assert!(matches!(sent, Err(Error::Refused { number: 8, .. })), "{sent:?}");
 }
 
 #[tokio::test]
 async fn a_producer_splits_batches_by_partition() {
-    let node = node();
+    let node = partitioned_node();
     let producer = Producer::new(&client(&[&node]), "q", ProducerConfig::default());
     let mut submissions = Vec::new();
     for group in ["order-1", "a", "order-1", "a", "order-3"] {
-        submissions.push(in_time(producer.submit(message_in_group(group))).await.expect("submit"));
+        submissions.push(
+            with_test_timeout(producer.submit(message_in_group(group))).await.expect("submit"),
+        );
     }
     for submission in submissions {
-        in_time(submission.sent()).await.expect("send");
+        with_test_timeout(submission.sent()).await.expect("send");
     }
-    let partitions: BTreeSet<String> = queues(&node, "Send").into_iter().collect();
+    let partitions: BTreeSet<String> = called_queues(&node, "Send").into_iter().collect();
     assert_eq!(partitions, BTreeSet::from(["q.0", "q.1", "q.2"].map(str::to_owned)));
 }
 
 #[tokio::test]
 async fn receipts_are_settled_in_their_partitions() {
-    let node = node();
+    let node = partitioned_node();
     let receipts = [receipt(2, 5), receipt(0, 5), receipt(2, 6)];
-    node.state.lost.lock().push(receipts[2]);
-    let results = in_time(client(&[&node]).ack("q", &receipts)).await.expect("ack");
+    node.state.expired_receipts.lock().push(receipts[2]);
+    let results = with_test_timeout(client(&[&node]).ack("q", &receipts)).await.expect("ack");
     let settled: Vec<(u64, bool)> =
         results.iter().map(|result| (result.receipt, result.refusal == 0)).collect();
     assert_eq!(settled, [(receipts[0], true), (receipts[1], true), (receipts[2], false)]);
@@ -124,18 +128,18 @@ async fn receipts_are_settled_in_their_partitions() {
 }
 
 async fn receive(client: &Client, wait: Duration) -> Vec<u64> {
-    let taken = in_time(client.receive("q", Receive { wait, ..Receive::default() }))
+    let received = with_test_timeout(client.receive("q", Receive { wait, ..Receive::default() }))
         .await
         .expect("the call succeeds");
-    taken.into_iter().map(|message| message.receipt).collect()
+    received.into_iter().map(|message| message.receipt).collect()
 }
 
 #[tokio::test]
 async fn a_receive_finds_messages_of_any_partition() {
-    let node = node();
+    let node = partitioned_node();
     let client = client(&[&node]);
     for partition in 0..PARTITIONS.into() {
-        node.put(receipt(partition, 1), 0);
+        node.add_message(receipt(partition, 1), 0);
         assert_eq!(
             receive(&client, Duration::ZERO).await,
             [receipt(partition, 1)],
@@ -146,22 +150,22 @@ async fn a_receive_finds_messages_of_any_partition() {
     let waiting = tokio::spawn(async move { receive(&client, Duration::from_secs(15)).await });
     let searches = node.calls("FindReady").len();
     node.wait_for_calls("FindReady", searches + 1).await;
-    node.put(receipt(2, 2), 0);
-    assert_eq!(in_time(waiting).await.expect("join the task"), [receipt(2, 2)]);
+    node.add_message(receipt(2, 2), 0);
+    assert_eq!(with_test_timeout(waiting).await.expect("join the task"), [receipt(2, 2)]);
 }
 
 #[tokio::test]
 async fn a_hanging_partition_delays_no_other_and_its_late_messages_are_released() {
-    let node = node();
-    (0..PARTITIONS.into()).for_each(|partition| node.put(receipt(partition, 1), 0));
+    let node = partitioned_node();
+    (0..PARTITIONS.into()).for_each(|partition| node.add_message(receipt(partition, 1), 0));
     // Delays the partition that is tried first.
-    let go = Arc::new(Notify::new());
-    node.script("Receive", Scripted::After(Arc::clone(&go)));
-    let taken = receive(&client(&[&node]), Duration::from_secs(15)).await;
-    go.notify_one();
+    let resume = Arc::new(Notify::new());
+    node.script("Receive", Scripted::After(Arc::clone(&resume)));
+    let received = receive(&client(&[&node]), Duration::from_secs(15)).await;
+    resume.notify_one();
     let released = node.wait_for_calls("Release", 1).await;
-    assert_eq!((taken.len(), released[0].numbers.len(), released[0].failed), (1, 1, false));
-    assert_ne!(taken, released[0].numbers);
+    assert_eq!((received.len(), released[0].numbers.len(), released[0].failed), (1, 1, false));
+    assert_ne!(received, released[0].numbers);
     assert_eq!(released[0].queue, node.calls("Receive")[0].queue);
 }
 
@@ -169,13 +173,13 @@ async fn a_hanging_partition_delays_no_other_and_its_late_messages_are_released(
 async fn new_partitions_are_discovered() {
     let node = Node::start();
     let client = client(&[&node]);
-    in_time(client.send("q", vec![message(1)])).await.expect("send");
-    assert_eq!(queues(&node, "Send"), ["q"]);
-    assert_eq!(in_time(client.scale_queue("q", PARTITIONS)).await, Ok(vec![1, 2, 3]));
-    in_time(client.send("q", vec![message_in_group("a")])).await.expect("send");
-    assert_eq!(queues(&node, "Send")[1..], ["q.2"]);
+    with_test_timeout(client.send("q", vec![message(1)])).await.expect("send");
+    assert_eq!(called_queues(&node, "Send"), ["q"]);
+    assert_eq!(with_test_timeout(client.scale_queue("q", PARTITIONS)).await, Ok(vec![1, 2, 3]));
+    with_test_timeout(client.send("q", vec![message_in_group("a")])).await.expect("send");
+    assert_eq!(called_queues(&node, "Send")[1..], ["q.2"]);
     node.script("FindReady", Scripted::Fail(outcome::not_applied("not now", Hint::default())));
-    node.put(receipt(1, 9), 0);
+    node.add_message(receipt(1, 9), 0);
     assert_eq!(
         receive(&client, Duration::from_secs(1)).await,
         [receipt(1, 9)],
@@ -187,7 +191,7 @@ async fn new_partitions_are_discovered() {
 async fn scaling_without_a_reply_is_unknown() {
     let node = Node::start();
     node.script("ScaleQueue", Scripted::Hang);
-    let scaled = in_time(
+    let scaled = with_test_timeout(
         client(&[&node]).with_timeout(Duration::from_millis(300)).scale_queue("q", PARTITIONS),
     )
     .await;
@@ -196,11 +200,13 @@ async fn scaling_without_a_reply_is_unknown() {
 
 #[tokio::test]
 async fn a_send_without_a_request_id_is_not_repeated() {
-    let node = node();
-    let error =
-        in_time(client(&[&node]).repeating(RequestId::default()).send("q", vec![message(1)])).await;
+    let node = partitioned_node();
+    let error = with_test_timeout(
+        client(&[&node]).repeating(RequestId::default()).send("q", vec![message(1)]),
+    )
+    .await;
     assert_eq!(
-        (unknown(error.expect_err("the outcome is unknown")), node.calls("Send").len()),
+        (expect_unknown(error.expect_err("the outcome is unknown")), node.calls("Send").len()),
         (RequestId::default(), 0)
     );
 }

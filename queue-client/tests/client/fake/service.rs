@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::{NodeState, RecordedCall, Scripted};
 
 /// The refusal for an expired receipt.
-const STALE: u32 = 9;
+const RECEIPT_EXPIRED: u32 = 9;
 
 #[derive(Clone)]
 pub(crate) struct Fake {
@@ -55,42 +55,42 @@ impl NodeState {
         let call = recorded.call;
         let behaviour =
             self.script.lock().get_mut(call).and_then(std::collections::VecDeque::pop_front);
-        if matches!(behaviour, Some(Scripted::TakeAndHang)) {
-            self.take(&recorded.queue, recorded.request, usize::MAX);
+        if matches!(behaviour, Some(Scripted::LeaseAndHang)) {
+            self.lease_messages(&recorded.queue, recorded.request, usize::MAX);
         }
-        self.recorded.send_modify(|all| all.push(recorded));
+        self.recorded.send_modify(|calls| calls.push(recorded));
         match behaviour {
             None => Ok(()),
             Some(Scripted::Fail(status)) => Err(Fault::Failed(status)),
-            Some(Scripted::After(go)) => {
-                go.notified().await;
+            Some(Scripted::After(resume)) => {
+                resume.notified().await;
                 Ok(())
             }
             Some(Scripted::Break) => Err(Fault::Broken),
-            Some(Scripted::Hang | Scripted::TakeAndHang) => std::future::pending().await,
+            Some(Scripted::Hang | Scripted::LeaseAndHang) => std::future::pending().await,
         }
     }
 
-    /// Messages of a queue or partition; a repeated request gets the same ones.
-    fn take(&self, queue: &str, request: RequestId, max_messages: usize) -> Vec<Message> {
-        let mut received = self.received.lock();
-        if let Some(earlier) = received.get(&(request.session, request.sequence)) {
+    /// Leases messages of a queue or partition. A repeated request gets the same messages again.
+    fn lease_messages(&self, queue: &str, request: RequestId, max_messages: usize) -> Vec<Message> {
+        let mut leased_by_request = self.leased_by_request.lock();
+        if let Some(earlier) = leased_by_request.get(&(request.session, request.sequence)) {
             return earlier.clone();
         }
         let mut messages = self.messages.lock();
-        let mut taken = Vec::new();
+        let mut leased = Vec::new();
         let mut index = 0;
-        while index < messages.len() && taken.len() < max_messages {
+        while index < messages.len() && leased.len() < max_messages {
             if self.is_in(queue, &messages[index]) {
-                taken.extend(messages.remove(index));
+                leased.extend(messages.remove(index));
             } else {
                 index += 1;
             }
         }
-        if !taken.is_empty() {
-            received.insert((request.session, request.sequence), taken.clone());
+        if !leased.is_empty() {
+            leased_by_request.insert((request.session, request.sequence), leased.clone());
         }
-        taken
+        leased
     }
 
     async fn receive(&self, call: ReceiveRequest) -> Result<ReceiveReply, Fault> {
@@ -104,18 +104,19 @@ impl NodeState {
         }
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms().into());
         loop {
-            let arrived = self.arrived.notified();
-            let messages = self.take(
+            let message_added = self.message_added.notified();
+            let messages = self.lease_messages(
                 &call.queue,
                 request,
                 usize::try_from(call.max_messages).unwrap_or(usize::MAX),
             );
-            if !messages.is_empty() || timeout_at(wait_until, arrived).await.is_err() {
+            if !messages.is_empty() || timeout_at(wait_until, message_added).await.is_err() {
                 return Ok(ReceiveReply { messages });
             }
         }
     }
 
+    /// Whether this poll must end at once without messages. Counts `empty_polls` down.
     fn take_empty_poll(&self) -> bool {
         let mut empty_polls = self.empty_polls.lock();
         let is_empty = *empty_polls > 0;
@@ -132,9 +133,13 @@ impl NodeState {
     }
 
     fn results(&self, receipts: &[u64]) -> Vec<ReceiptResult> {
-        let lost = self.lost.lock();
+        let expired_receipts = self.expired_receipts.lock();
         let result = |receipt: &u64| {
-            let (refusal, text) = if lost.contains(receipt) { (STALE, "stale") } else { (0, "") };
+            let (refusal, text) = if expired_receipts.contains(receipt) {
+                (RECEIPT_EXPIRED, "stale")
+            } else {
+                (0, "")
+            };
             ReceiptResult { receipt: *receipt, refusal, text: text.to_owned(), lease_until_ms: 0 }
         };
         receipts.iter().map(result).collect()
@@ -144,15 +149,15 @@ impl NodeState {
         let request = call.request.unwrap_or_default();
         let recorded = self.new_record("Send", call.request, vec![call.messages.len() as u64]);
         self.run_script(RecordedCall { queue: call.queue.clone(), ..recorded }).await?;
-        if call.messages.len() > 1 && call.messages.iter().any(|message| message.body.is_empty())
-            || only_empty(&call)
-        {
+        if call.messages.iter().any(|message| message.body.is_empty()) {
             return Err(Fault::Failed(outcome::refused(
                 Code::InvalidArgument,
                 8,
                 "a body is empty",
             )));
         }
+        // The thousands of an id are the sequence number, so a test can see which messages shared a
+        // call.
         let ids =
             (1..).map(|index| request.sequence * 1000 + index).take(call.messages.len()).collect();
         let durability = Some(Durability {
@@ -187,10 +192,6 @@ impl NodeState {
             }
         })
     }
-}
-
-fn only_empty(call: &SendRequest) -> bool {
-    call.messages.len() == 1 && call.messages.iter().all(|message| message.body.is_empty())
 }
 
 impl Fake {
@@ -240,7 +241,7 @@ impl Partitions for Fake {
         self.record("FindReady", None, call.first.into()).await?;
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms.into());
         loop {
-            let arrived = self.state.arrived.notified();
+            let message_added = self.state.message_added.notified();
             let partitions = *self.state.partitions.lock();
             let first = {
                 let messages = self.state.messages.lock();
@@ -251,7 +252,7 @@ impl Partitions for Fake {
                     (partition + partitions - call.first % partitions) % partitions
                 })
             };
-            if first.is_some() || timeout_at(wait_until, arrived).await.is_err() {
+            if first.is_some() || timeout_at(wait_until, message_added).await.is_err() {
                 return Ok(Response::new(FindReadyReply { partition: first }));
             }
         }
@@ -380,8 +381,8 @@ impl Queue for Fake {
     ) -> Result<Response<ConfirmHalfReply>, Status> {
         let call = call.into_inner();
         self.record("ConfirmHalf", call.request, call.commit.into()).await?;
-        let done = |id| HalfResult { id, refusal: 0, text: String::new() };
-        Ok(Response::new(ConfirmHalfReply { results: call.ids.into_iter().map(done).collect() }))
+        let success = |id| HalfResult { id, refusal: 0, text: String::new() };
+        Ok(Response::new(ConfirmHalfReply { results: call.ids.into_iter().map(success).collect() }))
     }
 
     async fn take_transaction_checks(
@@ -406,7 +407,7 @@ impl Queue for Fake {
         &self,
         _: Request<Streaming<ConsumeRequest>>,
     ) -> Result<Response<Self::ConsumeStream>, Status> {
-        Err(Status::unimplemented("the client does not consume by stream"))
+        Err(Status::unimplemented("the fake node has no consume stream"))
     }
 
     type ExchangeStream = Pin<Box<dyn Stream<Item = Result<ExchangeReply, Status>> + Send>>;
