@@ -153,14 +153,15 @@ async fn unlock(options: &CommonOptions) -> Result<bool, Error> {
     for node in cluster.of(NodeKind::App) {
         let mut client = RecoveryClient::new(connection::authorized(&node.grpc)?);
         let to_error = Error::call::<&str>(&format!("node {}", node.node));
-        let reply = match timeout(AUDIT_TIMEOUT, client.unlock(UnlockRequest {})).await {
-            Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => {
-                last_error = to_error(status.message());
-                continue;
-            }
-            Err(_) => {
-                last_error = to_error("the call timed out");
+        let result = match timeout(AUDIT_TIMEOUT, client.unlock(UnlockRequest {})).await {
+            Ok(result) => result.map_err(|status| to_error(status.message())),
+            Err(_) => Err(to_error("the call timed out")),
+        };
+        let reply = match result {
+            Ok(reply) => reply.into_inner(),
+            Err(error) => {
+                note(&format!("not unlocked: {error}"));
+                last_error = error;
                 continue;
             }
         };

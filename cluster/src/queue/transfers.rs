@@ -89,10 +89,12 @@ pub(super) async fn redrive(
 }
 
 fn redrive_record(progress: &GetRedriveReply) -> Record {
-    let state = match (progress.none, progress.ended) {
-        (true, _) => "never started",
-        (false, true) => "ended",
-        (false, false) => "running",
+    let state = match progress {
+        GetRedriveReply { none: true, .. } => "never started",
+        GetRedriveReply { ended: false, .. } => "running",
+        GetRedriveReply { failed: true, .. } => "failed",
+        GetRedriveReply { stopped: true, .. } => "cancelled",
+        GetRedriveReply { .. } => "completed",
     };
     Record::default()
         .with("state", state)
@@ -185,4 +187,22 @@ fn migration_record(progress: &GetMigrationReply) -> Record {
         .with("copied", progress.shipped)
         .with("remaining", progress.left)
         .with("reason", progress.declined.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_of_a_redrive_shows_how_it_ended() {
+        for (ended, failed, stopped, state) in [
+            (false, false, false, "running"),
+            (true, false, false, "completed"),
+            (true, true, false, "failed"),
+            (true, false, true, "cancelled"),
+        ] {
+            let progress = GetRedriveReply { ended, failed, stopped, ..Default::default() };
+            assert_eq!(redrive_record(&progress).json()["state"], state);
+        }
+    }
 }
